@@ -414,7 +414,9 @@ fn check_invariants(tree: &Tree) -> Result<(), TestCaseError> {
         tree.descendants("/").map(|(path, _)| path.as_str()).chain(["/"]).collect();
     prop_assert_eq!(paths.len(), tree.znode_count());
 
-    let (mut bytes, mut ephemerals, mut due) = (1, 0, Vec::new());
+    let mut bytes = 1;
+    let mut ephemerals = 0;
+    let mut due = Vec::new();
     // Every container that is empty now will be due by this time.
     let soon_ms = tree.cluster_ms() + CONTAINER_EMPTY_MS;
     bytes += tree.get("/").unwrap().data().map_or(0, |data| data.len());
@@ -473,7 +475,8 @@ proptest! {
 
     #[test]
     fn the_tree_equals_the_naive_model_after_every_transaction(steps in vec(steps(), 1..80)) {
-        let (mut tree, mut model) = (Tree::new(), Naive::new());
+        let mut tree = Tree::new();
+let mut model = Naive::new();
         let mut opened = Vec::new();
         let mut time = TxnTime::default();
 

@@ -237,13 +237,10 @@ impl World {
             Command::Ls { path, stat, recursive } => {
                 let znode =
                     self.tree.readable(path.as_str(), &client.authority).map_err(Code::name)?;
-                let names: Vec<&str> = match recursive {
-                    true => self
-                        .tree
-                        .descendants(path.as_str())
-                        .map(|(path, _)| path.as_str())
-                        .collect(),
-                    false => znode.children().map(ZnodePath::name).collect(),
+                let names: Vec<&str> = if recursive {
+                    self.tree.descendants(path.as_str()).map(|(path, _)| path.as_str()).collect()
+                } else {
+                    znode.children().map(ZnodePath::name).collect()
                 };
                 Ok(format!("[{}]", names.join(", ")) + &format_stat(stat, &znode.stat()))
             }

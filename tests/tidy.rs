@@ -156,7 +156,8 @@ fn is_word(c: char) -> bool {
 /// Yields the text after each occurrence of `word` that is not part of a longer word.
 fn after<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = &'a str> {
     text.match_indices(word).filter_map(move |(at, _)| {
-        let (before, rest) = (&text[..at], &text[at + word.len()..]);
+        let before = &text[..at];
+        let rest = &text[at + word.len()..];
         let whole =
             !(before.ends_with(is_word) || word.ends_with(is_word) && rest.starts_with(is_word));
         whole.then_some(rest)
@@ -612,7 +613,8 @@ fn the_single_node_example_lists_every_key_with_its_default() {
     }
 
     assert_eq!(shown, config_keys(), "config/node.toml and src/protocols/config/mod.rs");
-    let (brief, full) = (Config::parse(&text).unwrap(), Config::parse(&spelt_out).unwrap());
+    let brief = Config::parse(&text).unwrap();
+    let full = Config::parse(&spelt_out).unwrap();
     assert_eq!(format!("{brief:?}"), format!("{full:?}"), "a commented value is not the default");
 }
 

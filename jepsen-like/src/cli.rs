@@ -363,16 +363,18 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
         let mut results = Vec::new();
         for system in &systems {
             println!("{} with seed {seed} …", system.name());
-            let schedule = match system.heeds_clocks() {
-                true => schedule.clone(),
-                false => schedule.without(&[Family::Clock, Family::Rate]),
+            let schedule = if system.heeds_clocks() {
+                schedule.clone()
+            } else {
+                schedule.without(&[Family::Clock, Family::Rate])
             };
 
             let name = system.name();
             // Some systems occasionally fail to start, so retry. If every attempt fails, the runs
             // of the other systems are still valid.
             for _ in 0..ATTEMPTS {
-                let (system, workload) = (Arc::clone(system), Workload::Registry);
+                let system = Arc::clone(system);
+                let workload = Workload::Registry;
                 match run(system, &schedule, workload, args.timeout, args.net, &dir).await {
                     Ok(result) => {
                         say(&result);

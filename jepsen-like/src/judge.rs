@@ -83,9 +83,10 @@ impl RunResult {
     fn say_enough(&mut self, requests: &[Request], has_other_activity: bool) {
         let bands = self.bands.iter().map(|band| (band.from_ms * 1_000, band.until_ms * 1_000));
         let answered_min = self.seconds() * ANSWERED_PER_SECOND_MIN;
-        let other_activity = match has_other_activity {
-            true => Verdict::Ok,
-            false => Verdict::Unknown("too little happened to say anything".into()),
+        let other_activity = if has_other_activity {
+            Verdict::Ok
+        } else {
+            Verdict::Unknown("too little happened to say anything".into())
         };
         self.say(
             ENOUGH,
@@ -273,7 +274,8 @@ fn judge_streams(recorded: &watches::Recorded, result: &mut RunResult) {
     result.say(STREAM, watch::check(&written, streams));
     result.say(ARRIVED, judge_arrival(streams, tree.as_ref()));
 
-    let (mut changes, mut snapshots) = (0.0, 0.0);
+    let mut changes = 0.0;
+    let mut snapshots = 0.0;
     for notification in streams.iter().flatten() {
         match notification {
             Told::Change { .. } => changes += 1.0,

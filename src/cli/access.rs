@@ -149,7 +149,8 @@ pub struct Why {
 }
 
 pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result<(), CliError> {
-    let (client, output) = (&context.client, &context.output);
+    let client = &context.client;
+    let output = &context.output;
     let not_found =
         |what: String| move |error| explain::named(error, &what, "`roost access show` lists all");
 
@@ -322,7 +323,8 @@ async fn refuse_if_needed(
 /// Describes the nodes whose clients are unknown.
 fn not_known(clients: &AccessClients) -> String {
     let nodes: Vec<String> = clients.unknown.iter().map(ToString::to_string).collect();
-    let (nodes, after_s) = (nodes.join(", "), clients.known_after_ms.div_ceil(1_000));
+    let nodes = nodes.join(", ");
+    let after_s = clients.known_after_ms.div_ceil(1_000);
     format!("No answer from node {nodes}: a node knows its clients {after_s} s after its start")
 }
 
@@ -363,9 +365,10 @@ async fn set_logins(context: &Context, required: bool, why: Why) -> Result<(), C
 /// Splits a comma-separated list of grantees. A certificate subject is kept whole, because it may
 /// contain commas.
 fn split(text: &str) -> Vec<String> {
-    match text.starts_with("x509:") {
-        true => vec![text.to_owned()],
-        false => text.split(',').map(|grantee| grantee.trim().to_owned()).collect(),
+    if text.starts_with("x509:") {
+        vec![text.to_owned()]
+    } else {
+        text.split(',').map(|grantee| grantee.trim().to_owned()).collect()
     }
 }
 
@@ -379,9 +382,10 @@ fn default_name(permission: &str, pattern: &str, to: &[String]) -> String {
 /// Reads a password from `file`, or from stdin for `-`, and strips the trailing newline.
 fn read_password(file: &Path) -> Result<String, CliError> {
     let mut input = Vec::new();
-    let read = match file.as_os_str() == "-" {
-        true => std::io::stdin().read_to_end(&mut input).and_then(|_| text::decode(&input)),
-        false => text::read(file),
+    let read = if file.as_os_str() == "-" {
+        std::io::stdin().read_to_end(&mut input).and_then(|_| text::decode(&input))
+    } else {
+        text::read(file)
     };
     let text = read.map_err(at(format!("cannot read the password from {}", file.display())))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
@@ -399,9 +403,10 @@ fn tables(access: &Access) -> String {
     let tokens =
         tokens.map(|token| vec![token.id.clone(), token.user.clone(), time(token.expires_at_ms)]);
 
-    let mut text = match access.logins_required {
-        true => "Logins are required.\n".to_owned(),
-        false => "Logins are not required: everybody may do everything.\n".to_owned(),
+    let mut text = if access.logins_required {
+        "Logins are required.\n".to_owned()
+    } else {
+        "Logins are not required: everybody may do everything.\n".to_owned()
     };
     for (is_empty, table) in [
         (access.users.is_empty(), headed(["USER", "GROUPS", "SASL"], users)),

@@ -746,7 +746,8 @@ mod tests {
             }
 
             let text = std::fs::read_to_string(&path).unwrap();
-            let (mut lines, mut is_shell) = (text.lines(), false);
+            let mut lines = text.lines();
+            let mut is_shell = false;
             while let Some(line) = lines.next() {
                 if line.starts_with("```") {
                     is_shell = line == "```sh";

@@ -148,7 +148,8 @@ fn report(
     let expires = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(issued.expires_s));
     let value = json!({ "certificate": certificate, "key": key, "expires": expires });
     Output { json: global.json }.result(&value, || {
-        let (certificate, key) = (certificate.display(), key.display());
+        let certificate = certificate.display();
+        let key = key.display();
         format!("{certificate}  valid until {expires}\n{key}  secret\n")
     })
 }
@@ -181,7 +182,8 @@ pub(super) fn issue(
 /// group-readable, because the node reads them through its user's group.
 pub(super) fn write_node(dir: &Path, issued: &Issued) -> Result<(PathBuf, PathBuf), CliError> {
     let write = |name: &str, text: &str| {
-        let (path, new) = (dir.join(name), dir.join(format!("{name}.new")));
+        let path = dir.join(name);
+        let new = dir.join(format!("{name}.new"));
         // An earlier attempt may have left this file behind.
         let _ = fs::remove_file(&new);
         let written = create(&new, text, 0o640).and_then(|()| fs::rename(&new, &path));
@@ -201,7 +203,8 @@ pub(super) fn write(
 
     // Keep the `*` of a wildcard name out of the file name.
     let path = |extension: &str| dir.join(format!("{}.{extension}", name.replace('*', "_")));
-    let (certificate, key) = (path("crt"), path("key"));
+    let certificate = path("crt");
+    let key = path("key");
 
     create(&key, &issued.key, 0o600).map_err(at(key.display()))?;
     create(&certificate, &issued.certificate, 0o644).map_err(|err| {

@@ -189,9 +189,10 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
 
     let refused = response.refused.iter().map(|entry| format!("{}: {}", entry.path, entry.message));
     let refused: Vec<String> = refused.collect();
-    match refused.is_empty() {
-        true => Ok(()),
-        false => Err(local(format!("not drained: {}", refused.join("; ")))),
+    if refused.is_empty() {
+        Ok(())
+    } else {
+        Err(local(format!("not drained: {}", refused.join("; "))))
     }
 }
 

@@ -128,17 +128,17 @@ fn show_txn(
     });
 
     out.result(&json, || {
-        let session = match txn.session.is_none() {
-            true => String::new(),
-            false => format!(" session={}", txn.session),
-        };
+        let session =
+            if txn.session.is_none() { String::new() } else { format!(" session={}", txn.session) };
         let zxid = zxid.map_or(String::new(), |zxid| format!(" zxid={zxid}"));
         format!("{}origin={origin}{session} {:?}{zxid} => {result}\n", position.text(), txn.op)
     })
 }
 
 fn show_tree(tree: &Tree, out: Output) -> Result<(), CliError> {
-    let (zxid, digest, znodes) = (tree.zxid(), tree.digest().to_string(), tree.znode_count());
+    let zxid = tree.zxid();
+    let digest = tree.digest().to_string();
+    let znodes = tree.znode_count();
     out.result(&json!({"zxid": zxid, "digest": digest, "znodes": znodes}), || {
         format!("tree: zxid={zxid} digest={digest} znodes={znodes}\n")
     })?;
@@ -153,7 +153,8 @@ fn show_tree(tree: &Tree, out: Output) -> Result<(), CliError> {
     for (path, znode) in tree.subtree("/") {
         let (mode, ttl_ms) = mode_of(znode);
         let payload = Payload(znode.data().map(|data| data.to_vec()));
-        let (acl, stat) = (acl_out(znode.acl()), znode.stat());
+        let acl = acl_out(znode.acl());
+        let stat = znode.stat();
         let line = Line { path: path.as_str(), payload, mode, ttl_ms, acl, stat };
         out.result(&line, || {
             let data = znode.data().map(|data| format!("\"{}\"", data.escape_ascii()));

@@ -82,7 +82,8 @@ pub(super) fn session(error: Error, session: &str) -> CliError {
 
 /// Explains a registration that failed because another session owns the instance.
 pub(super) fn taken(error: Error, provider: &ServiceProvider, namespace: &str) -> CliError {
-    let (id, service) = (provider.id(), &provider.name);
+    let id = provider.id();
+    let service = &provider.name;
     let namespace_flag = match namespace {
         "" => String::new(),
         namespace => format!(" --namespace {namespace}"),
@@ -132,7 +133,8 @@ mod tests {
     use super::{Error, Refusal, named, session, system, znode};
 
     fn refused(code: &str, message: &str) -> Error {
-        let (code, message) = (code.to_owned(), message.to_owned());
+        let code = code.to_owned();
+        let message = message.to_owned();
         Error::Refused(Refusal { code, message, ..Refusal::default() })
     }
 

@@ -240,9 +240,10 @@ pub(super) async fn all_pages<const N: usize>(
 pub(super) async fn who_am_i(context: &Context, path: Option<&str>) -> Result<(), CliError> {
     let me = context.client.who_am_i(path).await?;
     context.output.result(&me, || {
-        let groups = match me.groups.is_empty() {
-            true => String::new(),
-            false => format!(" (groups: {})", me.groups.join(", ")),
+        let groups = if me.groups.is_empty() {
+            String::new()
+        } else {
+            format!(" (groups: {})", me.groups.join(", "))
         };
 
         let requested = [(&me.path, &me.may)];

@@ -92,7 +92,8 @@ async fn list(context: &Context) -> Result<(), CliError> {
 async fn callers(context: &Context, incident: &Value) -> BTreeSet<String> {
     let mut callers = BTreeSet::new();
     for service in items(&incident["services"]).take(NAMED_MAX) {
-        let (name, namespace) = (cell(service, "name"), cell(service, "namespace"));
+        let name = cell(service, "name");
+        let namespace = cell(service, "namespace");
         let path = format!("/v1/services/{}/subscribers", encode_element(&name));
         let parameters = [("namespace", Some(&*namespace)), context.consistency()];
         let response: Value = context.client.ask(&path, &parameters).await.unwrap_or_default();

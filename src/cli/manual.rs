@@ -111,7 +111,8 @@ fn arguments<'a>(args: impl Iterator<Item = &'a clap::Arg>) -> String {
         let variable = variable.map(|name| format!(" Environment: `{name}`."));
         let variable = variable.unwrap_or_default();
 
-        let (shown, help) = (arg.to_string().replace('|', "\\|"), help.replace('|', "\\|"));
+        let shown = arg.to_string().replace('|', "\\|");
+        let help = help.replace('|', "\\|");
         format!("| `{shown}` | {}.{default}{variable} |\n", help.trim_end_matches('.'))
     });
 

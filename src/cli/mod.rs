@@ -83,7 +83,8 @@ impl GlobalArgs {
     /// Builds a client from these options.
     fn client(&self) -> Result<Client, CliError> {
         let reads = if self.stale { ReadOptions::Stale } else { ReadOptions::Linearizable };
-        let (mut endpoints, mut files) = (self.endpoint.clone(), self.tls.files());
+        let mut endpoints = self.endpoint.clone();
+        let mut files = self.tls.files();
 
         // With the default endpoints and TLS settings, prefer the node that runs on this machine.
         let is_default = endpoints.join(",") == Registry::ENDPOINTS_DEFAULT;

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn authentication_errors_mention_the_data_dir_variable() {
         let refused = |code: &str| {
-            let (code, message) = (code.to_owned(), "log in".to_owned());
+            let code = code.to_owned();
+            let message = "log in".to_owned();
             explain(CliError::Client(Error::Refused(Refusal {
                 code,
                 message,

@@ -33,7 +33,8 @@ pub(super) type AclRules = Vec<AclRule>;
 /// Parses a comma-separated access control list. The subject of a certificate may itself contain
 /// commas.
 pub(super) fn acl(text: &str) -> Result<AclRules, String> {
-    let (mut rules, mut start) = (Vec::new(), 0);
+    let mut rules = Vec::new();
+    let mut start = 0;
     for end in text.match_indices(',').map(|(index, _)| index).chain([text.len()]) {
         let rule = &text[start..end];
         match rule.parse::<AclRule>() {
@@ -97,7 +98,8 @@ pub(super) fn member(text: &str) -> Result<Member, String> {
         let (node, addresses) = text.split_once('=')?;
         let node = node.parse().ok()?;
         let mut addresses = addresses.split(',').map(str::to_owned);
-        let (peer_addr, http_addr) = (addresses.next()?, addresses.next()?);
+        let peer_addr = addresses.next()?;
+        let http_addr = addresses.next()?;
         let zk_addr = addresses.next();
 
         let all = [Some(&peer_addr), Some(&http_addr), zk_addr.as_ref()];

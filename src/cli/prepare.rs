@@ -111,8 +111,11 @@ fn settings(id: usize, name: &str, args: &PrepareArgs, (secret, founder): (&str,
     let quoted = |text: &str| Value::from(text).to_string();
     let path = |file: &str| quoted(&args.config_dir.join(file).display().to_string());
     let data_dir = quoted(&args.data_dir.display().to_string());
-    let (certificate, key, ca) = (path("node.crt"), path("node.key"), path("ca.crt"));
-    let (secret, founder) = (quoted(secret), quoted(founder));
+    let certificate = path("node.crt");
+    let key = path("node.key");
+    let ca = path("ca.crt");
+    let secret = quoted(secret);
+    let founder = quoted(founder);
 
     let interfaces = INTERFACES.iter().filter(|about| about.has_tls).map(|about| {
         let About { name, port, .. } = about;
@@ -180,7 +183,8 @@ fn host(name: &str) -> String {
 }
 
 fn next_steps(args: &PrepareArgs) -> String {
-    let (dir, config_dir) = (args.dir.display(), args.config_dir.display());
+    let dir = args.dir.display();
+    let config_dir = args.config_dir.display();
     let copies = args.nodes.iter().map(|node| {
         let name = &node.0[0];
         format!("  scp {dir}/{name}/* root@{}:{config_dir}/\n", host(name))

@@ -130,7 +130,9 @@ fn read(
     head_sender: oneshot::Sender<Head>,
     chunks: &mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> Result<(), CliError> {
-    let (mut reader, mut head_sender, mut is_wanted) = (Reader::default(), Some(head_sender), true);
+    let mut reader = Reader::default();
+    let mut head_sender = Some(head_sender);
+    let mut is_wanted = true;
     let result = each_piece(file, identity, |chunk| {
         for part in reader.push(&chunk)? {
             if let (Part::Head(head), Some(head_sender)) = (part, head_sender.take()) {

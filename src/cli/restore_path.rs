@@ -335,7 +335,8 @@ async fn send(
 /// Splits `items` into batches that stay within the count and size limits of a request.
 fn batches<T>(mut items: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         while let Some(item) = items.get(count).filter(|_| count < RESTORED_AT_ONCE_MAX) {
             bytes += size(item);
             if count > 0 && bytes > REQUEST_BYTES {

@@ -92,7 +92,8 @@ impl HeldSession {
 async fn renew(client: Client, token: String, timeout_ms: u64) {
     let interval = Duration::from_millis(timeout_ms / 3);
     let client = client.with_timeout(interval.max(Duration::from_secs(1)));
-    let (mut failures, mut next) = (0, interval);
+    let mut failures = 0;
+    let mut next = interval;
 
     loop {
         sleep(if failures == 0 { next } else { jittered(failures).min(interval) }).await;
@@ -108,7 +109,8 @@ async fn renew(client: Client, token: String, timeout_ms: u64) {
 }
 
 pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Result<(), CliError> {
-    let (client, output) = (&context.client, context.output);
+    let client = &context.client;
+    let output = context.output;
     match command {
         SessionCommand::Open { timeout_ms } => {
             let opened = client.open_session(*timeout_ms).await?;

@@ -96,9 +96,10 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
         explain::warn_no_match(request.services.as_deref().unwrap_or_default(), client.namespace());
     }
     context.output.result(&response, || {
-        let [removed, blocked] = match response.dry_run {
-            true => ["would remove", "would block by"],
-            false => ["removed", "blocked by"],
+        let [removed, blocked] = if response.dry_run {
+            ["would remove", "would block by"]
+        } else {
+            ["removed", "blocked by"]
         };
         let removed = response.removed.iter().map(|path| format!("{removed} {path}\n"));
         let blocked = response.tombstones.iter().map(|path| format!("{blocked} {path}\n"));

@@ -108,8 +108,8 @@ async fn list(context: &Context) -> Result<(), CliError> {
 
         // Always say how far back the list goes. Otherwise an empty list would suggest that nothing
         // was deleted.
-        let (table, since) =
-            (headed(heading, found.deletions.iter().map(row)), time(found.since_ms));
+        let table = headed(heading, found.deletions.iter().map(row));
+        let since = time(found.since_ms);
         let hint = "are not known here: `roost restore FILE --path PATH` restores from a backup";
         format!("{table}Deletions before {since} {hint}.\n")
     })

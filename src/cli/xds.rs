@@ -44,10 +44,8 @@ fn node(text: &str) -> Result<Node, String> {
     let (host, port) = parse_address(address.trim_end_matches('/'))
         .ok_or("expected a host and a port, such as 10.0.0.1:18000")?;
     let port = port.unwrap_or(ABOUT.port);
-    let address = match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
-    };
+    let address =
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     Ok(Node { address, is_secure })
 }
 
@@ -64,12 +62,10 @@ pub(super) fn execute(command: &XdsCommand, global: &GlobalArgs) -> Result<(), C
 
     let is_secure = nodes.iter().find_map(|node| node.is_secure);
     let is_secure = is_secure.unwrap_or(ca.is_some() || certificate.is_some());
-    let channel = match is_secure {
-        true => Channel::Secure {
-            ca: ca.as_deref(),
-            identity: certificate.as_deref().zip(key.as_deref()),
-        },
-        false => Channel::Plain,
+    let channel = if is_secure {
+        Channel::Secure { ca: ca.as_deref(), identity: certificate.as_deref().zip(key.as_deref()) }
+    } else {
+        Channel::Plain
     };
 
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();

@@ -73,7 +73,8 @@ impl FairLimit {
     /// Takes all but `left` units, to simulate many other addresses filling the pool.
     #[cfg(any(test, feature = "testing"))]
     pub fn all_but(&self, left: usize) -> Permit {
-        let (network, units) = (ClientNetwork::named("192.0.2.1"), self.max() - left);
+        let network = ClientNetwork::named("192.0.2.1");
+        let units = self.max() - left;
         let mut by_network = self.0.by_site.lock();
         assert_eq!(self.0.taken.swap(units, Relaxed), 0, "none is taken");
         by_network.insert(network, units);

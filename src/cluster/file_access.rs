@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn removes_world_access_but_keeps_deliberate_group_access() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, elsewhere) = (dir.path().join("store"), dir.path().join("elsewhere"));
+        let store = dir.path().join("store");
+        let elsewhere = dir.path().join("elsewhere");
         fs::create_dir_all(store.join("deep")).unwrap();
         let [open, group] = ["deep/open", "deep/group"].map(|name| store.join(name));
         for (file, before) in [(&open, 0o644), (&group, 0o640), (&elsewhere, 0o644)] {
@@ -146,7 +147,8 @@ mod tests {
     #[test]
     fn a_written_file_is_private_despite_a_leftover_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, left) = (dir.path().join("line"), dir.path().join("line.new"));
+        let path = dir.path().join("line");
+        let left = dir.path().join("line.new");
 
         for (round, line) in ["one", "two"].into_iter().enumerate() {
             fs::write(&left, "of a process that was killed").unwrap();

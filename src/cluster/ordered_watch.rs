@@ -136,7 +136,8 @@ mod tests {
         let woken = Arc::new(Mutex::new(Vec::new()));
         let waiting: Vec<_> = (0..50)
             .map(|index| {
-                let (mut receiver, woken) = (receiver.clone(), woken.clone());
+                let mut receiver = receiver.clone();
+                let woken = woken.clone();
                 tokio::spawn(async move {
                     receiver.changed().await.unwrap();
                     woken.lock().push(index);

@@ -289,9 +289,10 @@ impl Suspect {
     /// Returns a human-readable reason for holding a session. `answers` is whether its address
     /// responds to probes.
     pub fn reason(answers: bool) -> &'static str {
-        match answers {
-            true => "it is silent, but its port answers",
-            false => "too many instances of the service are silent at once",
+        if answers {
+            "it is silent, but its port answers"
+        } else {
+            "too many instances of the service are silent at once"
         }
     }
 }

@@ -289,7 +289,8 @@ impl Mirror {
                 return Err(MirrorError::Fatal(message.to_owned()));
             }
 
-            let (mut learned, rule) = (Learned::default(), WalkRule::default());
+            let mut learned = Learned::default();
+            let rule = WalkRule::default();
             // This walk never reads from the source, so pass the target for both sides.
             let sides = (&target, &target);
             let mut walk = Walk::new(self, sides, &mut record, &mut learned, rule);

@@ -87,7 +87,8 @@ impl Walk<'_> {
         roots: Vec<String>,
         predicate: impl Fn(&Copies, &str) -> bool,
     ) -> Result<Vec<(String, Head)>> {
-        let (mut found, mut level) = (Vec::new(), roots);
+        let mut found = Vec::new();
+        let mut level = roots;
         while !level.is_empty() {
             let paths = level.iter().map(|relative| self.place.target(relative)).collect();
             let heads = self.target.heads(paths).await?;
@@ -174,8 +175,8 @@ impl Walk<'_> {
                 let (Ok(Some(source)), Ok(Some(target))) = (source, target) else {
                     continue;
                 };
-                let (source_counter, target_counter) =
-                    (counter(&source.stat), counter(&target.stat));
+                let source_counter = counter(&source.stat);
+                let target_counter = counter(&target.stat);
                 if target.kind == ZnodeKind::Ephemeral || source_counter <= target_counter {
                     continue;
                 }

@@ -50,11 +50,15 @@ impl Walk<'_> {
     /// Copies the whole tree and then every change to the source, until a connection is lost.
     /// Changes are interleaved with full passes, so they never wait for a pass to finish.
     pub(super) async fn follow(&mut self) -> Result<Infallible> {
-        let (mirror, source, replaces) = (self.mirror, self.source, self.rule.replaces);
+        let mirror = self.mirror;
+        let source = self.source;
+        let replaces = self.rule.replaces;
         let Responder::Server(server) = &source.responder else { return Err(unexpected()) };
         let recheck_ms = u64::try_from(mirror.recheck.as_millis()).unwrap_or(u64::MAX);
-        let (mut next_pass_ms, mut changes) = (u64::MAX, Changes::default());
-        let (mut pass, mut is_first) = (Some(Pass::over_all()), true);
+        let mut next_pass_ms = u64::MAX;
+        let mut changes = Changes::default();
+        let mut pass = Some(Pass::over_all());
+        let mut is_first = true;
 
         loop {
             // After a sync, the events for all earlier changes have arrived.

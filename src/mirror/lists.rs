@@ -52,7 +52,8 @@ impl Walk<'_> {
 
     /// Reads the child names of each pair from both sides.
     async fn lists(&mut self, pairs: Vec<Pair>) -> Result<Vec<ListedChildren>> {
-        let (rule, place) = (self.rule, self.place);
+        let rule = self.rule;
+        let place = self.place;
         let is_service = |path: &str| rule.is_between_roosts && is_service(path);
 
         // Skip the request for znodes that have no children, unless it sets a watch or the znode is
@@ -89,7 +90,8 @@ impl Walk<'_> {
 
         // Between roost clusters, use the stored children of services instead of the displayed
         // ones.
-        let (mut originals, mut copies) = (Vec::new(), Vec::new());
+        let mut originals = Vec::new();
+        let mut copies = Vec::new();
         for (pair, in_source, in_target) in &mut lists {
             let relative = &pair.visit.relative;
             originals.push((place.source(relative), in_source));

@@ -98,13 +98,16 @@ fn instances(services: &[Value]) -> Instances {
 fn fields_of((service, instance): &MirroredName) -> Vec<(&'static str, String)> {
     let mut parts = instance.splitn(3, '#').map(str::to_owned);
     let mut part = || parts.next().unwrap_or_default();
-    let (port, ip, cluster) = (part(), part(), part());
+    let port = part();
+    let ip = part();
+    let cluster = part();
     vec![("serviceName", service.clone()), ("ip", ip), ("port", port), ("clusterName", cluster)]
 }
 
 fn listed(service: &str, host: &Map<String, Value>) -> Option<(MirroredName, MirroredInstance)> {
     let text = |name: &str| Some(host.get(name)?.as_str()?.to_owned());
-    let (ip, port) = (text("ip")?, host.get("port")?.as_u64()?);
+    let ip = text("ip")?;
+    let port = host.get("port")?.as_u64()?;
     let cluster = text("clusterName").unwrap_or_default();
     let name = (service.to_owned(), format!("{port}#{ip}#{cluster}"));
 

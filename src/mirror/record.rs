@@ -104,7 +104,8 @@ impl MirrorRecord {
 
     /// Creates the record in the target, before the first copy.
     pub(super) async fn create(target: &Connection, mirror: &Mirror) -> Result<MirrorRecord> {
-        let (record, place) = (MirrorRecord::new(mirror), &mirror.place);
+        let record = MirrorRecord::new(mirror);
+        let place = &mirror.place;
         let from = match &mirror.from {
             MirrorSource::Servers(side) => side.addresses.join(","),
             MirrorSource::Files(_) => "files".to_owned(),
@@ -126,7 +127,8 @@ impl MirrorRecord {
     }
 
     fn refused(&self, code: i32) -> MirrorError {
-        let (path, message) = (&self.path, reason(code));
+        let path = &self.path;
+        let message = reason(code);
         MirrorError::Fatal(format!(
             "the target does not let the mirror keep its record at {path}: {message}: {ASK_TARGET}"
         ))
@@ -149,7 +151,8 @@ impl MirrorRecord {
             }
 
             let requests = changed.iter().map(|(index, bytes)| {
-                let (path, data) = (self.bucket(*index), Some(Data::new(bytes)));
+                let path = self.bucket(*index);
+                let data = Some(Data::new(bytes));
                 if self.stored[*index] {
                     Request::Write(WriteOp::SetData(SetData { path, data, version: -1 }))
                 } else {

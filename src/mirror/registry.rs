@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn if_most_originals_vanish_at_once_their_copies_stay_for_a_while() {
         let mut guard = Doubt::default();
-        let (from, to) = (Instances::new(), Instances::from([copy("a", "x"), copy("b", "x")]));
+        let from = Instances::new();
+        let to = Instances::from([copy("a", "x"), copy("b", "x")]);
         let both = [name("a"), name("b")];
         for now_ms in [1_000, DOUBT_MS] {
             let plan = Plan::new(&from, &to, &mut guard, now_ms);

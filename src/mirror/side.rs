@@ -114,7 +114,8 @@ impl Side {
         }
 
         for credentials in &self.credentials {
-            let (scheme, auth) = ("digest".to_owned(), Some(Data::new(credentials.as_bytes())));
+            let scheme = "digest".to_owned();
+            let auth = Some(Data::new(credentials.as_bytes()));
             let auth = Request::Auth(Auth { kind: 0, scheme, auth });
             let (_, response) = connection.ask(&auth).await.map_err(not_opened)?;
             if response.is_err() {
@@ -184,7 +185,8 @@ impl Connection {
     /// Returns a connection that serves reads from `contents`, as the server that wrote the files
     /// would have.
     pub(super) fn to_files(contents: Arc<Contents>) -> Connection {
-        let (name, responder) = ("the files".to_owned(), Responder::Files(contents));
+        let name = "the files".to_owned();
+        let responder = Responder::Files(contents);
         Connection { name, version: Version(3, 4, 0), is_roost: false, responder }
     }
 

@@ -210,7 +210,8 @@ impl<'a> Walk<'a> {
             some_of(in_target, async |paths| self.target.heads(paths).await)
         )?;
 
-        let (mut pairs, mut gone) = (Vec::new(), Vec::new());
+        let mut pairs = Vec::new();
+        let mut gone = Vec::new();
         for ((visit, source), target) in batch.into_iter().zip(sources).zip(targets) {
             match (source, target) {
                 (Ok(None), _) => gone.push(visit.relative),
@@ -229,7 +230,9 @@ impl<'a> Walk<'a> {
 
         // Compare the data in chunks, to bound memory use.
         let mut next = Vec::new();
-        let (mut settled, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut settled = Vec::new();
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         for pair in pairs {
             let data_length = u64::from(pair.source.stat.data_length);
             if bytes + data_length > DATA_BYTES_MAX && !chunk.is_empty() {
@@ -273,7 +276,8 @@ impl<'a> Walk<'a> {
             some_of(comparable.collect(), async |paths| self.target.data(paths, false).await)
         )?;
 
-        let (mut planned, mut settled) = (Vec::new(), Vec::new());
+        let mut planned = Vec::new();
+        let mut settled = Vec::new();
         for ((pair, original), copy) in pairs.into_iter().zip(originals).zip(copies) {
             let original = match original {
                 Ok(Some(original)) => original,
@@ -406,9 +410,10 @@ impl<'a> Walk<'a> {
                 self.differs(&visit.relative, "the target does not have it".to_owned());
                 return Vec::new();
             }
-            let kind = match self.learned.has_only_plain {
-                true => ZnodeKind::Persistent,
-                false => self.kind(source.kind, &visit.relative),
+            let kind = if self.learned.has_only_plain {
+                ZnodeKind::Persistent
+            } else {
+                self.kind(source.kind, &visit.relative)
             };
             return vec![create(path, original, wanted.acl, kind)];
         };
@@ -419,7 +424,8 @@ impl<'a> Walk<'a> {
                 self.differs(&visit.relative, "the access control lists differ".to_owned());
             }
             // Set the ACL first, so that the new data is never readable under the old ACL.
-            let (path, acl) = (path.clone(), wanted.acl);
+            let path = path.clone();
+            let acl = wanted.acl;
             requests.push(Request::SetAcl(SetAcl { path, acl, version: -1 }));
         }
 
@@ -478,7 +484,8 @@ impl<'a> Walk<'a> {
     /// Handles a rejected write. Returns a visit to retry, or records a permanent difference and
     /// returns `None`.
     fn refused(&mut self, pair: &Pair, code: i32) -> Option<Visit> {
-        let (relative, retry) = (&pair.visit.relative, pair.visit.again());
+        let relative = &pair.visit.relative;
+        let retry = pair.visit.again();
         if pair.target.is_none() {
             // The copy was not created, so a znode that appears at this path later is not a copy.
             self.record.known.remove(relative);

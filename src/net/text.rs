@@ -40,7 +40,8 @@ mod tests {
         let utf16 = |unit: fn(u16) -> [u8; 2]| {
             "\u{feff}ann:größe".encode_utf16().flat_map(unit).collect::<Vec<u8>>()
         };
-        let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
+        let little = utf16(u16::to_le_bytes);
+        let big = utf16(u16::to_be_bytes);
 
         for bytes in ["ann:größe".as_bytes(), "\u{feff}ann:größe".as_bytes(), &little, &big] {
             assert_eq!(decode(bytes).unwrap(), "ann:größe");

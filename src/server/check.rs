@@ -159,7 +159,8 @@ mod tests {
 
         assert!(check(&file).is_ok(), "its addresses are not known yet");
         for (host, is_valid) in [("roost-1", true), ("roost-2", false)] {
-            let (peer_addr, http_addr) = ("elsewhere:1".to_owned(), format!("{host}:2"));
+            let peer_addr = "elsewhere:1".to_owned();
+            let http_addr = format!("{host}:2");
             let own = Member { node: 1, peer_addr, http_addr, zk_addr: None };
             file_access::write(&member, &serde_json::to_string(&own).unwrap()).unwrap();
             let checked = check(&file);
@@ -171,8 +172,8 @@ mod tests {
     #[test]
     fn every_port_and_the_directory_are_checked() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, taken) =
-            (dir.path().join("node.toml"), TcpListener::bind("127.0.0.1:0").unwrap());
+        let file = dir.path().join("node.toml");
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = taken.local_addr().unwrap();
         let checked = |data_dir: &str, extra_config: &str| {
             let text = format!(

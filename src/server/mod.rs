@@ -109,7 +109,8 @@ pub async fn run(
     // tasks queue up, and consensus must not wait behind them.
     let cores = available_parallelism().map_or(1, usize::from);
     let threads = Threads::start("node", (cores / 2).clamp(1, NODE_THREADS_MAX))?;
-    let (listen_net, address) = (net.clone(), peer_addr.clone());
+    let listen_net = net.clone();
+    let address = peer_addr.clone();
     let acceptor = on(&threads, async move { listen_net.listen(&address).await })
         .await
         .map_err(|err| format!("peer.listen: cannot listen on {peer_addr}: {err}"))?;

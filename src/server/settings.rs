@@ -66,8 +66,8 @@ mod tests {
             );
             shared(&Config::parse(&text).unwrap()).remove("access.super_digest")
         };
-        let (digest_a, digest_b) =
-            ("super:D/InIHSb7yEEbrWz8b9l71RjZJU=", "super:2jmj7l5rSw0yVb/vlWAYkK/YBwk=");
+        let digest_a = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
+        let digest_b = "super:2jmj7l5rSw0yVb/vlWAYkK/YBwk=";
 
         let shown = config(digest_a, "").unwrap();
         assert!(shown.starts_with("set (") && !shown.contains("D/In"), "{shown}");

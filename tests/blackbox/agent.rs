@@ -77,7 +77,8 @@ async fn a_command_is_deregistered_before_it_gets_sigterm() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let dir = cluster.dir.path();
-    let (got_signal, may_exit) = (dir.join("asked"), dir.join("end"));
+    let got_signal = dir.join("asked");
+    let may_exit = dir.join("end");
 
     // The server records the signal but keeps running, as if it were finishing its requests.
     let server = format!(
@@ -103,7 +104,9 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let dir = cluster.dir.path().to_owned();
-    let (template, output, count) = (dir.join("web.j2"), dir.join("web.conf"), dir.join("count"));
+    let template = dir.join("web.j2");
+    let output = dir.join("web.conf");
+    let count = dir.join("count");
     fs::write(&template, "{% for p in service('web') %}\n{{ p.addr }}\n{% endfor %}\n").unwrap();
 
     let session = client.open_session(60_000).await.unwrap();
@@ -187,7 +190,9 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
 async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
     let cluster = Cluster::start(1).await;
     let dir = cluster.dir.path();
-    let (template, output, count) = (dir.join("t.j2"), dir.join("out"), dir.join("count"));
+    let template = dir.join("t.j2");
+    let output = dir.join("out");
+    let count = dir.join("count");
     fs::write(&template, "{% for p in service('web') %}\n{{ p.addr }}\n{% endfor %}\n").unwrap();
 
     let register = Registration::new("10.0.0.1", 80);
@@ -197,7 +202,8 @@ async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
 
     let executions = || fs::read_to_string(&count).unwrap_or_default().lines().count();
     let reload = format!("echo x >> {0}; test $(wc -l < {0}) -ge 2", count.display());
-    let (template, file) = (template.display().to_string(), output.display().to_string());
+    let template = template.display().to_string();
+    let file = output.display().to_string();
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms", "--exec", &reload];
     let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
     eventually("the second execution", async || (executions() == 2).then_some(())).await;
@@ -212,7 +218,8 @@ async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
 async fn a_template_with_all_services_picks_up_new_ones() {
     let cluster = Cluster::start(1).await;
     let dir = cluster.dir.path();
-    let (template, output) = (dir.join("t.j2"), dir.join("out"));
+    let template = dir.join("t.j2");
+    let output = dir.join("out");
     let all = "{% for name in services() %}{{ name }}={{ service(name)[0].addr }} {% endfor %}";
     fs::write(&template, all).unwrap();
 
@@ -220,7 +227,8 @@ async fn a_template_with_all_services_picks_up_new_ones() {
     let owner = cluster.client_from(0).with_session(&session.token);
     owner.register("a", &Registration::new("10.0.0.1", 80)).await.unwrap();
 
-    let (template, file) = (template.display().to_string(), output.display().to_string());
+    let template = template.display().to_string();
+    let file = output.display().to_string();
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms"];
     let _process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
     let wait_for_output = async |expected: &str| {
@@ -240,8 +248,8 @@ async fn an_invalid_template_is_rejected_with_its_line_number() {
     let dir = tempfile::tempdir().unwrap();
     let template = dir.path().join("bad.j2");
     fs::write(&template, "line one\n{% for %}\n").unwrap();
-    let (template, output) =
-        (template.display().to_string(), dir.path().join("out").display().to_string());
+    let template = template.display().to_string();
+    let output = dir.path().join("out").display().to_string();
 
     let result = roost("127.0.0.1:1", &["render", &template, "-o", &output, "--once"]).await;
     assert!(result.code == 1 && result.err.contains("bad.j2:2"), "{result:?}");

@@ -40,11 +40,13 @@ async fn provide(task: &str) {
     else {
         panic!("{task}")
     };
-    let (port, timeout_s) = (port.parse::<u16>().unwrap(), timeout_s.parse::<u64>().unwrap());
+    let port = port.parse::<u16>().unwrap();
+    let timeout_s = timeout_s.parse::<u64>().unwrap();
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
 
     let client = reqwest::Client::new();
-    let (mut registrar, mut connection) = (None, None);
+    let mut registrar = None;
+    let mut connection = None;
     match *protocol {
         "sdk" => {
             let host = "127.0.0.1".to_owned();

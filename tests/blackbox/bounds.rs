@@ -144,7 +144,8 @@ async fn unread_responses_use_limited_memory_and_identical_ones_share_it() {
         (fixture.port("consul"), "/v1/health/service/big?filter=Service.Port!=1", SILENT_WITH_ONE),
         (fixture.port("nacos"), nacos, SILENT),
     ] {
-        let (mut stalled, mut rejected) = (Vec::new(), 0);
+        let mut stalled = Vec::new();
+        let mut rejected = 0;
         for number in 0..count {
             // Nacos echoes the cluster names, so each of these requests gets a different response.
             let path = if path == nacos { format!("{path}{number}") } else { path.to_owned() };
@@ -163,7 +164,8 @@ async fn unread_responses_use_limited_memory_and_identical_ones_share_it() {
         fixture.look_up().await;
         assert!(stalled.len() > 5, "{path}: {}", stalled.len());
         let unread = fixture.metric("roost_unread_bytes").await as usize;
-        let (response_bytes, is_distinct) = (INSTANCES * INSTANCE_BYTES, path == nacos);
+        let response_bytes = INSTANCES * INSTANCE_BYTES;
+        let is_distinct = path == nacos;
         // A change in the cluster produces a new response, so a few copies are allowed.
         let is_shared = unread < stalled.len() * response_bytes / 2;
         assert!(unread > response_bytes && is_shared != is_distinct, "{path}: {unread} bytes");
@@ -271,7 +273,8 @@ async fn a_repeated_service_name_appears_once_in_the_response() {
         fixture.beside.get(url).send().await.unwrap().bytes().await.unwrap().len()
     };
 
-    let (once, often) = (response_len("big").await, response_len(&["big"; 300].join(",")).await);
+    let once = response_len("big").await;
+    let often = response_len(&["big"; 300].join(",")).await;
     assert!(once > INSTANCES * INSTANCE_BYTES);
     assert_eq!(once, often);
     fixture.look_up().await;
@@ -280,7 +283,8 @@ async fn a_repeated_service_name_appears_once_in_the_response() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_response_does_not_echo_a_long_value() {
     let fixture = Bed::new(None).await;
-    let (http, long) = (fixture.node().endpoint(), "x".repeat(200_000));
+    let http = fixture.node().endpoint();
+    let long = "x".repeat(200_000);
     let [eureka, consul, nacos] = ["eureka", "consul", "nacos"].map(|name| fixture.port(name));
 
     for (method, url, body) in [
@@ -308,10 +312,11 @@ async fn an_error_response_does_not_echo_a_long_value() {
         let request = fixture.beside.request(method.parse().unwrap(), &url).body(body);
         let request = request.header(
             "content-type",
-            match url.contains("nacos") {
-                true => "application/x-www-form-urlencoded",
-                false => "application/json",
-            },
+            if url.contains("nacos") {
+"application/x-www-form-urlencoded"
+} else {
+"application/json"
+},
         );
 
         let response = request.send().await.unwrap();

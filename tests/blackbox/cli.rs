@@ -42,8 +42,8 @@ async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
     cluster.nodes[down].kill9();
     let status = shell.json("status").await;
     for (index, node) in status["nodes"].as_array().unwrap().iter().enumerate() {
-        let (is_unreachable, is_known) =
-            (node["code"] == "unreachable", node["digest"].is_string());
+        let is_unreachable = node["code"] == "unreachable";
+        let is_known = node["digest"].is_string();
         assert_eq!((is_unreachable, is_known), (index == down, index != down), "{status}");
     }
     let table = shell.ok("status").await;
@@ -127,7 +127,8 @@ async fn znodes(shell: &Shell) {
 
 async fn sessions(shell: &Shell) {
     let opened = shell.json("session open --timeout-ms 60000").await;
-    let (session, token) = (opened["session"].as_str().unwrap(), opened["token"].as_str().unwrap());
+    let session = opened["session"].as_str().unwrap();
+    let token = opened["token"].as_str().unwrap();
     shell.ok(&format!("create -e --session {token} /mine x")).await;
     let stat = shell.json("stat /mine").await;
     assert_eq!(stat["ephemeral_owner"], session);
@@ -249,7 +250,8 @@ async fn lines(cluster: &Cluster) {
     let output = child.wait_with_output().await.unwrap();
 
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert!(output.status.success(), "{out}\n{err}");
     for expected in ["Created /typed\n", "two words\n", "\"data\":\"two words\""] {
         assert!(out.contains(expected), "{expected:?} is not in: {out}");
@@ -278,7 +280,8 @@ async fn a_node_joins_becomes_a_voter_and_leaves() {
     let mut second = Node::new(2, cluster.dir.path(), &cluster.ports);
     second.spawn();
     second.up().await;
-    let (peer, http) = (second.peer, second.endpoint());
+    let peer = second.peer;
+    let http = second.endpoint();
     let join = format!("join --node 2 --peer 127.0.0.1:{peer} --http {http}");
     assert_eq!(shell.ok(&join).await, "node 2 is a voter\n");
     cluster.nodes.push(second);
@@ -312,7 +315,8 @@ async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
     second.up().await;
 
     let first = cluster.nodes[0].endpoint();
-    let (peer, http) = (format!("127.0.0.1:{}", second.peer), second.endpoint());
+    let peer = format!("127.0.0.1:{}", second.peer);
+    let http = second.endpoint();
     let unused_addr = format!("127.0.0.1:{}", cluster.ports.get(9));
     let [new_http, new_peer] = [10, 11].map(|index| cluster.ports.get(index));
     let join = |http: &str, extra_args: &str| {
@@ -370,7 +374,8 @@ async fn a_node_without_a_cluster_says_so() {
         let request = reqwest::Client::new().post(node.url(url)).body(body);
         let response = request.send().await.unwrap();
         let retry_after = response.headers().contains_key("retry-after");
-        let (status, text) = (response.status(), response.text().await.unwrap());
+        let status = response.status();
+        let text = response.text().await.unwrap();
         assert!(status == 503 && retry_after && text.contains("not_initialized"), "{url}: {text}");
     }
     node.stop().await;

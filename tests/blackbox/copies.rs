@@ -86,7 +86,8 @@ async fn a_copy_of_a_running_node_exits_and_the_cluster_survives_its_leader() {
     write(&cluster, "/before").await;
     let leader = cluster.leader().await;
     let copied = (leader + 1) % 3;
-    let (id, peer) = (cluster.nodes[copied].id, cluster.nodes[copied].peer);
+    let id = cluster.nodes[copied].id;
+    let peer = cluster.nodes[copied].peer;
 
     let mut old = planned(&cluster, copied, "old");
     copy_running(&mut cluster.nodes[copied], &old.data_dir()).await;
@@ -127,7 +128,8 @@ async fn a_copy_of_a_running_node_exits_and_the_cluster_survives_its_leader() {
 async fn a_node_that_was_replaced_by_its_copy_does_not_return() {
     let mut cluster = Cluster::start(3).await;
     write(&cluster, "/before").await;
-    let (original, moved) = (cluster.nodes[1].data_dir(), cluster.dir.path().join("moved"));
+    let original = cluster.nodes[1].data_dir();
+    let moved = cluster.dir.path().join("moved");
     cluster.nodes[1].stop().await;
     copy(&original, &moved);
 

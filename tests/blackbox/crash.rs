@@ -114,7 +114,8 @@ async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
         .map(|child| format!("/crash/seq/{}", child.name))
         .collect();
 
-    let (mut assigned, mut unknown) = (BTreeSet::new(), 0);
+    let mut assigned = BTreeSet::new();
+    let mut unknown = 0;
     for (index, ledger) in ledgers.iter().enumerate() {
         let path = format!("/crash/w{index}");
         let own = client.children(&path, true, true, ReadOptions::Linearizable).await.unwrap();

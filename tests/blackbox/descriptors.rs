@@ -96,7 +96,8 @@ async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     let full = &cluster.nodes[0];
     let server = server(&cluster, 0);
 
-    let (mut clients, hello) = (Vec::new(), ConnectRequest::new(SESSION_MS));
+    let mut clients = Vec::new();
+    let hello = ConnectRequest::new(SESSION_MS);
     while let Some(client) = greet(server, &hello).await {
         clients.push(client);
         assert!(clients.len() < OPEN_FILES as usize, "some have to be kept");

@@ -80,7 +80,8 @@ impl Dev {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ephemeral_dev_cluster_exits_with_status_0_and_leaves_nothing() {
-    let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(&ports, dir.path(), &["--ephemeral"]).await;
     dev.client.create(&Create { path: "/x".into(), ..Create::default() }).await.unwrap();
     assert_eq!(dev.client.cluster().await.unwrap().members.len(), usize::from(NODES));
@@ -106,7 +107,8 @@ async fn an_ephemeral_dev_cluster_exits_with_status_0_and_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it_exits() {
-    let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
     let create = Create { path: "/kept".into(), data: b"1".to_vec(), ..Create::default() };
     dev.client.create(&create).await.unwrap();

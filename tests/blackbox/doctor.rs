@@ -37,8 +37,8 @@ async fn problems_are_reported_with_their_nodes_and_services() {
         let log = log_in(cluster.dir.path(), &format!("{name}.log"));
         Process::roost(&args, &cluster.endpoints(), &log)
     };
-    let (mut killed, mut ended) =
-        (start_provider("killed", "127.0.0.1:9001"), start_provider("ended", "127.0.0.1:9002"));
+    let mut killed = start_provider("killed", "127.0.0.1:9001");
+    let mut ended = start_provider("ended", "127.0.0.1:9002");
     let client = cluster.client_from(0);
     for name in ["killed", "ended"] {
         eventually("the provider", async || {

@@ -77,7 +77,8 @@ async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
         consumers.push(tokio::spawn(async move {
             let pool = ServicePool::new(&subscription, "web", PoolOptions::default());
             let pool = pool.with_attempts(1).with_timeout(PATIENCE);
-            let (mut calls, mut failed) = (0u64, Vec::new());
+            let mut calls = 0u64;
+            let mut failed = Vec::new();
             while !done.load(Ordering::Relaxed) {
                 let called = pool.request(|picked| async move {
                     let mut stream = TcpStream::connect(picked.addr()).await?;

@@ -31,14 +31,17 @@ async fn send(method: &str, url: String, body: Value) {
 /// Registers an instance through each protocol, and then deregisters all of them.
 async fn register_and_end(ports: &Ports) {
     let url_of = |listener| format!("http://127.0.0.1:{}", port(ports, listener));
-    let (consul, etcd, eureka, nacos) =
-        (url_of("consul"), url_of("etcd"), url_of("eureka"), url_of("nacos"));
+    let consul = url_of("consul");
+    let etcd = url_of("etcd");
+    let eureka = url_of("eureka");
+    let nacos = url_of("nacos");
 
     let service = json!({"Name": "by-consul", "ID": "c", "Address": "127.0.0.1", "Port": 1});
     send("PUT", format!("{consul}/v1/agent/service/register"), service).await;
 
     let encode = |text: &str| BASE64_STANDARD.encode(text);
-    let (key, value) = (encode("by-etcd/1"), encode(r#"{"Op":0,"Addr":"127.0.0.1:1"}"#));
+    let key = encode("by-etcd/1");
+    let value = encode(r#"{"Op":0,"Addr":"127.0.0.1:1"}"#);
     send("POST", format!("{etcd}/v3/lease/grant"), json!({"TTL": 600, "ID": 7})).await;
     let put = json!({"key": &key, "value": value, "lease": 7});
     send("POST", format!("{etcd}/v3/kv/put"), put).await;

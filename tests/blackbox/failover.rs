@@ -55,7 +55,8 @@ impl Counter {
             let body = expect(request.send().await.unwrap(), StatusCode::CREATED).await;
             body["path"].as_str().unwrap().to_owned()
         };
-        let (first, second) = (send().await, send().await);
+        let first = send().await;
+        let second = send().await;
         assert_eq!(first, second);
         self.given.push(first);
 
@@ -67,7 +68,8 @@ impl Counter {
 }
 
 async fn expect(response: Response, status: StatusCode) -> Value {
-    let (found, url) = (response.status(), response.url().clone());
+    let found = response.status();
+    let url = response.url().clone();
     let text = response.text().await.unwrap();
     assert_eq!(found, status, "{url}: {text}");
     serde_json::from_str(&text).unwrap()

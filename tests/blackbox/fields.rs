@@ -40,7 +40,8 @@ async fn each_api_shows_every_field_that_its_protocol_has() {
         node.more = listen.collect();
     };
     let cluster = Cluster::planned(1..=1, with_all).await;
-    let (http, client) = (cluster.nodes[0].endpoint(), Client::new());
+    let http = cluster.nodes[0].endpoint();
+    let client = Client::new();
 
     // Every field is listed explicitly, so that a new one must be given a value here.
     let registration = Registration {

@@ -318,7 +318,8 @@ impl Node {
     /// Starts the node without waiting for it.
     pub(crate) fn spawn(&mut self) {
         let config = self.write_config(&self.config());
-        let (args, log) = (["serve", "--config", &config], self.dir.join("log"));
+        let args = ["serve", "--config", &config];
+        let log = self.dir.join("log");
 
         let mut limits = Vec::new();
         if let Some(limit) = self.open_files {

@@ -222,7 +222,8 @@ impl Drill {
 
     async fn while_all_run(&mut self) {
         let (leader, next, _) = self.roles().await;
-        let (leader, next) = (self.id(leader), self.id(next));
+        let leader = self.id(leader);
+        let next = self.id(next);
 
         // Commands that name an unknown or unreachable node are rejected.
         for verb in ["leave --node", "promote --node", "transfer --to"] {
@@ -242,7 +243,8 @@ impl Drill {
 
         // Add a learner, promote it, and remove it again.
         let node = self.newcomer().await;
-        let (id, join) = (node.id, join(&node));
+        let id = node.id;
+        let join = join(&node);
         self.ok(&format!("{join} --learner")).await;
         self.refused(&format!("transfer --to {id}"), &["not a voter", "leads"]).await;
         for _ in 0..2 {
@@ -260,9 +262,10 @@ impl Drill {
     /// One node is unreachable, because its process is either dead or stopped.
     async fn while_one_is_away(&mut self, is_dead: bool) {
         let (leader, other, away) = self.roles().await;
-        match is_dead {
-            true => self.cluster.nodes[away].kill9(),
-            false => self.cluster.nodes[away].process().signal(Signal::SIGSTOP),
+        if is_dead {
+            self.cluster.nodes[away].kill9()
+        } else {
+            self.cluster.nodes[away].process().signal(Signal::SIGSTOP)
         }
 
         // A stopped process accepts connections but never responds, so send the commands to the
@@ -270,7 +273,9 @@ impl Drill {
         let reachable = [leader, other].map(|index| self.cluster.nodes[index].endpoint()).join(",");
         let all_endpoints = std::mem::replace(&mut self.shell.endpoints, reachable);
 
-        let (leader, other, gone) = (self.id(leader), self.id(other), self.id(away));
+        let leader = self.id(leader);
+        let other = self.id(other);
+        let gone = self.id(away);
         let not_answering = format!("node {gone} does not answer");
         for node in [leader, other] {
             self.refused(&format!("leave --node {node}"), &["would stop", &not_answering]).await;
@@ -353,7 +358,10 @@ impl Drill {
 }
 
 fn join(node: &Node) -> String {
-    let (id, peer, http, zk) = (node.id, node.peer, node.endpoint(), server(node));
+    let id = node.id;
+    let peer = node.peer;
+    let http = node.endpoint();
+    let zk = server(node);
     format!("join --node {id} --peer 127.0.0.1:{peer} --http {http} --zk 127.0.0.1:{zk}")
 }
 

@@ -60,9 +60,11 @@ async fn until(client: &Client, path: &str, should_exist: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mirror_keeps_the_target_in_sync() {
-    let (source, mut target) = (cluster().await, cluster().await);
+    let source = cluster().await;
+    let mut target = cluster().await;
     let sides = format!("--from {} --to {}", zk(&source), zk(&target));
-    let (from, to) = (source.client_from(0), target.client_from(0));
+    let from = source.client_from(0);
+    let to = target.client_from(0);
     create(&from, "/app/old", Mode::Persistent).await;
 
     let log = log_in(target.dir.path(), "mirror");
@@ -132,9 +134,12 @@ async fn a_mirror_keeps_the_target_in_sync() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_impossible_copy_is_rejected_and_changes_nothing() {
-    let (source, target) = (cluster().await, cluster().await);
-    let (a, b) = (zk(&source), zk(&target));
-    let (from, to) = (source.client_from(0), target.client_from(0));
+    let source = cluster().await;
+    let target = cluster().await;
+    let a = zk(&source);
+    let b = zk(&target);
+    let from = source.client_from(0);
+    let to = target.client_from(0);
     create(&from, "/a/b", Mode::Persistent).await;
     create(&to, "/a/c", Mode::Persistent).await;
 
@@ -236,7 +241,8 @@ async fn old_version_of(server: String) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_source_without_recursive_watches_is_mirrored() {
     let cluster = cluster().await;
-    let (client, old) = (cluster.client_from(0), old_version_of(zk(&cluster)).await);
+    let client = cluster.client_from(0);
+    let old = old_version_of(zk(&cluster)).await;
     create(&client, "/a/x", Mode::Persistent).await;
     let log = log_in(cluster.dir.path(), "mirror");
     let line = format!("mirror --from {old} --to {} --path /a --as /b --follow", zk(&cluster));
@@ -300,7 +306,8 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     }
 
     let cluster = cluster().await;
-    let (address, client) = (zk(&cluster), cluster.client_from(0));
+    let address = zk(&cluster);
+    let client = cluster.client_from(0);
     let dir = cluster.dir.path().join("zookeeper");
     let mut zookeeper = ZooKeeperServer::start(&dir, cluster.ports.get(10));
 

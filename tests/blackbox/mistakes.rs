@@ -43,7 +43,8 @@ fn install(node_dir: &Path, certs: &str, name: &str) {
 fn secured(node: &mut Node, ports: &Ports, certs: &str) {
     fs::create_dir_all(&node.dir).unwrap();
     install(&node.dir, certs, "127.0.0.1");
-    let (dir, port) = (node.dir.display(), zk_port(node.id, ports));
+    let dir = node.dir.display();
+    let port = zk_port(node.id, ports);
     node.more = format!(
         "[tls]\ncertificate = \"{dir}/node.crt\"\nkey = \"{dir}/node.key\"\n[zk]\nlisten = \"127.0.0.1:{port}\"\n"
     );

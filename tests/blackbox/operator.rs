@@ -133,7 +133,8 @@ async fn taken_out(shell: &Shell, token: &str) {
     matches_nothing(shell, &format!("{by_label} --dry-run")).await;
 
     let opened = shell.json("session open --timeout-ms 600000").await;
-    let (session, token) = (opened["session"].as_str().unwrap(), opened["token"].as_str().unwrap());
+    let session = opened["session"].as_str().unwrap();
+    let token = opened["token"].as_str().unwrap();
     let register = |port| format!("service register web --addr 10.0.0.8:{port} --session {token}");
     shell.ok(&register(1)).await;
     shell.ok(&register(2)).await;

@@ -66,8 +66,8 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
     let pending: Vec<_> = held
         .iter()
         .map(|(client, session)| {
-            let (client, token) =
-                (client.with_timeout(Duration::from_secs(40)), session.token.clone());
+            let client = client.with_timeout(Duration::from_secs(40));
+            let token = session.token.clone();
             tokio::spawn(async move { client.renew_session(&token).await })
         })
         .collect();
@@ -103,7 +103,8 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
     let mut cluster = Cluster::start(3).await;
-    let (mut sessions, mut keepers) = (Vec::new(), Vec::new());
+    let mut sessions = Vec::new();
+    let mut keepers = Vec::new();
     for index in 0..9 {
         let client = cluster.nodes[index % 3].client();
         let session = open(&client, &format!("/e{index}"), TIMEOUT_MS).await;
@@ -128,8 +129,8 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
     let renewals: Vec<_> = sessions
         .iter()
         .map(|(session, client)| {
-            let (client, token) =
-                (client.with_timeout(Duration::from_secs(40)), session.token.clone());
+            let client = client.with_timeout(Duration::from_secs(40));
+            let token = session.token.clone();
             tokio::spawn(async move { client.renew_session(&token).await })
         })
         .collect();

@@ -24,12 +24,14 @@ fn text(bytes: &[u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prepared_cluster_is_never_open() {
-    let (parent, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let parent = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let dir = parent.path().join("cluster");
     let names = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
 
     let prepare = || {
-        let (dir_arg, names) = (dir.display().to_string(), names.iter());
+        let dir_arg = dir.display().to_string();
+        let names = names.iter();
         Command::new(ROOST).args(["prepare", "--dir", &dir_arg]).args(names).output().unwrap()
     };
     let prepared = prepare();
@@ -50,7 +52,8 @@ async fn a_prepared_cluster_is_never_open() {
     fs::write(&env, with_test_ports(&fs::read_to_string(&env).unwrap())).unwrap();
     let data_of = |name: &str| parent.path().join(format!("data-{name}"));
     for name in names {
-        let (files, data) = (dir.join(name), data_of(name));
+        let files = dir.join(name);
+        let data = data_of(name);
         let config = files.join("node.toml");
         let text = with_test_ports(&fs::read_to_string(&config).unwrap()).replace("0.0.0.0", name);
         let text = text.replace("/etc/roost", &files.display().to_string());

@@ -9,7 +9,8 @@ use crate::harness::{Cluster, Node, Ports, roost};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_configuration_error_is_reported_in_one_line() {
-    let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
     let node = Node::new(1, dir.path(), &ports);
     let good = node.config();
 
@@ -39,7 +40,8 @@ async fn a_configuration_error_is_reported_in_one_line() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_in_use_is_reported_and_the_data_directory_is_untouched() {
-    let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
     let node = Node::new(1, dir.path(), &ports);
     let zk = ports.get(2);
     let config = node.config() + &format!("[zk]\nlisten = \"127.0.0.1:{zk}\"\n");
@@ -63,7 +65,8 @@ async fn foreign_nodes_are_rejected_with_a_reason_and_change_nothing() {
     let before = [ours.agree().await, theirs.agree().await].map(|state| state.digest);
 
     // Join a node that belongs to another cluster.
-    let (peer, http) = (theirs.nodes[0].peer, theirs.nodes[0].endpoint());
+    let peer = theirs.nodes[0].peer;
+    let http = theirs.nodes[0].endpoint();
     let join = join(2, peer, &http);
     let args: Vec<&str> = join.iter().map(String::as_str).collect();
     let output = roost(&ours.endpoints(), &args).await;

@@ -99,7 +99,9 @@ async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
 
         let znode = shown(&http, node, "znodes", path).await;
         let acl = &shown(&http, node, "acl", path).await["acl"];
-        let (data, encoding, stat) = (&znode["data"], &znode["encoding"], &znode["stat"]);
+        let data = &znode["data"];
+        let encoding = &znode["encoding"];
+        let stat = &znode["stat"];
         let found = json!({ "acl": acl, "data": data, "encoding": encoding, "stat": stat });
         assert_eq!(&found, expected, "{release}: {path}");
     }
@@ -108,7 +110,8 @@ async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
     for (release, state) in RELEASES {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
         node.secret = SECRET.to_owned();
         unpack(release, &node);
@@ -143,7 +146,8 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
     let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
     for (release, encrypted) in backups {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
         start(&mut node, Path::new(ROOST), SUPER);
         node.up().await;
@@ -165,7 +169,8 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_protocol_serves_a_released_data_directory_as_before() {
     for release in ["4e27f13", "fbeb49c", "eed0aaf"] {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
         node.secret = SECRET.to_owned();
         let [eureka, consul, nacos, etcd] = [2, 3, 4, 5].map(|slot| ports.get(slot));
@@ -204,7 +209,8 @@ async fn answer(port: u16, path: &str) -> Value {
 }
 
 async fn in_eureka(port: u16, expected: &Value) -> Value {
-    let (service, id) = (text(expected, "service"), text(expected, "id").replace('#', "%23"));
+    let service = text(expected, "service");
+    let id = text(expected, "id").replace('#', "%23");
     let instance = &answer(port, &format!("/eureka/apps/{service}/{id}")).await["instance"];
     json!({
         "protocol": "eureka", "service": instance["app"], "id": instance["instanceId"],
@@ -214,13 +220,15 @@ async fn in_eureka(port: u16, expected: &Value) -> Value {
 }
 
 async fn in_consul(port: u16, expected: &Value) -> Value {
-    let (service, id) = (text(expected, "service"), text(expected, "id"));
+    let service = text(expected, "service");
+    let id = text(expected, "id");
     let all = answer(port, &format!("/v1/health/service/{service}")).await;
     let has_id = |entry: &&Value| entry["Service"]["ID"] == id;
     let found = all.as_array().unwrap().iter().find(has_id);
     let found = found.unwrap_or_else(|| panic!("{id} is not in {all}"));
 
-    let (instance, checks) = (&found["Service"], found["Checks"].as_array().unwrap());
+    let instance = &found["Service"];
+    let checks = found["Checks"].as_array().unwrap();
     // An instance without its own checks may get a synthetic one that reports its health. Ignore
     // that.
     let own_checks = checks.iter().filter(|_| expected["checks"] != json!({}));

@@ -33,7 +33,8 @@ async fn a_lone_provider_that_crashes_repeatedly_is_registered_after_each_restar
 async fn consumers_forget_the_last_provider_when_it_leaves() {
     let cluster = Cluster::start(1).await;
     let dir = cluster.dir.path();
-    let (template, output) = (dir.join("web.j2"), dir.join("web.conf"));
+    let template = dir.join("web.j2");
+    let output = dir.join("web.conf");
     fs::write(&template, "{% for p in service('web') %}{{ p.addr }} {% endfor %}").unwrap();
     let paths = [&template, &output].map(|path| path.display().to_string());
     let args = ["render", &paths[0], "-o", &paths[1], "--wait-min", "10ms"];
@@ -41,7 +42,8 @@ async fn consumers_forget_the_last_provider_when_it_leaves() {
 
     let registry = Registry::new("a", &cluster.endpoints_from(0)).unwrap();
     let options = SubscriptionOptions::default();
-    let (registries, services) = ([registry], ["web".to_owned()]);
+    let registries = [registry];
+    let services = ["web".to_owned()];
     let subscription = Subscription::start(&registries, &services, options);
     let subscription = subscription.await.unwrap();
 

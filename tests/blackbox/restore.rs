@@ -270,7 +270,8 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     ] {
         fs::write(path_of(name), bytes).unwrap();
     }
-    let (paths, dir) = (["cut", "damaged", "newer", "letter", "none"].map(path_of), path_of(""));
+    let paths = ["cut", "damaged", "newer", "letter", "none"].map(path_of);
+    let dir = path_of("");
 
     replace_nodes(&mut cluster).await;
     let expected =

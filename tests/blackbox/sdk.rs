@@ -228,7 +228,8 @@ async fn services_of_every_layout_can_be_discovered_and_called() {
     }
 
     let create = async |path: &str, data: &str| {
-        let (path, data) = (path.to_owned(), data.as_bytes().to_vec());
+        let path = path.to_owned();
+        let data = data.as_bytes().to_vec();
         client.create(&Create { path, data, parents: true, ..Create::default() }).await.unwrap();
     };
     for (_, _, path, data) in &all {
@@ -389,7 +390,8 @@ async fn a_provider_that_leaves_disappears_and_the_last_unresponsive_one_stays_i
 
     let start =
         |name| Registrar::start(&[registry("a", &cluster)], vec![service(name, 9001)], &short());
-    let (polite, rude) = (start("polite"), start("rude"));
+    let polite = start("polite");
+    let rude = start("rude");
     for name in &services {
         eventually("the provider", async || (ids(&subscription, name).len() == 1).then_some(()))
             .await;
@@ -423,7 +425,8 @@ async fn a_provider_that_leaves_disappears_and_the_last_unresponsive_one_stays_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_two_registries_a_provider_is_listed_once_and_survives_the_loss_of_either() {
-    let (mut near, far) = (Cluster::start(1).await, Cluster::start(1).await);
+    let mut near = Cluster::start(1).await;
+    let far = Cluster::start(1).await;
     let both = [registry("near", &near), registry("far", &far)];
     let registrar =
         Registrar::start(&both, vec![service("web", 9001)], &RegistrarOptions::default());

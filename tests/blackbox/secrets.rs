@@ -60,7 +60,8 @@ async fn others_cannot_read_what_a_node_keeps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() {
-    let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
     let mut first = Node::new(1, dir.path(), &ports);
     let member = format!("--member=1=127.0.0.1:{},{}", first.peer, first.endpoint());
     for secret in [PUBLISHED, "                    "] {
@@ -166,7 +167,8 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
     as_admin(&["access", "require", "--force"]).await;
 
     // Keep copies of the credentials, as Prometheus and backup hosts would.
-    let (copies, data) = (cluster.dir.path().to_owned(), cluster.nodes[0].data_dir());
+    let copies = cluster.dir.path().to_owned();
+    let data = cluster.nodes[0].data_dir();
     let copy = |name: &str| {
         fs::copy(data.join(name), copies.join("new")).unwrap();
         fs::rename(copies.join("new"), copies.join(name)).unwrap();
@@ -189,7 +191,8 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
     let writer = tokio::spawn(write(client, stop.clone()));
     let prometheus = tokio::spawn(scrape(copies.join(credentials[0]), urls, stop.clone()));
 
-    let (old, new) = (cluster.nodes[0].secret.clone(), "the new secret of this test");
+    let old = cluster.nodes[0].secret.clone();
+    let new = "the new secret of this test";
     for (step, (secret, other)) in steps(&old, new).into_iter().enumerate() {
         if step == 2 {
             for name in credentials {

@@ -102,7 +102,8 @@ async fn corrupt_store_is_rejected_by_name_unless_the_damage_is_harmless() {
     let mut cluster = stopped().await;
     let node = &mut cluster.nodes[0];
     let mut random = StdRng::seed_from_u64(seed());
-    let (good, log) = (node.dir.join("good"), node.data_dir().join("raft/log/1"));
+    let good = node.dir.join("good");
+    let log = node.data_dir().join("raft/log/1");
     fs::rename(node.data_dir(), &good).unwrap();
     let bytes = fs::read(good.join("raft/log/1")).unwrap();
     let length = bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64;
@@ -143,10 +144,11 @@ async fn corrupt_store_is_rejected_by_name_unless_the_damage_is_harmless() {
 async fn node_reports_missing_data_and_recovers_when_it_is_back() {
     let mut cluster = Cluster::start(3).await;
     let lost = cluster.leader().await;
-    let (endpoints, client) =
-        (cluster.endpoints_from(lost + 1).join(","), cluster.client_from(lost + 1));
+    let endpoints = cluster.endpoints_from(lost + 1).join(",");
+    let client = cluster.client_from(lost + 1);
     let node = &mut cluster.nodes[lost];
-    let (id, aside) = (node.id, node.dir.join("aside"));
+    let id = node.id;
+    let aside = node.dir.join("aside");
 
     // Simulate unmounting the volume.
     fs::rename(node.data_dir(), &aside).unwrap();

@@ -64,8 +64,10 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
     let plan = |node: &mut Node, ports: &Ports| node.more = sections(&certs, &zk(ports.get(2), ""));
     let mut cluster = Cluster::planned(1..=1, plan).await;
 
-    let (plain, secure) = (cluster.endpoints(), format!("https://{}", cluster.endpoints()));
-    let (plain_shell, shell) = (Shell { endpoints: plain }, Shell { endpoints: secure });
+    let plain = cluster.endpoints();
+    let secure = format!("https://{}", cluster.endpoints());
+    let plain_shell = Shell { endpoints: plain };
+    let shell = Shell { endpoints: secure };
     let ca = format!("--ca {certs}/ca.crt");
     plain_shell.ok("create /a x").await;
     assert_eq!(shell.ok(&format!("{ca} get /a")).await, "x\n");

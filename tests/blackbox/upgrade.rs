@@ -51,7 +51,8 @@ impl Worker {
     /// previous one having been applied exactly once.
     fn http(client: Client, load: Arc<Load>, path: String) -> Worker {
         let done = Arc::new(AtomicU64::new(0));
-        let (acked, znode_path) = (done.clone(), path.clone());
+        let acked = done.clone();
+        let znode_path = path.clone();
         let task = tokio::spawn(async move {
             let create = Create { path: znode_path.clone(), ..Create::default() };
             client.create(&create).await.unwrap();
@@ -80,7 +81,8 @@ impl Worker {
     /// last write was applied.
     fn zookeeper(servers: Vec<u16>, load: Arc<Load>, path: String) -> Worker {
         let done = Arc::new(AtomicU64::new(0));
-        let (acked, znode_path) = (done.clone(), path.clone());
+        let acked = done.clone();
+        let znode_path = path.clone();
         let task = tokio::spawn(async move {
             let mut client = ZooKeeper::connect(servers, SESSION_TIMEOUT_MS as i32).await;
             client.create(&znode_path, false).await;
@@ -232,7 +234,8 @@ async fn finish(client: &Client, load: &Load, workers: Vec<Worker>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_causes_no_client_errors_and_then_raises_the_feature_level() {
     let Some(released) = program("c0e616a") else { return };
-    let (released, current) = (released.as_path(), Path::new(ROOST));
+    let released = released.as_path();
+    let current = Path::new(ROOST);
     let mut cluster = cluster_of(released).await;
     let setup = cluster.client_from(0);
     setup.create(&Create { path: "/up".into(), ..Create::default() }).await.unwrap();

@@ -31,7 +31,8 @@ impl ZooKeeperServer {
     /// Starts a new server with all the features that the tests need, and with fsync disabled.
     pub(crate) fn start(dir: &Path, port: u16) -> ZooKeeperServer {
         fs::create_dir_all(dir).unwrap();
-        let (config, data) = (dir.join("zoo.cfg"), dir.join("data"));
+        let config = dir.join("zoo.cfg");
+        let data = dir.join("data");
         let text = format!(
             "tickTime=1000\nminSessionTimeout=1000\nmaxSessionTimeout=600000\nmaxClientCnxns=0\ndataDir={}\n\
              clientPort={port}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\n",

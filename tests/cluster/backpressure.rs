@@ -69,7 +69,8 @@ async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
             assert_eq!(stat_of(&reply).version, version as i32 + 1, "node {id}");
         }
 
-        let (node, counter) = (cluster.node(id), format!("/counter-{id}"));
+        let node = cluster.node(id);
+        let counter = format!("/counter-{id}");
         let version = || node.local().get(&counter).map(|znode| znode.stat().version);
         let final_version = Some(OUTBOX_TXNS_MAX as i32);
         until("each write is done once", || (version() == final_version).then_some(())).await;

@@ -62,7 +62,8 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
     let mut first = true;
     for round in 0..6 {
         let leader = cluster.leader().await;
-        let (node, other) = (cluster.node(leader), cluster.others(leader)[0]);
+        let node = cluster.node(leader);
+        let other = cluster.others(leader)[0];
         if std::mem::take(&mut first) {
             parents(&node).await;
         }
@@ -72,7 +73,8 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
         let key = format!("round-{round}");
         let deregistration = deregister(&node, 300, &key);
         let submitting = tokio::spawn({
-            let (node, deregistration) = (node.clone(), deregistration.clone());
+            let node = node.clone();
+            let deregistration = deregistration.clone();
             async move { node.submit(deregistration).await }
         });
         // Vary the timing. Sometimes the response has already arrived, which is worth testing too.

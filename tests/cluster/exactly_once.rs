@@ -179,17 +179,19 @@ async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
         acks(100).await;
 
         let is_killed = round % 2 == 0;
-        match is_killed {
-            true => cluster.crash(leader, round % 3).await,
-            false => cluster.isolate(leader),
+        if is_killed {
+            cluster.crash(leader, round % 3).await
+        } else {
+            cluster.isolate(leader)
         }
 
         let successor = cluster.leader().await;
         assert_ne!(successor, leader, "another node leads");
         acks(200).await;
-        match is_killed {
-            true => drop(cluster.boot(leader).await),
-            false => cluster.rejoin(leader),
+        if is_killed {
+            drop(cluster.boot(leader).await)
+        } else {
+            cluster.rejoin(leader)
         }
 
         progress.enough.store(true, Ordering::Relaxed);

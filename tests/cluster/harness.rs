@@ -185,7 +185,8 @@ impl Cluster {
             let slot = slots.entry(id).or_insert_with(Place::new);
             assert!(slot.running.is_none(), "node {id} runs already");
             slot.starts += 1;
-            let (disk, snapshots) = (slot.disk.clone(), slot.snapshots.clone());
+            let disk = slot.disk.clone();
+            let snapshots = slot.snapshots.clone();
             (Arc::new(Memory { disk, snapshots, commit_time: None }), slot.starts)
         };
 

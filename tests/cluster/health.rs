@@ -56,7 +56,8 @@ fn instance(last: u8) -> String {
 }
 
 fn health(node: &Node, last: u8) -> Option<(Health, Zxid)> {
-    let (at, tree) = (path(&instance(last)), node.local());
+    let at = path(&instance(last));
+    let tree = node.local();
     Some(tree.health(&at, tree.get(at.as_str())?.stat().czxid))
 }
 

@@ -136,7 +136,8 @@ async fn node_with_a_different_secret_is_rejected_with_the_reason() {
 /// Isolates one follower. Returns the leader, the other follower, and the isolated node.
 async fn one_cut_off(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
     let leader = cluster.leader().await;
-    let (other, isolated) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let other = leader % 3 + 1;
+    let isolated = (leader + 1) % 3 + 1;
     cluster.isolate(isolated);
     (leader, other, isolated)
 }

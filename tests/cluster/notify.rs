@@ -52,7 +52,8 @@ fn names(tree: &Tree) -> BTreeSet<String> {
 /// Opens a channel with a session, as a ZooKeeper client does.
 async fn connect(node: &Node) -> (Channel, SessionId) {
     let mut channel = node.open_channel(Vec::new()).unwrap();
-    let (owner, password) = (Some(channel.owner()), node.sessions().new_password());
+    let owner = Some(channel.owner());
+    let password = node.sessions().new_password();
     let op = Op::OpenSession { timeout_ms: 60_000, password, owner };
     assert!(channel.submit(Box::new(op)).is_ok());
 
@@ -78,7 +79,8 @@ async fn watch_list(
     is_ready: tokio::sync::oneshot::Sender<()>,
 ) {
     let (channel, session) = connect(&node).await;
-    let (mut inbox, list) = (Inbox::default(), path(LIST));
+    let mut inbox = Inbox::default();
+    let list = path(LIST);
     let mut read = || {
         channel.look(&mut inbox, true, |tree, _, mut watches| {
             watches.add(&list, WatchMode::Child).unwrap();
@@ -169,7 +171,8 @@ impl World {
 
         let listeners: Vec<Arc<Listener>> = (0..LISTENERS).map(|_| Arc::default()).collect();
         for (index, listener) in listeners.iter().enumerate() {
-            let (listener, number) = (listener.clone(), index as u64);
+            let listener = listener.clone();
+            let number = index as u64;
             let (is_ready, ready) = tokio::sync::oneshot::channel();
             cluster
                 .on(follower, move |node| async move {
@@ -276,7 +279,8 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
 
     let max_per_listener =
         fixture.listeners.iter().map(|listener| listener.told.load(Ordering::Relaxed)).max();
-    let (notifications, changes) = (fixture.told(), fixture.changes - changes);
+    let notifications = fixture.told();
+    let changes = fixture.changes - changes;
     let baseline = changes * LISTENERS as u64;
     assert!(notifications * 100 <= baseline * 12, "{notifications} of {baseline} in {ran_ms} ms");
     assert!(notifications >= LISTENERS as u64, "each client has had its wave: {notifications}");

@@ -63,7 +63,8 @@ fn listed(node: &Node) -> BTreeMap<String, Zxid> {
 
 /// Sends heartbeats for `sessions` through every reachable node, until the returned flag is set.
 fn speak(cluster: &Arc<Cluster>, sessions: Vec<SessionId>) -> (Arc<AtomicBool>, JoinHandle<()>) {
-    let (cluster, stop) = (cluster.clone(), Arc::new(AtomicBool::new(false)));
+    let cluster = cluster.clone();
+    let stop = Arc::new(AtomicBool::new(false));
     let should_stop = stop.clone();
     let task = tokio::spawn(async move {
         while !should_stop.load(Ordering::Relaxed) {
@@ -94,7 +95,8 @@ async fn suspects(node: &Node, count: usize) {
 async fn fewest(node: Node, stop: Arc<AtomicBool>) -> usize {
     let filter = Filter { path: path(PROVIDERS), kind: WatchKind::Children };
     let mut stream = node.subscribe(vec![filter], None, 0).unwrap();
-    let (mut known, mut fewest) = (BTreeSet::new(), usize::MAX);
+    let mut known = BTreeSet::new();
+    let mut fewest = usize::MAX;
 
     while !stop.load(Ordering::Relaxed) {
         match stream.next(Duration::from_millis(50)).await.expect("its node lives") {

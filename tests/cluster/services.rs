@@ -30,8 +30,8 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
         }
     }
 
-    let (kept_session, closed_session) =
-        (open_session(&node, 60_000).await, open_session(&node, 60_000).await);
+    let kept_session = open_session(&node, 60_000).await;
+    let closed_session = open_session(&node, 60_000).await;
     let entry = |n: usize| format!("{}/{n:03}", LISTS[n % LISTS.len()]);
     for n in 0..120 {
         let session = if n % 3 == 0 { closed_session } else { kept_session };

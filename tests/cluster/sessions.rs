@@ -280,7 +280,8 @@ async fn isolated_leader_expires_no_session() {
 async fn a_node_reports_the_end_of_a_session_only_after_it_has_deleted_the_znodes() {
     let cluster = cluster(37).await;
     let leader = cluster.leader().await;
-    let (far, near) = (cluster.others(leader)[0], cluster.others(leader)[1]);
+    let far = cluster.others(leader)[0];
+    let near = cluster.others(leader)[1];
     cluster.delay(leader, far, Duration::from_millis(12));
     for round in 0..12 {
         let name = format!("mine-{round}");

@@ -323,7 +323,9 @@ async fn subscribers_that_move_between_nodes_miss_nothing_while_leaders_fail() {
     let tree = cluster.settled().await;
     goal.end.store(tree.zxid().0, Ordering::Relaxed);
 
-    let (mut received, mut resets, mut compared) = (0, 0, 0);
+    let mut received = 0;
+    let mut resets = 0;
+    let mut compared = 0;
     for subscriber in subscribers {
         let mut replica = in_time("a subscriber knows everything", subscriber).await.unwrap();
         let before = replica.compared;

@@ -124,9 +124,10 @@ const ALLOWED: [Deviation; 8] = [
             };
             let differs_as_expected = |(op, (ours, theirs)): (&ReadOp, (&OpResult, &OpResult))| {
                 let (ReadOp::GetData(wanted) | ReadOp::GetChildren(wanted)) = op;
-                match wanted.path.is_empty() {
-                    true => *ours == OpResult::Failed(Code::NoNode.number()),
-                    false => discriminant(ours) == discriminant(theirs),
+                if wanted.path.is_empty() {
+                    *ours == OpResult::Failed(Code::NoNode.number())
+                } else {
+                    discriminant(ours) == discriminant(theirs)
                 }
             };
             let results = ours.0.iter().zip(&theirs.0);

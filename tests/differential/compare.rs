@@ -118,7 +118,8 @@ impl Comparison {
             return Err("another error".into());
         }
 
-        let (mut left, mut right) = (ours.body.clone(), theirs.body.clone());
+        let mut left = ours.body.clone();
+        let mut right = theirs.body.clone();
         self.level(left.as_mut(), right.as_mut())?;
         if left != right {
             return Err("another body".into());
@@ -142,7 +143,8 @@ impl Comparison {
             sort_names(body);
         }
 
-        let (ours, theirs) = (stats(ours), stats(theirs));
+        let ours = stats(ours);
+        let theirs = stats(theirs);
         if ours.len() != theirs.len() {
             return Err("another body".into());
         }

@@ -131,7 +131,8 @@ async fn open_within(
         return Err(format!("{response:?}"));
     }
 
-    let (timeout_ms, resume) = (response.timeout_ms, response.again(ticket.last_zxid_seen));
+    let timeout_ms = response.timeout_ms;
+    let resume = response.again(ticket.last_zxid_seen);
     let ticket = ConnectRequest { timeout_ms: ticket.timeout_ms, ..resume };
     Ok(Connection { inner, ticket, timeout_ms })
 }

@@ -206,7 +206,8 @@ impl Generator {
     }
 
     fn create(&mut self, flags: &[i32]) -> Create {
-        let (mut path, flags) = (self.path(), self.one_of(flags));
+        let mut path = self.path();
+        let flags = self.one_of(flags);
         if [2, 3, 6].contains(&flags) && self.chance(60) {
             path += self.one_of(&["/", "-", "/n", "/.", "/.."]);
         }
@@ -225,7 +226,9 @@ impl Generator {
             }
             50..75 => WriteOp::Delete(self.path_version()),
             75..94 => {
-                let (path, data, version) = (self.path(), self.data(), self.version());
+                let path = self.path();
+                let data = self.data();
+                let version = self.version();
                 WriteOp::SetData(SetData { path, data, version })
             }
             _ => WriteOp::Check(self.path_version()),
@@ -243,7 +246,8 @@ impl Generator {
             });
         }
         if self.chance(2) {
-            let (create, ttl_ms) = (self.create(&[5, 6]), self.one_of(&[0, -1, 1 << 40, i64::MIN]));
+            let create = self.create(&[5, 6]);
+            let ttl_ms = self.one_of(&[0, -1, 1 << 40, i64::MIN]);
             return Request::Write(WriteOp::CreateTtl(CreateTtl { create, ttl_ms }));
         }
         if self.chance(2) {
@@ -342,7 +346,8 @@ impl Generator {
         if self.chance(6) {
             // Add a create whose flags are either unknown or do not match its op.
             let create = self.create(&[7, -1, i32::MAX, 5, 6]);
-            let (plain, ttl) = (create.flags < 5 || create.flags > 6, 3_600_000);
+            let plain = create.flags < 5 || create.flags > 6;
+            let ttl = 3_600_000;
             let odd = match self.rng.random_range(0..4) {
                 0 => WriteOp::Create(create),
                 1 => WriteOp::Create2(create),
@@ -360,10 +365,12 @@ impl Generator {
     /// Generates a multi whose items belong to the other kind of multi.
     fn mixed(&mut self, slot: usize) -> Step {
         let read = self.read(slot);
-        let (reads, write) = (Request::MultiRead(Ops(vec![read])), self.write());
-        match self.one_of(&[true, false]) {
-            true => Step::AskMixed(slot, reads, opcodes::MULTI),
-            false => Step::AskMixed(slot, Request::Multi(Ops(vec![write])), opcodes::MULTI_READ),
+        let reads = Request::MultiRead(Ops(vec![read]));
+        let write = self.write();
+        if self.one_of(&[true, false]) {
+            Step::AskMixed(slot, reads, opcodes::MULTI)
+        } else {
+            Step::AskMixed(slot, Request::Multi(Ops(vec![write])), opcodes::MULTI_READ)
         }
     }
 
@@ -386,7 +393,8 @@ impl Generator {
             760..790 => Request::GetAcl(self.path()),
             790..830 => {
                 let path = self.path();
-                let (acl, version) = (self.acl(&path), self.version());
+                let acl = self.acl(&path);
+                let version = self.version();
                 Request::SetAcl(SetAcl { path, acl, version })
             }
             830..850 => Request::Sync(self.path()),

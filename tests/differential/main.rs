@@ -47,7 +47,8 @@ fn compare(nodes: u64, seed: u64, ops: u64) {
         return;
     }
 
-    let (seed, ops) = (from_env("ROOST_SEED", seed), from_env("ROOST_OPS", ops));
+    let seed = from_env("ROOST_SEED", seed);
+    let ops = from_env("ROOST_OPS", ops);
     println!("ROOST_SEED={seed} ROOST_OPS={ops}, nodes: {nodes}");
 
     let zookeeper = Server::zookeeper();

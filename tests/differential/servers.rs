@@ -16,7 +16,8 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a standalone ZooKeeper server.
     pub(crate) fn zookeeper() -> Server {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve();
         let server = ZooKeeperServer::start(dir.path(), ports.get(0));
         let addresses = vec![server.address.parse().unwrap()];
         Server::ready(addresses, (server, ports, dir))

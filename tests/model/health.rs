@@ -219,7 +219,8 @@ impl World {
             Act::Heard(_, true) => Op::Delete { path: record, version: None },
             Act::Heard(_, false) => Op::SetData { path: record, data: None, version: None },
             Act::Attach(_) => {
-                let (session, password) = (row.session, [3; 16]);
+                let session = row.session;
+                let password = [3; 16];
                 Op::AttachSession { session, password, owner: None, timeout_ms: 5 }
             }
             Act::Close(_) => Op::CloseSession { session: row.session, unless_moved_from: None },
@@ -230,7 +231,8 @@ impl World {
             }
             Act::Forge(_, variant) => {
                 let record = health_note(&instance).unwrap();
-                let (data, folder) = (Some(Data::new(b"{}")), record.parent().unwrap());
+                let data = Some(Data::new(b"{}"));
+                let folder = record.parent().unwrap();
                 let czxid =
                     self.tree.get(record.as_str()).map_or(Zxid(9), |znode| znode.stat().czxid);
 
@@ -315,7 +317,8 @@ fn place() -> &'static [u8] {
 }
 
 fn create(path: &ZnodePath, data: &[u8], mode: CreateMode) -> Op {
-    let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
+    let parent = path.parent().unwrap();
+    let name = path.name().to_owned();
     Op::Create { parent, name, data: Some(Data::new(data)), acl: Vec::new(), mode }
 }
 

@@ -149,7 +149,8 @@ impl Naive {
                 .op(txn, &txn.op, events)
                 .map_err(|code| Failure { code, multi_index: None });
         };
-        let (mut replies, mut txn) = (Vec::new(), txn.clone());
+        let mut replies = Vec::new();
+        let mut txn = txn.clone();
 
         for (index, op) in ops.iter().enumerate() {
             let opens = matches!(op, Op::OpenSession { .. });
@@ -218,7 +219,9 @@ impl Naive {
                 self.op(txn, &Op::Delete { path: path.clone(), version: None }, events)
             }
             Op::SetData { path, data, version } => {
-                let (zxid, wall, cluster) = (self.zxid, self.wall, self.cluster);
+                let zxid = self.zxid;
+                let wall = self.wall;
+                let cluster = self.cluster;
                 let node = self.nodes.get_mut(path.as_str()).ok_or(Code::NoNode)?;
                 may(node, txn, Perms::WRITE)?;
 
@@ -243,7 +246,8 @@ impl Naive {
                 if node.lifetime != Lifetime::Ephemeral(txn.session) {
                     return Err(Code::NoAuth);
                 }
-                let (path, data) = (path.clone(), data.clone());
+                let path = path.clone();
+                let data = data.clone();
                 self.op(txn, &Op::SetData { path, data, version: None }, events)
             }
             Op::SetAcl { path, acl, aversion } => {
@@ -365,7 +369,8 @@ impl Naive {
                 Ok(Reply::Removed { znodes: events.len() as u32 })
             }
             Op::SetMembers { lines } => {
-                let (zxid, wall) = (self.zxid, self.wall);
+                let zxid = self.zxid;
+                let wall = self.wall;
                 let node = self.nodes.get_mut("/zookeeper/config").unwrap();
                 let text = |zxid: u64| match lines.as_str() {
                     "" => Some(Data::new(b"")),
@@ -427,7 +432,8 @@ impl Naive {
         }
         self.has_room(path.as_str(), 1, data.as_ref().map_or(0, |data| data.len()))?;
 
-        let (czxid, ctime) = (self.zxid, self.wall);
+        let czxid = self.zxid;
+        let ctime = self.wall;
         let node = Node {
             data,
             acl,
@@ -538,7 +544,8 @@ impl Naive {
         let acl = node.acl.as_slice().into();
         let parent = if path == "/" { "/" } else { parent_of(path) };
         let parent_acl = self.nodes[parent].acl.as_slice().into();
-        let (data, stat) = (node.data.clone(), self.stat(path));
+        let data = node.data.clone();
+        let stat = self.stat(path);
         let path = ZnodePath::parse(path).unwrap();
 
         Event {

@@ -111,7 +111,8 @@ impl Count {
         let remaining_ms = (since_ms + HOLD_MS).saturating_sub(self.now_ms);
 
         let has_budget = |service: &str, at_stake: u64| {
-            let (present, lost) = (self.present(service), self.lost(service));
+            let present = self.present(service);
+            let lost = self.lost(service);
             lost == 0 || lost + at_stake <= (present + lost) / 5
         };
         let fits = stakes.iter().all(|(service, at_stake)| has_budget(service, *at_stake));
@@ -306,7 +307,8 @@ fn check(tree: &Tree, model: &Count) -> Result<(), TestCaseError> {
 }
 
 fn run(steps: Vec<(u64, Act)>) -> Result<(), TestCaseError> {
-    let (mut tree, mut model) = (tree(), Count { now_ms: 1, ..Count::default() });
+    let mut tree = tree();
+    let mut model = Count { now_ms: 1, ..Count::default() };
     for (passed_ms, act) in steps {
         model.now_ms += passed_ms;
         let now_ms = model.now_ms;

@@ -40,7 +40,8 @@ pub(crate) fn spawn(dir: &std::path::Path, seed: u64, acked: u64, steps: u64) ->
 pub(crate) fn run() {
     let Ok(dir) = env::var(DIR) else { return };
     let number = |name| env::var(name).unwrap().parse::<u64>().unwrap();
-    let (dir, seed) = (PathBuf::from(dir), number(SEED));
+    let dir = PathBuf::from(dir);
+    let seed = number(SEED);
 
     let disk = LogFiles::open(&dir.join("raft")).unwrap();
     let (log, recovered) = Log::open_with_cache(Arc::new(disk), 100_000).unwrap();

@@ -106,7 +106,9 @@ impl Server {
             |offset: usize| u32::from_le_bytes(request[offset..offset + 4].try_into().unwrap());
         let u64_at =
             |offset: usize| u64::from_le_bytes(request[offset..offset + 8].try_into().unwrap());
-        let (opcode, id, node) = (u32_at(4), &request[8..16], u64_at(16));
+        let opcode = u32_at(4);
+        let id = &request[8..16];
+        let node = u64_at(16);
 
         let result = match opcode {
             // LOOKUP

@@ -67,7 +67,8 @@ impl Writer {
             .spawn()
             .unwrap();
 
-        let (input, lines) = (process.stdin.take(), lines_of(&mut process));
+        let input = process.stdin.take();
+        let lines = lines_of(&mut process);
         let mut writer = Writer { process: Ended(process), input, lines, entries: 0 };
         writer.entries = writer.answer("open ").expect("the store opens");
         writer

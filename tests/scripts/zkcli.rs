@@ -288,7 +288,9 @@ fn parse_create(words: &[Word]) -> Result<Command, String> {
 fn parse_change(name: &str, words: &[Word]) -> Result<Command, String> {
     let flags = if name.starts_with("set") { "s" } else { "" };
     let mut args = Args::new(name, words, flags, "v")?;
-    let (stat, version, path) = (args.has("s"), args.version()?, args.path()?);
+    let stat = args.has("s");
+    let version = args.version()?;
+    let path = args.path()?;
 
     let op = match name {
         "set" => Op::SetData { path, data: args.data(), version },
@@ -308,7 +310,9 @@ fn parse_read(name: &str, words: &[Word]) -> Result<Command, String> {
     };
 
     let mut args = Args::new(name, words, flags, "")?;
-    let (stat, recursive, path) = (args.has("s"), args.has("R"), args.path()?);
+    let stat = args.has("s");
+    let recursive = args.has("R");
+    let path = args.path()?;
     args.end()?;
 
     Ok(match name {

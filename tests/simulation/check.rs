@@ -192,7 +192,8 @@ impl Checker {
 
     /// Checks the current state of `node`, in its `start`-th run.
     pub(crate) fn look(&mut self, now_us: u64, node: NodeId, start: u64, tree: &Tree) {
-        let (zxid, digest) = (tree.zxid().0, tree.digest().0);
+        let zxid = tree.zxid().0;
+        let digest = tree.digest().0;
         let last = self.shown.insert(node, (start, zxid));
         if last == Some((start, zxid)) {
             return;

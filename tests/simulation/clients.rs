@@ -141,7 +141,8 @@ pub(crate) fn set(text: &str, data: &[u8], version: Option<i32>) -> Op {
 /// otherwise.
 fn put(text: &str, data: &[u8]) -> Op {
     let Some(key) = path(text).key() else { return set(text, data, None) };
-    let (value, lease) = (Some(Data::new(data)), Some(SessionId::NONE));
+    let value = Some(Data::new(data));
+    let lease = Some(SessionId::NONE);
     Op::Keys(KeyTxn::of(KeyRequest::Put { key, value, lease, wants_former: false }))
 }
 
@@ -280,7 +281,8 @@ impl Client {
                     7..9 => Consistency::Sequential,
                     _ => Consistency::Stale,
                 };
-                let (node, seen) = (node.clone(), self.seen);
+                let node = node.clone();
+                let seen = self.seen;
                 let work = async move {
                     Outcome::Read(node.read(consistency, seen).await.map(|view| view.tree))
                 };
@@ -335,7 +337,8 @@ impl Client {
 
         session.renewals -= 1;
         session.renew_at_us = now_us + session.timeout_us / 3;
-        let (node, timeout_us) = (node.clone(), session.timeout_us);
+        let node = node.clone();
+        let timeout_us = session.timeout_us;
         let work = async move { Outcome::Renewed(node.sessions().renew(id).await) };
         Some((What::Renew(id, timeout_us), work.boxed()))
     }

@@ -63,17 +63,19 @@ fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
             }
         };
 
-        match is_cut {
-            true => set_cut(&world, true),
-            false => world.crash(copied, 0, false),
+        if is_cut {
+            set_cut(&world, true)
+        } else {
+            world.crash(copied, 0, false)
         }
         world.boot_copy(copied);
         write(&mut world, leader, "/meanwhile");
         world.pass(20_000);
 
-        match is_cut {
-            true => set_cut(&world, false),
-            false => world.boot(copied),
+        if is_cut {
+            set_cut(&world, false)
+        } else {
+            world.boot(copied)
         }
         let reason = refused_copy(&mut world, copied);
         assert!(reason.contains("copy"), "{reason}");

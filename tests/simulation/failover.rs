@@ -68,7 +68,8 @@ fn a_leader_that_was_restarted_immediately_is_replaced_before_its_lease_is_over(
 fn an_unresponsive_leader_is_replaced_after_its_lease_but_before_an_election_timeout() {
     for seed in SEEDS {
         let setup = Setup::default();
-        let (lease_ms, timeout_ms) = (setup.raft.election_ms_max, setup.raft.election_ms_min);
+        let lease_ms = setup.raft.election_ms_max;
+        let timeout_ms = setup.raft.election_ms_min;
         let (mut world, leader) = calm(seed, setup);
 
         world.pause(leader);

@@ -136,18 +136,20 @@ impl Links {
     /// link is restored.
     pub(crate) fn set_cut(&self, from: NodeId, to: NodeId, is_cut: bool) {
         let mut state = self.state.lock();
-        match is_cut {
-            true => state.cut.insert((from, to)),
-            false => state.cut.remove(&(from, to)),
+        if is_cut {
+            state.cut.insert((from, to))
+        } else {
+            state.cut.remove(&(from, to))
         };
     }
 
     /// Sets whether `to` refuses new connections from `from`.
     pub(crate) fn set_refused(&self, from: NodeId, to: NodeId, is_refused: bool) {
         let mut state = self.state.lock();
-        match is_refused {
-            true => state.refused.insert((from, to)),
-            false => state.refused.remove(&(from, to)),
+        if is_refused {
+            state.refused.insert((from, to))
+        } else {
+            state.refused.remove(&(from, to))
         };
     }
 
@@ -241,7 +243,8 @@ impl Links {
 
     fn connect(&self, from: NodeId, to: NodeId) -> io::Result<Stream> {
         let refused_error = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let (forward, backward) = (Pipe::new(from, to), Pipe::new(to, from));
+        let forward = Pipe::new(from, to);
+        let backward = Pipe::new(to, from);
 
         let listener = {
             let mut state = self.state.lock();
@@ -265,9 +268,10 @@ impl Links {
         let extra_us = state.slow.get(&(pipe.from, pipe.to)).copied().unwrap_or(0);
         let latency_us = state.random.random_range(100..1_500);
         let loss = state.loss;
-        let retransmit_us = match loss > 0 && state.random.random_range(0..loss) == 0 {
-            true => state.random.random_range(20_000..250_000),
-            false => 0,
+        let retransmit_us = if loss > 0 && state.random.random_range(0..loss) == 0 {
+            state.random.random_range(20_000..250_000)
+        } else {
+            0
         };
 
         (state.now_us + latency_us + retransmit_us + extra_us).max(pipe.last_arrival_us)
@@ -288,7 +292,9 @@ fn number(addr: &str) -> io::Result<NodeId> {
 
 impl Net for Place {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
-        let (links, from, to) = (self.links.clone(), self.node, number(addr));
+        let links = self.links.clone();
+        let from = self.node;
+        let to = number(addr);
         async move {
             let to = to?;
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -309,7 +315,8 @@ impl Net for Place {
     }
 
     fn listen(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
-        let (links, node) = (self.links.clone(), self.node);
+        let links = self.links.clone();
+        let node = self.node;
         async move {
             let (sender, incoming) = mpsc::channel(BACKLOG_MAX);
             links.state.lock().listeners.insert(node, sender);

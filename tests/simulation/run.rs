@@ -106,7 +106,9 @@ impl Subscriber {
         {
             self.start = world.starts(self.node);
             self.told = Arc::default();
-            let (inbox, since, pace_ms) = (self.told.clone(), self.upto.map(Zxid), self.pace_ms);
+            let inbox = self.told.clone();
+            let since = self.upto.map(Zxid);
+            let pace_ms = self.pace_ms;
             drop(world.spawn_on(self.node, |_| subscribe(node, since, inbox, pace_ms)));
         }
     }

@@ -298,7 +298,9 @@ fn only_the_provider_whose_port_refuses_connections_is_dead_before_its_session_e
         let czxid = tree.get(path).expect("its session lives").stat().czxid;
         tree.health(&ZnodePath::parse(path).expect("it is a path"), czxid).0 == Health::Gone
     };
-    let (dead, unresponsive, alive) = (&providers[0], &providers[1], &providers[2]);
+    let dead = &providers[0];
+    let unresponsive = &providers[1];
+    let alive = &providers[2];
     world.pass(2_000);
 
     // The first provider crashes. The second one stops sending heartbeats, but its port still

@@ -158,7 +158,8 @@ impl Default for Turns {
 impl World {
     /// Starts the nodes as one cluster, and steps the world until it has a leader.
     pub(crate) fn start(seed: u64, setup: Setup) -> World {
-        let (mut random, work_us) = (StdRng::seed_from_u64(seed ^ 0x776f_726b), setup.work_us);
+        let mut random = StdRng::seed_from_u64(seed ^ 0x776f_726b);
+        let work_us = setup.work_us;
         let turns = Arc::new(Turns::default());
         let shared_turns = turns.clone();
         blocking::simulate(Box::new(move || {
@@ -357,9 +358,10 @@ impl World {
         }
 
         let behind = running.behind(now_us);
-        match clock_advanced {
-            true => running.runtime.block_on(tokio::time::advance(behind)),
-            false => running.booted_us += behind.as_micros() as u64,
+        if clock_advanced {
+            running.runtime.block_on(tokio::time::advance(behind))
+        } else {
+            running.booted_us += behind.as_micros() as u64
         }
     }
 

@@ -132,7 +132,8 @@ async fn policy_changes_through_either_api_are_audited_on_every_node_with_the_sa
         .on(2, |node| async move {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            let (annex, closing) = (Default::default(), Default::default());
+            let annex = Default::default();
+            let closing = Default::default();
             tokio::spawn(roost::http::serve(listener, node, annex, closing));
             address
         })
@@ -152,7 +153,8 @@ async fn policy_changes_through_either_api_are_audited_on_every_node_with_the_sa
         let path = format!("/roost/policies/admission/{name}");
         all[0].iter().find(|line| line.path == path).unwrap_or_else(|| panic!("{all:?}")).clone()
     };
-    let (over_http, over_zk) = (line_for("over-http"), line_for("over-zk"));
+    let over_http = line_for("over-http");
+    let over_zk = line_for("over-zk");
     assert_eq!((over_http.zxid, over_http.node), (done.zxid, 2));
     assert_eq!((over_zk.node, over_zk.session.clone()), (1, Some(client.session.to_string())));
     for line in [over_http, over_zk] {

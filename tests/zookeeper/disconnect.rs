@@ -83,7 +83,8 @@ async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
     };
 
     // Repeat until the node has been healthy for a full session timeout.
-    let (mut sessions, mut attempt) = (Vec::new(), 0);
+    let mut sessions = Vec::new();
+    let mut attempt = 0;
     let line = loop {
         let mut client = Client::connect(servers[0], ConnectRequest::new(1_000)).await.unwrap();
         client.ask(create(&format!("/quick/{attempt}"), 1)).await.unwrap();

@@ -66,7 +66,8 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
 async fn streams_sessions_and_writes_over_http_leave_an_isolated_node_too() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
-    let (cut_off, other) = (leader % 3 + 1, leader);
+    let cut_off = leader % 3 + 1;
+    let other = leader;
     let endpoints = vec![open_http(&cluster, cut_off).await, open_http(&cluster, other).await];
     let both = HttpClient::new(endpoints.clone()).unwrap().with_timeout(Duration::from_secs(60));
     let [isolated, connected] =

@@ -59,8 +59,10 @@ async fn watches_over_the_connection_or_node_limit_are_rejected_without_disconne
     let watch_bounds = Bounds { watches_max: 5, watches_per_line_max: 3, ..Bounds::default() };
     let cluster = Cluster::start(1, Setup { watch_bounds, ..Setup::default() }).await;
     let server = open(&cluster, 1, section()).await;
-    let (mut first, mut second) = (Client::new(server).await, Client::new(server).await);
-    let (absent, full) = (Err(Code::NoNode.number()), Err(errors::SYSTEM_ERROR));
+    let mut first = Client::new(server).await;
+    let mut second = Client::new(server).await;
+    let absent = Err(Code::NoNode.number());
+    let full = Err(errors::SYSTEM_ERROR);
 
     for path in ["/a", "/b", "/c"] {
         assert_eq!(first.ask(exists(path, true)).await, absent);
@@ -211,7 +213,8 @@ async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     });
 
     // Wait until the number of accepted writes stops growing.
-    let (mut accepted, mut rounds) = (0, 0);
+    let mut accepted = 0;
+    let mut rounds = 0;
     while rounds < ROUNDS {
         assert!(other.ask(exists("/", false)).await.is_ok());
         let waiting = cluster.node(cut_off).monitoring().writes_waiting();
@@ -286,16 +289,15 @@ async fn hostile_bytes_are_rejected() {
 
         // Send garbage as a request within a valid session.
         let mut client = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
-        let opcode = match random.random_bool(0.5) {
-            true => random.random_range(-20..110_i32),
-            false => {
-                // A write request, truncated at a random point.
-                let mut whole = Vec::new();
-                let request = set("/good", "x".repeat(bytes.len()).as_str());
-                request.encode(&mut Writer::new(&mut whole));
-                bytes = whole[..random.random_range(0..whole.len())].to_vec();
-                request.opcode()
-            }
+        let opcode = if random.random_bool(0.5) {
+            random.random_range(-20..110_i32)
+        } else {
+            // A write request, truncated at a random point.
+            let mut whole = Vec::new();
+            let request = set("/good", "x".repeat(bytes.len()).as_str());
+            request.encode(&mut Writer::new(&mut whole));
+            bytes = whole[..random.random_range(0..whole.len())].to_vec();
+            request.opcode()
         };
 
         let before = state();

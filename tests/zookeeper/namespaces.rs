@@ -52,7 +52,8 @@ fn own() -> Vec<Acl> {
 }
 
 fn made(path: &str, flags: i32) -> Create {
-    let (path, data) = (path.to_owned(), Some(Data::new(b"hidden-data")));
+    let path = path.to_owned();
+    let data = Some(Data::new(b"hidden-data"));
     Create { path, data, acl: own(), flags }
 }
 
@@ -64,7 +65,8 @@ fn closed(path: &str, flags: i32) -> Request {
 /// service with one instance.
 async fn two() -> (Arc<Cluster>, SocketAddr, Client, Client) {
     let (cluster, servers) = cluster(1).await;
-    let (mut a, mut b) = (member(servers[0], "a").await, member(servers[0], "b").await);
+    let mut a = member(servers[0], "a").await;
+    let mut b = member(servers[0], "b").await;
     a.ask(create("/ns", 0)).await.unwrap();
 
     for (client, name, service, instance) in
@@ -232,9 +234,10 @@ async fn no_operation_reveals_a_namespace_to_a_client_without_access() {
 
     for (request, expected) in rows {
         let description = format!("{request:?}");
-        let result = match LAST.contains(&request.opcode()) {
-            true => member(server, "a").await.ask(request).await,
-            false => a.ask(request).await,
+        let result = if LAST.contains(&request.opcode()) {
+            member(server, "a").await.ask(request).await
+        } else {
+            a.ask(request).await
         };
         let result = result.map(|response| match response {
             Response::Token(_) => Response::Empty,

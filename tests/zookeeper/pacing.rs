@@ -16,7 +16,8 @@ const FOR_EVER_MS: u64 = 3_600_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_event_is_not_flushed_by_pings_but_precedes_any_reply_that_could_reveal_it() {
     let (_cluster, servers) = cluster_with(1, held(FOR_EVER_MS)).await;
-    let (mut client, mut other) = (Client::new(servers[0]).await, Client::new(servers[0]).await);
+    let mut client = Client::new(servers[0]).await;
+    let mut other = Client::new(servers[0]).await;
     other.ask(create("/h", 0)).await.unwrap();
     client.ask(create("/own", 0)).await.unwrap();
 
@@ -61,7 +62,8 @@ fn no_path() -> WriteOp {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_watch_sends_no_more_events_and_a_missing_one_has_already_fired() {
     let (_cluster, servers) = cluster_with(1, held(FOR_EVER_MS)).await;
-    let (mut client, mut other) = (Client::new(servers[0]).await, Client::new(servers[0]).await);
+    let mut client = Client::new(servers[0]).await;
+    let mut other = Client::new(servers[0]).await;
     other.ask(create("/h", 0)).await.unwrap();
     client.ask(add_watch("/h", 0)).await.unwrap();
     other.ask(set("/h", "first")).await.unwrap();
@@ -124,7 +126,8 @@ async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_event_is_sent_when_the_window_ends_without_any_request() {
     let (_cluster, servers) = cluster_with(1, held(100)).await;
-    let (mut client, mut other) = (Client::new(servers[0]).await, Client::new(servers[0]).await);
+    let mut client = Client::new(servers[0]).await;
+    let mut other = Client::new(servers[0]).await;
     other.ask(create("/h", 0)).await.unwrap();
     for _ in 0..5 {
         client.ask(get("/h", true)).await.unwrap();

@@ -34,9 +34,11 @@ async fn put(node: &Node, path: &str, record: Value) {
 
         let ancestor = ZnodePath::parse(ancestor).unwrap();
         let data = (ancestor == path).then(|| Data::new(record.to_string().as_bytes()));
-        let (parent, name) = (ancestor.parent().unwrap(), ancestor.name().to_owned());
+        let parent = ancestor.parent().unwrap();
+        let name = ancestor.name().to_owned();
         let op = Op::Create { parent, name, data, acl: Vec::new(), mode: CreateMode::Persistent };
-        let (session, authority) = (SessionId::NONE, vec![on_behalf()]);
+        let session = SessionId::NONE;
+        let authority = vec![on_behalf()];
         let request = Wish::new(session, authority, op);
         node.submit(request).await.unwrap().result.unwrap();
     }
@@ -44,7 +46,8 @@ async fn put(node: &Node, path: &str, record: Value) {
 
 /// Removes a system record.
 async fn remove(node: &Node, path: &str) {
-    let (session, authority) = (SessionId::NONE, vec![on_behalf()]);
+    let session = SessionId::NONE;
+    let authority = vec![on_behalf()];
     let op = Op::Delete { path: ZnodePath::parse(path).unwrap(), version: None };
     let request = Wish::new(session, authority, op);
     node.submit(request).await.unwrap().result.unwrap();
@@ -108,7 +111,9 @@ async fn watches_that_are_set_again_without_the_permission_are_not_forgotten() {
     client.ask(create("/a", 0)).await.unwrap();
     cluster.on(1, lock).await;
 
-    let (data, exist, child) = (vec![], vec![], vec!["/a".to_owned()]);
+    let data = vec![];
+    let exist = vec![];
+    let child = vec!["/a".to_owned()];
     let restored = SetWatches { relative_zxid: i64::MAX, data, exist, child };
     client.ask(Request::SetWatches(restored)).await.unwrap();
     remove(&cluster.node(1), access::LOGINS).await;
@@ -340,7 +345,8 @@ fn sasl_answer(challenge: Result<Response, i32>, name: &str, password: &str) -> 
         (0..16).map(|index| u8::from_str_radix(&hash[2 * index..2 * index + 2], 16).unwrap());
     let mut first: Vec<u8> = bytes.collect();
     first.extend_from_slice(format!(":{nonce}:abc").as_bytes());
-    let (first, second) = (md5(&first), md5(b"AUTHENTICATE:zookeeper/zk-sasl-md5"));
+    let first = md5(&first);
+    let second = md5(b"AUTHENTICATE:zookeeper/zk-sasl-md5");
     let response = md5(format!("{first}:{nonce}:00000001:abc:auth:{second}").as_bytes());
 
     let token = format!(

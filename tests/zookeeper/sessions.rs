@@ -115,7 +115,8 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
         let mut owner = Client::connect(servers[round], ConnectRequest::new(500)).await.unwrap();
         let path = format!("/dying-{round}");
         owner.ask(create(&path, 1)).await.unwrap();
-        let (session, hello) = (owner.session, owner.again(0));
+        let session = owner.session;
+        let hello = owner.again(0);
 
         // The client sends no heartbeats, so the session expires.
         until("the session ends on some node", || {
@@ -280,7 +281,8 @@ async fn a_held_session_resumes_unchanged() {
     let [(provider, path)] = remaining.try_into().unwrap_or_else(|_| panic!("one has gone"));
     let created = node.local().get(&path).unwrap().stat().czxid;
 
-    let (session, hello) = (provider.session, provider.again(0));
+    let session = provider.session;
+    let hello = provider.again(0);
     drop(provider);
     let mut provider = Client::connect(servers[0], hello).await.unwrap();
     assert_eq!(provider.session, session);

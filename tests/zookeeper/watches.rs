@@ -62,7 +62,8 @@ async fn persistent_watches_coexist_with_one_shot_watches() {
     }
     let seen: Vec<_> = client.events.drain(..).map(|(_, kind, path)| (kind, path)).collect();
     let on_child = |kind| (kind, "/w/c".to_owned());
-    let (changed, deleted) = (EventType::NodeDataChanged, EventType::NodeDeleted);
+    let changed = EventType::NodeDataChanged;
+    let deleted = EventType::NodeDeleted;
     assert_eq!(seen, [on_child(changed), on_child(deleted), on_parent(changed)]);
 
     assert!(client.ask(Request::RemoveWatches(kind("/w", 3))).await.is_ok());
@@ -102,7 +103,8 @@ async fn a_reconnecting_client_gets_missed_events_before_its_watches_are_set_aga
     };
     client.send(&[Request::Sync("/".to_owned())]).await;
     client.reply().await.1.unwrap();
-    let (persistent, persistent_recursive) = (texts(&["/stays"]), Vec::new());
+    let persistent = texts(&["/stays"]);
+    let persistent_recursive = Vec::new();
     let restored = SetWatches2 { one_shot, persistent, persistent_recursive };
     client.send(&[Request::SetWatches2(restored)]).await;
 

@@ -189,10 +189,7 @@ async fn deregister(
     Query(Force { force }): Query<Force>,
     headers: HeaderMap,
 ) -> Answer<Response> {
-    let session = match force {
-        true => None,
-        false => Some(heard(&node, &headers)?.0),
-    };
+    let session = if force { None } else { Some(heard(&node, &headers)?.0) };
 
     let push = node.with(|replica, now| {
         let Some(instance) = replica.get(&key) else {
@@ -240,7 +237,8 @@ async fn service(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Res
     });
     let providers = providers.collect();
 
-    let (consumers, unparsable) = (Vec::new(), Vec::new());
+    let consumers = Vec::new();
+    let unparsable = Vec::new();
     Json(Service { name, providers, gone: Vec::new(), consumers, unparsable, zxid: shown.version })
         .into_response()
 }

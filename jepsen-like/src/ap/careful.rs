@@ -72,9 +72,10 @@ impl Careful {
     /// Applies a local change and returns the record to send to the peers.
     pub(super) fn publish(&mut self, change: Change, wall_ms: u64) -> Record {
         let Stamp { wall_ms: last_ms, count, .. } = self.clock;
-        self.clock = match wall_ms > last_ms {
-            true => Stamp { wall_ms, count: 0, node: self.node },
-            false => Stamp { wall_ms: last_ms, count: count + 1, node: self.node },
+        self.clock = if wall_ms > last_ms {
+            Stamp { wall_ms, count: 0, node: self.node }
+        } else {
+            Stamp { wall_ms: last_ms, count: count + 1, node: self.node }
         };
 
         let record = Record { stamp: self.clock, change };
@@ -184,7 +185,8 @@ mod tests {
 
     #[test]
     fn a_removal_wins_over_earlier_changes_in_any_order() {
-        let (mut a, mut b) = (Careful::new(1), Careful::new(2));
+        let mut a = Careful::new(1);
+        let mut b = Careful::new(2);
         let added = a.publish(change("1", true), 100);
         let removed = a.publish(change("1", false), 90);
         assert!(removed.stamp > added.stamp, "the clock does not go back with the wall");
@@ -194,7 +196,8 @@ mod tests {
 
     #[test]
     fn writes_on_both_sides_of_a_partition_survive() {
-        let (mut a, mut b) = (Careful::new(1), Careful::new(2));
+        let mut a = Careful::new(1);
+        let mut b = Careful::new(2);
         a.publish(change("1", true), 100);
         b.publish(change("2", true), 100);
         a.publish(change("3", true), 100);
@@ -205,7 +208,8 @@ mod tests {
 
     #[test]
     fn a_stamp_from_the_far_future_is_rejected() {
-        let (mut a, mut b) = (Careful::new(1), Careful::new(2));
+        let mut a = Careful::new(1);
+        let mut b = Careful::new(2);
         let record = a.publish(change("1", true), 100 + AHEAD_MS_MAX + 1);
         assert!(!b.merge(record.clone(), 100));
         assert!(b.merge(record, 101));

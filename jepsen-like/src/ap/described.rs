@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn with_one_publisher_a_node_that_missed_messages_catches_up() {
-        let (mut a, mut b) = (Described::default(), Described::default());
+        let mut a = Described::default();
+        let mut b = Described::default();
         for id in ["1", "2", "3"] {
             let message = a.publish(change(id, true));
             if id != "2" {
@@ -143,13 +144,15 @@ mod tests {
 
     #[test]
     fn partitioned_publishers_lose_registrations_permanently() {
-        let (mut a, mut b) = (Described::default(), Described::default());
+        let mut a = Described::default();
+        let mut b = Described::default();
         a.publish(change("1", true));
         b.publish(change("2", true));
         a.publish(change("3", true));
 
         // The partition heals, and both nodes pull.
-        let (for_a, for_b) = (b.newer_than(a.version()), a.newer_than(b.version()));
+        let for_a = b.newer_than(a.version());
+        let for_b = a.newer_than(b.version());
         a.catch_up(for_a);
         b.catch_up(for_b);
 

@@ -183,9 +183,10 @@ impl Replica {
                 Answer::Newer(described.newer_than(*version))
             }
             (Replication::Careful(careful), Pull::Compare { digest, summary }) => {
-                match careful.digest() == *digest {
-                    true => Answer::Same,
-                    false => Answer::Difference(careful.difference(summary)),
+                if careful.digest() == *digest {
+                    Answer::Same
+                } else {
+                    Answer::Difference(careful.difference(summary))
                 }
             }
             _ => return None,
@@ -290,7 +291,8 @@ pub(super) mod tests {
     }
 
     fn pair(form: Form) -> (Replica, Replica) {
-        let (mut a, b) = (Replica::new(form, 1), Replica::new(form, 2));
+        let mut a = Replica::new(form, 1);
+        let b = Replica::new(form, 2);
         a.leases.hear("s1", 1_000, 0);
         (a, b)
     }

@@ -55,7 +55,8 @@ pub fn check(holdings: &[Holding]) -> Verdict {
     sorted.sort_by_key(|holding| holding.czxid);
 
     for pair in sorted.windows(2) {
-        let (a, b) = (pair[0], pair[1]);
+        let a = pair[0];
+        let b = pair[1];
         let holder = format!("process {} (czxid {})", a.process, a.czxid);
         let next = format!("process {} (czxid {})", b.process, b.czxid);
 

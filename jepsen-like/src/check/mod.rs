@@ -118,7 +118,8 @@ impl Demand {
         let mut bands = self.bands.clone();
         bands.sort_unstable();
 
-        let (mut sum, mut reached) = (0, 0);
+        let mut sum = 0;
+        let mut reached = 0;
         for (from, until) in bands {
             sum += until.saturating_sub(from.max(reached));
             reached = reached.max(until);
@@ -189,7 +190,9 @@ mod tests {
         let is_inconclusive = |outcomes: &[(u64, Answered)]| {
             matches!(enough(&requests(outcomes), &demand), Verdict::Unknown(_))
         };
-        let (ok, failed, unknown) = (Answered::Ok, Answered::Failed, Answered::Unknown);
+        let ok = Answered::Ok;
+        let failed = Answered::Failed;
+        let unknown = Answered::Unknown;
 
         assert!(!is_inconclusive(&[(0, ok), (0, Answered::Refused)]));
         assert!(is_inconclusive(&[(0, ok), (0, failed), (0, unknown)]));

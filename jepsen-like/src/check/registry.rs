@@ -207,7 +207,8 @@ fn curves(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures
     let consumers = f64::from(frame.consumers.max(1));
     let mut at_us = frame.start_us;
     while at_us < frame.end_us {
-        let (mut ghosts, mut missing) = (0_usize, 0_usize);
+        let mut ghosts = 0_usize;
+        let mut missing = 0_usize;
         for consumer in 0..frame.consumers {
             let list = list_at(held, consumer, at_us);
             let is_listed = |id: &String| list.is_some_and(|list| list.contains(id));
@@ -342,7 +343,8 @@ fn convergence(events: &[Noted], lives: &Lives, frame: &Frame) -> Option<f64> {
 
 /// Measures how long consumers take to see a registration and to detect a crash.
 fn delays(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
-    let (mut notified, mut detected) = (Vec::new(), Vec::new());
+    let mut notified = Vec::new();
+    let mut detected = Vec::new();
     for (id, life) in lives {
         for consumer in 0..frame.consumers {
             let lists = held.get(&consumer).map_or(&[][..], Vec::as_slice);

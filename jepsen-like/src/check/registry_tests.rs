@@ -146,7 +146,9 @@ fn availability_is_counted_by_target_node_and_by_client_site() {
     let mut frame = frame();
     frame.nodes = 2;
     let from = |site, node, result| {
-        let (what, start_us, provider) = (Asked::List, 4 * SECOND, String::new());
+        let what = Asked::List;
+        let start_us = 4 * SECOND;
+        let provider = String::new();
         at(4, Event::Asked { node, site, what, provider, start_us, result })
     };
 

@@ -81,7 +81,8 @@ pub fn check(lives: &[SessionLife]) -> Verdict {
         let mut expired_us: Option<u64> = None;
         for event in &life.events {
             let until = life.lives_until_us(event.end_us);
-            let (session, at) = (&life.session, shown(event.end_us));
+            let session = &life.session;
+            let at = shown(event.end_us);
 
             match event.said {
                 Said::Expired | Said::ZnodeGone if event.end_us < until => {

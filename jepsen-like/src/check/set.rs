@@ -163,7 +163,8 @@ mod tests {
             let call = "n-1".to_owned();
             [RemoveOp { process: 1, node: 1, start_us: 9, end_us: 10, call, outcome }]
         };
-        let (without, with) = (found(&[("n-2", 2)]), found(&[("n-1", 1), ("n-2", 2)]));
+        let without = found(&[("n-2", 2)]);
+        let with = found(&[("n-1", 1), ("n-2", 2)]);
 
         let done = remove(Outcome::Ok(()));
         assert_eq!(check(&two, &done, &without), Verdict::Ok);

@@ -230,13 +230,15 @@ impl Events {
     }
 
     fn unlink(&mut self, position: usize) {
-        let (prev, next) = (self.before[position], self.next[position]);
+        let prev = self.before[position];
+        let next = self.next[position];
         self.next[prev] = next;
         self.before[next] = prev;
     }
 
     fn relink(&mut self, position: usize) {
-        let (prev, next) = (self.before[position], self.next[position]);
+        let prev = self.before[position];
+        let next = self.next[position];
         self.next[prev] = position;
         self.before[next] = position;
     }

@@ -88,7 +88,8 @@ pub fn check(history: &[KvOp]) -> Verdict {
 }
 
 fn describe(op: &KvOp) -> String {
-    let (start, end) = (shown(op.start_us), shown(op.end_us));
+    let start = shown(op.start_us);
+    let end = shown(op.end_us);
     format!("{:?} of process {} at node {} ({start} to {end})", op.call, op.process, op.node)
 }
 

@@ -286,7 +286,8 @@ impl TargetClient for HttpClient {
 
     fn hold<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>> {
         async move {
-            let (path, mode) = (path.to_owned(), Mode::Ephemeral);
+            let path = path.to_owned();
+            let mode = Mode::Ephemeral;
             let create = Create { path, mode, ..Create::default() };
             let created = self.within(session).create(&create).await;
             created.map(|created| created.zxid).map_err(|error| trouble(&error, true))
@@ -349,7 +350,8 @@ impl TargetClient for HttpClient {
 
     fn add<'a>(&'a self, parent: &'a str, value: u64) -> BoxFuture<'a, Reply<Added>> {
         async move {
-            let (path, data) = (format!("{parent}/e-"), value.to_string().into_bytes());
+            let path = format!("{parent}/e-");
+            let data = value.to_string().into_bytes();
             let create = Create { path, data, sequential: true, ..Create::default() };
             let created = self.client.create(&create).await;
             let created = created.map_err(|error| trouble(&error, true))?;
@@ -372,7 +374,8 @@ impl TargetClient for HttpClient {
     }
 
     fn watch(&self, parent: &str, since: Option<u64>) -> Subscription {
-        let (client, parent) = (self.client.clone(), parent.to_owned());
+        let client = self.client.clone();
+        let parent = parent.to_owned();
         Subscription::start(move |sender| follow(client, parent, since, sender))
     }
 
@@ -380,7 +383,8 @@ impl TargetClient for HttpClient {
         if !self.has_services {
             return self.watch(&providers_path(service), None);
         }
-        let (client, service) = (self.client.clone(), service.to_owned());
+        let client = self.client.clone();
+        let service = service.to_owned();
         Subscription::start(move |sender| follow_service(client, service, sender))
     }
 

@@ -132,9 +132,10 @@ impl Torment<'_> {
             }
             Fault::Wipe(_) => {
                 self.kill(node);
-                match self.cluster.system().survives_wipe() {
-                    true => self.cluster.wipe(node)?,
-                    false => self.bring_back(node)?,
+                if self.cluster.system().survives_wipe() {
+                    self.cluster.wipe(node)?
+                } else {
+                    self.bring_back(node)?
                 }
                 return Ok(true);
             }
@@ -183,7 +184,8 @@ impl Torment<'_> {
             self.kill(node);
         }
 
-        let (mut ahead_ms, mut rate) = (0, 100);
+        let mut ahead_ms = 0;
+        let mut rate = 100;
         for active in self.active.values().filter(|active| one(&active.fault) == node) {
             match active.fault {
                 Fault::Clock { ms, .. } => ahead_ms += ms,

@@ -72,7 +72,8 @@ impl Evidence {
 
         let random = |percent: &u8, hits: fn(Tally) -> u64| {
             let before = strokes_on(&links, hits, cluster);
-            let (links, percent) = (links.clone(), u64::from(*percent));
+            let links = links.clone();
+            let percent = u64::from(*percent);
             Evidence::Chance { links, hits, before, percent }
         };
 

@@ -39,7 +39,8 @@ impl Namespaces {
         // Interface names are limited to 15 characters.
         let name = format!("rj{:x}", number);
         let subnet = (128 + (number / 250 % 100) as u8, (number % 250) as u8);
-        let (rules, switch) = (BTreeMap::new(), None);
+        let rules = BTreeMap::new();
+        let switch = None;
         let mut namespaces = Namespaces { name, subnet, nodes, rules, switch };
 
         // Connect this process.
@@ -58,8 +59,9 @@ impl Namespaces {
 
         // Create and connect each node's namespace.
         for node in 1..=nodes {
-            let (namespace, link, host) =
-                (namespaces.space(node), namespaces.link(node), namespaces.host(node));
+            let namespace = namespaces.space(node);
+            let link = namespaces.link(node);
+            let host = namespaces.host(node);
             run(&format!("ip netns add {namespace}"))?;
             let mac = self::mac(node);
             run(&format!(
@@ -188,9 +190,10 @@ fn filter(namespace: &str, rules: &str) -> Result<(), String> {
     }
 
     let output = child.wait_with_output().map_err(nft_error)?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 
@@ -199,9 +202,10 @@ fn run(line: &str) -> Result<(), String> {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap_or_default()).args(words).output();
     let output = output.map_err(|err| format!("{line}: {err}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 

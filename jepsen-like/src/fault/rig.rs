@@ -78,7 +78,8 @@ impl Rig {
 
         for node in 1..=schedule.nodes {
             if let Some(namespaces) = &rig.namespaces {
-                let (prefix, host) = (namespaces.prefix(node), Some(namespaces.host(node)));
+                let prefix = namespaces.prefix(node);
+                let host = Some(namespaces.host(node));
                 rig.surroundings
                     .insert(node, Surroundings { prefix, host, ..Surroundings::default() });
             }
@@ -142,7 +143,8 @@ impl Rig {
         let file = self.clocks.get(&node).ok_or("this run has no clocks that can be set")?;
 
         let sign = if ms < 0 { '-' } else { '+' };
-        let (seconds, millis) = (ms.unsigned_abs() / 1_000, ms.unsigned_abs() % 1_000);
+        let seconds = ms.unsigned_abs() / 1_000;
+        let millis = ms.unsigned_abs() % 1_000;
         let rate = format!("{}.{:02}", percent / 100, percent % 100);
         let text = match percent {
             100 => format!("{sign}{seconds}.{millis:03}\n"),

@@ -58,7 +58,8 @@ pub(super) fn flip(path: &Path, bits: u8, seed: u64) -> io::Result<Vec<u64>> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut offsets = Vec::new();
     for _ in 0..bits {
-        let (mut offset, mut byte) = (random.random_range(0..end), [0]);
+        let mut offset = random.random_range(0..end);
+        let mut byte = [0];
         // Skip gaps of zeros, which carry no data. The last byte is non-zero, so this terminates.
         loop {
             file.read_exact_at(&mut byte, offset)?;

@@ -97,9 +97,10 @@ pub async fn torment(
             nemesis.begin(index, resolve(&step.fault, leader, schedule.nodes))?;
         } else {
             nemesis.tend_until(at_ms).await?;
-            match is_begin {
-                true => nemesis.begin(index, step.fault.clone())?,
-                false => nemesis.end(index).await?,
+            if is_begin {
+                nemesis.begin(index, step.fault.clone())?
+            } else {
+                nemesis.end(index).await?
             }
         }
     }
@@ -221,9 +222,10 @@ impl Torment<'_> {
             } else {
                 self.result.breaches.push(format!("node {node} ended by itself: {reason}"));
                 // A node that rejected its store would do so again, so it needs a new one.
-                match is_store_error {
-                    true => self.bring_back(node)?,
-                    false => self.cluster.start_node(node)?,
+                if is_store_error {
+                    self.bring_back(node)?
+                } else {
+                    self.cluster.start_node(node)?
                 }
             }
         }

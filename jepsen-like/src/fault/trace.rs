@@ -49,10 +49,7 @@ impl Trace {
 
         // The first line reports either that strace has attached or why it could not.
         let line = first_line(stderr).recv_timeout(ATTACH_PATIENCE).unwrap_or_default();
-        match line.contains("attached") {
-            true => Ok(trace),
-            false => Err(format!("strace: {line}")),
-        }
+        if line.contains("attached") { Ok(trace) } else { Err(format!("strace: {line}")) }
     }
 
     /// Returns whether strace has failed or delayed a sync.
@@ -148,7 +145,8 @@ mod tests {
             perl.args(["-e", &format!("{open} while (<STDIN>) {{ {fork} {sync} }}")]);
             perl.arg(dir.join("file")).stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut process = perl.spawn().unwrap();
-            let (stdin, stdout) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+            let stdin = process.stdin.take().unwrap();
+            let stdout = process.stdout.take().unwrap();
             Some(Syncing { process, ask: stdin, answers: BufReader::new(stdout).lines() })
         }
 

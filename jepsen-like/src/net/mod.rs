@@ -115,7 +115,9 @@ impl Links {
     pub fn seeded(seed: u64) -> Links {
         let rngs = Dice { seed, changes: 0, links: BTreeMap::new() };
         let state = Arc::new(watch::Sender::new(Network::default()));
-        let (tallies, busy, clock) = (Arc::default(), Arc::default(), Clock::start());
+        let tallies = Arc::default();
+        let busy = Arc::default();
+        let clock = Clock::start();
         Links { state, dice: Arc::new(Mutex::new(rngs)), tallies, busy, clock }
     }
 
@@ -183,7 +185,8 @@ mod tests {
     #[test]
     fn a_bandwidth_limited_link_sends_queued_data_in_order() {
         let links = Links::default();
-        let (forward, backward) = ((End::Node(1), End::Node(2)), (End::Node(2), End::Node(1)));
+        let forward = (End::Node(1), End::Node(2));
+        let backward = (End::Node(2), End::Node(1));
         let queue = |ends, now_us| links.queue_us(ends, now_us, (500, 10), 100_000);
 
         assert_eq!(queue(forward, 0), Some(50_000));

@@ -70,19 +70,20 @@ impl Proxy {
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 tokio::select! {
-                    accepted = listener.accept() => {
-                        let Ok((client, far_end)) = accepted else { continue };
-                        let Ok(near_end) = client.local_addr() else { continue };
-                        let (links, source) = (links.clone(), source.clone());
-                        connections.spawn(async move {
-                            if let Some(from) = source.find(far_end, near_end).await {
-                                let ends = (from, End::Node(to));
-                                connect(client, node, ends, links).await;
-                            }
-                        });
-                    }
-                    Some(_) = connections.join_next() => {}
-                }
+                                    accepted = listener.accept() => {
+                                        let Ok((client, far_end)) = accepted else { continue };
+                                        let Ok(near_end) = client.local_addr() else { continue };
+                                        let links = links.clone();
+                let source = source.clone();
+                                        connections.spawn(async move {
+                                            if let Some(from) = source.find(far_end, near_end).await {
+                                                let ends = (from, End::Node(to));
+                                                connect(client, node, ends, links).await;
+                                            }
+                                        });
+                                    }
+                                    Some(_) = connections.join_next() => {}
+                                }
             }
         });
 
@@ -137,10 +138,7 @@ async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), li
 
     let open = until_open(&mut state, |network| network.is_open(from, to));
     let is_open = timeout(CONNECT_PATIENCE, open).await.is_ok_and(|open| open.is_ok());
-    let node = match is_open {
-        true => TcpStream::connect(addr).await.ok(),
-        false => None,
-    };
+    let node = if is_open { TcpStream::connect(addr).await.ok() } else { None };
     let Some(node) = node else {
         // Close with a reset, like a port without a listener.
         let _ = client.set_zero_linger();

@@ -253,7 +253,8 @@ mod tests {
             page(&[runs("roost", roost), runs("rnacos", rnacos)].concat())
         };
 
-        let (short, long) = ([0.1, 0.2, 0.3], [7.0, 7.5, 8.0]);
+        let short = [0.1, 0.2, 0.3];
+        let long = [7.0, 7.5, 8.0];
         let figures =
             "with rnacos (0.2 s, from 0.1 to 0.3), worst with roost (7.5 s, from 7.0 to 8.0).";
         let better = format!("A crashed provider stays listed: best {figures}");

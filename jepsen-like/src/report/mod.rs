@@ -110,9 +110,10 @@ fn verdicts(results: &[RunResult]) -> String {
                 Verdict::Unknown(reason) => ("open", format!("not known: {reason}")),
             };
             let is_promised = !result.unpromised.contains(name);
-            let (class, promise) = match is_promised {
-                true => (class, name.clone()),
-                false => ("open", format!("{name} (not promised)")),
+            let (class, promise) = if is_promised {
+                (class, name.clone())
+            } else {
+                ("open", format!("{name} (not promised)"))
             };
             let _ = write!(
                 out,

@@ -110,7 +110,8 @@ fn cuts(result: &RunResult) -> Vec<Cut> {
 /// left a quorum. Returns the clients that were cut off from the quorum first, and then the others.
 pub(super) fn sides(result: &RunResult, by_site: &Strips) -> (Side, Side) {
     let length = by_site.values().map(Vec::len).max().unwrap_or(0);
-    let (mut cut_off, mut majority) = (vec![(0, 0); length], vec![(0, 0); length]);
+    let mut cut_off = vec![(0, 0); length];
+    let mut majority = vec![(0, 0); length];
     let cuts = cuts(result);
 
     for second in 0..length {

@@ -155,7 +155,8 @@ impl<'a> Spreads<'a> {
     pub(super) fn left_out(&self, failed: &[String]) -> Vec<String> {
         let mut sentences = Vec::new();
         if !self.void.is_empty() {
-            let (runs, count) = (self.runs, self.void.len());
+            let runs = self.runs;
+            let count = self.void.len();
             let predicate =
                 if count == 1 { "proves nothing and is" } else { "prove nothing and are" };
             let which = enumerated(&self.void);
@@ -241,12 +242,14 @@ impl<'a> Spreads<'a> {
     pub(super) fn conclusions(&self) -> Vec<String> {
         let mut sentences = self.by_kind();
 
-        let (mut equal, mut undecided) = (Vec::new(), Vec::new());
+        let mut equal = Vec::new();
+        let mut undecided = Vec::new();
         for (index, metric) in QUESTIONS.iter().enumerate() {
             let known = (0..self.systems.len()).filter(|system| self.is_known(index, &[*system]));
             let [best, worst] = [Rank::Best, Rank::Worst].map(|rank| self.of_rank(index, rank));
             if !best.is_empty() {
-                let (best, worst) = (enumerated(&best), enumerated(&worst));
+                let best = enumerated(&best);
+                let worst = enumerated(&worst);
                 sentences.push(format!("{}: best with {best}, worst with {worst}.", metric.name));
             } else if known.count() > 1 {
                 equal.push(quoted(metric));

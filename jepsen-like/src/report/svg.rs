@@ -101,7 +101,8 @@ impl Figure {
 
     /// Returns the finished `<svg>` element.
     pub(super) fn finish(self, label: &str) -> String {
-        let (height, label) = (self.height + 4.0, escape(label));
+        let height = self.height + 4.0;
+        let label = escape(label);
         format!(
             "<svg viewBox=\"0 0 {WIDTH} {height:.0}\" width=\"{WIDTH}\" role=\"img\" aria-label=\"{label}\">{}{}</svg>\n",
             self.ground, self.body

@@ -101,7 +101,8 @@ fn rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
         }
     }
 
-    let (name, values) = ("linearizability violations", linearizability);
+    let name = "linearizability violations";
+    let values = linearizability;
     rows.push(Row { name, values, more_is_worse: true, digits: 0 });
     rows
 }

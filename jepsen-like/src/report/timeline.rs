@@ -81,7 +81,8 @@ fn strip(figure: &mut Figure, seconds: f64, name: &str, strip: &[Answers]) {
     figure.text((LEFT - 8.0, y + STRIP - 2.0), "end", name);
     for (second, counts) in strip.iter().enumerate().filter(|(index, _)| (*index as f64) < seconds)
     {
-        let (from, to) = (figure.x(second as f64), figure.x(second as f64 + 1.0));
+        let from = figure.x(second as f64);
+        let to = figure.x(second as f64 + 1.0);
         let title = format!("{name}, {second} s: {} of {}", counts.0, counts.1);
         figure.rect((from, y), ((to - from - 0.6).max(0.5), STRIP), colour(*counts), &title);
     }
@@ -90,7 +91,8 @@ fn strip(figure: &mut Figure, seconds: f64, name: &str, strip: &[Answers]) {
 
 /// Returns the x coordinate and the width of a fault's band.
 fn span(figure: &Figure, band: &Band) -> (f64, f64) {
-    let (from, to) = (figure.x(band.from_ms as f64 / 1e3), figure.x(band.until_ms as f64 / 1e3));
+    let from = figure.x(band.from_ms as f64 / 1e3);
+    let to = figure.x(band.until_ms as f64 / 1e3);
     (from, (to - from).max(1.5))
 }
 
@@ -121,7 +123,8 @@ fn bands(figure: &mut Figure, result: &RunResult) {
 /// Draws the axes of a plot whose values go up to `top`. Returns a function that maps a value to
 /// its y coordinate.
 fn plot(figure: &mut Figure, name: &str, top: f64) -> impl Fn(f64) -> f64 + use<> {
-    let (y, base) = (figure.height, figure.height + PLOT);
+    let y = figure.height;
+    let base = figure.height + PLOT;
     figure.text((LEFT - 8.0, y + 12.0), "end", &format!("{top:.0}"));
     figure.text((LEFT - 8.0, base), "end", "0");
     figure.text((LEFT - 40.0, y + PLOT / 2.0 + 4.0), "end", name);
@@ -135,7 +138,8 @@ fn calls(figure: &mut Figure, measures: &Measures) {
     let y = plot(figure, "failed calls/s", f64::from(max.max(1)));
 
     for (second, (total, first, failed_all)) in measures.calls_by_second.iter().enumerate() {
-        let (from, to) = (figure.x(second as f64), figure.x(second as f64 + 1.0));
+        let from = figure.x(second as f64);
+        let to = figure.x(second as f64 + 1.0);
         let width = (to - from - 1.0).max(0.5);
         for (count, fill) in [(first, "#f0b7a6"), (failed_all, "#b3261e")] {
             let top = y(f64::from(*count));

@@ -261,7 +261,8 @@ fn by_side(compared: &[(&RunResult, &Measures)]) -> Option<String> {
 
 fn stale(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let phrases = each(compared, |result, measures| {
-        let (count, reads) = (measures.staleness_ms.values.len() as u64, measures.reads);
+        let count = measures.staleness_ms.values.len() as u64;
+        let reads = measures.reads;
         let share = percent(count, reads);
         let target = &result.target;
         (reads > 0).then(|| match measures.staleness_ms.quantile(0.99) {
@@ -289,8 +290,8 @@ fn converged(compared: &[(&RunResult, &Measures)]) -> Option<String> {
 
 fn notified(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let phrases = each(compared, |result, measures| {
-        let (p50, p99) =
-            (measures.notification_ms.quantile(0.5)?, measures.notification_ms.quantile(0.99)?);
+        let p50 = measures.notification_ms.quantile(0.5)?;
+        let p99 = measures.notification_ms.quantile(0.99)?;
         let never = match measures.never_notified {
             0 => String::new(),
             count => format!(", and {count} times never"),
@@ -326,7 +327,8 @@ fn stronger(results: &[RunResult]) -> Vec<String> {
 }
 
 fn verdict_on(result: &RunResult) -> String {
-    let (target, promise) = (&result.target, promise(result.workload));
+    let target = &result.target;
+    let promise = promise(result.workload);
 
     let is_promised = |name: &String| !result.unpromised.contains(name);
     let count = |predicate: &dyn Fn(&String, &Verdict) -> bool| {

@@ -69,7 +69,8 @@ pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
             Fault::Partition(groups.iter().map(group).collect())
         }
         Fault::OneWay { from, to } => {
-            let (from, to) = (party(*from), party(*to));
+            let from = party(*from);
+            let to = party(*to);
             // Both ends may resolve to the same node, which has no link to itself. Use the next
             // node instead.
             let to = match to {

@@ -34,7 +34,8 @@ impl Schedule {
         }
 
         let quiet = (duration_ms as f64 * QUIET_SHARE) as u64;
-        let (mut from, until) = (quiet, duration_ms - quiet);
+        let mut from = quiet;
+        let until = duration_ms - quiet;
         if schedule.families.contains(&Family::Network) {
             let partition_ms = (until - from) / 3;
             let isolated = [Party::Node(Who::Leader), Party::Clients(Who::Leader)];
@@ -89,10 +90,12 @@ fn fault(family: Family, random: &mut StdRng, nodes: u8) -> Fault {
             kb_per_second: random.random_range(5..=100),
         },
         Family::Packet => {
-            let (nodes, percent) = (vec![someone(random, nodes)], random.random_range(5..=50));
-            match random.random_bool(0.5) {
-                true => Fault::Reorder { nodes, percent, ms: random.random_range(1..=40) },
-                false => Fault::Duplicate { nodes, percent },
+            let nodes = vec![someone(random, nodes)];
+            let percent = random.random_range(5..=50);
+            if random.random_bool(0.5) {
+                Fault::Reorder { nodes, percent, ms: random.random_range(1..=40) }
+            } else {
+                Fault::Duplicate { nodes, percent }
             }
         }
         Family::Process => process_fault(random, nodes),
@@ -103,9 +106,10 @@ fn fault(family: Family, random: &mut StdRng, nodes: u8) -> Fault {
         }
         Family::Fsync => {
             let node = someone(random, nodes);
-            match random.random_bool(0.5) {
-                true => Fault::FsyncFail(node),
-                false => Fault::FsyncSlow { node, ms: random.random_range(20..=300) },
+            if random.random_bool(0.5) {
+                Fault::FsyncFail(node)
+            } else {
+                Fault::FsyncSlow { node, ms: random.random_range(20..=300) }
             }
         }
         Family::Full => Fault::DiskFull(someone(random, nodes)),
@@ -161,7 +165,8 @@ fn someone(random: &mut StdRng, nodes: u8) -> Who {
 
 fn network_fault(random: &mut StdRng, nodes: u8) -> Fault {
     let who = someone(random, nodes);
-    let (node, clients) = (Party::Node(who), Party::Clients(who));
+    let node = Party::Node(who);
+    let clients = Party::Clients(who);
     match random.random_range(0..8) {
         0 => Fault::Partition(vec![Group::Of(vec![node]), Group::Rest]),
         1 => Fault::Partition(vec![Group::Of(vec![node, clients]), Group::Rest]),

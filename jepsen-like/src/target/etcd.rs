@@ -103,7 +103,8 @@ impl System for Etcd {
     fn leads<'a>(&'a self, place: &'a Place) -> BoxFuture<'a, Option<u64>> {
         async move {
             let status = ask(place, "status").await?;
-            let (own, leader) = (&status["header"]["member_id"], &status["leader"]);
+            let own = &status["header"]["member_id"];
+            let leader = &status["leader"];
             (own.is_string() && own == leader).then(|| int(&status["raftTerm"]))
         }
         .boxed()

@@ -200,7 +200,9 @@ impl Cluster {
         let pids: Arc<Mutex<BTreeMap<u8, u32>>> = Arc::default();
         let failed = |err: std::io::Error| format!("cannot start a proxy: {err}");
 
-        let (mut peer_proxies, mut clients, mut places) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut peer_proxies = Vec::new();
+        let mut clients = BTreeMap::new();
+        let mut places = Vec::new();
         let mut named = Vec::new();
         let mut zk_and_etcd = BTreeMap::new();
 
@@ -373,7 +375,8 @@ impl Cluster {
         let dir = original.dir.with_file_name(format!("n{node}-copy"));
         let place = Place { dir, client, http, peer, zk_and_etcd: None, ..original.clone() };
 
-        let (from, to) = (self.system.data_dir(original), self.system.data_dir(&place));
+        let from = self.system.data_dir(original);
+        let to = self.system.data_dir(&place);
         let failed = |err: std::io::Error| format!("{}: {err}", place.dir.display());
         if place.dir.exists() {
             std::fs::remove_dir_all(&place.dir).map_err(failed)?;
@@ -428,9 +431,10 @@ impl Cluster {
             // Empty the directory instead of removing it, because it may be a mount point.
             for entry in std::fs::read_dir(&path).map_err(failed)? {
                 let path = entry.map_err(failed)?.path();
-                let removed = match path.is_dir() {
-                    true => std::fs::remove_dir_all(path),
-                    false => std::fs::remove_file(path),
+                let removed = if path.is_dir() {
+                    std::fs::remove_dir_all(path)
+                } else {
+                    std::fs::remove_file(path)
                 };
                 removed.map_err(failed)?;
             }

@@ -151,7 +151,8 @@ impl System for Roost {
             // Initialization fails if any member responds too slowly, so retry it. A retry is
             // rejected if an earlier attempt succeeded after all, which the second check detects.
             let init = || {
-                let (first, members) = (first.clone(), members.clone());
+                let first = first.clone();
+let members = members.clone();
                 async move {
                     first.init_cluster(&members).await.is_ok()
                         || first.cluster().await.is_ok_and(|cluster| !cluster.members.is_empty())
@@ -169,7 +170,8 @@ impl System for Roost {
                 "pattern": "/services/**", "grace_ms": GRACE_MS, "reason": "remove crashed providers soon",
             });
             let set_policy = || {
-                let (first, policy) = (first.clone(), policy.clone());
+                let first = first.clone();
+let policy = policy.clone();
                 async move { first.set_policy("disconnect", "suite", &policy).await.is_ok() }
             };
             eventually("crashed providers are removed soon", set_policy).await

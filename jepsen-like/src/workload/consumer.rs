@@ -186,7 +186,8 @@ impl Consumer {
             failures = 0;
 
             let providers: BTreeSet<String> = response.list.keys().cloned().collect();
-            let (consumer, node) = (Some(self.number), client.node());
+            let consumer = Some(self.number);
+            let node = client.node();
             self.log.note(Event::Listed { node, consumer, start_us, providers });
             self.learn(index, response.zxid, false, |list| *list = response.list);
         }

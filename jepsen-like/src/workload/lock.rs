@@ -127,7 +127,8 @@ impl Contender {
     /// lock, and leaves that session to expire.
     async fn acquire(&mut self, session: &Session, opened_us: u64) -> Option<Holding> {
         let timeout_us = session.timeout_ms * 1_000;
-        let (mut renewed_us, mut last_renewal_us) = (opened_us, opened_us);
+        let mut renewed_us = opened_us;
+        let mut last_renewal_us = opened_us;
 
         while !self.world.is_over() {
             let asked_us = self.world.clock.now_us();
@@ -166,9 +167,10 @@ impl Contender {
     /// Holds the lock for a random time while renewing the session, then releases it and closes the
     /// session.
     async fn hold(&mut self, session: &Session, mut holding: Holding) -> Holding {
-        let for_ms = match self.random.random_bool(LONG_SHARE) {
-            true => self.random.random_range(session.timeout_ms..=2 * session.timeout_ms),
-            false => self.random.random_range(HOLD_MS),
+        let for_ms = if self.random.random_bool(LONG_SHARE) {
+            self.random.random_range(session.timeout_ms..=2 * session.timeout_ms)
+        } else {
+            self.random.random_range(HOLD_MS)
         };
         let until_ms = self.world.clock.now_ms() + for_ms;
 

@@ -128,7 +128,8 @@ impl World {
         let nodes = cluster.nodes();
         let pairs = (1..=nodes).flat_map(|site| (1..=nodes).map(move |node| (site, node)));
         let addrs = pairs.map(|(site, node)| ((site, node), cluster.client(site, node))).collect();
-        let (links, system) = (cluster.links().clone(), Arc::clone(cluster.system()));
+        let links = cluster.links().clone();
+        let system = Arc::clone(cluster.system());
         World { clock, seed, links, nodes, end_ms, timeout_ms, system, addrs }
     }
 

@@ -51,7 +51,9 @@ pub(super) async fn live(world: World, log: Log, plan: Plan) -> Result<(), Strin
         ..Registration::default()
     };
     let clients = world.clients(plan.site)?;
-    let (world, site, session) = (&world, plan.site, None);
+    let world = &world;
+    let site = plan.site;
+    let session = None;
     let mut member = Member { world, log: &log, site, registration, clients, session };
 
     let end_ms = plan.end.map_or(world.end_ms, |(at_ms, _)| at_ms);

@@ -43,7 +43,8 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
     let mut owners: JoinSet<Result<(), String>> = JoinSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
         let process = number + 1;
-        let (world, recorded) = (world.clone(), Arc::clone(&recorded));
+        let world = world.clone();
+        let recorded = Arc::clone(&recorded);
         let random = world.random(process);
         owners.spawn(Owner { world, random, process, recorded }.live());
     }

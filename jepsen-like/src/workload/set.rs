@@ -44,7 +44,9 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
 
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
-        let (world, adds, removes) = (world.clone(), adds.clone(), removes.clone());
+        let world = world.clone();
+        let adds = adds.clone();
+        let removes = removes.clone();
         tasks.spawn(live(world, number + 1, adds, removes, Arc::clone(&values)));
     }
     all_of(tasks).await?;

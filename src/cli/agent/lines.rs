@@ -18,7 +18,8 @@ enum TemplatePart<'a> {
 pub(super) fn without_tag_lines(template: &str) -> String {
     let mut out = String::with_capacity(template.len());
     let mut line = Vec::new();
-    let (mut rest, mut is_raw) = (template, false);
+    let mut rest = template;
+    let mut is_raw = false;
 
     while !rest.is_empty() {
         let part = if is_raw { TemplatePart::Text(raw_text(rest)) } else { first_part(rest) };

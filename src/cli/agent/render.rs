@@ -45,7 +45,8 @@ pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Re
     let subscription = started.map_err(local)?;
     let lookup = lookup(&subscription);
 
-    let (written, command_pending) = (Mutex::default(), AtomicBool::new(false));
+    let written = Mutex::default();
+    let command_pending = AtomicBool::new(false);
     let services = Arc::new(AllServices::default());
     let polling = services.clone().follow(registry, lookup.clone());
     let _polling = AbortOnDropHandle::new(spawn(polling));
@@ -209,7 +210,8 @@ impl Renderer {
 
         // Start with a pending update, to cover changes since the first render.
         let pending = Some((start, start));
-        let (quiet, longest) = (self.args.wait_min, self.args.wait_max);
+        let quiet = self.args.wait_min;
+        let longest = self.args.wait_max;
         let mut debounce = Debounce { quiet, longest, pending };
         let mut retry_at = None;
 
@@ -253,9 +255,10 @@ impl Renderer {
     /// that failed earlier runs again even then.
     async fn write(&self, text: &str) -> Result<(), String> {
         let output = &self.args.output;
-        let is_unchanged = match is_special(output) || is_stdout(output) {
-            true => self.written.lock().as_deref() == Some(text),
-            false => fs::read(output).is_ok_and(|current| current == text.as_bytes()),
+        let is_unchanged = if is_special(output) || is_stdout(output) {
+            self.written.lock().as_deref() == Some(text)
+        } else {
+            fs::read(output).is_ok_and(|current| current == text.as_bytes())
         };
         if !is_unchanged {
             self.put(text).await?;
@@ -274,7 +277,8 @@ impl Renderer {
 
     async fn put(&self, text: &str) -> Result<(), String> {
         let output = &self.args.output;
-        let (path, new) = (output.clone(), text.to_owned());
+        let path = output.clone();
+        let new = text.to_owned();
         // Opening a pipe blocks until it has a reader.
         let writing = tokio::task::spawn_blocking(move || replace(&path, &new)).await;
         let written = writing.unwrap_or_else(|err| Err(io::Error::other(err)));
@@ -437,8 +441,10 @@ mod tests {
     /// Simulates changes at the given times. Returns the time of each update, and how many changes
     /// it covered in total. Times are in milliseconds.
     fn acts(changes: &[u64]) -> Vec<(u128, usize)> {
-        let (quiet, longest) = (Duration::from_secs(1), Duration::from_secs(10));
-        let (mut debounce, start) = (Debounce { quiet, longest, pending: None }, Instant::now());
+        let quiet = Duration::from_secs(1);
+        let longest = Duration::from_secs(10);
+        let mut debounce = Debounce { quiet, longest, pending: None };
+        let start = Instant::now();
         let since_start = |due: Instant| (due - start).as_millis();
         assert_eq!(debounce.due(), None);
 

@@ -279,7 +279,8 @@ impl RegisteredCommand {
                 Some(RegistrationState::Registered { .. }) => {
                     self.outcome.send_modify(|outcome| *outcome = Ok(()));
                     if reported.replace(String::new()) != Some(String::new()) {
-                        let (id, name) = (self.service.id(), &self.service.name);
+                        let id = self.service.id();
+                        let name = &self.service.name;
                         let text = format!("registered {id} as an instance of {name}");
                         self.say("registered", None, &text);
                     }
@@ -307,7 +308,8 @@ impl RegisteredCommand {
     }
 
     fn say(&self, event: &str, error: Option<&Error>, text: &str) {
-        let (id, name) = (self.service.id(), &self.service.name);
+        let id = self.service.id();
+        let name = &self.service.name;
         let mut line = json!({ "event": event, "service": name, "id": id });
         if let Some(error) = error {
             line["code"] = error.code().into();

@@ -33,7 +33,9 @@ pub(super) fn render(
     let undefined = undefined.map_err(|err| err.to_string())?;
 
     for (function, include_all) in [("service", false), ("instances", true)] {
-        let (lookup, unknown, undefined) = (lookup.clone(), unknown.clone(), undefined.clone());
+        let lookup = lookup.clone();
+        let unknown = unknown.clone();
+        let undefined = undefined.clone();
         environment.add_function(function, move |service: String| -> Value {
             let Some(instances) = lookup(&service) else {
                 unknown.lock().insert(service);
@@ -55,7 +57,8 @@ pub(super) fn render(
         });
     }
 
-    let (names, unknown_names) = (names.clone(), unknown.clone());
+    let names = names.clone();
+    let unknown_names = unknown.clone();
     environment.add_function("services", move || {
         names().unwrap_or_else(|| {
             unknown_names.lock().insert("all services".to_owned());
@@ -94,7 +97,8 @@ impl Object for TemplateMetadata {
 }
 
 fn to_value(instance: &Instance, undefined: &Value) -> Value {
-    let (entries, undefined) = (instance.metadata.clone(), undefined.clone());
+    let entries = instance.metadata.clone();
+    let undefined = undefined.clone();
     context! {
         id => instance.id,
         host => instance.host,

@@ -78,7 +78,8 @@ fn each_line<T>(
     what: &str,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, String> {
-    let (name, text) = (path.display(), read_text(path)?);
+    let name = path.display();
+    let text = read_text(path)?;
     let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
 
@@ -127,7 +128,8 @@ pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
         return Err(CliError::Usage(message.to_owned()));
     }
 
-    let (identity, name) = (Identity::random(), path.display().to_string());
+    let identity = Identity::random();
+    let name = path.display().to_string();
     let recipient = identity.recipient().to_string();
     let created = time(Clock::system().wall_ms());
     let text =
@@ -151,7 +153,8 @@ mod tests {
     #[test]
     fn recipients_come_from_arguments_and_files_and_errors_hide_secrets() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (Identity::random(), Identity::random());
+        let first = Identity::random();
+        let second = Identity::random();
         let secret = first.to_secret_text();
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);

@@ -152,10 +152,8 @@ async fn save_running(
     client: &Client,
 ) -> Result<Saved, CliError> {
     client.prefer_ready_endpoint().await;
-    let mut backup = match plain {
-        true => client.backup_without_secrets().await?,
-        false => client.backup().await?,
-    };
+    let mut backup =
+        if plain { client.backup_without_secrets().await? } else { client.backup().await? };
     save(target, async || backup.next().await.map_err(spoilt)).await
 }
 
@@ -176,7 +174,9 @@ async fn save(
     mut target: BackupOutput,
     mut next: impl AsyncFnMut() -> Result<Option<Vec<u8>>, CliError>,
 ) -> Result<Saved, CliError> {
-    let (bar, mut reader, mut head) = (progress("znodes"), Reader::default(), None);
+    let bar = progress("znodes");
+    let mut reader = Reader::default();
+    let mut head = None;
     while let Some(bytes) = next().await? {
         for part in reader.push(&bytes).map_err(spoilt)? {
             match part {
@@ -201,7 +201,8 @@ fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
     let mut stopped = Stopped::open(dir)?;
     let mut tree = std::mem::take(&mut stopped.tree);
     let mut voters = std::mem::take(&mut stopped.voters);
-    let (mut last, mut uncommitted) = (stopped.in_snapshot, 0);
+    let mut last = stopped.in_snapshot;
+    let mut uncommitted = 0;
 
     stopped.each_entry(|EntryPosition { index, term, committed, in_snapshot }, content| {
         if in_snapshot {

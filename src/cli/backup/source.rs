@@ -27,9 +27,10 @@ struct BackupSource {
 impl BackupSource {
     /// Opens a file, or stdin for `-`. Fails with a message that says why it cannot be read.
     fn open(path: &Path, identity: &IdentityArgs) -> Result<BackupSource, String> {
-        let mut file: Box<dyn Read> = match is_standard(path) {
-            true => Box::new(io::stdin()),
-            false => Box::new(File::open(path).map_err(unreadable)?),
+        let mut file: Box<dyn Read> = if is_standard(path) {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(path).map_err(unreadable)?)
         };
         let size = fs::metadata(path).map_or(0, |metadata| metadata.len());
 
@@ -39,10 +40,8 @@ impl BackupSource {
         if prefix == ARMOR {
             return Err("the file is encrypted and stored as text: decrypt it with `age -d -i KEY_FILE FILE`, and pipe the output to this command with - in place of the file".to_owned());
         }
-        let decryptor = match prefix.starts_with(MAGIC) {
-            true => Some(Decryptor::new(identity.read()?)),
-            false => None,
-        };
+        let decryptor =
+            if prefix.starts_with(MAGIC) { Some(Decryptor::new(identity.read()?)) } else { None };
 
         let file = Box::new(Cursor::new(prefix).chain(file));
         Ok(BackupSource { file, decryptor, buffer: vec![0; PIECE_BYTES], size, at: 0 })

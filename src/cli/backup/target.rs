@@ -122,9 +122,10 @@ fn check_replaceable(path: &Path) -> Result<(), CliError> {
         return Ok(());
     }
 
-    let problem = match prefix.starts_with(age::MAGIC) {
-        true => "was encrypted by another program, so it may be something else than a backup",
-        false => "is not a backup",
+    let problem = if prefix.starts_with(age::MAGIC) {
+        "was encrypted by another program, so it may be something else than a backup"
+    } else {
+        "is not a backup"
     };
     let name = path.display();
     Err(local(format!("{name} exists and {problem}, and is not replaced: choose another name")))

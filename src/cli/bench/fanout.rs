@@ -68,11 +68,13 @@ pub(super) async fn run(
         }
     }
 
-    let (started, cpu_before) = (Instant::now(), cpu_time());
+    let started = Instant::now();
+    let cpu_before = cpu_time();
     let bar = bar(u64::from(args.changes));
     let to_all = change(&fanout, args, workspace, &data, &bar).await?;
     bar.finish_and_clear();
-    let (elapsed, cpu) = (started.elapsed(), cpu_time().saturating_sub(cpu_before));
+    let elapsed = started.elapsed();
+    let cpu = cpu_time().saturating_sub(cpu_before);
     subscribers.shutdown().await;
 
     let to_each = fanout.tally.lock().clone();

@@ -65,7 +65,8 @@ impl Load {
         read_percent: u8,
         pause: Duration,
     ) -> Latencies {
-        let (mut latencies, mut failures) = (Latencies::default(), 0);
+        let mut latencies = Latencies::default();
+        let mut failures = 0;
         while !self.is_over.load(Ordering::Relaxed) {
             let key = self.field.key(rand::rng().random_range(0..self.keys));
             let is_read = rand::rng().random_range(0..100) < read_percent;
@@ -195,7 +196,9 @@ pub(super) async fn pauses(
 
     let load =
         Load::begin(workspace, (args.znodes, data), ReadOptions::Linearizable, Duration::ZERO);
-    let (cpu_before, mut writers, mut probes) = (cpu_time(), JoinSet::new(), JoinSet::new());
+    let cpu_before = cpu_time();
+    let mut writers = JoinSet::new();
+    let mut probes = JoinSet::new();
     for index in 0..args.clients as usize {
         let client = workspace.client_from(index)?.impatient();
         writers.spawn(load.clone().drive(client, 0, Duration::ZERO));
@@ -221,7 +224,8 @@ pub(super) async fn pauses(
     }
 
     let written = writers.join_all().await.iter().flatten().map(Tally::count).sum();
-    let (elapsed, cpu) = (load.measured_from.elapsed(), cpu_time().saturating_sub(cpu_before));
+    let elapsed = load.measured_from.elapsed();
+    let cpu = cpu_time().saturating_sub(cpu_before);
     let mut report = Report::new("pauses", written, elapsed, cpu);
     report.snapshots = Some(snapshots?);
     let names = ["write, no snapshot", "write, snapshot", "read, no snapshot", "read, snapshot"];

@@ -196,7 +196,8 @@ impl BenchClient {
     /// error code.
     async fn connect(&mut self) -> Result<ConnectionLoss, String> {
         let service = format!("bench-{}", self.number % SERVICES);
-        let (host, port) = (self.instance.ip().to_string(), self.instance.port());
+        let host = self.instance.ip().to_string();
+        let port = self.instance.port();
         match self.args.protocol {
             Protocol::Zookeeper => self.open_session().await,
             Protocol::Curator => {
@@ -286,7 +287,8 @@ impl BenchClient {
     async fn announce(&self, connection: &mut Connection) -> Result<(), String> {
         let service = format!("/services/bench-{}", self.number % SERVICES);
         let path = format!("{service}/{}", self.instance);
-        let (host, port) = (self.instance.ip(), self.instance.port());
+        let host = self.instance.ip();
+        let port = self.instance.port();
         let data = json!({"id": self.instance, "address": host, "port": port}).to_string();
 
         loop {

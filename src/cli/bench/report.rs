@@ -182,8 +182,9 @@ mod tests {
 
     #[test]
     fn tallies_add_up() {
-        let (mut all, mut first, mut second) =
-            (Tally::default(), Tally::default(), Tally::default());
+        let mut all = Tally::default();
+        let mut first = Tally::default();
+        let mut second = Tally::default();
         for offset_ms in [0, 10, 1_500] {
             first.success(MS(1), MS(offset_ms));
         }

@@ -86,7 +86,8 @@ pub(super) async fn run(
 
 impl Storm {
     fn succeed(&self, name: &'static str, started: Instant) {
-        let (latency, since_start) = (started.elapsed(), self.start.elapsed());
+        let latency = started.elapsed();
+        let since_start = self.start.elapsed();
         self.tallies.lock().entry(name).or_default().success(latency, since_start);
     }
 
@@ -135,7 +136,8 @@ impl Storm {
             let started = Instant::now();
             let open = || client.open_session(self.timeout_ms);
             if let Some(session) = self.insist("open", open).await {
-                let (path, data) = (format!("{}{number:07}", self.path), self.data.clone());
+                let path = format!("{}{number:07}", self.path);
+                let data = self.data.clone();
                 let create = Create { path, data, mode: Mode::Ephemeral, ..Create::default() };
                 let client = client.with_session(&session.token);
                 let register = || async {
@@ -199,7 +201,8 @@ mod tests {
 
         let token = headers.get("roost-session").map_or("", |token| token.to_str().unwrap());
         calls.1.push(format!("{method} {} {token}", uri.path()));
-        let (session, stat) = (format!("0x{number}"), Stat::default());
+        let session = format!("0x{number}");
+        let stat = Stat::default();
         // One body that is a valid response to every kind of request.
         let body = json!({
             "session": &session, "token": format!("{session}.s"), "timeout_ms": 1_000, "zxid": 1,

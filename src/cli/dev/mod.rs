@@ -377,7 +377,8 @@ async fn correct_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
         let has_changed =
             |known: &Member| (&known.http_addr, &known.zk_addr) != (&http_addr, &zk_addr);
         if known.iter().any(|known| known.member.node == node && has_changed(&known.member)) {
-            let (http_addr, zk_addr) = (Some(http_addr), Some(zk_addr.unwrap_or_default()));
+            let http_addr = Some(http_addr);
+            let zk_addr = Some(zk_addr.unwrap_or_default());
             first
                 .set_addresses(&NewAddresses { node, peer_addr: None, http_addr, zk_addr })
                 .await?;

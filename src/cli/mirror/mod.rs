@@ -191,9 +191,10 @@ fn logins(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, Cl
 /// Like `read_credentials`, but rejects tokens, which the ZooKeeper protocol does not support.
 fn all_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
     let all = logins(given, file)?;
-    match all.iter().all(|login| login.contains(':')) {
-        true => Ok(all),
-        false => Err(CliError::Usage("the login of a server must be NAME:PASSWORD".to_owned())),
+    if all.iter().all(|login| login.contains(':')) {
+        Ok(all)
+    } else {
+        Err(CliError::Usage("the login of a server must be NAME:PASSWORD".to_owned()))
     }
 }
 
@@ -234,7 +235,8 @@ async fn join(
         Servers::new(urls, logins.first().map(String::as_str), global.tls.files())
     };
 
-    let (external, roost) = (servers(urls, &from)?, servers(&nodes, &to)?);
+    let external = servers(urls, &from)?;
+    let roost = servers(&nodes, &to)?;
     if let Some(both) =
         external.addresses().find(|address| roost.addresses().any(|other| other == *address))
     {
@@ -265,14 +267,15 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     }
 
     let tls = |is_used: bool| is_used.then(|| global.tls.files());
-    let from = match args.from_files.is_empty() {
-        false => MirrorSource::Files(args.from_files),
-        true => MirrorSource::Servers(Side {
+    let from = if args.from_files.is_empty() {
+        MirrorSource::Servers(Side {
             role: "source",
             addresses: args.from,
             credentials: all_credentials(args.from_auth.as_ref(), args.from_auth_file.as_deref())?,
             tls: tls(args.from_tls),
-        }),
+        })
+    } else {
+        MirrorSource::Files(args.from_files)
     };
     let to = Side {
         role: "target",
@@ -386,13 +389,15 @@ async fn show(
     };
 
     let showing = async {
-        let (mut was_behind, mut shown_ms) = (None, 0);
+        let mut was_behind = None;
+        let mut shown_ms = 0;
         loop {
             bar.set_position(mirror.progress.znodes.load(Ordering::Relaxed));
             if task == Task::Follow
                 && let Some(lag_ms) = mirror.lag_ms()
             {
-                let (is_behind, now_ms) = (lag_ms >= BEHIND_MS, mirror.clock.now_ms());
+                let is_behind = lag_ms >= BEHIND_MS;
+                let now_ms = mirror.clock.now_ms();
                 let interval_ms = if is_behind { BEHIND_INTERVAL_MS } else { STATUS_INTERVAL_MS };
                 if was_behind != Some(is_behind) || now_ms - shown_ms >= interval_ms {
                     status(mirror, is_behind, lag_ms, output)?;

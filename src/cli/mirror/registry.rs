@@ -139,8 +139,10 @@ pub(super) async fn execute(
     output: Output,
 ) -> Result<(), CliError> {
     let side = |registry| MirroredRegistry { registry, known: None };
-    let (mut external, mut roost) = (side(external), side(roost));
-    let (mut to_roost, mut from_roost) = (Way::default(), Way::default());
+    let mut external = side(external);
+    let mut roost = side(roost);
+    let mut to_roost = Way::default();
+    let mut from_roost = Way::default();
     let clock = Clock::system();
 
     let mirroring = async {
@@ -195,7 +197,8 @@ fn state_report(name: &str, state: &Result<(Copied, Copied), String>) -> (Value,
         Ok((to_roost, from_roost)) => {
             let refused: Vec<&String> =
                 to_roost.refused.iter().chain(&from_roost.refused).collect();
-            let (to_roost, from_roost) = (to_roost.count, from_roost.count);
+            let to_roost = to_roost.count;
+            let from_roost = from_roost.count;
             let mut value =
                 json!({"state": "current", "from_roost": from_roost, "not_copied": refused});
             value[format!("from_{}", name.to_lowercase())] = json!(to_roost);

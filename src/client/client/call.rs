@@ -44,7 +44,10 @@ impl Call {
     }
 
     pub(super) fn new(method: Method, path: impl Into<String>, repeat: Repeat) -> Call {
-        let (path, query, headers, body) = (path.into(), String::new(), Vec::new(), Bytes::new());
+        let path = path.into();
+        let query = String::new();
+        let headers = Vec::new();
+        let body = Bytes::new();
         let call = Call { method, path, query, headers, body, repeat, wait: Duration::ZERO };
         let key =
             (repeat == Repeat::KeyedWrite).then(|| format!("{:032x}", rand::random::<u128>()));

@@ -28,7 +28,8 @@ impl Client {
         let mut requests = JoinSet::new();
         let mut responsive = None;
         for index in (first..first + count).map(|index| index % count) {
-            let (http, request) = (self.http.clone(), self.prepare(index, &Call::read("/readyz")));
+            let http = self.http.clone();
+            let request = self.prepare(index, &Call::read("/readyz"));
             requests.spawn(async move { (index, http.send(request, Body::default()).await) });
 
             // Wait briefly for any outstanding request to report a ready node.

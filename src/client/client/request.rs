@@ -66,7 +66,9 @@ impl Endpoints {
         scheme: &str,
         authorization: Option<&String>,
     ) -> Result<Arc<Endpoints>, Error> {
-        let (mut urls, mut addresses, mut logins) = (Vec::new(), Vec::new(), Vec::new());
+        let mut urls = Vec::new();
+        let mut addresses = Vec::new();
+        let mut logins = Vec::new();
 
         // Skip empty entries, which come from lists with a trailing comma.
         for endpoint in endpoints.iter().filter(|text| !text.trim().is_empty()) {
@@ -128,7 +130,8 @@ impl Client {
     /// `addauth digest name:password` in ZooKeeper clients. They are sent in cleartext unless the
     /// endpoints use `https`.
     pub fn with_credentials(&self, name: &str, password: &str) -> Client {
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         self.with_login(Credentials::Password { name, password })
     }
 

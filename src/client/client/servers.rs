@@ -152,7 +152,8 @@ impl Servers {
         let (status, text) = self.call(method, path, fields, body).await?;
         let parsed = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
         parsed.ok_or_else(|| {
-            let (address, path) = (self.present().address(), path.join("/"));
+            let address = self.present().address();
+let path = path.join("/");
             Error::BadAnswer(format!(
                 "{address} has answered /{path} with {status} instead of JSON: is this the right port?"
             ))
@@ -238,7 +239,8 @@ impl Servers {
             request = request.header(CONTENT_TYPE, "application/json");
         }
 
-        let (address, body) = (server.address(), whole(body.unwrap_or_default()));
+        let address = server.address();
+        let body = whole(body.unwrap_or_default());
         let timed_out = |_| Error::Timeout(format!("{address} does not answer"));
         let unreachable =
             |error: Error| Error::Unreachable(format!("{address}: {}", error.message()));
@@ -257,7 +259,8 @@ impl Servers {
         if status.is_server_error() {
             return Err(Error::Unreachable(message));
         }
-        let (status, code) = (status.as_u16(), "refused".to_owned());
+        let status = status.as_u16();
+        let code = "refused".to_owned();
         Err(Error::Refused(Refusal { status, code, message, ..Refusal::default() }))
     }
 }

@@ -71,8 +71,11 @@ impl<E> Stream<E> {
         since: Option<u64>,
         interpret: Interpret<E>,
     ) -> Stream<E> {
-        let (client, call) = (client.clone(), call.header("Accept", Some("text/event-stream")));
-        let (connection, ready, not_before) = (None, VecDeque::new(), Instant::now());
+        let client = client.clone();
+        let call = call.header("Accept", Some("text/event-stream"));
+        let connection = None;
+        let ready = VecDeque::new();
+        let not_before = Instant::now();
         Stream { client, call, interpret, since, connection, ready, not_before }
     }
 
@@ -127,7 +130,8 @@ impl<E> Stream<E> {
             let result = self.client.carry_out(&call, |response| ready(Ok(response))).await;
             let error = match result {
                 Ok(response) => {
-                    let (at, body) = (self.client.endpoint_index(), response.into_body());
+                    let at = self.client.endpoint_index();
+                    let body = response.into_body();
                     let parser = SseParser::default();
                     self.connection = Some(Connection { at, body, parser, has_spoken: false });
                     return Ok(());

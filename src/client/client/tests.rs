@@ -132,8 +132,8 @@ async fn fails_over_from_a_dead_endpoint_and_sticks_to_the_next() {
 async fn unknown_outcome_is_retried_elsewhere_but_a_rejection_is_final() {
     let unknown = r#"{"code":"outcome_unknown","message":"?"}"#;
     let exists = r#"{"code":"node_exists","message":"it exists","zk_code":-110}"#;
-    let (one, two) =
-        (Server::start(&[(500, unknown)]).await, Server::start(&[(409, exists)]).await);
+    let one = Server::start(&[(500, unknown)]).await;
+    let two = Server::start(&[(409, exists)]).await;
     let client = client(&[&one.endpoint, &two.endpoint]).with_session("0x1.s");
     let create = Create { path: "/e".to_owned(), mode: Mode::Ephemeral, ..Create::default() };
 
@@ -143,7 +143,8 @@ async fn unknown_outcome_is_retried_elsewhere_but_a_rejection_is_final() {
         ("node_exists", Some(409), "it exists")
     );
 
-    let (first, second) = (one.seen().remove(0), two.seen().remove(0));
+    let first = one.seen().remove(0);
+    let second = two.seen().remove(0);
     assert_eq!(first.line, "POST /v1/znodes/e?mode=ephemeral");
     assert_eq!(first.header("idempotency-key"), second.header("idempotency-key"));
     assert_eq!(second.header("roost-session"), Some("0x1.s"));
@@ -249,7 +250,8 @@ async fn children_are_gathered_from_all_pages() {
     let page = |name: &str, next: &str| {
         format!(r#"{{"path":"/a","stat":{STAT},"children":[{{"name":"{name}"}}]{next},"zxid":4}}"#)
     };
-    let (one, two) = (page("b", r#","next":"b""#), page("c", ""));
+    let one = page("b", r#","next":"b""#);
+    let two = page("c", "");
     let server = Server::start(&[(200, &one), (200, &two)]).await;
 
     let children = client(&[&server.endpoint])

@@ -116,7 +116,8 @@ impl Transport {
     ) -> Result<Response<Incoming>, Error> {
         let request = request.body(body).map_err(|err| Error::Invalid(describe(&err)))?;
         let is_read = request.method() == Method::GET;
-        let (mut from, mut headers) = (request.uri().clone(), request.headers().clone());
+        let mut from = request.uri().clone();
+        let mut headers = request.headers().clone();
         let mut response = self.exchange(request).await?;
 
         for _ in 0..REDIRECTS_MAX {
@@ -202,7 +203,8 @@ impl Secure {
             return Ok(cached.pool.clone());
         }
 
-        let (changed, look_at) = (self.changed(), now + FILES_INTERVAL);
+        let changed = self.changed();
+        let look_at = now + FILES_INTERVAL;
         let next = match state.take() {
             Some(cached) if cached.changed == changed => SecurePool { look_at, ..cached },
             cached => match (self.connect(), cached) {

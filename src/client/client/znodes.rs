@@ -38,9 +38,10 @@ impl ReadOptions {
 /// Returns the URL path of a znode's data, children or ACL. `resource` is `znodes`, `children` or
 /// `acl`.
 fn url_of(resource: &str, path: &str) -> Result<String, Error> {
-    match path.starts_with('/') {
-        true => Ok(format!("/v1/{resource}{}", encode_path(path))),
-        false => Err(Error::Invalid(format!("the path {path:?} does not start with a slash"))),
+    if path.starts_with('/') {
+        Ok(format!("/v1/{resource}{}", encode_path(path)))
+    } else {
+        Err(Error::Invalid(format!("the path {path:?} does not start with a slash")))
     }
 }
 

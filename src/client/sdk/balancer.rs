@@ -111,9 +111,8 @@ impl Balancer {
         let options = self.options;
         let target = self.targets.get_mut(&called.addr());
         let target = target.filter(|target| target.instance.incarnation == called.incarnation);
-        target.is_some_and(|target| match is_ok {
-            true => target.accrual.succeeded(),
-            false => target.accrual.failed(options, now_ms),
+        target.is_some_and(|target| {
+            if is_ok { target.accrual.succeeded() } else { target.accrual.failed(options, now_ms) }
         })
     }
 
@@ -210,8 +209,10 @@ mod tests {
         let health = |id: &str, health: &str| {
             Arc::new(Instance { health: Some(health.to_owned()), ..instance(id, 1) })
         };
-        let (bad, worse) = (health("a", "unhealthy"), health("d", "unhealthy"));
-        let (suspect, fine) = (health("b", "suspect"), health("c", "healthy"));
+        let bad = health("a", "unhealthy");
+        let worse = health("d", "unhealthy");
+        let suspect = health("b", "suspect");
+        let fine = health("c", "healthy");
         let picks = |balancer: &mut Balancer| -> String {
             (0..4).map(|_| balancer.pick().unwrap().id.clone()).collect()
         };
@@ -319,44 +320,45 @@ mod tests {
     }
 
     proptest! {
-        /// Over a full round, picks match the weights exactly. And however many calls fail, there
-        /// is always a pick as long as some instance accepts traffic.
-        #[test]
-        fn shares_are_exact_and_the_choice_is_never_empty(
-            weights in proptest::collection::vec(0_u32..20, 1..8),
-            outcomes in proptest::collection::vec(any::<bool>(), 0..200),
-        ) {
-            let ids: Vec<String> = (0..weights.len()).map(|index| format!("i{index}")).collect();
-            let list: Vec<(&str, u32)> = ids.iter().map(String::as_str).zip(weights.iter().copied()).collect();
-            let mut round = balancer(&list);
-            let mut turns: BTreeMap<String, u32> = BTreeMap::new();
-            let total: u32 = weights.iter().sum();
-            for _ in 0..total {
-                *turns.entry(round.pick().unwrap().id.clone()).or_default() += 1;
-            }
-            for (id, weight) in &list {
-                assert_eq!(turns.get(*id).copied().unwrap_or(0), *weight);
-            }
-
-            let mut failing = Balancer::new(AccrualOptions { failures: 2, probe_interval_ms: 10 });
-            failing.update(&weighted(&list));
-            let mut naive: BTreeMap<String, Accrual> = BTreeMap::new();
-            for (now_ms, is_ok) in (0_u64..).zip(outcomes) {
-                let Some(picked) = failing.pick() else {
-                    assert_eq!(total, 0);
-                    break;
-                };
-                let all_out = list.iter().filter(|(_, weight)| *weight > 0).all(|(id, _)| {
-                    naive.get(*id).is_some_and(|accrual| !accrual.is_available())
-                });
-                let record = naive.entry(picked.id.clone()).or_default();
-                assert!(record.is_available() || all_out);
-                match is_ok {
-                    true => { record.succeeded(); }
-                    false => { record.failed(failing.options, now_ms); }
+            /// Over a full round, picks match the weights exactly. And however many calls fail,
+            /// there is always a pick as long as some instance accepts traffic.
+            #[test]
+            fn shares_are_exact_and_the_choice_is_never_empty(
+                weights in proptest::collection::vec(0_u32..20, 1..8),
+                outcomes in proptest::collection::vec(any::<bool>(), 0..200),
+            ) {
+                let ids: Vec<String> = (0..weights.len()).map(|index| format!("i{index}")).collect();
+                let list: Vec<(&str, u32)> = ids.iter().map(String::as_str).zip(weights.iter().copied()).collect();
+                let mut round = balancer(&list);
+                let mut turns: BTreeMap<String, u32> = BTreeMap::new();
+                let total: u32 = weights.iter().sum();
+                for _ in 0..total {
+                    *turns.entry(round.pick().unwrap().id.clone()).or_default() += 1;
                 }
-                failing.report(&picked, is_ok, now_ms);
+                for (id, weight) in &list {
+                    assert_eq!(turns.get(*id).copied().unwrap_or(0), *weight);
+                }
+
+                let mut failing = Balancer::new(AccrualOptions { failures: 2, probe_interval_ms: 10 });
+                failing.update(&weighted(&list));
+                let mut naive: BTreeMap<String, Accrual> = BTreeMap::new();
+                for (now_ms, is_ok) in (0_u64..).zip(outcomes) {
+                    let Some(picked) = failing.pick() else {
+                        assert_eq!(total, 0);
+                        break;
+                    };
+                    let all_out = list.iter().filter(|(_, weight)| *weight > 0).all(|(id, _)| {
+                        naive.get(*id).is_some_and(|accrual| !accrual.is_available())
+                    });
+                    let record = naive.entry(picked.id.clone()).or_default();
+                    assert!(record.is_available() || all_out);
+                    if is_ok {
+    record.succeeded();
+    } else {
+    record.failed(failing.options, now_ms);
+    }
+                    failing.report(&picked, is_ok, now_ms);
+                }
             }
         }
-    }
 }

@@ -86,12 +86,11 @@ impl DiskCache {
 
     fn path(&self, registry: &str, service: &str) -> PathBuf {
         let name = encode_element(&format!("{registry}~{service}"));
-        let name = match name.len() > NAME_BYTES_MAX {
-            false => name,
-            true => {
-                let hash = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
-                format!("{}~{hash:016x}", &name[..NAME_BYTES_MAX])
-            }
+        let name = if name.len() > NAME_BYTES_MAX {
+            let hash = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
+            format!("{}~{hash:016x}", &name[..NAME_BYTES_MAX])
+        } else {
+            name
         };
         self.dir.join(name + ".json")
     }

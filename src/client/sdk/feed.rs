@@ -89,7 +89,8 @@ impl Feed {
             return std::future::pending().await;
         };
 
-        let (stream, event) = (&mut self.parts[index], event?);
+        let stream = &mut self.parts[index];
+        let event = event?;
         (stream.since, stream.has_spoken) = (since, true);
         if let ServiceEvent::Refused(refusal) = &event {
             // Drop the service's position, so that the next stream starts with a snapshot of it.

@@ -85,7 +85,8 @@ impl StreamFollower {
     ) -> BTreeMap<String, u64> {
         let mut feed = self.open(services, &positions);
         loop {
-            let (compare_at, store_at) = (self.compare_at, self.store_at);
+            let compare_at = self.compare_at;
+            let store_at = self.store_at;
             tokio::select! {
                 _ = wanted.changed() => return feed.positions(),
                 event = feed.next() => match event {
@@ -148,10 +149,12 @@ impl StreamFollower {
     /// Applies `event` to the instance lists. `is_up` is whether every stream has delivered an
     /// event.
     fn merge(&mut self, event: ServiceEvent, is_up: bool) {
-        let (now_ms, hold_ms) = (self.shared.now_ms(), self.hold_ms());
+        let now_ms = self.shared.now_ms();
+        let hold_ms = self.hold_ms();
         match event {
             ServiceEvent::Snapshot(snapshot) => {
-                let (service, zxid) = (snapshot.service.clone(), snapshot.to);
+                let service = snapshot.service.clone();
+                let zxid = snapshot.to;
                 let (entries, ..) = Entries::of(snapshot);
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
                     let is_changed = list.replace(zxid, entries, now_ms);
@@ -160,7 +163,8 @@ impl StreamFollower {
                 self.will_store(service, is_changed);
             }
             ServiceEvent::Delta(delta) => {
-                let (service, zxid) = (delta.service.clone(), delta.to);
+                let service = delta.service.clone();
+                let zxid = delta.to;
                 let sign = delta.sign.as_deref().and_then(feed::sign_of);
                 let (entries, removes, left) = Entries::of(delta);
                 let mut is_mismatch = false;
@@ -205,7 +209,8 @@ impl StreamFollower {
         self.compare_at = self.compared_at + compare_after(&self.shared);
 
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
-        let (now_ms, hold_ms) = (self.shared.now_ms(), self.hold_ms());
+        let now_ms = self.shared.now_ms();
+        let hold_ms = self.hold_ms();
         let differing = match client.versions(services).await {
             Ok(versions) => {
                 let differs = |service: &&String| self.differs(service, positions, &versions);

@@ -82,7 +82,8 @@ pub(super) mod tests {
 
     #[test]
     fn checksum_depends_on_the_set_but_not_on_its_order() {
-        let (a, b) = (instance("a", 1), instance("b", 2));
+        let a = instance("a", 1);
+        let b = instance("b", 2);
         assert_eq!(sign([&a, &b]), sign([&b, &a]));
         assert_ne!(sign([&a, &b]), sign([&a]));
         assert_ne!(sign([&a, &b]), sign([&a, &instance("b", 3)]));

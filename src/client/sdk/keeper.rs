@@ -273,7 +273,8 @@ impl Keeper {
     /// Opens a session, registers the next pending provider, or renews the session. A rejected
     /// provider does not delay the others.
     async fn advance(&mut self) -> Result<(), Error> {
-        let (client, now) = (self.client(), Instant::now());
+        let client = self.client();
+        let now = Instant::now();
         let Some(session) = &mut self.held else { return self.open(&client).await };
 
         // A renewal that is due takes priority over registrations.
@@ -336,7 +337,8 @@ impl Keeper {
             entry.lose();
         }
 
-        let (token, ttl_ms) = (opened.token, opened.timeout_ms);
+        let token = opened.token;
+        let ttl_ms = opened.timeout_ms;
         self.sessions.add(self.registry.name(), &token);
         let mut session = Held { token, ttl_ms, renewed_at: sent_at, renew_at: sent_at };
         session.renewed(sent_at, None);
@@ -462,7 +464,8 @@ fn concerns_provider(refusal: &Refusal) -> bool {
 
 /// Adds the provider's id and service to the error message.
 fn about(provider: &ServiceProvider, refusal: Refusal) -> Refusal {
-    let (id, service) = (provider.id(), &provider.name);
+    let id = provider.id();
+    let service = &provider.name;
     let message = format!("cannot register {id} as a provider of {service}: {}", refusal.message);
     Refusal { message, ..refusal }
 }

@@ -160,7 +160,8 @@ mod tests {
         guarded.change(2, Entries::default(), &["a".to_owned()], 0);
         let mut cached = ServiceList::default();
         cached.restore(1, vec![Instance { weight: 8, ..instance("a", 1) }]);
-        let (live, idle) = (single(9, "b"), single(0, "b"));
+        let live = single(9, "b");
+        let idle = single(0, "b");
         let first = |lists: &[&ServiceList]| merged(lists, MergeRule::FirstWithTraffic)[0].weight;
 
         for stale in [&guarded, &cached] {

@@ -186,7 +186,8 @@ impl Registrar {
         let (end, shutdown_rx) = watch::channel(None);
         let incarnations = Incarnations::default();
 
-        let (mut keepers, mut updates) = (Vec::new(), Vec::new());
+        let mut keepers = Vec::new();
+        let mut updates = Vec::new();
         for (index, registry) in registries.iter().enumerate() {
             for provider in &providers {
                 if let Some(token) = &provider.registration.takes_over {
@@ -306,7 +307,8 @@ impl Registrar {
             return Err(Error::Invalid(format!("this registrar has no provider of {service}")));
         }
 
-        let (updates, shared_providers) = (self.updates.clone(), self.providers.clone());
+        let updates = self.updates.clone();
+        let shared_providers = self.providers.clone();
         // Use a separate task, so that the update completes even if the caller stops waiting.
         let task = tokio::spawn(async move {
             let mut outcomes = Vec::new();
@@ -566,7 +568,8 @@ mod tests {
 
             let is_registered =
                 |all: &super::States| matches!(all[0].1, RegistrationState::Registered { .. });
-            let (within, ttl) = (Duration::from_secs(10), Duration::from_secs(15));
+            let within = Duration::from_secs(10);
+            let ttl = Duration::from_secs(15);
             assert_eq!(wait_for(&mut receiver, is_registered, within, ttl).await, is_met, "{code}");
             drop(replacing.await.unwrap());
         }

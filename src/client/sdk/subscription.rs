@@ -412,7 +412,8 @@ impl SubscribedLists {
             stream.is_up && list.origin() == Origin::Registry
         };
 
-        let (lists, links) = (&lists[sources.clone()], &links[sources]);
+        let lists = &lists[sources.clone()];
+        let links = &links[sources];
         let next = Providers {
             instances: merged(lists, MergeRule::Union),
             is_stale: !lists.iter().zip(links).any(is_confirmed),

@@ -46,7 +46,8 @@ impl SharedConnection {
         let (questions, requests_rx) = mpsc::channel(REQUESTS_MAX);
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let ended = Arc::new(OnceLock::new());
-        let (close_reason, waiting) = (Arc::clone(&ended), VecDeque::new());
+        let close_reason = Arc::clone(&ended);
+        let waiting = VecDeque::new();
         let mut exchange = Exchange { connection, questions: requests_rx, waiting, events: sender };
 
         let task = spawn(async move {

@@ -37,7 +37,8 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
     let mut gate = ExpiryGate::new(2 * tick_ms, node.cluster().lease_ms());
 
     let check_interval_ms = check_interval.as_millis() as u64;
-    let (mut next_check_ms, mut next_suspects_ms) = (0, 0);
+    let mut next_check_ms = 0;
+    let mut next_suspects_ms = 0;
     let mut over_quota = BTreeSet::new();
     let mut suspects = String::new();
 

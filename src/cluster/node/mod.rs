@@ -393,9 +393,10 @@ impl Node {
     /// with the quorum. Otherwise fails with the reason.
     pub fn readiness_to_show(&self) -> Result<(), String> {
         let was_ready = self.inner.consensus.age_ms().is_some();
-        match self.fatal().is_none() && was_ready && self.inner.cluster.participation.is_cut_off() {
-            true => Ok(()),
-            false => self.readiness(),
+        if self.fatal().is_none() && was_ready && self.inner.cluster.participation.is_cut_off() {
+            Ok(())
+        } else {
+            self.readiness()
         }
     }
 

@@ -193,7 +193,8 @@ impl Handler for Dispatch {
                     Ok(())
                 }
                 (Ok(node), CallKind::Snapshot) => {
-                    let (snapshots, consensus) = (&node.inner.snapshots, node.consensus());
+                    let snapshots = &node.inner.snapshots;
+                    let consensus = node.consensus();
                     raft::receive_snapshot(snapshots, consensus, sender, receiver).await
                 }
                 (Ok(_), other) => Err(format!("{other:?} is a call, not a stream")),

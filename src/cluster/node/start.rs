@@ -182,7 +182,9 @@ impl Node {
     }
 
     async fn begin(options: NodeOptions) -> Result<Node, StartError> {
-        let (clock, tick, raft) = (options.clock, options.tick, options.raft);
+        let clock = options.clock;
+        let tick = options.tick;
+        let raft = options.raft;
         let started_ms = clock.now_ms();
         let mark = StdRng::seed_from_u64(options.seed ^ MARK_SALT).next_u64();
 
@@ -268,7 +270,8 @@ impl Node {
         );
         let forwarding = forward::run(node.clone(), batcher);
         node.spawn_essential("the task that forwards writes", forwarding);
-        let (check_interval, empty_ms) = (options.check_interval, options.container_empty_ms);
+        let check_interval = options.check_interval;
+        let empty_ms = options.container_empty_ms;
         let housekeeping = housekeeping::run(node.clone(), tick, check_interval, empty_ms);
         node.spawn_essential("the task that expires sessions", housekeeping);
         let snapshots = snapshot_when_due(node.clone(), options.snapshot_log_bytes, tick);
@@ -292,7 +295,8 @@ impl Node {
 /// Returns the dialer that consensus uses to reach other members. It accepts only the process that
 /// this node knows to be the member.
 fn dial(peers: &Arc<Peers>, membership: &Arc<Membership>) -> Dial {
-    let (peers, membership) = (peers.clone(), membership.clone());
+    let peers = peers.clone();
+    let membership = membership.clone();
     Arc::new(move |node, addr| {
         let membership = membership.clone();
         peers.dial(node, addr, Some(Arc::new(move |start| membership.check_start(node, start))))
@@ -353,7 +357,8 @@ async fn open_storage(
 /// [`SNAPSHOT_RETRY_MS`].
 async fn snapshot_when_due(node: Node, log_bytes_min: u64, interval: Duration) {
     let Inner { applier, consensus, snapshots, .. } = &*node.inner;
-    let (mut applied_at_snapshot, mut last_attempt_ms) = (0, 0);
+    let mut applied_at_snapshot = 0;
+    let mut last_attempt_ms = 0;
 
     loop {
         tokio::time::sleep(interval).await;

@@ -30,7 +30,8 @@ impl Node {
 
     /// Returns the timestamp for a batch proposed now.
     pub(super) fn batch_time(&self) -> TxnTime {
-        let (now_ms, applied_ms) = (self.now_ms(), self.local().cluster_ms());
+        let now_ms = self.now_ms();
+        let applied_ms = self.local().cluster_ms();
         let term = self.leadership().term;
         let cluster_ms = self.inner.anchor.lock().go_on(term, applied_ms, now_ms);
         TxnTime { wall_ms: self.wall_ms(), cluster_ms }

@@ -233,7 +233,8 @@ impl Shared {
         link.connection = Some(connection.clone());
 
         let stop = self.calls.token().clone();
-        let (dialer, link) = (self.dialer.clone(), self.link.clone());
+        let dialer = self.dialer.clone();
+        let link = self.link.clone();
         let task = drive(dialer, link, connection.clone(), queue, stop);
         self.tasks.spawn(boxed(task));
         Ok(connection)

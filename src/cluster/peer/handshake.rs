@@ -165,7 +165,8 @@ pub(super) async fn call_out(
 ) -> Result<Opened, PeerError> {
     bounded(async {
         let mut opened = Opened::new(io);
-        let (cluster, from) = (identity.cluster(), identity.node);
+        let cluster = identity.cluster();
+        let from = identity.node;
         let purpose = stream.map_or(PURPOSE_CALLS, CallKind::number);
         let hello = HelloFrame { cluster, from, to, purpose, nonce: identity.nonce() };
         let hello = hello_body(PROTOCOL_VERSION, &hello);
@@ -308,12 +309,15 @@ impl Opened {
             return refused(format!("no stream of kind {} is known here", hello.purpose));
         }
 
-        let (cluster, from, start) = (hello.cluster, hello.from, start_in(&hello.nonce));
+        let cluster = hello.cluster;
+        let from = hello.from;
+        let start = start_in(&hello.nonce);
         let caller = Hello { cluster, from, start, stream, remote: String::new() };
         admit(&caller).map_err(PeerError::Refused)?;
 
         // Read the cluster id only now, because `admit` may have changed it.
-        let (cluster, node) = (identity.cluster(), identity.node);
+        let cluster = identity.cluster();
+        let node = identity.node;
         let welcome_fields = welcome_said(cluster, node);
         let proof = key.mac(&[b"acceptor", &body, &challenge, &welcome_fields]);
         let welcome = WelcomeFrame { cluster, node, proof: proof.finalize().into_bytes().into() };

@@ -147,7 +147,8 @@ impl Message {
         Some(match tag {
             TAG_PING if rest.is_empty() => Message::Ping,
             TAG_CALL => {
-                let (kind, id) = (*rest.first()?, id(1)?);
+                let kind = *rest.first()?;
+                let id = id(1)?;
                 Message::Call { kind, id, payload: body.slice(10..) }
             }
             TAG_ANSWER => Message::Answer { id: id(0)?, payload: body.slice(9..) },

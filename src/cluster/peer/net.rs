@@ -106,7 +106,8 @@ impl TcpNet {
 
 impl Net for TcpNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
-        let (net, addr) = (self.clone(), addr.to_owned());
+        let net = self.clone();
+        let addr = addr.to_owned();
         async move { net.call(&addr).await }.boxed()
     }
 
@@ -133,7 +134,8 @@ impl Net for TcpNet {
         async move {
             let listener = TcpListener::bind(addr).await?;
             let addr = listener.local_addr()?.to_string();
-            let (handshakes, limit) = (JoinSet::new(), FairLimit::new(PEER_CONNECTIONS_MAX));
+            let handshakes = JoinSet::new();
+            let limit = FairLimit::new(PEER_CONNECTIONS_MAX);
             Ok(Box::new(TcpAcceptor { listener, addr, port, opening: handshakes, places: limit })
                 as Box<dyn Acceptor>)
         }
@@ -236,7 +238,8 @@ mod tests {
         let read = |name| fs::read_to_string(path(name)).unwrap();
         let authority = Authority::read(&read("ca.crt"), &read("ca.key")).unwrap();
         let node = authority.issue(Subject::Node(&[host.to_owned()]), 1, now_s).unwrap();
-        let (certificate, key) = (path(&format!("{host}.crt")), path(&format!("{host}.key")));
+        let certificate = path(&format!("{host}.crt"));
+        let key = path(&format!("{host}.key"));
         fs::write(&certificate, node.certificate).unwrap();
         fs::write(&key, node.key).unwrap();
 
@@ -273,7 +276,8 @@ mod tests {
     #[tokio::test]
     async fn plaintext_and_tls_nodes_interoperate_unless_tls_is_required() {
         let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let (here, elsewhere) = (tls(ours.path(), "127.0.0.1"), tls(ours.path(), "roost-1"));
+        let here = tls(ours.path(), "127.0.0.1");
+        let elsewhere = tls(ours.path(), "roost-1");
         let untrusted = tls(theirs.path(), "127.0.0.1");
         let optional = |tls: &Arc<Tls>| TcpNet::new(Some(tls.clone()), TlsMode::Optional);
         let required = |tls: &Arc<Tls>| TcpNet::new(Some(tls.clone()), TlsMode::Required);

@@ -235,7 +235,8 @@ mod tests {
         let mut writer = FrameWriter::new(writes.clone());
         let mut writing = std::pin::pin!(writer.drain(&mut queue));
         let response = |id| Message::Answer { id, payload: Bytes::new() };
-        let (first, second) = (outbox.clone(), outbox.clone());
+        let first = outbox.clone();
+        let second = outbox.clone();
 
         first.push(response(1)).await.unwrap();
         assert!(futures::poll!(writing.as_mut()).is_pending());

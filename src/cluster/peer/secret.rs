@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn a_token_stays_valid_during_a_secret_rotation() {
-        let (old, new) = (b"an old random text".as_slice(), b"a new random text!".as_slice());
+        let old = b"an old random text".as_slice();
+        let new = b"a new random text!".as_slice();
         let code = Secret::new(old).code("x").unwrap();
 
         for (secret, is_accepted) in [

@@ -186,7 +186,8 @@ impl Server {
 
             let work =
                 CallKind::from_number(kind).map(|kind| self.handler.call(caller, kind, payload));
-            let (outbox, shutdown) = (outbox.clone(), self.shutdown.clone());
+            let outbox = outbox.clone();
+            let shutdown = self.shutdown.clone();
             self.tasks.spawn(async move {
                 let respond = async {
                     let result = match work {

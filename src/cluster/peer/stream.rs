@@ -104,7 +104,8 @@ pub(super) fn start(
     tasks.spawn(boxed(async move {
         // Keep both channel ends alive until `failure` is set. The stream's halves read it as soon
         // as they see a channel close.
-        let (mut queue, events) = (queue, events);
+        let mut queue = queue;
+        let events = events;
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),

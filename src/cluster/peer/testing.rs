@@ -102,7 +102,8 @@ impl MemoryLinks {
         let refusal = || io::Error::from(io::ErrorKind::ConnectionRefused);
 
         let pipe = || Arc::new(Mutex::new(Pipe { delay: link.delay, ..Pipe::default() }));
-        let (outbound, inbound) = (pipe(), pipe());
+        let outbound = pipe();
+        let inbound = pipe();
         let server_end = MemoryStream::new(outbound.clone(), inbound.clone());
         listener
             .ok_or_else(refusal)?
@@ -118,7 +119,8 @@ impl MemoryLinks {
 
 impl Net for MemoryNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
-        let (net, addr) = (self.clone(), addr.to_owned());
+        let net = self.clone();
+        let addr = addr.to_owned();
         async move {
             let delay = net.links.delay(&net.label, &addr);
             let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
@@ -131,7 +133,8 @@ impl Net for MemoryNet {
     }
 
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
-        let (net, addr) = (self.clone(), addr.to_owned());
+        let net = self.clone();
+        let addr = addr.to_owned();
         async move {
             let mut state = net.links.state.lock();
             if state.listeners.get(&addr).is_some_and(|listener| !listener.is_closed()) {

@@ -187,7 +187,8 @@ impl Consensus {
     /// the leader.
     fn heir(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let (matched, heartbeats) = (metrics.replication?, metrics.heartbeat?);
+        let matched = metrics.replication?;
+        let heartbeats = metrics.heartbeat?;
         let is_responsive = |voter: &NodeId| {
             let last = heartbeats.get(voter).and_then(Option::as_ref);
             last.is_some_and(|acked_at| acked_at.elapsed() < self.leader_watch.lease)

@@ -87,7 +87,8 @@ pub(crate) fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
 /// Decodes an entry whose payload is a batch, without copying. The batch is the entry's last field.
 /// Returns `None` for any other payload.
 fn decode_batch(bytes: &Bytes) -> Option<Entry> {
-    let (head, batch) = (bytes.get(..BATCH_AT)?, bytes.slice(BATCH_AT..));
+    let head = bytes.get(..BATCH_AT)?;
+    let batch = bytes.slice(BATCH_AT..);
     let (log_id, kind, length): (LogIdFormat, u32, u64) = codec::decode(head, BATCH_AT).ok()?;
     let log_id = LogId::from_format(log_id).ok()?;
 

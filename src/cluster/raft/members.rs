@@ -135,7 +135,8 @@ impl Consensus {
         }
 
         // Wait until the node is responsive and has the entire log.
-        let (start, mut has_responded_yet) = (self.metrics(), false);
+        let start = self.metrics();
+        let mut has_responded_yet = false;
         let ready = self.observe(self.patience(), |now| {
             has_responded_yet = has_answered(&start, now, node);
             (has_responded_yet && has_log_of(&start, now, node)).then_some(())
@@ -235,8 +236,8 @@ impl Consensus {
     pub fn belongs(&self, node: NodeId) -> (Option<u64>, bool) {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let (committed, effective) =
-            (&metrics.committed_membership_config, &metrics.membership_config);
+        let committed = &metrics.committed_membership_config;
+        let effective = &metrics.membership_config;
         let is_member =
             [committed, effective].iter().any(|config| config.get_node(&node).is_some());
         (committed.log_id().map(|id| id.index), is_member)
@@ -324,7 +325,8 @@ impl Consensus {
     /// id.
     pub(super) async fn settled(&self) -> Result<(Roster, Option<LogId>), Error> {
         let settled = self.observe(self.patience(), |now| {
-            let (effective, committed) = (&now.membership_config, &now.committed_membership_config);
+            let effective = &now.membership_config;
+            let committed = &now.committed_membership_config;
             let is_settled = unfinished(effective, committed).is_none();
             is_settled.then(|| (Roster::of(effective), *effective.log_id()))
         });
@@ -368,7 +370,8 @@ impl Consensus {
     /// caught up once a round takes less than the minimum election timeout.
     async fn catch_up(&self, node: NodeId) -> Result<(), Error> {
         for _ in 0..ROUNDS_MAX {
-            let (start, start_ms) = (self.metrics(), self.clock.now_ms());
+            let start = self.metrics();
+            let start_ms = self.clock.now_ms();
             loop {
                 let before = self.metrics();
                 let progress = self.observe(SILENCE_MAX, |now| {

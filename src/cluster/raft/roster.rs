@@ -125,9 +125,10 @@ pub(super) fn unfinished(
 
     let next = sets.last().map(list).unwrap_or_default();
     let before = committed.get_joint_config().first().map(list).unwrap_or_default();
-    Some(match before == next || before.is_empty() {
-        true => format!("the members change; a majority of the voters {next} has to confirm it"),
-        false => format!("the voters change from {before} to {next}; a majority has to confirm it"),
+    Some(if before == next || before.is_empty() {
+        format!("the members change; a majority of the voters {next} has to confirm it")
+    } else {
+        format!("the voters change from {before} to {next}; a majority has to confirm it")
     })
 }
 

@@ -228,8 +228,10 @@ impl Snapshots {
         meta: SnapshotMeta,
     ) -> io::Result<Snapshot> {
         self.stats.lock().is_building = true;
-        let (start_us, zxid) = (self.clock.now_micros(), tree.zxid());
-        let (snapshots, meta) = (self.clone(), Meta::of(&meta));
+        let start_us = self.clock.now_micros();
+        let zxid = tree.zxid();
+        let snapshots = self.clone();
+        let meta = Meta::of(&meta);
 
         let written = blocking::run(move || snapshots.write(tree, &meta));
         let published = match written.await.map_err(io::Error::other)? {
@@ -309,7 +311,9 @@ impl Consensus {
         let meta = SnapshotMeta { last_log_id: log_id, last_membership };
 
         // Write the snapshot here rather than inside Raft, where an I/O error would be fatal.
-        let (owner, written, header) = (snapshots.clone(), tree.clone(), Meta::of(&meta));
+        let owner = snapshots.clone();
+        let written = tree.clone();
+        let header = Meta::of(&meta);
         let stored = on_disk(move || owner.write(written, &header)).await;
 
         let data = snapshots.data(Some(stored.map_err(|err| err.to_string())?), Some(tree));

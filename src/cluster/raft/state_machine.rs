@@ -103,7 +103,8 @@ impl StateMachine {
     /// Applies a batch. An error stops this node, and is returned before the batch has changed
     /// anything.
     fn apply_batch(&mut self, id: LogId, encoded: &Bytes) -> io::Result<()> {
-        let (index, term) = (id.index, id.committed_leader_id().term);
+        let index = id.index;
+        let term = id.committed_leader_id().term;
         let (time, txns) = read_batch(encoded)
             .map_err(|reason| io::Error::other(format!("log entry {index} is {reason}")))?;
 

@@ -119,7 +119,8 @@ impl LogFiles {
 
     /// Returns the log in the existing subdirectory `subdir` of `store`, without locking it.
     pub(super) fn at(store: &Path, subdir: &str) -> LogFiles {
-        let (name, dir) = (store.display().to_string(), store.join(subdir));
+        let name = store.display().to_string();
+        let dir = store.join(subdir);
         LogFiles { name, dir, known: Mutex::default(), open: Mutex::new(None), _lock: None }
     }
 

@@ -52,7 +52,8 @@ pub(super) fn encode<'a>(
 ) -> (Vec<u8>, Vec<EntryPosition>) {
     let writes = writes.into_iter();
     let size = HEADER_BYTES + writes.clone().map(Write::cost).sum::<usize>();
-    let (mut frame, mut positions) = (Vec::with_capacity(size), Vec::new());
+    let mut frame = Vec::with_capacity(size);
+    let mut positions = Vec::new();
 
     // Leave space for the checksum and the length, which are filled in at the end.
     frame.put_bytes(0, 8);
@@ -90,7 +91,8 @@ pub(super) fn encode<'a>(
 
 /// Decodes the `records` of a frame that ends at offset `end` of `file`.
 fn decode(mut records: Bytes, file: u64, end: usize) -> Option<Frame> {
-    let (mut writes, mut positions) = (Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut positions = Vec::new();
     while !records.is_empty() {
         let kind = records.try_get_u8().ok()?;
         let number = records.try_get_u64_le().ok()?;
@@ -189,8 +191,9 @@ fn records_at(
     commits: &Range<u64>,
 ) -> Option<Range<usize>> {
     let mut header = file.get(offset..offset + HEADER_BYTES)?;
-    let (crc, length, commit) =
-        (header.get_u32_le(), header.get_u32_le() as usize, header.get_u64_le());
+    let crc = header.get_u32_le();
+    let length = header.get_u32_le() as usize;
+    let commit = header.get_u64_le();
     if !commits.contains(&commit) {
         return None;
     }

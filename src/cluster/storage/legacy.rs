@@ -47,7 +47,9 @@ const SMALL: &str = "small";
 ///
 /// The migration is crash-safe: every startup resumes at the first step that is not complete.
 pub(super) fn replace(dir: &Path) -> io::Result<()> {
-    let (old, unfinished, small) = (Old::open(dir)?, dir.join(UNFINISHED), dir.join(SMALL));
+    let old = Old::open(dir)?;
+    let unfinished = dir.join(UNFINISHED);
+    let small = dir.join(SMALL);
 
     // Write the complete new log, then bump the old store's format so that earlier versions reject
     // it.
@@ -226,8 +228,8 @@ impl Old {
         // Verify and strip the checksums of the records.
         let mut records = Records::new();
         for (key, value) in stored {
-            let (name, record) =
-                (key.get(1..).unwrap_or_default(), value.get(4..).unwrap_or_default());
+            let name = key.get(1..).unwrap_or_default();
+            let record = value.get(4..).unwrap_or_default();
             if value.get(..4) != Some(&checksum(name, record)[..]) {
                 let name = String::from_utf8_lossy(name);
                 return Err(damaged(&format!("record `{name}`"), "wrong checksum"));
@@ -266,7 +268,8 @@ impl Old {
                 b"committed" => LogRecord::Committed,
                 b"snap" => LogRecord::Snapshot,
                 b"purged" if value.len() >= 8 => {
-                    let (upto, marker) = (value.clone().get_u64_le(), value.slice(8..));
+                    let upto = value.clone().get_u64_le();
+                    let marker = value.slice(8..);
                     next = Some(upto + 1);
                     writes.push(Write::Purge { upto, marker });
                     continue;
@@ -284,7 +287,8 @@ impl Old {
         }
 
         // Copy the entries in batches of about one commit.
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         self.each_entry(next.unwrap_or(0), |entry| {
             if let Some(next) = next.filter(|next| *next != entry.index) {
                 return Err(error::damaged(name, format!("log entry {next}"), "missing"));
@@ -300,10 +304,7 @@ impl Old {
             log.write_now(vec![Write::Append(mem::take(&mut entries))])
         })?;
 
-        match entries.is_empty() {
-            true => Ok(()),
-            false => log.write_now(vec![Write::Append(entries)]),
-        }
+        if entries.is_empty() { Ok(()) } else { log.write_now(vec![Write::Append(entries)]) }
     }
 
     /// Calls `visit` for each entry from index `first` on, in order. Earlier entries were purged
@@ -317,7 +318,8 @@ impl Old {
 
         // The bytes of the large entry that is being reassembled, and the number of its parts so
         // far.
-        let (mut large, mut parts) = (Vec::new(), 0);
+        let mut large = Vec::new();
+        let mut parts = 0;
         for mut pairs in self.series.iter().map(sled::Tree::iter) {
             let mut next = || self.store.guard(|| pairs.next().transpose());
             while let Some((key, value)) = next()? {
@@ -358,7 +360,8 @@ impl Old {
 /// length and the bytes, or `None` if it is damaged.
 fn split_entry(value: &mut Bytes, part: u16) -> Option<(u64, usize, Bytes)> {
     let header = value.get(..12)?.to_vec();
-    let (index, length) = (value.get_u64_le(), value.get_u32_le());
+    let index = value.get_u64_le();
+    let length = value.get_u32_le();
     let crc = value.try_get_u32_le().ok()?;
 
     let part_length = if part == 0 { length as usize } else { value.len() };

@@ -206,8 +206,8 @@ impl Log {
         let LogContent { records, mut entries, extent, commits, tail } = content;
         entries.recent_bytes_max = cache_bytes_max;
 
-        let (entries, vote) =
-            (Mutex::new(entries), Mutex::new(records.records.get(&LogRecord::Vote).cloned()));
+        let entries = Mutex::new(entries);
+        let vote = Mutex::new(records.records.get(&LogRecord::Vote).cloned());
         let shared = Arc::new(LogState { disk, entries, vote, stats: Mutex::default() });
 
         let bounds = LogReader { shared: shared.clone() }.bounds();

@@ -69,7 +69,8 @@ impl LogReader {
         bytes_max: usize,
         epoch: u64,
     ) -> io::Result<Vec<LogEntry>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         let mut next = range.start;
         while next < range.end {
             let located = {

@@ -214,7 +214,8 @@ impl SnapshotStore {
     /// Opens the snapshot that `pointer` identifies, which keeps it from being removed. Fails with
     /// `InvalidData` if it is missing, or on an I/O error.
     pub fn keep(&self, pointer: SnapshotPointer) -> io::Result<StoredSnapshot> {
-        let (store, generation) = (self.place.name(), pointer.generation);
+        let store = self.place.name();
+        let generation = pointer.generation;
         if !self.place.generations()?.contains(&generation) {
             return Err(error::damaged(store, format!("snapshot {generation}"), "missing"));
         }
@@ -293,7 +294,8 @@ impl StoredSnapshot {
 
     /// Returns a reader for the snapshot's chunks.
     pub fn read(&self) -> io::Result<SnapshotReader> {
-        let (values, crc) = (self.values.read()?, crc32fast::Hasher::new());
+        let values = self.values.read()?;
+        let crc = crc32fast::Hasher::new();
         Ok(SnapshotReader { values, snapshot: self.clone(), next: 0, crc })
     }
 }
@@ -332,7 +334,9 @@ impl GenerationWriter {
     pub fn finish(mut self, meta: Bytes) -> io::Result<StoredSnapshot> {
         self.values().sync()?;
         let values = self.values.take().expect("only finish takes the values");
-        let (generation, chunks, crc) = (self.generation, self.chunks, self.crc.clone().finalize());
+        let generation = self.generation;
+        let chunks = self.chunks;
+        let crc = self.crc.clone().finalize();
         let pointer = SnapshotPointer { generation, chunks, crc, meta };
         Ok(StoredSnapshot { pointer, store: self.store.place.name(), values })
     }

@@ -210,7 +210,8 @@ impl MemoryDisks {
         let generations = self.generations.lock();
         let copy = |(generation, values): (&u64, &MemoryValues)| {
             let (values, synced) = (values.values.lock().clone(), *values.synced.lock());
-            let (values, synced) = (Arc::new(Mutex::new(values)), Arc::new(Mutex::new(synced)));
+            let values = Arc::new(Mutex::new(values));
+            let synced = Arc::new(Mutex::new(synced));
             (*generation, MemoryValues { values, synced })
         };
         let copies = Arc::new(Mutex::new(generations.iter().map(copy).collect()));

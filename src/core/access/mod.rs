@@ -122,7 +122,8 @@ impl Access {
                 self.remove_grant(name);
 
                 if let Some(grant) = znode.and_then(|record| Grant::parse(record.data).ok()) {
-                    let (name, grant) = (Arc::from(name), Arc::new(grant));
+                    let name = Arc::from(name);
+                    let grant = Arc::new(grant);
                     for who in &grant.to {
                         let grants = self.by_who.entry(who.clone()).or_default();
                         grants.insert(Arc::clone(&name), Arc::clone(&grant));
@@ -356,10 +357,11 @@ fn allowing<'a>(
     path: &str,
     right: Right,
 ) -> Option<&'a str> {
-    let (path, right) = match is_own(path) {
+    let (path, right) = if is_own(path) {
         // A client that can modify access records could grant itself every right.
-        true => ("/", Right::Administer),
-        false => (path, right),
+        ("/", Right::Administer)
+    } else {
+        (path, right)
     };
 
     let found =

@@ -70,7 +70,9 @@ fn grant_applies_to_its_paths_its_grantees_and_lesser_rights() {
         (AccessZnode::Grant("cert"), r#"{"may":"operate","pattern":"/**","to":["x509:CN=ops"]}"#),
     ]);
 
-    let (ann, bob, ops) = ([id("sasl", "ann")], [id("sasl", "bob")], [id("x509", "CN=ops")]);
+    let ann = [id("sasl", "ann")];
+    let bob = [id("sasl", "bob")];
+    let ops = [id("x509", "CN=ops")];
     for (who, path, right, expected) in [
         (&ann[..], "/services/web/providers/a", Right::Register, true),
         (&ann, "/services/web", Right::Read, true),

@@ -51,13 +51,15 @@ impl User {
             check_name(name).map_err(|reason| fields.wrong("groups", reason))?;
         }
 
-        let (password, md5) = (fields.text("password")?, fields.text("md5")?);
+        let password = fields.text("password")?;
+        let md5 = fields.text("md5")?;
 
         // Skip invalid entries instead of failing. Nodes running earlier versions ignore this
         // field, and all nodes must agree that the user exists.
         let former = fields.objects("former").into_iter().flatten().filter_map(|mut fields| {
             let until_ms = fields.whole("until_ms", 0..=u64::MAX).ok()??;
-            let (password, md5) = (fields.text("password").ok()?, fields.text("md5").ok()?);
+            let password = fields.text("password").ok()?;
+            let md5 = fields.text("md5").ok()?;
             Some(StoredPassword { password, md5, until_ms })
         });
         let former = former.collect();
@@ -67,7 +69,8 @@ impl User {
 
     /// Iterates over the passwords that are valid at `cluster_ms`, starting with the current one.
     pub fn passwords(&self, cluster_ms: u64) -> impl Iterator<Item = StoredPassword> {
-        let (password, md5) = (self.password.clone(), self.md5.clone());
+        let password = self.password.clone();
+        let md5 = self.md5.clone();
         let former = self.former.iter().filter(move |former| former.until_ms > cluster_ms);
         [StoredPassword { password, md5, until_ms: u64::MAX }].into_iter().chain(former.cloned())
     }
@@ -91,7 +94,8 @@ impl Token {
     /// Parses a token znode.
     pub fn parse(record: Record<'_>) -> Result<Token, FieldError> {
         let mut fields = Fields::parse(record.data)?;
-        let (user, hash) = (fields.need_text("user")?, fields.need_text("hash")?);
+        let user = fields.need_text("user")?;
+        let hash = fields.need_text("hash")?;
         let expires_at_ms = fields.whole("expires_at_ms", 0..=u64::MAX)?.unwrap_or(0);
         Ok(Token { user, hash, expires_at_ms, created: record.created })
     }

@@ -113,7 +113,8 @@ pub struct NodeStatus {
 impl NodeStatus {
     /// Creates the status of a node that is ready to serve clients.
     pub fn new(state: DigestAnswer, stalled_percent: u64) -> NodeStatus {
-        let (stalled_percent, serves) = (Some(stalled_percent), BTreeMap::new());
+        let stalled_percent = Some(stalled_percent);
+        let serves = BTreeMap::new();
         NodeStatus { state, stalled_percent, serves, not_ready: None }
     }
 }
@@ -182,7 +183,8 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding that affects the whole cluster.
     pub fn new(urgency: Urgency, code: &str, message: String, remedy: &str) -> Finding {
-        let (code, remedy) = (code.to_owned(), remedy.to_owned());
+        let code = code.to_owned();
+        let remedy = remedy.to_owned();
         Finding { urgency, code, nodes: Vec::new(), services: Vec::new(), message, remedy }
     }
 

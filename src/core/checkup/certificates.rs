@@ -34,9 +34,12 @@ fn expiring(cluster: &Cluster<'_>) -> Option<Finding> {
     let is_urgent = soon.iter().any(|(_, days)| *days <= DAYS_URGENT);
     let urgency = if is_urgent { Urgency::Critical } else { Urgency::Warning };
 
-    let nodes = soon.into_iter().map(|(node, days)| match days > 0.0 {
-        true => (node, format!("node {node} {}", how_soon(days * DAY_S))),
-        false => (node, format!("node {node} already")),
+    let nodes = soon.into_iter().map(|(node, days)| {
+        if days > 0.0 {
+            (node, format!("node {node} {}", how_soon(days * DAY_S)))
+        } else {
+            (node, format!("node {node} already"))
+        }
     });
 
     let remedy = "replace the files; a node loads them without a restart: docs/SECURITY.md#replace-certificates-and-secrets";

@@ -18,12 +18,11 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(obstacle) = &cluster.obstacle {
         // An obstacle that quotes a command already includes its own instructions.
-        let remedy = match obstacle.contains('`') {
-            true => "follow the steps that the message names",
-            false => {
-                "start the nodes that are down, or repair the network between them. If a majority is lost for good, restore its state: \
+        let remedy = if obstacle.contains('`') {
+            "follow the steps that the message names"
+        } else {
+            "start the nodes that are down, or repair the network between them. If a majority is lost for good, restore its state: \
                  docs/BACKUP.md#if-a-majority-is-lost"
-            }
         };
         let message = format!("the cluster accepts no writes: {obstacle}");
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));

@@ -89,7 +89,8 @@ fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
         merged.last_ms = merged.last_ms.max(reported.last_ms);
     }
 
-    let (mut emptied, mut degraded) = (BTreeMap::new(), BTreeMap::new());
+    let mut emptied = BTreeMap::new();
+    let mut degraded = BTreeMap::new();
     for (path, Lost { providers, last_ms }) in lost {
         if !ZnodePath::parse(path).is_ok_and(|path| cluster.is_shown(&path)) {
             continue;
@@ -106,11 +107,10 @@ fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
         };
     }
 
-    let remedy = match are_clients_refused(cluster) {
-        true => REFUSED_FIRST,
-        false => {
-            "look for the cause on the hosts of these providers. A provider that ends normally deregisters and is not counted"
-        }
+    let remedy = if are_clients_refused(cluster) {
+        REFUSED_FIRST
+    } else {
+        "look for the cause on the hosts of these providers. A provider that ends normally deregisters and is not counted"
     };
     let summary = "services whose last provider expired";
     let emptied = about_services(Urgency::Critical, "no_providers", summary, emptied, remedy);
@@ -132,12 +132,11 @@ fn suspects(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let summary =
         "services whose silent providers stay registered, because they would lose too many at once";
-    let remedy = match are_clients_refused(cluster) {
-        true => REFUSED_FIRST,
-        false => {
-            "if the providers live, look at the network between them and the nodes. If all of them are dead, end their sessions: \
+    let remedy = if are_clients_refused(cluster) {
+        REFUSED_FIRST
+    } else {
+        "if the providers live, look at the network between them and the nodes. If all of them are dead, end their sessions: \
                   `roost protection ls` names them, and `roost protection confirm --all --reason 'the hosts are down'` ends them"
-        }
     };
     about_services(Urgency::Warning, "suspects", summary, map_of(details), remedy)
 }
@@ -168,7 +167,8 @@ fn quotas(cluster: &Cluster<'_>) -> Option<Finding> {
 
 /// Reports znodes whose data or child list is close to the size limit.
 fn sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let (mut large, mut wide) = (Vec::new(), Vec::new());
+    let mut large = Vec::new();
+    let mut wide = Vec::new();
     for (path, znode) in cluster.tree.subtree("/") {
         let bytes = znode.data_len();
         if bytes * 100 >= DATA_BYTES_MAX * NEAR_PERCENT && cluster.is_shown(path) {

@@ -279,7 +279,8 @@ fn unreachable_node_is_critical_if_the_next_failure_loses_the_quorum() {
 #[test]
 fn a_cluster_without_writes_gets_the_advice_for_its_cause() {
     let found = |obstacle: &str, members: Vec<CheckedMember>| {
-        let (tree, obstacle) = (Tree::new(), Some(obstacle.to_owned()));
+        let tree = Tree::new();
+        let obstacle = Some(obstacle.to_owned());
         examine(&Cluster { tree: &tree, authority: &[], now_ms: NOW_MS, obstacle, members })
     };
 
@@ -312,8 +313,10 @@ fn tree(znodes: &[(&str, Vec<u8>)]) -> Tree {
     let mut tree = Tree::new();
     for (seq, (path, data)) in (1..).zip(znodes) {
         let path = ZnodePath::parse(path).unwrap();
-        let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
-        let (data, mode) = (Some(Data::new(data)), CreateMode::Persistent);
+        let parent = path.parent().unwrap();
+        let name = path.name().to_owned();
+        let data = Some(Data::new(data));
+        let mode = CreateMode::Persistent;
         apply(&mut tree, seq, Op::Create { parent, name, data, acl: Vec::new(), mode });
     }
     tree

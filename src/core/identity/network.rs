@@ -139,7 +139,8 @@ mod tests {
             ("10.7.0.0/16", "10.8.0.0/16", false),
             ("10.0.0.0/8", "::/0", false),
         ] {
-            let (first, second) = (Network::parse(first).unwrap(), Network::parse(second).unwrap());
+            let first = Network::parse(first).unwrap();
+            let second = Network::parse(second).unwrap();
             assert_eq!((first.overlaps(second), second.overlaps(first)), (expected, expected));
         }
     }

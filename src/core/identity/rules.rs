@@ -309,7 +309,8 @@ mod tests {
     #[test]
     fn a_rule_gives_only_its_permissions_and_only_to_its_client() {
         let acl = [rule(Perms(5), "digest", "u:h"), rule(Perms::WRITE, "ip", "10.0.0.0/8")];
-        let (user, near) = ([who("digest", "u:h")], [who("ip", "10.9.9.9")]);
+        let user = [who("digest", "u:h")];
+        let near = [who("ip", "10.9.9.9")];
 
         assert!(permits(&acl, &user, Perms::READ) && permits(&acl, &user, Perms::CREATE));
         assert!(!permits(&acl, &user, Perms::WRITE) && permits(&acl, &near, Perms::WRITE));

@@ -23,7 +23,9 @@ pub fn check_subject(text: &str) -> Result<(), String> {
 
 /// Splits a subject at each unescaped comma or plus sign.
 fn attributes(text: &str) -> Vec<&str> {
-    let (mut parts, mut start, mut is_escaped) = (Vec::new(), 0, false);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut is_escaped = false;
     for (index, c) in text.char_indices() {
         if !is_escaped && [',', '+'].contains(&c) {
             parts.push(&text[start..index]);

@@ -129,7 +129,8 @@ impl ConnectResponse {
     /// Returns the request that resumes this session on a new connection, to a server that has
     /// reached `last_zxid_seen`.
     pub fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
-        let (session, password) = (self.session, self.password.clone());
+        let session = self.session;
+        let password = self.password.clone();
         ConnectRequest { last_zxid_seen, session, password, ..ConnectRequest::new(self.timeout_ms) }
     }
 

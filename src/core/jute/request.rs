@@ -165,7 +165,8 @@ impl Item for ReadOp {}
 impl Create {
     /// Builds a request for a znode with ZooKeeper's open ACL, which allows everything.
     pub fn open(path: &str, data: &[u8], flags: i32) -> Create {
-        let (data, acl) = (Some(Data::new(data)), vec![Acl::everyone(Perms::ALL)]);
+        let data = Some(Data::new(data));
+        let acl = vec![Acl::everyone(Perms::ALL)];
         Create { path: path.to_owned(), data, acl, flags }
     }
 }

@@ -436,7 +436,9 @@ mod tests {
         let deny = |mode: &str| {
             format!(r#""mode":"{mode}","pattern":"/**","deny":[{{"who":["anyone"]}}]"#)
         };
-        let (observe, enforce, off) = (deny("observe"), deny("enforce"), deny("off"));
+        let observe = deny("observe");
+        let enforce = deny("enforce");
+        let off = deny("off");
 
         let observed = ask(&policies(&[("a", &observe)]), PATH, "", &[]).unwrap();
         assert!(!observed.is_enforced);
@@ -550,7 +552,8 @@ mod tests {
             policies(&[("all", &rest)])
         };
 
-        let (few, many) = (compared(&per_client(800)), compared(&per_client(2_500)));
+        let few = compared(&per_client(800));
+        let many = compared(&per_client(2_500));
         assert_eq!(many, few);
         assert!(many[0] <= 8, "{many:?}");
     }

@@ -90,7 +90,8 @@ impl Fields {
         match value.as_u64().filter(|number| range.contains(number)) {
             Some(number) => Ok(Some(number)),
             None => {
-                let (least, most) = (range.start(), range.end());
+                let least = range.start();
+                let most = range.end();
                 let reason = format!("{value} is not a whole number from {least} to {most}");
                 Err(self.wrong(name, reason))
             }

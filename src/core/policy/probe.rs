@@ -87,7 +87,8 @@ impl Probing {
             }
         };
 
-        let (path, service) = (fields.text("path")?, fields.text("service")?);
+        let path = fields.text("path")?;
+        let service = fields.text("service")?;
         let manner = match (fields.need_text("probe")?.as_str(), path, service) {
             ("tcp", None, None) => Manner::Tcp,
             ("http", path, None) => {

@@ -262,7 +262,8 @@ mod tests {
 
     #[test]
     fn each_layout_is_protected_by_default_in_every_namespace() {
-        let (policies, layouts) = (Policies::default(), Layouts::default());
+        let policies = Policies::default();
+        let layouts = Layouts::default();
         for (layout, list) in [
             ("services", "/services/web/providers"),
             ("dubbo", "/dubbo/com.a.B/providers"),
@@ -290,7 +291,8 @@ mod tests {
             assert_eq!(holds(&policies, path), None, "{path}");
         }
 
-        let (mut policies, keys) = (policies, "/etcd/service/web");
+        let mut policies = policies;
+        let keys = "/etcd/service/web";
         assert_eq!(holds(&policies, keys), None, "earlier versions do not know these services");
         policies.follow_layouts(Zxid(0), true);
         assert_eq!(holds(&policies, keys), Some(OF_KEYS));

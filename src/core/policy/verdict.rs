@@ -95,7 +95,9 @@ pub fn judge(evidence: &Evidence<'_>, spares_small: bool) -> Fate {
 
     // Find the services that require a hold. A refused connection proves that the provider is dead,
     // so protection does not apply.
-    let (mut held, mut for_ms, mut observed) = (Vec::new(), 0, None);
+    let mut held = Vec::new();
+    let mut for_ms = 0;
+    let mut observed = None;
     for (state, owned) in services.iter().filter(|_| *silence != Silence::Refused) {
         let ProtectionState { service, removal, mode, present, lost, .. } = *state;
         let may_expire = match silence {
@@ -199,7 +201,8 @@ mod tests {
     fn hold_is_bounded_and_observe_mode_never_holds() {
         let removal = Removal::default();
         let judged = |mode, held_ms| {
-            let (silence, now_ms) = (Silence::Silent, NOW_MS);
+            let silence = Silence::Silent;
+            let now_ms = NOW_MS;
             let services = vec![(web(&removal, mode, (16, 4)), 1)];
             judge(&Evidence { silence, held_ms, stay: None, now_ms, services }, true)
         };

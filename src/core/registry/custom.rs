@@ -161,7 +161,9 @@ impl CustomLayout {
             return None;
         }
 
-        let (mut namespace, mut service, mut group) = (outer_namespace, "", None);
+        let mut namespace = outer_namespace;
+        let mut service = "";
+        let mut group = None;
         let mut category = Category::Provider;
         let mut names = path.split('/').skip(1);
         let mut elements = self.template.elements.iter().peekable();
@@ -425,7 +427,8 @@ mod tests {
             all.list_at(path).map(|list| (list.category, list.service.into_owned()))
         };
         let url = || Reading::Url(ValueSource::Name);
-        let (rpc, rules) = ("/rpc/{service}/providers/{id}", "/rpc/web/configurators");
+        let rpc = "/rpc/{service}/providers/{id}";
+        let rules = "/rpc/web/configurators";
         let web = |category: Category| Some((category, "web".to_owned()));
 
         assert_eq!(category(rpc, url(), "/rpc/web/providers"), web(Category::Provider));

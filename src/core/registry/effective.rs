@@ -49,7 +49,8 @@ pub fn effective(
 ) -> Effective {
     let is_overridden = STATUS.iter().any(|status| hidden.contains_key(*status));
     let source = if is_overridden { StatusSource::Operator } else { StatusSource::Program };
-    let (mut instance, mut status_by) = (registered, source);
+    let mut instance = registered;
+    let mut status_by = source;
 
     let mut checked = CheckedService::of(&instance.metadata);
     if let Some(checked) = &mut checked {
@@ -107,9 +108,10 @@ mod tests {
     #[test]
     fn status_combines_provider_checks_and_operator() {
         use StatusSource::{Checks, Operator, Program};
-        let (failing, pending) =
-            (check(CRITICAL, true), HealthCheck { pending: true, ..check(CRITICAL, true) });
-        let (passing, probe) = (check(CheckStatus::Passing, true), check(CRITICAL, false));
+        let failing = check(CRITICAL, true);
+        let pending = HealthCheck { pending: true, ..check(CRITICAL, true) };
+        let passing = check(CheckStatus::Passing, true);
+        let probe = check(CRITICAL, false);
 
         for (stored, overridden, check, expected) in [
             ("up", None, None, ("up", Program)),
@@ -136,13 +138,15 @@ mod tests {
 
     #[test]
     fn status_stored_by_earlier_versions_is_not_the_providers_own() {
-        let (failing, passing) = (check(CRITICAL, true), check(CheckStatus::Passing, true));
+        let failing = check(CRITICAL, true);
+        let passing = check(CheckStatus::Passing, true);
         let status = |name, stored, check| shown(name, stored, None, Some(check)).0;
         assert_eq!(status("a@h", "out_of_service", &passing), "up");
         assert_eq!(status("a@h", "starting", &passing), "up");
         assert_eq!(status("a@h", "starting", &failing), "starting", "it has never worked");
 
-        let (name, probe) = ("10.0.0.7#80#DEFAULT#G@persistent", check(CRITICAL, false));
+        let name = "10.0.0.7#80#DEFAULT#G@persistent";
+        let probe = check(CRITICAL, false);
         assert_eq!(status(name, "out_of_service", &probe), "out_of_service", "it is disabled");
         assert_eq!(status(name, "starting", &probe), "starting");
     }

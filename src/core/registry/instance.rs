@@ -112,9 +112,10 @@ fn own_layout() -> Cow<'static, str> {
 
 /// Returns `host:port`, with brackets around an IPv6 address.
 pub fn addr(host: &str, port: u16) -> String {
-    match host.contains(':') && !host.starts_with('[') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

@@ -254,7 +254,8 @@ impl ExpiryQueue {
     ///
     /// The deadline never moves earlier, even if the new timeout is shorter.
     pub fn touch(&mut self, session: SessionId, timeout_ms: u32, now_ms: u64) -> bool {
-        let (deadline_ms, left_out_ms) = (self.deadline(timeout_ms, now_ms), self.left_out());
+        let deadline_ms = self.deadline(timeout_ms, now_ms);
+        let left_out_ms = self.left_out();
         let heard_ms = self.running(now_ms);
 
         let mut is_back = false;
@@ -349,7 +350,8 @@ impl ExpiryQueue {
     /// Holds `session` until `until_ms` or its next heartbeat. Returns whether the session is
     /// known.
     pub fn postpone(&mut self, session: SessionId, until_ms: u64) -> bool {
-        let (due_ms, left_out_ms) = (self.round_up(self.counted(until_ms)), self.left_out());
+        let due_ms = self.round_up(self.counted(until_ms));
+        let left_out_ms = self.left_out();
         self.change(session, |entry| {
             *entry = Deadline {
                 due_ms,
@@ -367,7 +369,8 @@ impl ExpiryQueue {
     /// all deadlines, which a previous leader may have promised. Returns false if the session is
     /// not held or is already closing.
     pub fn make_due(&mut self, session: SessionId, now_ms: u64) -> bool {
-        let (now_ms, left_out_ms) = (self.round_up(self.counted(now_ms)), self.left_out());
+        let now_ms = self.round_up(self.counted(now_ms));
+        let left_out_ms = self.left_out();
         self.change(session, |entry| {
             let is_held = entry.is_postponed && !entry.ends();
             if is_held {
@@ -383,7 +386,8 @@ impl ExpiryQueue {
         let held = self.sessions.get(&session).copied().filter(|entry| entry.is_postponed);
         let Some(held) = held else { return false };
 
-        let (deadline_ms, left_out_ms) = (self.deadline(held.timeout_ms, now_ms), self.left_out());
+        let deadline_ms = self.deadline(held.timeout_ms, now_ms);
+        let left_out_ms = self.left_out();
         let heard_ms = self.running(now_ms);
         self.change(session, |entry| {
             // Ending a hold is not a heartbeat, so a provider that is marked as gone stays gone.
@@ -537,7 +541,8 @@ impl ExpiryQueue {
         // Part of the pause may already have been discounted.
         self.paused_ms = self.counted(now_ms).saturating_sub(self.ran_ms);
         let running_ms = self.running(now_ms);
-        let (now_ms, left_out_ms) = (self.counted(now_ms), self.left_out());
+        let now_ms = self.counted(now_ms);
+        let left_out_ms = self.left_out();
 
         for entry in self.sessions.values_mut() {
             // A new leader does not know about earlier heartbeats, and a heartbeat may also have

@@ -125,7 +125,8 @@ impl World {
     }
 
     fn hear(&mut self, session: SessionId, timeout_ms: Option<u32>) {
-        let (now_ms, heard_ms) = (self.now_ms, self.now_ms.saturating_sub(self.paused_ms));
+        let now_ms = self.now_ms;
+        let heard_ms = self.now_ms.saturating_sub(self.paused_ms);
         let Some(truth) = self.truth.get_mut(&session) else { return };
 
         (truth.heard_ms, truth.skipped_ms) = (heard_ms, self.skipped_ms);

@@ -263,7 +263,8 @@ impl Tree {
         data: Option<Data>,
         lifetime: Option<Lifetime>,
     ) -> Result<Reply, Code> {
-        let (zxid, time) = (self.zxid, self.time);
+        let zxid = self.zxid;
+        let time = self.time;
         let changed = self.update_data(path.as_str(), data, |znode| {
             znode.lifetime = lifetime.unwrap_or(znode.lifetime);
             znode.version = next_version(znode.version);
@@ -531,7 +532,8 @@ mod tests {
     }
 
     fn ephemeral(name: &str) -> Op {
-        let (parent, name) = (ZnodePath::root(), name.to_owned());
+        let parent = ZnodePath::root();
+        let name = name.to_owned();
         Op::Create { parent, name, data: None, acl: Vec::new(), mode: CreateMode::Ephemeral }
     }
 

@@ -95,7 +95,8 @@ impl Tree {
         }
         lists::release(&mut self.acls, &znode.acl);
 
-        let (zxid, now_ms) = (self.zxid, self.time.cluster_ms);
+        let zxid = self.zxid;
+        let now_ms = self.time.cluster_ms;
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
                 let child_state = parent.offspring_mut();
@@ -178,7 +179,8 @@ impl Tree {
         change: impl FnOnce(&mut Znode),
     ) -> Option<(ZnodePath, Arc<Znode>, Arc<Znode>)> {
         let (path, slot) = self.nodes.get_key_value_mut(path)?;
-        let (path, before) = (path.clone(), Arc::clone(slot));
+        let path = path.clone();
+        let before = Arc::clone(slot);
 
         let znode = Arc::make_mut(slot);
         znode.data = data;

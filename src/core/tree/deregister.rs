@@ -162,7 +162,8 @@ mod tests {
     #[test]
     fn a_tombstone_blocks_newer_formats_only_once_the_feature_is_active() {
         let (mut tree, session) = tree();
-        let (host, scope) = ("10.0.0.5".to_owned(), crate::policy::Pattern::parse("/**").unwrap());
+        let host = "10.0.0.5".to_owned();
+        let scope = crate::policy::Pattern::parse("/**").unwrap();
         bury(&mut tree, &Tombstone::Address { host, port: Some(80), scope });
 
         let curator = r#"{"address":"10.0.0.5","port":"80"}"#;
@@ -235,11 +236,9 @@ mod tests {
 
         let candidate =
             |tree: &Tree, target: &str| (path(target), tree.get(target).unwrap().stat().czxid);
-        let (a, b, c) = (
-            candidate(&tree, "/services/web/a"),
-            candidate(&tree, "/services/web/b"),
-            candidate(&tree, "/other/c"),
-        );
+        let a = candidate(&tree, "/services/web/a");
+        let b = candidate(&tree, "/services/web/b");
+        let c = candidate(&tree, "/other/c");
 
         // Recreate `b` after it was selected, and make `c` impossible to delete.
         apply(&mut tree, session, Op::Delete { path: b.0.clone(), version: None }).unwrap();

@@ -198,7 +198,8 @@ impl Tree {
         };
 
         if let Some((path, znode)) = self.key(key) {
-            let (path, current_value) = (path.clone(), znode.data.clone());
+            let path = path.clone();
+            let current_value = znode.data.clone();
             let state = znode.key_state();
             let former_lease = znode.ephemeral_owner();
             if znode.num_children() != 0 && matches!(lifetime, Some(Lifetime::Ephemeral(_))) {

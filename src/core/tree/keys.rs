@@ -159,7 +159,8 @@ impl Tree {
     /// cover any number of keys.
     pub fn read_keys(&self, txn: &KeyTxn, authority: &[AclId]) -> Result<KeysDone, Code> {
         let client = OpClient::new(SessionId::NONE, authority);
-        let (mut view, mut budget) = (self.clone(), Room::OF_TXN);
+        let mut view = self.clone();
+        let mut budget = Room::OF_TXN;
 
         let KeyTxn { conditions, then, otherwise } = txn;
         if let ([], [KeyRequest::Range(query)], []) = (&conditions[..], &then[..], &otherwise[..]) {
@@ -228,7 +229,8 @@ impl Tree {
             };
             // Restore only the fields that key queries read.
             let Stat { czxid, mzxid, version, .. } = *stat;
-            let (data, acl) = (data.clone(), Arc::clone(&event.acl));
+            let data = data.clone();
+            let acl = Arc::clone(&event.acl);
             let state = event.key_transition().before;
             let key_state = Some(Arc::new(state));
             let znode =

@@ -122,8 +122,8 @@ impl Loader {
             ensure!(is_present, "the snapshot lacks the built-in znode {path}");
         }
 
-        let (actual_znodes, actual_sessions) =
-            (tree.znode_count() as u64, tree.session_count() as u64);
+        let actual_znodes = tree.znode_count() as u64;
+        let actual_sessions = tree.session_count() as u64;
         ensure!(
             (actual_znodes, actual_sessions) == (znodes, sessions),
             "the snapshot holds {actual_znodes} znodes and {actual_sessions} sessions, but says {znodes} and {sessions}"

@@ -161,7 +161,8 @@ pub struct Tree {
 impl fmt::Debug for Tree {
     /// Prints a summary that identifies the state, because a tree can hold millions of znodes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (znodes, sessions) = (self.znode_count(), self.session_count());
+        let znodes = self.znode_count();
+        let sessions = self.session_count();
         write!(
             f,
             "Tree at zxid {}: {znodes} znodes, {sessions} sessions, digest {}",
@@ -256,9 +257,10 @@ impl Tree {
             self.set_origin(node, (incarnation, seq));
         }
 
-        self.time.wall_ms = match self.has(Feature::TimestampsFollowClock) {
-            true => time.wall_ms,
-            false => self.time.wall_ms.max(time.wall_ms),
+        self.time.wall_ms = if self.has(Feature::TimestampsFollowClock) {
+            time.wall_ms
+        } else {
+            self.time.wall_ms.max(time.wall_ms)
         };
         self.time.cluster_ms = self.time.cluster_ms.max(time.cluster_ms);
 

@@ -145,7 +145,8 @@ mod tests {
     /// after each step.
     fn compare(mut table: PathTable<u32>) {
         let empty = table.clone();
-        let (mut earlier, mut before) = (table.clone(), BTreeMap::new());
+        let mut earlier = table.clone();
+        let mut before = BTreeMap::new();
         let mut expected = BTreeMap::new();
         let mut state = 1u32;
 

@@ -385,7 +385,8 @@ impl Tree {
     fn note_losses(&mut self, stakes: &BTreeMap<ZnodePath, u64>) {
         for (service, providers) in stakes {
             let Some((_, removal, _)) = self.policies.removal(service.as_str()) else { continue };
-            let (renewed_ms, ttl_ms) = (self.time.cluster_ms, removal.window_ms);
+            let renewed_ms = self.time.cluster_ms;
+            let ttl_ms = removal.window_ms;
 
             // A service whose name is too long for a record is not protected.
             let Ok(record) = Loss::note_of(service.as_str(), renewed_ms) else { continue };
@@ -579,12 +580,14 @@ mod tests {
         for lease in leases {
             let grant = Op::Grant { lease, timeout_ms: 1_000, password: PASSWORD };
             done(&mut tree, SessionId::NONE, grant).unwrap();
-            let (path, data) = (format!("{LIST}/{lease}"), r#"{"host":"c","port":1}"#);
+            let path = format!("{LIST}/{lease}");
+            let data = r#"{"host":"c","port":1}"#;
             done(&mut tree, lease, create(&path, data, CreateMode::Ephemeral)).unwrap();
         }
 
         // Only the second lease holds a lock.
-        let (key, value) = (Data::new(b"lock"), Some(Data::new(b"")));
+        let key = Data::new(b"lock");
+        let value = Some(Data::new(b""));
         let lock = KeyRequest::Put { key, value, lease: Some(leases[1]), wants_former: false };
         done(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::of(lock))).unwrap();
 
@@ -606,12 +609,14 @@ mod tests {
         let suspect =
             r#"{"since_cluster_ms":0,"hold_until_cluster_ms":9,"services":[],"policy":"p"}"#;
         let put = |lease| {
-            let (key, value) = (Data::new(b"web/1"), Some(Data::new(b"10.0.0.5:80")));
+            let key = Data::new(b"web/1");
+            let value = Some(Data::new(b"10.0.0.5:80"));
             let put = KeyRequest::Put { key, value, lease: Some(lease), wants_former: false };
             Op::Keys(KeyTxn::of(put))
         };
         let write = |tree: &mut Tree, path: &str, data: &str| {
-            let (path, data) = (ZnodePath::parse(path).unwrap(), Data::new(data.as_bytes()));
+            let path = ZnodePath::parse(path).unwrap();
+            let data = Data::new(data.as_bytes());
             for op in tree.put_ops(&path, data) {
                 done(tree, SessionId::NONE, op).unwrap();
             }

@@ -59,7 +59,8 @@ impl QuotaLimits {
             // ZooKeeper writes an additional `=` after the number to hide hard limits from its
             // older versions.
             let mut parts = pair.split('=');
-            let (key, value) = (parts.next()?, parts.next()?);
+            let key = parts.next()?;
+            let value = parts.next()?;
             let value = if value.is_empty() { -1 } else { value.parse::<i64>().ok()? };
 
             let limit = u64::try_from(value).ok();
@@ -226,7 +227,8 @@ impl Tree {
     /// Writes the usage of the quota at `root` to its stats znode, if that exists.
     fn show_usage(&mut self, root: &ZnodePath) {
         let Some(quota) = self.quotas.get(root) else { return };
-        let (data, path) = (quota.to_data(), format!("{ROOT}{root}{STATS}"));
+        let data = quota.to_data();
+        let path = format!("{ROOT}{root}{STATS}");
         self.update_data(&path, Some(data), |_| {});
     }
 

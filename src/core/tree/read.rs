@@ -259,7 +259,8 @@ impl Tree {
     /// Counts the znodes under `path` that a client with `authority` can discover. Takes time
     /// linear in the result.
     pub fn found_count(&self, path: &str, authority: &[AclId]) -> usize {
-        let (mut count, mut stack) = (0, vec![path]);
+        let mut count = 0;
+        let mut stack = vec![path];
         while let Some(znode) = stack.pop().and_then(|next| self.readable(next, authority).ok()) {
             count += znode.num_children();
             stack.extend(znode.children().map(ZnodePath::as_str).filter(|child| {

@@ -153,7 +153,8 @@ mod tests {
     #[test]
     fn a_restored_session_remembers_the_backup_zxid_until_its_client_returns() {
         let mut tree = Tree::new();
-        let (first, second) = (opened(&mut tree), opened(&mut tree));
+        let first = opened(&mut tree);
+        let second = opened(&mut tree);
         let saved = tree.zxid();
 
         let mut tree = tree.restored(NOW_US, || [9; 16]);

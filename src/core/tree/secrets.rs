@@ -103,7 +103,8 @@ mod tests {
 
         let secrets = [&PASSWORD[..], b"firsthash", b"secondhash", b"argonhash"];
         let found = |tree: &Tree| {
-            let (mut writer, mut bytes) = (SnapshotWriter::new(tree.clone()), Vec::new());
+            let mut writer = SnapshotWriter::new(tree.clone());
+            let mut bytes = Vec::new();
             while let Some(chunk) = writer.next_chunk() {
                 bytes.extend(chunk);
             }

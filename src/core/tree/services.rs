@@ -371,7 +371,8 @@ mod tests {
         let list_path =
             |n: usize| ZnodePath::parse(&format!("/motan/group-{n}/web/server")).unwrap();
         let paths: Vec<ZnodePath> = (0..MANY).map(list_path).collect();
-        let (layouts, mut services) = (Layouts::default(), Services::default());
+        let layouts = Layouts::default();
+        let mut services = Services::default();
         for path in &paths {
             services.enter(path, &layouts.list_at(path.as_str()).unwrap(), ListState::default());
         }

@@ -145,7 +145,8 @@ impl Tree {
     /// data with that status. Otherwise returns `None`.
     fn with_status(&self, path: &str, znode: &Znode) -> Option<Data> {
         OwnPath::parse(path)?.provider.filter(|name| CheckedService::may_be_at(name))?;
-        let (path, data) = (ZnodePath::parse(path).ok()?, znode.bytes()?);
+        let path = ZnodePath::parse(path).ok()?;
+        let data = znode.bytes()?;
 
         let list = self.layouts().list_at(path.parent_str()?)?;
         let (health, _) = self.health(&path, znode.czxid);
@@ -441,8 +442,8 @@ impl Tree {
     /// cannot be parsed.
     fn provider_for_curator(&self, native_path: &str, znode: &Znode) -> Option<Data> {
         let (list_path, id) = native_path.rsplit_once('/')?;
-        let (list, path) =
-            (self.layouts().list_at(list_path)?, ZnodePath::parse(native_path).ok()?);
+        let list = self.layouts().list_at(list_path)?;
+        let path = ZnodePath::parse(native_path).ok()?;
         let (health, _) = self.health(&path, znode.czxid);
         let mut provider = self.instance(&list, &path, znode.bytes(), health).ok()?.instance;
 
@@ -574,7 +575,8 @@ mod tests {
     fn create(tree: &mut Tree, session: SessionId, path: &str, data: &str) -> Vec<Event> {
         let path = ZnodePath::parse(path).unwrap();
         let mode = if data.is_empty() { CreateMode::Persistent } else { CreateMode::Ephemeral };
-        let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
+        let parent = path.parent().unwrap();
+        let name = path.name().to_owned();
         let data = Some(Data::new(data.as_bytes()));
         let op = Op::Create { parent, name, data, acl: Vec::new(), mode };
         apply(tree, session, op).1

@@ -206,7 +206,8 @@ impl SnapshotWriter {
     fn after_kept(&self, zxid: Zxid) -> Record {
         match self.tree.results.iter_after(zxid).next() {
             Some((&zxid, stored)) => {
-                let (key, result) = (Arc::clone(&stored.key), Arc::clone(&stored.result));
+                let key = Arc::clone(&stored.key);
+                let result = Arc::clone(&stored.result);
                 Record::StoredResult { zxid, session: stored.session, key, result }
             }
             None => self.after_deleted(Bound::Unbounded),

@@ -31,13 +31,15 @@ pub(super) fn opened(tree: &mut Tree) -> SessionId {
 /// Builds an op that creates `path` with an open access control list.
 pub(super) fn create(path: &str, data: &str, mode: CreateMode) -> Op {
     let path = ZnodePath::parse(path).unwrap();
-    let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
+    let parent = path.parent().unwrap();
+    let name = path.name().to_owned();
     Op::Create { parent, name, data: Some(Data::new(data.as_bytes())), acl: Vec::new(), mode }
 }
 
 /// Returns a copy of `tree` that was written to a snapshot and loaded again.
 pub(super) fn loaded(tree: &Tree) -> Tree {
-    let (mut writer, mut loader) = (SnapshotWriter::new(tree.clone()), Loader::default());
+    let mut writer = SnapshotWriter::new(tree.clone());
+    let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {
         loader.push(&chunk).unwrap();
     }

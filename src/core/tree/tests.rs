@@ -381,7 +381,8 @@ fn an_instance_keeps_its_own_status_even_if_it_equals_that_of_the_override() {
 #[test]
 fn hiding_an_instance_changes_the_stat_of_its_list_like_a_deletion() {
     let mut tree = at_level(5);
-    let (owner, other) = (opened(&mut tree), opened(&mut tree));
+    let owner = opened(&mut tree);
+    let other = opened(&mut tree);
     register(&mut tree, owner, PROVIDER, HOST);
 
     // Curator's consumers see the same instance one level higher.

@@ -118,7 +118,9 @@ mod tests {
 
     #[test]
     fn an_acl_survives_a_replacement_and_is_inherited() {
-        let (mut tree, target, data) = (Tree::new(), path("/a/b"), Data::new(b"1"));
+        let mut tree = Tree::new();
+        let target = path("/a/b");
+        let data = Data::new(b"1");
         let write = |tree: &mut Tree, op| done(tree, SessionId::NONE, op).unwrap();
         let ops = tree.put_ops(&target, data.clone());
         write(&mut tree, Op::Multi(ops));

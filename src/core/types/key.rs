@@ -194,7 +194,8 @@ impl KeyRange {
 
     /// Returns the prefix that all keys in the range have in common.
     fn shared(&self) -> &[u8] {
-        let (key, end) = (&self.key[..], &self.end[..]);
+        let key = &self.key[..];
+        let end = &self.end[..];
         if end == [0] {
             return &[];
         }

@@ -326,7 +326,8 @@ impl<'a> Changed<'a> {
 
         for request in requests {
             if let KeyRequest::Txn(txn) = request {
-                let (then, otherwise) = (Changed::by(&txn.then)?, Changed::by(&txn.otherwise)?);
+                let then = Changed::by(&txn.then)?;
+                let otherwise = Changed::by(&txn.otherwise)?;
                 // Only one branch runs, so both may put the same key.
                 writes.add(&then.put | &otherwise.put)?;
                 writes.deleted.extend(then.deleted.into_iter().chain(otherwise.deleted));
@@ -362,7 +363,8 @@ mod tests {
     use crate::codec::{decode, encode};
 
     fn put(key: &str) -> KeyRequest {
-        let (key, value) = (Data::new(key.as_bytes()), Some(Data::new(b"")));
+        let key = Data::new(key.as_bytes());
+        let value = Some(Data::new(b""));
         KeyRequest::Put { key, value, lease: Some(SessionId::NONE), wants_former: false }
     }
 

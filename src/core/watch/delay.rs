@@ -274,9 +274,10 @@ impl Pacer {
             self.began_ms += periods * PACING_PERIOD_MS;
 
             if !self.is_forced {
-                self.window_ms = match is_loaded {
-                    true => (self.window_ms + PACING_WINDOW_MS_STEP).min(PACING_WINDOW_MS_MAX),
-                    false => self.window_ms.saturating_sub(periods * PACING_WINDOW_MS_STEP),
+                self.window_ms = if is_loaded {
+                    (self.window_ms + PACING_WINDOW_MS_STEP).min(PACING_WINDOW_MS_MAX)
+                } else {
+                    self.window_ms.saturating_sub(periods * PACING_WINDOW_MS_STEP)
                 };
             }
         }
@@ -319,7 +320,8 @@ mod tests {
 
     #[test]
     fn a_subscriber_is_delayed_until_the_earliest_of_its_times() {
-        let (mut delays, mut delay) = (DelayQueue::default(), Delay::default());
+        let mut delays = DelayQueue::default();
+        let mut delay = Delay::default();
         assert!(!delays.delay(1, &mut delay, 10, 10), "its time has come");
         assert!(delays.delay(1, &mut delay, 30, 10));
         assert!(delays.delay(1, &mut delay, 20, 10));
@@ -345,7 +347,8 @@ mod tests {
 
     #[test]
     fn a_window_begins_with_the_last_delivery() {
-        let (mut delays, mut delay) = (DelayQueue::default(), Delay::default());
+        let mut delays = DelayQueue::default();
+        let mut delay = Delay::default();
         let at = |now_ms| Moment { now_ms, cluster_ms: 0 };
         let timing = Timing { at: at(1_000), window_ms: 100, ..Timing::default() };
         assert!(timing.due_ms(&delay, 0, 0) <= 1_000, "never delivered: at once");
@@ -359,32 +362,34 @@ mod tests {
     const WAVES: Waves = Waves { count: 10, interval_ms: 300 };
 
     proptest! {
-        #[test]
-        fn each_subscriber_is_notified_in_its_wave_once_per_round(
-            turn in 0..u64::MAX, start_ms in 0..100_000u64,
-            gaps in prop::collection::vec((0..700u64, 0..50u64), 1..100),
-        ) {
-            let (mut now_ms, mut delivered_ms) = (start_ms, None);
-            for (gap, lag) in gaps {
-                // An event occurs and is delivered in the subscriber's wave. The clock may have
-                // been read before the previous delivery.
-                let read_ms = now_ms.saturating_sub(lag);
-                let wait_ms = WAVES.wait_ms(read_ms, turn, delivered_ms);
-                prop_assert!(wait_ms <= 3_000 + lag);
-                let due_ms = read_ms + wait_ms;
-                prop_assert_eq!(due_ms / 300 % 10, turn % 10);
-                if let Some(delivered_ms) = delivered_ms {
-                    prop_assert!(due_ms / 3_000 > delivered_ms / 3_000, "{} and {}", delivered_ms, due_ms);
+            #[test]
+            fn each_subscriber_is_notified_in_its_wave_once_per_round(
+                turn in 0..u64::MAX, start_ms in 0..100_000u64,
+                gaps in prop::collection::vec((0..700u64, 0..50u64), 1..100),
+            ) {
+                let mut now_ms = start_ms;
+    let mut delivered_ms = None;
+                for (gap, lag) in gaps {
+                    // An event occurs and is delivered in the subscriber's wave. The clock may have
+                    // been read before the previous delivery.
+                    let read_ms = now_ms.saturating_sub(lag);
+                    let wait_ms = WAVES.wait_ms(read_ms, turn, delivered_ms);
+                    prop_assert!(wait_ms <= 3_000 + lag);
+                    let due_ms = read_ms + wait_ms;
+                    prop_assert_eq!(due_ms / 300 % 10, turn % 10);
+                    if let Some(delivered_ms) = delivered_ms {
+                        prop_assert!(due_ms / 3_000 > delivered_ms / 3_000, "{} and {}", delivered_ms, due_ms);
+                    }
+                    delivered_ms = Some(due_ms);
+                    now_ms = due_ms + gap;
                 }
-                delivered_ms = Some(due_ms);
-                now_ms = due_ms + gap;
             }
         }
-    }
 
     #[test]
     fn nodes_agree_on_the_time_again_after_a_period_without_a_leader() {
-        let (mut old, mut new) = (Ahead::default(), Ahead::default());
+        let mut old = Ahead::default();
+        let mut new = Ahead::default();
         assert_eq!(old.moment(7).cluster_ms, 0, "nothing is known");
 
         // Entries arrive with a small delay, except for one that is very late.

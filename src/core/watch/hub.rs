@@ -167,7 +167,8 @@ impl Hub {
     /// Must be called for every transaction, in order. A repeated zxid is ignored. Takes O(events ·
     /// depth + matching subscribers).
     pub fn publish(&mut self, change: Change, timing: &Timing<'_>) -> usize {
-        let (zxid, event_count) = (change.zxid(), change.events().len());
+        let zxid = change.zxid();
+        let event_count = change.events().len();
         if zxid <= self.ring.last() {
             debug_assert!(event_count == 0, "{zxid} was published before: {change:?}");
             return 0;
@@ -202,7 +203,8 @@ impl Hub {
         let Some(missed) = self.ring.since(subscriber.upto) else { return false };
 
         // Find the oldest missed change that matches, looking at a bounded number of events.
-        let (mut events, mut oldest_ms) = (0, None);
+        let mut events = 0;
+        let mut oldest_ms = None;
         for change in missed {
             events += change.events().len();
             if events > limits::NOTIFY_RESUMED_SEEN_MAX {
@@ -808,7 +810,8 @@ pub(super) mod tests {
         // The subscriber's wave is still active, but it has already had its one delivery in this
         // round.
         let at = Moment { now_ms: 52, cluster_ms: 52 };
-        let (next, urgent) = (Timing { at, ..SPREAD }, Timing { at, ..NOW });
+        let next = Timing { at, ..SPREAD };
+        let urgent = Timing { at, ..NOW };
         for zxid in 21..=24 {
             assert_eq!(change(&mut hub, zxid, &next).0, 1);
         }

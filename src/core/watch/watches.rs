@@ -298,8 +298,9 @@ impl Watches {
         let Some(slot) = self.by_path.get(path).copied() else { return };
 
         let Slot { audience, path } = &mut self.slots[slot as usize];
-        let (notified, watchers, watches) =
-            (&mut self.notified, &mut self.watchers, &mut self.watches);
+        let notified = &mut self.notified;
+        let watchers = &mut self.watchers;
+        let watches = &mut self.watches;
         audience.retain(|word| {
             let (index, mode) = unpack(*word);
             let id = WatcherId(index);

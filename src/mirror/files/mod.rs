@@ -71,7 +71,8 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
         found.sort();
         found
     };
-    let (mut snapshots, logs) = (sorted_files("snapshot."), sorted_files("log."));
+    let mut snapshots = sorted_files("snapshot.");
+    let logs = sorted_files("log.");
 
     let names: Vec<String> = paths.iter().map(|place| place.display().to_string()).collect();
     let names = names.join(", ");
@@ -86,7 +87,9 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
 
     // The newest snapshot may be incomplete if the server stopped while writing it. The log then
     // still reaches back to the previous one.
-    let (mut contents, mut used_snapshot, mut skipped) = (Contents::new(), None, String::new());
+    let mut contents = Contents::new();
+    let mut used_snapshot = None;
+    let mut skipped = String::new();
     while let Some(snapshot) = snapshots.pop() {
         match snapshot::read(&snapshot.path) {
             Ok(found) => {

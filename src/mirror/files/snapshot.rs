@@ -76,7 +76,8 @@ fn read_stream(path: &Path) -> io::Result<Contents> {
 fn read_acls(stream: &mut Stream) -> io::Result<HashMap<u64, Arc<[Acl]>>> {
     let mut acls = HashMap::new();
     for _ in 0..stream.int()? {
-        let (acl_id, mut acl) = (stream.long()?, Vec::new());
+        let acl_id = stream.long()?;
+        let mut acl = Vec::new();
         for _ in 0..stream.int()? {
             let perms = Perms(stream.int()?.cast_unsigned());
             acl.push(Acl { perms, id: AclId { scheme: stream.text()?, id: stream.text()? } });

@@ -30,7 +30,8 @@ impl Stream {
     pub(super) fn open(path: &Path) -> io::Result<Stream> {
         let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
         let prefix = file.fill_buf()?;
-        let (is_gzip, is_snappy) = (prefix.starts_with(GZIP), prefix.starts_with(SNAPPY));
+        let is_gzip = prefix.starts_with(GZIP);
+        let is_snappy = prefix.starts_with(SNAPPY);
 
         let from: Box<dyn Read> = if is_gzip {
             Box::new(BufReader::new(MultiGzDecoder::new(file)))
@@ -185,7 +186,9 @@ impl<R: Read> Read for Snappy<R> {
 /// Decompresses one Snappy block, which holds the uncompressed length followed by literals and
 /// back-references. Returns `None` if the block is corrupt.
 fn unpack(compressed: &[u8]) -> Option<Vec<u8>> {
-    let (mut rest, mut length, mut shift) = (compressed, 0usize, 0);
+    let mut rest = compressed;
+    let mut length = 0usize;
+    let mut shift = 0;
 
     // The length is a varint.
     loop {

@@ -415,8 +415,10 @@ mod tests {
     async fn newest_client_goes_first_and_cancelled_client_is_skipped() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let first = gate.turn().await;
-        let (older, newer) = (gate.turn(), gate.turn());
-        let (mut older, mut newer) = (Box::pin(older), Box::pin(newer));
+        let older = gate.turn();
+        let newer = gate.turn();
+        let mut older = Box::pin(older);
+        let mut newer = Box::pin(newer);
         let mut gone = Box::pin(gate.turn());
         for waiting in [&mut older, &mut newer, &mut gone] {
             assert!(futures::poll!(waiting.as_mut()).is_pending());
@@ -439,7 +441,8 @@ mod tests {
     async fn unclaimed_turn_passes_to_the_next_client() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let first = gate.turn().await;
-        let (mut older, mut newer) = (Box::pin(gate.turn()), Box::pin(gate.turn()));
+        let mut older = Box::pin(gate.turn());
+        let mut newer = Box::pin(gate.turn());
         assert!(futures::poll!(older.as_mut()).is_pending());
         assert!(futures::poll!(newer.as_mut()).is_pending());
 

@@ -82,9 +82,10 @@ impl NewestFirst {
     fn take(&mut self) -> Option<(TcpStream, SocketAddr)> {
         let newest = self.waiting.pop_back()?;
         let was_behind = self.since_ms.is_some();
-        self.since_ms = match self.waiting.is_empty() {
-            true => None,
-            false => self.since_ms.or_else(|| Some(self.clock.now_ms())),
+        self.since_ms = if self.waiting.is_empty() {
+            None
+        } else {
+            self.since_ms.or_else(|| Some(self.clock.now_ms()))
         };
         Some(newest).filter(|(stream, _)| !was_behind || !has_left(stream))
     }

@@ -55,7 +55,8 @@ impl HttpConnection {
     /// Performs the HTTP/1 or HTTP/2 handshake over `stream`.
     pub fn open(stream: Box<dyn Duplex>, is_http2: bool) -> HttpFuture<'static, HttpConnection> {
         Box::pin(async move {
-            let (io, tasks) = (TokioIo::new(stream), ConnectionTasks::default());
+            let io = TokioIo::new(stream);
+            let tasks = ConnectionTasks::default();
             let sender = if is_http2 {
                 let (sender, driver) = http2::handshake(tasks.clone(), io).await?;
                 tasks.execute(driver);

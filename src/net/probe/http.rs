@@ -69,7 +69,8 @@ impl HttpRequest {
         let from_reason = |reason: String| ProbeFailure::new(&self.url, &reason);
         let mut addr = socket.peer_addr().map_err(|err| from_error(&err))?;
         let mut call = self.call().map_err(from_reason)?;
-        let (mut socket, mut secure) = (socket, tls.clone());
+        let mut socket = socket;
+        let mut secure = tls.clone();
 
         for _ in 0..=REDIRECTS_MAX {
             let stream: Box<dyn Duplex> = match &secure {
@@ -204,9 +205,10 @@ impl Call {
             headers.insert(REFERER, from);
         }
 
-        let (method, body) = match keeps_method {
-            true => (self.method.clone(), self.body.clone()),
-            false => (Method::GET, Bytes::new()),
+        let (method, body) = if keeps_method {
+            (self.method.clone(), self.body.clone())
+        } else {
+            (Method::GET, Bytes::new())
         };
         Some(Ok(Call { method, url, host, headers, body }))
     }

@@ -202,9 +202,10 @@ impl Probe {
             let reason = format!("gRPC status {}", code.to_str().unwrap_or("?"));
             return Err(ProbeFailure::new(self, &reason));
         }
-        match is_serving(&beginning(response.into_body(), SERVING_BYTES).await) {
-            true => Ok(()),
-            false => Err(ProbeFailure::new(self, &"the health service does not report SERVING")),
+        if is_serving(&beginning(response.into_body(), SERVING_BYTES).await) {
+            Ok(())
+        } else {
+            Err(ProbeFailure::new(self, &"the health service does not report SERVING"))
         }
     }
 }

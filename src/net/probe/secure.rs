@@ -106,7 +106,8 @@ mod tests {
         let names = ["web.example".to_owned()];
         let issued = authority.issue(Subject::Node(&names), 5, now_s).unwrap();
 
-        let (certificate, key) = (dir.join("web.crt"), dir.join("web.key"));
+        let certificate = dir.join("web.crt");
+        let key = dir.join("web.key");
         fs::write(dir.join("ca.crt"), &root.certificate).unwrap();
         fs::write(&certificate, &issued.certificate).unwrap();
         fs::write(&key, &issued.key).unwrap();
@@ -127,12 +128,11 @@ mod tests {
                     let Some(stream) = port.open(socket, peer, PATIENCE).await else { return };
                     let io = TokioIo::new(stream);
                     // The client disconnects as soon as it has the response, so ignore errors.
-                    let _ = match is_http2 {
-                        true => {
-                            let server = http2::Builder::new(TokioExecutor::new());
-                            server.serve_connection(io, service).await
-                        }
-                        false => http1::Builder::new().serve_connection(io, service).await,
+                    let _ = if is_http2 {
+                        let server = http2::Builder::new(TokioExecutor::new());
+                        server.serve_connection(io, service).await
+                    } else {
+                        http1::Builder::new().serve_connection(io, service).await
                     };
                 });
             }
@@ -145,9 +145,10 @@ mod tests {
         for is_http2 in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let at = serve(dir.path(), is_http2).await;
-            let probe = match is_http2 {
-                true => Probe::Grpc { addr: at.to_string(), service: String::new() },
-                false => Probe::Http { url: format!("http://{at}/health?full=1") },
+            let probe = if is_http2 {
+                Probe::Grpc { addr: at.to_string(), service: String::new() }
+            } else {
+                Probe::Http { url: format!("http://{at}/health?full=1") }
             };
             let prober =
                 |ca| NetProber::new(vec![Network::parse("127.0.0.0/8").unwrap()], false, ca);

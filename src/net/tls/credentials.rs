@@ -157,7 +157,8 @@ impl NodeCredentials {
         let now_s = (self.clock.wall_ms() / 1_000) as i64;
         let hosts = self.hosts.lock().clone();
 
-        let (current, is_confirmed) = (self.loaded.load(), self.is_confirmed.swap(false, Relaxed));
+        let current = self.loaded.load();
+        let is_confirmed = self.is_confirmed.swap(false, Relaxed);
         let objection =
             flaws::of_replacement(current.offer(), new.offer(), &hosts, now_s, is_confirmed);
         if let Some(reason) = objection {
@@ -293,7 +294,8 @@ impl Files {
         let provider = Arc::new(default_provider());
 
         let key_mismatch = |err: rustls::Error| {
-            let (certificate, key) = (self.certificate.display(), self.key.display());
+            let certificate = self.certificate.display();
+            let key = self.key.display();
             format!("tls.key: {key} does not fit the certificate in {certificate}: {err}")
         };
         let server_config = |verifier: Arc<dyn ClientCertVerifier>| {

@@ -69,13 +69,10 @@ pub(super) fn certificates(
 pub(super) fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(sections(text).as_bytes()).map_err(|_| {
         let path = path.display();
-        match text.windows(9).any(|word| word == b"ENCRYPTED") {
-            true => format!(
-                "{path} has an encrypted key: decrypt it with `openssl pkey -in FILE -out NEW`"
-            ),
-            false => {
-                format!("{path} has no private key in PEM format (-----BEGIN PRIVATE KEY-----)")
-            }
+        if text.windows(9).any(|word| word == b"ENCRYPTED") {
+            format!("{path} has an encrypted key: decrypt it with `openssl pkey -in FILE -out NEW`")
+        } else {
+            format!("{path} has no private key in PEM format (-----BEGIN PRIVATE KEY-----)")
         }
     })
 }
@@ -99,8 +96,10 @@ mod tests {
 
     #[test]
     fn all_certificates_are_read_however_they_were_concatenated() {
-        let (a, b) = (issued(), issued());
-        let (first, second) = (a.certificate.trim_end(), b.certificate.trim_end());
+        let a = issued();
+        let b = issued();
+        let first = a.certificate.trim_end();
+        let second = b.certificate.trim_end();
         let expected = certificates("x".as_ref(), format!("{first}\n{second}").as_bytes()).unwrap();
         assert_eq!(expected.len(), 2);
 

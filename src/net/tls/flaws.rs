@@ -44,7 +44,8 @@ pub(super) fn has_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
 fn verify(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<Result<(), Error>> {
     let (certificate, intermediates) = chain.split_first()?;
     let parsed = ParsedCertificate::try_from(certificate).ok()?;
-    let (algorithms, now) = (default_provider().signature_verification_algorithms, UnixTime::now());
+    let algorithms = default_provider().signature_verification_algorithms;
+    let now = UnixTime::now();
     Some(verify_server_cert_signed_by_trust_anchor(
         &parsed,
         roots,
@@ -161,7 +162,8 @@ mod tests {
     #[test]
     fn accepted_certificate_is_not_replaced_by_one_that_would_be_rejected() {
         let now_s = Clock::system().wall_ms() / 1_000;
-        let (own, other) = (Root::new(now_s), Root::new(now_s));
+        let own = Root::new(now_s);
+        let other = Root::new(now_s);
         let hosts = ["roost-1".to_owned(), "10.0.0.1".to_owned()];
         let current = own.issue(&["roost-1"], now_s);
         let problem_with = |roots: Option<&RootCertStore>, new: &[CertificateDer<'static>]| {

@@ -150,7 +150,8 @@ async fn changed_files_are_reloaded_without_closing_connections() {
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let client = fixture.client(None);
     let (client_end, server_end) = connect(&port, &client, "localhost").await;
-    let (mut client_end, mut server_end) = (client_end.unwrap(), server_end.unwrap());
+    let mut client_end = client_end.unwrap();
+    let mut server_end = server_end.unwrap();
     let peer_certificate = |stream: &TlsStream<TcpStream>| {
         stream.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned()
     };
@@ -171,7 +172,8 @@ async fn changed_files_are_reloaded_without_closing_connections() {
 
 #[tokio::test]
 async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
-    let (fixture, other) = (Ground::new(), Ground::new());
+    let fixture = Ground::new();
+    let other = Ground::new();
     let tls = Tls::start(fixture.files()).unwrap();
     let port = Port::new(Some(tls.clone()), "test", TlsMode::Optional);
     for name in ["node.crt", "node.key"] {
@@ -257,7 +259,8 @@ async fn client_with_a_certificate_never_resumes_a_session() {
 
     for _ in 0..2 {
         let (client_end, server_end) = connect(&port, &client, "localhost").await;
-        let (mut client_end, mut server_end) = (client_end.unwrap(), server_end.unwrap());
+        let mut client_end = client_end.unwrap();
+        let mut server_end = server_end.unwrap();
         assert_eq!(client_end.get_ref().1.handshake_kind(), Some(HandshakeKind::Full));
         // Any session tickets would arrive along with this byte.
         server_end.write_all(b"x").await.unwrap();
@@ -274,8 +277,10 @@ async fn session_resumes_on_any_node_of_the_cluster_and_nowhere_else() {
         fixture.port(files, TlsMode::Optional)
     };
     let ca = || Some(fixture.path("ca.crt"));
-    let (first, other) = (port("secret", ca()), port("secret", ca()));
-    let (other_cluster, no_client_ca) = (port("another secret", ca()), port("secret", None));
+    let first = port("secret", ca());
+    let other = port("secret", ca());
+    let other_cluster = port("another secret", ca());
+    let no_client_ca = port("secret", None);
     let files = TlsFiles { ca: Some(fixture.path("ca.crt")), ..TlsFiles::default() };
     let client: TlsConnector = Arc::new(files.load_for_cluster().unwrap()).into();
 
@@ -292,7 +297,8 @@ async fn session_resumes_on_any_node_of_the_cluster_and_nowhere_else() {
         (&first, "localhost", HandshakeKind::Full),
     ] {
         let (client_end, server_end) = connect(port, &client, name).await;
-        let (mut client_end, mut server_end) = (client_end.unwrap(), server_end.unwrap());
+        let mut client_end = client_end.unwrap();
+        let mut server_end = server_end.unwrap();
         assert_eq!(client_end.get_ref().1.handshake_kind(), Some(kind), "{name}");
         // The tickets arrive before this byte.
         server_end.write_all(b"x").await.unwrap();
@@ -386,7 +392,8 @@ async fn buffered_tls_data_is_flushed_while_waiting_for_readiness() {
     let fixture = Ground::new();
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let (client_end, server_end) = connect(&port, &fixture.client(None), "localhost").await;
-    let (mut client_end, mut server_end) = (client_end.unwrap(), server_end.unwrap());
+    let mut client_end = client_end.unwrap();
+    let mut server_end = server_end.unwrap();
 
     let data: Vec<u8> = (0..BYTES).map(|index| (index % 251) as u8).collect();
     let sending = async {

@@ -113,11 +113,10 @@ pub(super) fn all_authorities(ca: Option<&Path>) -> Result<RootCertStore, String
 pub(super) fn system_authorities() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    match roots.is_empty() {
-        true => {
-            Err("this system has no list of trusted authorities: name one with --ca or ROOST_CA"
-                .to_owned())
-        }
-        false => Ok(roots),
+    if roots.is_empty() {
+        Err("this system has no list of trusted authorities: name one with --ca or ROOST_CA"
+            .to_owned())
+    } else {
+        Ok(roots)
     }
 }

@@ -25,7 +25,8 @@ const REVISION: &str = concat!("roost-", env!("CARGO_PKG_VERSION"));
 /// Handles `GET /v1/agent/self`: the agent's version and datacenter, the client's node name, and
 /// the cluster state.
 pub(super) async fn own_self(request: ConsulRequest) -> Response {
-    let (node, id) = (&request.node, node_id(&request.node));
+    let node = &request.node;
+    let id = node_id(&request.node);
     let datacenter = &request.server.datacenter;
     let status = request.server.node.cluster().local_status();
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();

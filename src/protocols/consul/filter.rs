@@ -82,10 +82,13 @@ impl Filter {
                 a.check(example).and_then(|()| b.check(example))
             }
             Filter::Not(filter) => filter.check(example),
-            Filter::Test { field, .. } => match exists(example, field) {
-                true => Ok(()),
-                false => Err(format!("Selector {:?} is not valid", field.join("."))),
-            },
+            Filter::Test { field, .. } => {
+                if exists(example, field) {
+                    Ok(())
+                } else {
+                    Err(format!("Selector {:?} is not valid", field.join(".")))
+                }
+            }
         }
     }
 
@@ -221,17 +224,19 @@ struct Parser {
 impl Parser {
     fn any(&mut self) -> Result<Filter, String> {
         let first = self.all()?;
-        match self.takes("or") {
-            true => Ok(Filter::Or(Box::new(first), Box::new(self.deeper(Parser::any)?))),
-            false => Ok(first),
+        if self.takes("or") {
+            Ok(Filter::Or(Box::new(first), Box::new(self.deeper(Parser::any)?)))
+        } else {
+            Ok(first)
         }
     }
 
     fn all(&mut self) -> Result<Filter, String> {
         let first = self.one()?;
-        match self.takes("and") {
-            true => Ok(Filter::And(Box::new(first), Box::new(self.deeper(Parser::all)?))),
-            false => Ok(first),
+        if self.takes("and") {
+            Ok(Filter::And(Box::new(first), Box::new(self.deeper(Parser::all)?)))
+        } else {
+            Ok(first)
         }
     }
 
@@ -242,9 +247,10 @@ impl Parser {
 
         if self.takes("(") {
             let filter = self.deeper(Parser::any)?;
-            return match self.takes(")") {
-                true => Ok(filter),
-                false => Err("a parenthesis is not closed".to_owned()),
+            return if self.takes(")") {
+                Ok(filter)
+            } else {
+                Err("a parenthesis is not closed".to_owned())
             };
         }
 
@@ -263,9 +269,10 @@ impl Parser {
         let field = self.field()?;
         if self.takes("is") {
             let negated = self.takes("not");
-            return match self.takes("empty") {
-                true => Ok(Filter::Test { field, test: Test::Empty, is_not: negated }),
-                false => Err("expected empty".to_owned()),
+            return if self.takes("empty") {
+                Ok(Filter::Test { field, test: Test::Empty, is_not: negated })
+            } else {
+                Err("expected empty".to_owned())
             };
         }
 

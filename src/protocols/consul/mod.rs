@@ -138,14 +138,18 @@ pub async fn serve(
     server: Arc<ConsulServer>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let (node, connections) = (server.node.clone(), server.connections.clone());
+    let node = server.node.clone();
+    let connections = server.connections.clone();
 
     let warm_server = server.clone();
     // Warm the catalog so that the first client does not wait for all instances to be read. Unless
     // there are per-service access rules, all clients share this view.
     tokio::spawn(async move { drop(warm_server.catalogue.all(&[], "").await) }.boxed());
 
-    let (name, router, without_tls, http2) = (ABOUT.title, router(server), None, None);
+    let name = ABOUT.title;
+    let router = router(server);
+    let without_tls = None;
+    let http2 = None;
     let refuse = |err| ConsulError::from(err).into_response();
     let served = Served { name, router, without_tls, connections, http2, refuse };
     http_server::serve(listener, node, served, shutdown).await

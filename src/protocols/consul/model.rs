@@ -60,8 +60,8 @@ pub(super) struct CatalogEntry {
 impl CatalogEntry {
     /// Converts an instance that was registered through any protocol to Consul's model.
     pub(super) fn of(service: &str, registered: &Registered<'_>) -> CatalogEntry {
-        let (instance, record) =
-            (&registered.instance, registered.checked.clone().unwrap_or_default());
+        let instance = &registered.instance;
+        let record = registered.checked.clone().unwrap_or_default();
         let is_native = registered.checked.is_some();
         let id = if is_native { record.id.clone() } else { registered.path.name().to_owned() };
 
@@ -250,11 +250,13 @@ fn checks_of(
     if checks.is_empty() || is_failing && registered.is_empty() {
         // Clients such as Fabio only use instances that have a passing check, and some recognize
         // service checks by their ID.
-        let (status, output) = match is_failing {
-            true => (CheckStatus::Critical, "the probes of the registry fail"),
-            false => (CheckStatus::Passing, "the instance is registered"),
+        let (status, output) = if is_failing {
+            (CheckStatus::Critical, "the probes of the registry fail")
+        } else {
+            (CheckStatus::Passing, "the instance is registered")
         };
-        let (id, name) = (format!("service:{id}"), "Health in the registry".to_owned());
+        let id = format!("service:{id}");
+        let name = "Health in the registry".to_owned();
         let check = Check { id, name, status, output: output.to_owned(), ..Check::default() };
         checks.insert(0, check);
     }
@@ -278,7 +280,8 @@ mod tests {
             }],
             ..CheckedService::default()
         };
-        let (passing, critical) = (ttl(CheckStatus::Passing), ttl(CheckStatus::Critical));
+        let passing = ttl(CheckStatus::Passing);
+        let critical = ttl(CheckStatus::Critical);
         let plain = CheckedService::default();
 
         for (status, health, record, is_overridden, expected) in [

@@ -131,7 +131,8 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
     // Without a filter, the tag index has the whole result.
     if request.question.takes_all() {
         let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-            let (digest, tags) = (index.projection.signs.registrations, index.projection.tags());
+            let digest = index.projection.signs.registrations;
+            let tags = index.projection.tags();
             move || (Some(digest), json!(tags))
         };
         return wait::all(request, of_registrations, snapshot).await;

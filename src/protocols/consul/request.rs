@@ -129,8 +129,9 @@ fn host_of(client: IpAddr, server: &ConsulServer) -> (IpAddr, String) {
 
 /// Interprets a Consul ACL token as either `name:password` or a roost token.
 fn of_token(text: &str) -> Credentials {
-    match text.contains(':') {
-        true => Credentials::Password(text.to_owned()),
-        false => Credentials::Token(text.to_owned()),
+    if text.contains(':') {
+        Credentials::Password(text.to_owned())
+    } else {
+        Credentials::Token(text.to_owned())
     }
 }

@@ -110,7 +110,8 @@ impl<'a> Query<'a> {
 
     /// Creates a query that blocks if the client sent an index, and responds immediately otherwise.
     async fn new(request: &'a ConsulRequest, interval: Duration) -> Result<Query<'a>, ConsulError> {
-        let (server, mut query) = (&request.server, Query::waiting(request, interval));
+        let server = &request.server;
+        let mut query = Query::waiting(request, interval);
         match request.question.index {
             None => query.present = Some(latest(&server.node, request.question.freshness).await?),
             Some(index) => {

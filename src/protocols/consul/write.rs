@@ -37,8 +37,8 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
         mut request: Request,
         server: &Arc<ConsulServer>,
     ) -> Result<JsonBody, ConsulError> {
-        let (label, budget) =
-            ("the request, in bytes,", BodyBudget::of(request.extensions().get()));
+        let label = "the request, in bytes,";
+        let budget = BodyBudget::of(request.extensions().get());
         request.extensions_mut().insert(budget.clone());
 
         let body = match try_read_body(request, &server.bodies, label, CONSUL_BODY_BYTES_MAX).await
@@ -146,7 +146,8 @@ pub(super) async fn register_check(
     let id = service_of_check(body.clone()).map_err(invalid)?;
     let registration = need(&request, IdKind::Service, &id).await?;
     let check = read(&request, |context| added_check(body, &registration.host, context)).await;
-    let (node, check) = (&request.server.node, check.map_err(invalid)?);
+    let node = &request.server.node;
+    let check = check.map_err(invalid)?;
 
     let add = |record: &mut CheckedService| record.add(check.clone(), node.local().cluster_ms());
     services::change_checks(node, &request.caller, &registration.path, add).await?;
@@ -194,7 +195,8 @@ async fn report(
     status: CheckStatus,
     output: &str,
 ) -> Result<StatusCode, ConsulError> {
-    let (node, id) = (&request.server.node, request.named.as_str());
+    let node = &request.server.node;
+    let id = request.named.as_str();
     let registration = need(request, IdKind::Check, id).await?;
     if !registration.record.checks.iter().any(|check| check.id == id && check.ttl_ms.is_some()) {
         let message = format!("CheckID {id:?} does not have associated TTL");

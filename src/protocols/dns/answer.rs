@@ -128,7 +128,8 @@ impl Zone {
 
     /// Adds the records that `query` asks for. Returns whether the name exists.
     fn fill(&self, response: &mut Message, query: &Query, zxid: Zxid, lookup: Sought) -> bool {
-        let (name, kind) = (query.name(), query.query_type());
+        let name = query.name();
+        let kind = query.query_type();
         match self.asked(name) {
             DnsQuestion::Nothing => return false,
             DnsQuestion::Parent => {
@@ -240,8 +241,10 @@ impl Zone {
     fn soa(&self, zxid: Zxid) -> RData {
         let name = |label: &str| self.domain.prepend_label(label).unwrap_or_else(|_| Name::root());
         // The serial number is the zxid, truncated to 32 bits.
-        let (serial, minimum) = (zxid.0 as u32, self.negative_ttl_s);
-        let (server, contact) = (name("ns"), name("hostmaster"));
+        let serial = zxid.0 as u32;
+        let minimum = self.negative_ttl_s;
+        let server = name("ns");
+        let contact = name("hostmaster");
         RData::SOA(SOA::new(server, contact, serial, REFRESH_S, RETRY_S, EXPIRE_S, minimum))
     }
 }
@@ -350,7 +353,8 @@ mod tests {
     }
 
     fn zone() -> Zone {
-        let (domain, datacenter) = (check_domain("Consul").unwrap(), "dc1".to_owned());
+        let domain = check_domain("Consul").unwrap();
+        let datacenter = "dc1".to_owned();
         Zone { domain, datacenter, ttl_s: 5, negative_ttl_s: 7 }
     }
 

@@ -86,7 +86,8 @@ fn send(
         Some(Local::V6(from)) => vec![ControlMessage::Ipv6PacketInfo(from)],
         None => Vec::new(),
     };
-    let (parts, address) = ([IoSlice::new(response)], SockaddrStorage::from(address));
+    let parts = [IoSlice::new(response)];
+    let address = SockaddrStorage::from(address);
     sendmsg(socket.as_raw_fd(), &parts, &from, MsgFlags::empty(), Some(&address))?;
     Ok(())
 }

@@ -70,9 +70,10 @@ pub(super) async fn find(
     }
 
     // Resolvers that use QNAME minimization query a name's suffixes first, and stop at NXDOMAIN.
-    match candidates.first().is_some_and(|first| catalogue.is_end_of_names(&first.service)) {
-        true => Sought::Parent,
-        false => Sought::Nothing,
+    if candidates.first().is_some_and(|first| catalogue.is_end_of_names(&first.service)) {
+        Sought::Parent
+    } else {
+        Sought::Nothing
     }
 }
 

@@ -63,7 +63,8 @@ impl Interface for Section {
 
     fn open(&self, mut context: Opening) -> OpenInterface {
         let server = DnsServer::new(context.node, self.clone(), context.common.datacenter);
-        let (udp, tcp) = (context.sockets.next_udp(), context.sockets.next_tcp().socket);
+        let udp = context.sockets.next_udp();
+        let tcp = context.sockets.next_tcp().socket;
         let serving = serve(udp, tcp, server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }

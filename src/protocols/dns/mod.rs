@@ -78,8 +78,8 @@ impl DnsServer {
         let domain = check_domain(&domain).expect("it was checked when the section was read");
         let zone = Zone { domain, datacenter, ttl_s, negative_ttl_s };
 
-        let (catalogue, connections) =
-            (Catalogue::new(node.clone()), FairLimit::new(DNS_CONNECTIONS_MAX));
+        let catalogue = Catalogue::new(node.clone());
+        let connections = FairLimit::new(DNS_CONNECTIONS_MAX);
         let (meters, refused) = Default::default();
         Arc::new(DnsServer { node, zone, networks, catalogue, meters, refused, connections })
     }

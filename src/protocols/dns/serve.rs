@@ -89,7 +89,8 @@ async fn connections(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &
             continue;
         };
 
-        let (server, shutdown) = (server.clone(), shutdown.clone());
+        let server = server.clone();
+        let shutdown = shutdown.clone();
         connections.spawn(async move {
             let result = shutdown.run_until_cancelled(connection(&server, stream, peer)).await;
             if let Some(Err(error)) = result {

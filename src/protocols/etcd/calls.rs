@@ -243,7 +243,8 @@ impl Methods {
         let call = move |client: EtcdClient, message: Bytes| -> Answering {
             Box::pin(async move {
                 let response = method(client, decode(message)?).await?;
-                let (length, encode) = (response.encoded_len(), move || response.encode_to_vec());
+                let length = response.encoded_len();
+                let encode = move || response.encode_to_vec();
                 Ok::<EncodedLater, Status>((length, Box::new(encode)))
             })
         };
@@ -261,7 +262,8 @@ impl Methods {
         call: Arc<UnaryCall>,
     ) -> Methods {
         for (path, is_json) in routes(grpc, json) {
-            let (server, call) = (self.server.clone(), call.clone());
+            let server = self.server.clone();
+            let call = call.clone();
             let handler = async move |request: Request| {
                 let site = Peer::site_of(request.extensions().get());
                 let execute = async {
@@ -309,12 +311,11 @@ impl Methods {
             let handler = async move |request: Request| {
                 let start = async {
                     let client = EtcdClient::new(server.clone(), &request, Open::ToClients).await?;
-                    let requests = match is_json {
-                        true => {
-                            let requests = read_json(&server, request, T::Request::fields).await?;
-                            stream::iter(requests).map(Ok).boxed()
-                        }
-                        false => messages(request),
+                    let requests = if is_json {
+                        let requests = read_json(&server, request, T::Request::fields).await?;
+                        stream::iter(requests).map(Ok).boxed()
+                    } else {
+                        messages(request)
                     };
                     Ok::<_, Status>(answers::<T>(client, requests))
                 };
@@ -337,9 +338,10 @@ impl Methods {
 
 /// Builds the gRPC or JSON response for a failed call.
 pub(super) fn refused(status: Status, is_json: bool) -> Response {
-    match is_json {
-        true => written(http_status(status.code), &failure(&status)),
-        false => grpc::unary(Err(status)),
+    if is_json {
+        written(http_status(status.code), &failure(&status))
+    } else {
+        grpc::unary(Err(status))
     }
 }
 

@@ -61,7 +61,9 @@ async fn campaign(
 ) -> Result<CampaignResponse, Status> {
     let value = Some(Data::new(&request.value));
     let (header, owner) = Candidate::win(client, &request.name, request.lease, value).await?;
-    let (key, rev, lease) = (bytes(owner.key), revision(owner.created), owner.lease.lease_number());
+    let key = bytes(owner.key);
+    let rev = revision(owner.created);
+    let lease = owner.lease.lease_number();
     let leader = Some(LeaderKey { name: request.name, key, rev, lease });
     Ok(CampaignResponse { header, leader })
 }
@@ -116,7 +118,8 @@ fn created(key: Data, revision: i64) -> KeyCondition {
 }
 
 fn put(key: &Data, value: &[u8], lease: SessionId) -> KeyRequest {
-    let (key, value) = (key.clone(), Some(Data::new(value)));
+    let key = key.clone();
+    let value = Some(Data::new(value));
     // If the request has no lease, keep the key's current one. Otherwise a leader that crashed
     // would lead forever.
     let lease = Some(lease).filter(|lease| !lease.is_none());
@@ -185,7 +188,8 @@ impl Candidate {
         lease_id: i64,
         value: Option<Data>,
     ) -> Result<(Option<ResponseHeader>, KeyValue), Status> {
-        let (mut lease, range) = (SessionId::of_lease(lease_id), below(name));
+        let mut lease = SessionId::of_lease(lease_id);
+        let range = below(name);
         let has_new_lease = lease.is_none();
         if has_new_lease {
             lease = open_lease(&client, lease, TTL_S).await?.0;
@@ -199,7 +203,8 @@ impl Candidate {
         // A returning candidate keeps its position. Its key is rewritten only if the value differs,
         // so watchers see no spurious event.
         let update = value.map(|value| {
-            let (range, than) = (KeyRange::one(key.clone()), KeyFact::Value(value));
+            let range = KeyRange::one(key.clone());
+            let than = KeyFact::Value(value);
             let conditions = vec![KeyCondition { range, relation: Relation::NotEqual, than }];
             let then = vec![put_key.clone()];
             KeyRequest::Txn(KeyTxn { conditions, then, otherwise: Vec::new() })
@@ -246,7 +251,8 @@ impl Drop for Candidate {
             return;
         }
 
-        let (node, key) = (self.client.node().clone(), self.own.key.clone());
+        let node = self.client.node().clone();
+        let key = self.own.key.clone();
         let txn = KeyTxn {
             conditions: vec![created(key.clone(), revision(self.own.created))],
             then: vec![delete(key)],
@@ -314,7 +320,8 @@ impl StreamingCall for Observer {
                     continue;
                 };
 
-                let (key, request) = (KeyRange::one(leader.key.clone()), Default::default());
+                let key = KeyRange::one(leader.key.clone());
+                let request = Default::default();
                 self.leader = Some(KeyWatch::new(&self.client, request, key, zxid)?);
                 let header = self.client.server.header(zxid);
                 return Ok(LeaderResponse { header, kv: Some(key_value(leader)) });

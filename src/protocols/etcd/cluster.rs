@@ -48,9 +48,10 @@ pub(super) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
     let is_grpc = headers
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    match is_grpc || unsupported.is_some() {
-        true => refused(status, !is_grpc),
-        false => written(StatusCode::NOT_FOUND, &failure(&status)),
+    if is_grpc || unsupported.is_some() {
+        refused(status, !is_grpc)
+    } else {
+        written(StatusCode::NOT_FOUND, &failure(&status))
     }
 }
 

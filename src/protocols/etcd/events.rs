@@ -65,12 +65,16 @@ impl KeyWatch {
         range: KeyRange,
         upto: Zxid,
     ) -> Result<KeyWatch, Status> {
-        let (node, authority) = (client.node().clone(), client.authority.clone());
-        let (root, watched) = (range.top(), Watched::keys(&range));
+        let node = client.node().clone();
+        let authority = client.authority.clone();
+        let root = range.top();
+        let watched = Watched::keys(&range);
         let root = root.map_err(|err| status(err.into()))?;
         let watched = watched.map_err(|err| status(err.into()))?;
 
-        let (path, reach, access) = (root.as_str(), reach_of(kind(&range)), node.access());
+        let path = root.as_str();
+        let reach = reach_of(kind(&range));
+        let access = node.access();
         access.permit_following(SessionId::NONE, &authority, path, reach).map_err(failed)?;
         access.admit_subscription(SessionId::NONE, &authority, path, reach).map_err(failed)?;
 
@@ -92,7 +96,8 @@ impl KeyWatch {
     /// Waits for changes. Returns `None` if the node stops. Cancel safe.
     pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
         let delivery = self.subscription.next(wait).await?;
-        let (tree, path) = (self.node.local(), self.top.as_str());
+        let tree = self.node.local();
+        let path = self.top.as_str();
         if !may_follow(tree.access(), &self.authority, path, reach_of(kind(&self.range))) {
             return Some(WatchNews::Denied);
         }

@@ -167,7 +167,8 @@ pub(super) fn json(fields: &[MessageField], message: &[u8]) -> String {
 fn write(fields: &[MessageField], mut message: &[u8], json: &mut String) {
     const WELL_FORMED: &str = "this node has encoded it";
 
-    let (mut comma, mut open_array) = ("", None);
+    let mut comma = "";
+    let mut open_array = None;
     json.push('{');
     while !message.is_empty() {
         let (tag, _) = decode_key(&mut message).expect(WELL_FORMED);

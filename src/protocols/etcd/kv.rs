@@ -55,10 +55,8 @@ async fn range(client: EtcdClient, request: RangeRequest) -> Result<RangeRespons
     let name = || format!("Range {}", String::from_utf8_lossy(&request.key));
     client.node().monitoring().note_request(address_of(&client.authority), name);
 
-    let consistency = match request.serializable {
-        true => Consistency::Stale,
-        false => Consistency::Linearizable,
-    };
+    let consistency =
+        if request.serializable { Consistency::Stale } else { Consistency::Linearizable };
 
     // Keys that expose service instances are computed rather than stored.
     let range = key_range(&request.key, &request.range_end);
@@ -100,9 +98,10 @@ async fn txn(client: EtcdClient, request: TxnRequest) -> Result<TxnResponse, Sta
     let consistency = txn_consistency(&request);
     let txn = transaction(request, at)?;
 
-    let (result, zxid) = match txn.is_read() {
-        true => client.read(&txn, consistency, past(at)).await?,
-        false => client.execute(txn).await?,
+    let (result, zxid) = if txn.is_read() {
+        client.read(&txn, consistency, past(at)).await?
+    } else {
+        client.execute(txn).await?
     };
 
     // Clients also read the revision from the headers of the nested responses.
@@ -134,14 +133,18 @@ impl EtcdClient {
         at: Zxid,
     ) -> Result<(KeysDone, Zxid), Status> {
         txn.check().map_err(invalid)?;
-        let (node, authority) = (self.node(), &self.authority);
+        let node = self.node();
+        let authority = &self.authority;
         node.access().permit_keys(SessionId::NONE, authority, txn).map_err(failed)?;
 
         let tree = self.state(consistency, at).await?;
         let is_past = at != Zxid(0) && at != tree.zxid();
-        let read = || match is_past {
-            true => node.watching().past_keys(at, txn, authority).ok_or(Refusal::Compacted),
-            false => Ok(tree.read_keys(txn, authority)),
+        let read = || {
+            if is_past {
+                node.watching().past_keys(at, txn, authority).ok_or(Refusal::Compacted)
+            } else {
+                Ok(tree.read_keys(txn, authority))
+            }
         };
 
         // Estimate the cost, so that an expensive read does not block other tasks.

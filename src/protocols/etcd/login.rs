@@ -40,9 +40,8 @@ async fn authenticate(
         // The superuser has no user record, so it gets no token.
         tokens::issue(node, &caller, &name, &password).await
     };
-    let token = issue_token.await.map_err(|err| match err.is(Code::AuthFailed) {
-        true => Refusal::LoginFailed.into(),
-        false => status(err),
+    let token = issue_token.await.map_err(|err| {
+        if err.is(Code::AuthFailed) { Refusal::LoginFailed.into() } else { status(err) }
     })?;
 
     let token = token.ok_or(Refusal::LoginsNotRequired)?;

@@ -185,7 +185,8 @@ pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
         refuse: http_server::refused,
     };
 
-    let (node, stop) = (server.0.node.clone(), server.0.stop.clone());
+    let node = server.0.node.clone();
+    let stop = server.0.stop.clone();
     tokio::select! {
         biased;
         result = http_server::serve(listener, node, served, stop) => result,

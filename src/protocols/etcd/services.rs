@@ -184,10 +184,11 @@ pub(super) async fn range(
 
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let limit = if request.count_only { 0 } else { limit.unwrap_or(usize::MAX) };
-    let kvs = keys.values().take(limit).cloned().map(|kv| match request.keys_only {
-        true => KeyValue { value: Bytes::new(), ..kv },
-        false => kv,
-    });
+    let kvs = keys
+        .values()
+        .take(limit)
+        .cloned()
+        .map(|kv| if request.keys_only { KeyValue { value: Bytes::new(), ..kv } } else { kv });
     Ok(RangeResponse {
         header: client.server.header(zxid),
         kvs: kvs.collect(),

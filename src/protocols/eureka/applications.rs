@@ -91,7 +91,8 @@ impl App {
     /// Applies added and removed registrations, and returns the instances that changed for clients.
     /// The cost is linear in the number of registrations at the affected addresses.
     fn note(&mut self, changed: ChangedMembers) -> Vec<ChangedInstance> {
-        let (mut visibility, mut addresses) = (Vec::new(), BTreeSet::new());
+        let mut visibility = Vec::new();
+        let mut addresses = BTreeSet::new();
 
         // Update the address index.
         for (key, member, is_present) in changed {
@@ -255,9 +256,10 @@ impl Projection for Applications {
     fn chosen(mut registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
         registered.retain(|entry| entry.health.0 != Health::Gone);
         let is_native = |entry: &Registered<'_>| entry.instance.metadata.contains_key(EUREKA);
-        match registered.iter().any(is_native) {
-            true => registered.into_iter().filter(is_native).collect(),
-            false => Registered::valid(registered, None),
+        if registered.iter().any(is_native) {
+            registered.into_iter().filter(is_native).collect()
+        } else {
+            Registered::valid(registered, None)
         }
     }
 
@@ -350,12 +352,16 @@ impl Applications {
             return;
         }
 
-        let (old_len, retention) = (self.changes.len(), Duration::from_millis(EUREKA_DELTA_MS));
+        let old_len = self.changes.len();
+        let retention = Duration::from_millis(EUREKA_DELTA_MS);
         let has_many_new =
             self.changes.values().filter(|recent| recent.is_new).count() > EUREKA_NEW_MAX;
-        let lifetime = |change: &RecentChange| match change.is_new && has_many_new {
-            true => Duration::from_millis(EUREKA_NEW_MS),
-            false => retention,
+        let lifetime = |change: &RecentChange| {
+            if change.is_new && has_many_new {
+                Duration::from_millis(EUREKA_NEW_MS)
+            } else {
+                retention
+            }
         };
         self.changes.retain(|_, change| change.at + lifetime(change) > now);
 
@@ -506,14 +512,16 @@ mod tests {
             ("Shop", "10.0.0.7", 8443),
         ] {
             for is_eureka_first in [true, false] {
-                let (mut tree, mut index) = (Tree::new(), ServiceIndex::new(&Tree::new(), "", &[]));
+                let mut tree = Tree::new();
+                let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
                 let eureka = "/services/shop/providers/h1:shop:8080";
                 let other = format!("/services/{service}/providers/shop-8080@10.0.0.7");
 
                 for is_eureka in [is_eureka_first, !is_eureka_first] {
-                    match is_eureka {
-                        true => register(&mut tree, eureka, "10.0.0.7", 8080, SPRING),
-                        false => register(&mut tree, &other, host, port, ""),
+                    if is_eureka {
+                        register(&mut tree, eureka, "10.0.0.7", 8080, SPRING)
+                    } else {
+                        register(&mut tree, &other, host, port, "")
                     }
                     ids(&mut index, &tree);
                 }
@@ -527,7 +535,8 @@ mod tests {
 
     #[test]
     fn services_whose_names_differ_in_case_are_one_application() {
-        let (mut tree, mut index) = (Tree::new(), ServiceIndex::new(&Tree::new(), "", &[]));
+        let mut tree = Tree::new();
+        let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
         register(&mut tree, "/services/shop/providers/a", "10.0.0.7", 80, "");
         register(&mut tree, "/services/shop/providers/b", "10.0.0.7", 81, "");
         assert_eq!(ids(&mut index, &tree), ["a", "b"]);
@@ -541,7 +550,8 @@ mod tests {
 
     #[test]
     fn readable_instances_are_visible_under_an_unlistable_znode() {
-        let (mut tree, mut index) = (Tree::new(), ServiceIndex::new(&Tree::new(), "", &[]));
+        let mut tree = Tree::new();
+        let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
         register(&mut tree, "/services/shop/providers/a", "10.0.0.7", 80, "");
         assert_eq!(ids(&mut index, &tree), ["a"]);
 
@@ -553,8 +563,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn delta_shrinks_soon_after_a_mass_registration() {
-        let (mut index, mut tree) =
-            (ServiceIndex::<Applications>::new(&Tree::new(), "", &[]), Tree::new());
+        let mut index = ServiceIndex::<Applications>::new(&Tree::new(), "", &[]);
+        let mut tree = Tree::new();
         let path_of = |id: usize| format!("/services/web/providers/i{id}");
         let register = |tree: &mut Tree, id, port| {
             let data = format!(r#"{{"host":"10.0.0.7","port":{port}}}"#);
@@ -585,7 +595,8 @@ mod tests {
             register(&mut tree, id, id + 2);
         }
 
-        let (total, hash) = (EUREKA_NEW_MAX + 2, format!("UP_{}_", EUREKA_NEW_MAX + 2));
+        let total = EUREKA_NEW_MAX + 2;
+        let hash = format!("UP_{}_", EUREKA_NEW_MAX + 2);
         assert_eq!(delta(&tree), (hash.clone(), total));
 
         tokio::time::advance(Duration::from_millis(2 * EUREKA_NEW_MS)).await;

@@ -41,20 +41,17 @@ pub(super) fn instance_in(body: &[u8]) -> Result<Map<String, Value>, String> {
     let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8".to_owned())?;
     let text = text.trim_start_matches('\u{feff}').trim();
 
-    let value = match text.starts_with('<') {
-        true => {
-            let document =
-                Document::parse(text).map_err(|err| format!("the body is not valid XML: {err}"))?;
-            let root = document.root_element();
-            let name = root.tag_name().name();
-            ensure!(name == "instance", "the body has the element {name}: expected instance");
-            of_element(root, 0)?
-        }
-        false => {
-            let mut value: Value = serde_json::from_str(text)
-                .map_err(|err| format!("the body is neither JSON nor XML: {err}"))?;
-            value.get_mut("instance").map(Value::take).unwrap_or_default()
-        }
+    let value = if text.starts_with('<') {
+        let document =
+            Document::parse(text).map_err(|err| format!("the body is not valid XML: {err}"))?;
+        let root = document.root_element();
+        let name = root.tag_name().name();
+        ensure!(name == "instance", "the body has the element {name}: expected instance");
+        of_element(root, 0)?
+    } else {
+        let mut value: Value = serde_json::from_str(text)
+            .map_err(|err| format!("the body is neither JSON nor XML: {err}"))?;
+        value.get_mut("instance").map(Value::take).unwrap_or_default()
     };
 
     match value {

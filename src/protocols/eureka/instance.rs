@@ -159,7 +159,8 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
     let is_same = service_of(&body_app) == service_of(app);
     ensure!(is_same, "app is {body_app:?}, but the URL names {app:?}");
 
-    let (host_name, ip) = (required("hostName")?, required("ipAddr")?);
+    let host_name = required("hostName")?;
+    let ip = required("ipAddr")?;
     let host = callable_host(&ip).map_err(|reason| format!("ipAddr {ip:?} {reason}"))?;
 
     let center = fields.get("dataCenterInfo").and_then(Value::as_object);

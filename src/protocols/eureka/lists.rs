@@ -62,12 +62,14 @@ pub(super) async fn read(
 ) -> Result<Response, ServiceError> {
     count(&server.reads);
     check_readiness(&server.node)?;
-    let (format, takes_gzip) = (format_of(headers), takes_gzip(headers));
+    let format = format_of(headers);
+    let takes_gzip = takes_gzip(headers);
 
     let (key, version, listed) = {
         let mut view = server.catalogue.all(&caller.authority, "").await;
         view.projection.forget();
-        let (version, generation) = (view.projection.version(), view.projection.edition);
+        let version = view.projection.version();
+        let generation = view.projection.edition;
         let request_hash = hash(&(&view.visibility, query, format, takes_gzip));
         let key = (request_hash, hash(&(generation, version.0)));
         if let Some(page) = server.answers.get(key) {

@@ -147,12 +147,15 @@ pub async fn serve(
     server: Arc<EurekaServer>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let (router, connections) = (server.router(), server.connections.clone());
+    let router = server.router();
+    let connections = server.connections.clone();
     let without_tls = Router::new().fallback(async || {
         text(StatusCode::BAD_REQUEST, "this port requires TLS: use https://".to_owned())
     });
 
-    let (name, without_tls, http2) = (ABOUT.title, Some(without_tls), None);
+    let name = ABOUT.title;
+    let without_tls = Some(without_tls);
+    let http2 = None;
     let refuse = |err| refusal(err, true);
     let served = Served { name, router, without_tls, connections, http2, refuse };
     http_server::serve(listener.into(), server.node.clone(), served, shutdown).await

@@ -56,7 +56,8 @@ impl EurekaInstance {
     }
 
     fn write(&self, out: &mut String, action: Action, format: Format) {
-        let (json, action) = (&self.json, action.name());
+        let json = &self.json;
+        let action = action.name();
         match format {
             Format::Json => push(out, format_args!(r#"{json},"actionType":"{action}"}}"#)),
             Format::Xml => {
@@ -79,7 +80,8 @@ pub(super) fn applications(
     listed: &ListedApplications,
     format: Format,
 ) -> String {
-    let (mut out, version) = (String::new(), version.0);
+    let mut out = String::new();
+    let version = version.0;
     let frame = match format {
         Format::Json => {
             let head = r#"{"applications":{"versions__delta":"#;

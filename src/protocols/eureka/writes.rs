@@ -98,9 +98,10 @@ pub(super) async fn renew(
     // This node may not have the instance yet, or the ID may be spelled differently. The slow path
     // is boxed, so that the futures of other heartbeats stay small.
     let path = Box::pin(find(node, caller, instance, dirty, None)).await?;
-    match Box::pin(services::renew(node, caller, &path)).await? {
-        true => Ok(()),
-        false => Err(ServiceError::because(Code::NoNode, "the instance has left: register it")),
+    if Box::pin(services::renew(node, caller, &path)).await? {
+        Ok(())
+    } else {
+        Err(ServiceError::because(Code::NoNode, "the instance has left: register it"))
     }
 }
 

@@ -104,7 +104,8 @@ pub(crate) async fn get_clients(Asked { server, params, .. }: Asked<ClientsParam
         at_risk: client.is_at_risk,
     });
 
-    let (clients, zxid) = (clients.collect(), server.node().local().zxid());
+    let clients = clients.collect();
+    let zxid = server.node().local().zxid();
     let known_after_ms = server.node().access().silence_ms_max();
     answer::ok(zxid, &AccessClients { clients, more, unknown, known_after_ms, zxid: zxid.0 })
 }

@@ -70,7 +70,8 @@ pub(crate) async fn get_backup(
 
     let BackupParams { consistency, min_zxid, plain } = params;
     let view = ReadParams { consistency, min_zxid }.view(&server).await?;
-    let (zxid, mut tree) = (view.tree.zxid(), Tree::clone(&view.tree));
+    let zxid = view.tree.zxid();
+    let mut tree = Tree::clone(&view.tree);
     if plain {
         let stripped = tokio::task::spawn_blocking(move || tree.without_secrets());
         tree = stripped.await.map_err(|err| Error::Io(err.to_string()))?;
@@ -129,7 +130,8 @@ pub(crate) async fn record_backup(
     // Clients may read the record, but cannot write it directly.
     caller.authority.push(on_behalf());
     let record = LastBackup { at_ms: server.node().wall_ms(), zxid, plain };
-    let (path, data) = (ZnodePath::parse(BACKUP)?, Data::new(&record.to_data()));
+    let path = ZnodePath::parse(BACKUP)?;
+    let data = Data::new(&record.to_data());
     let plan = |tree: &Tree| {
         let mut ops = tree.put_ops(&path, data.clone());
         if let Some(Op::Create { acl, .. }) = ops.last_mut()
@@ -237,7 +239,8 @@ fn members(text: &str) -> Result<Vec<Member>, ServiceError> {
 /// Rebuilds the tree while the backup is being uploaded. An invalid backup is still read to the
 /// end, so that the client gets to see the error response.
 async fn receive(body: Body) -> Result<(Head, Tree), ServiceError> {
-    let (mut restorer, mut chunks) = (Ok(Restorer::default()), body.into_data_stream());
+    let mut restorer = Ok(Restorer::default());
+    let mut chunks = body.into_data_stream();
     let chunk_timeout = Duration::from_millis(BACKUP_PIECE_SENT_MS_MAX);
     let timed_out = |_| ServiceError::bad_request("the backup did not arrive in time");
     let truncated = "the connection ended before the backup was complete: nothing was changed";

@@ -274,7 +274,8 @@ pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
     let (members, status) =
         futures::join!(server.node().monitoring().members(), server.node().cluster().status());
     let facts = members.into_iter().map(|member| (member.node, member.answer.into_facts()));
-    let (facts, status) = (facts.collect::<Vec<_>>(), status?);
+    let facts = facts.collect::<Vec<_>>();
+    let status = status?;
 
     let is_responsive = |node| facts.iter().any(|(id, answer)| *id == node && answer.is_ok());
     let voters = status.members.iter().filter(|member| member.voter);

@@ -76,7 +76,8 @@ pub(crate) fn events_of(
     stop: CancellationToken,
 ) -> Response {
     let chunks = stream::unfold(Some(source), async |source| {
-        let (mut source, mut out) = (source?, Vec::new());
+        let mut source = source?;
+        let mut out = Vec::new();
         let has_more = source.write(&mut out).await;
         Some((out, has_more.then_some(source)))
     });

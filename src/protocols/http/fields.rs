@@ -47,7 +47,8 @@ where
     A: DeserializeOwned,
     B: DeserializeOwned,
 {
-    let (first, second) = (names::<A>(), names::<B>());
+    let first = names::<A>();
+    let second = names::<B>();
     let known = [first, second].concat();
     if let Some((name, _)) = query.iter().find(|(name, _)| !known.contains(&name.as_str())) {
         return Err(FieldError::no_field(name, &known));

@@ -141,7 +141,8 @@ async fn admit(front: &Front, request: Request) -> Result<Request, ServiceError>
     }
 
     let (mut parts, body) = request.into_parts();
-    let (node, peer) = (front.server.node(), parts.extensions.get::<Peer>());
+    let node = front.server.node();
+    let peer = parts.extensions.get::<Peer>();
     let credentials = authorization(&parts.headers);
     let parsed = credentials.as_ref().ok().and_then(Option::as_ref);
     let keeps_session = keeps_session(&parts);

@@ -116,7 +116,8 @@ pub(crate) async fn get_history(
     let limit = read::page_limit(params.limit)?;
     let minutes_each = in_range("minutes_each", params.minutes_each.unwrap_or(1), 1..=1_440)?;
 
-    let (node, tree) = (server.node(), server.node().local());
+    let node = server.node();
+    let tree = server.node().local();
     let hour_ago_ms = node.wall_ms().saturating_sub(HOUR_MS);
     let from_ms = if params.from_ms == 0 { hour_ago_ms } else { params.from_ms };
     let times_ms = from_ms..params.until_ms.unwrap_or(u64::MAX);
@@ -146,7 +147,8 @@ pub(crate) async fn get_history(
         };
 
         // Collect the individual changes, merging similar ones if requested.
-        let (mut changes, mut change_index) = (Vec::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        let mut change_index = BTreeMap::new();
         for happening in happenings.iter().filter(|happening| {
             happening.at_ms >= detailed_since_ms && times_ms.contains(&happening.at_ms)
         }) {
@@ -252,7 +254,8 @@ pub(crate) struct Samples {
 #[utoipa::path(get, path = "/v1/cluster/samples", tag = "cluster",
     responses((status = 200, description = "The samples that this node has taken", body = Samples)))]
 pub(crate) async fn get_samples(server: HttpServer) -> HttpResult {
-    let (samples, zxid) = (server.node().monitoring().samples(), server.node().local().zxid());
+    let samples = server.node().monitoring().samples();
+    let zxid = server.node().local().zxid();
     let values = |index: usize| samples.iter().map(|sample| sample.values[index]).collect();
 
     let body = Samples {

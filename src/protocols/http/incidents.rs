@@ -282,7 +282,8 @@ impl HttpServer {
     /// Returns the services that have no instance receiving traffic, among those that `caller` may
     /// see.
     pub(super) async fn outages(&self, caller: &Caller) -> Outages {
-        let (server, authority) = (self.clone(), caller.authority.clone());
+        let server = self.clone();
+        let authority = caller.authority.clone();
         let find_outages = move || {
             incidents::outages(server.node(), &server.node().local(), &authority, &server.0.glances)
         };
@@ -296,12 +297,14 @@ impl HttpServer {
         caller: Caller,
         mut checkup: Checkup,
     ) -> Result<Checkup, ServiceError> {
-        let (server, site) = (self.clone(), caller.site());
+        let server = self.clone();
+        let site = caller.site();
         let unresponsive = self.node().cluster().silent_members().await;
 
         let merge = move || {
-            let (node, overviews, authority) =
-                (server.node(), &server.0.glances, &caller.authority);
+            let node = server.node();
+            let overviews = &server.0.glances;
+            let authority = &caller.authority;
             let tree = node.local();
             let mut outages = incidents::outages(node, &tree, authority, overviews);
             let fleet = Fleet::of(node, &tree, authority, overviews);

@@ -87,7 +87,8 @@ mod tests {
 
     #[tokio::test]
     async fn memory_stays_reserved_after_the_client_disconnects() {
-        let (node, site) = (Node::in_memory().await, ClientNetwork::named("10.0.0.1"));
+        let node = Node::in_memory().await;
+        let site = ClientNetwork::named("10.0.0.1");
         let reserve_all = || answer_memory(&node, site, usize::MAX).now_or_never();
 
         // Dropping the future simulates a disconnect, while the thread is still blocked.

@@ -120,7 +120,8 @@ impl TryFrom<AnyOp> for OpBody {
         let encoding = encoding.unwrap_or_default();
         Ok(match op {
             OpKind::Create => {
-                let (mode, sequential) = (mode.unwrap_or_default(), sequential.unwrap_or_default());
+                let mode = mode.unwrap_or_default();
+                let sequential = sequential.unwrap_or_default();
                 OpBody::Create { path, data, encoding, mode, sequential, ttl_ms, acl }
             }
             OpKind::Set => OpBody::Set { path, data, encoding, version },

@@ -88,7 +88,8 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
     let cluster = cluster.as_deref().zip(node.cluster().is_voter());
     let gauges = node.monitoring().gauges().into_iter().chain(server.gauges()).collect();
 
-    let (services, problems) = ((&losing[..], &outages), node.monitoring().problems());
+    let services = (&losing[..], &outages);
+    let problems = node.monitoring().problems();
     let page = server.0.meters.page(gauges, services, &problems, cluster);
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(answer::with_type(HeaderValue::from_static(content_type), page))

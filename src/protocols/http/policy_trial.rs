@@ -134,7 +134,8 @@ pub(crate) struct DenialBody {
 pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>) -> HttpResult {
     if body.write.is_some() || body.follow.is_some() {
         // The response reveals admission rules, so the caller must be allowed to read them.
-        let (rules, access) = (policy::folder_of(Kind::Admission), server.node().access());
+        let rules = policy::folder_of(Kind::Admission);
+        let access = server.node().access();
         access.permit_at(caller.session, &caller.authority, &rules, Right::Read)?;
     }
 
@@ -226,7 +227,8 @@ fn follow_denied(
     let path = ZnodePath::parse(&follow.path)?;
     let kind = watch::kind(follow.kind.as_deref().unwrap_or("children_data"))?;
     let authority = from(authority, follow.address);
-    let (path, reach) = (path.as_str(), node::reach_of(kind));
+    let path = path.as_str();
+    let reach = node::reach_of(kind);
     Ok(policy::following_denial(policies, path, reach, &authority))
 }
 

@@ -97,7 +97,8 @@ pub(crate) async fn get_protection(
     };
 
     let view = fresh.view(&server).await?;
-    let (tree, now_ms) = (&view.tree, view.tree.cluster_ms());
+    let tree = &view.tree;
+    let now_ms = view.tree.cluster_ms();
     let mut services = BTreeSet::new();
     let found = tree.suspects_after(&after).filter_map(|(record, session)| {
         tree.readable(record.as_str(), &caller.authority).ok()?;

@@ -114,7 +114,8 @@ pub(crate) fn readable<'a>(
     path: &str,
     caller: &Caller,
 ) -> Result<&'a Znode, ServiceError> {
-    let (tree, authority) = (&view.tree, &caller.authority);
+    let tree = &view.tree;
+    let authority = &caller.authority;
     let found = tree.readable(path, authority);
     found.map(Arc::as_ref).map_err(|code| ServiceError::unreadable(tree, authority, path, code))
 }
@@ -157,7 +158,8 @@ pub(crate) fn in_range<T: Copy + PartialOrd + Display>(
     if range.contains(&value) {
         return Ok(value);
     }
-    let (min, max) = (range.start(), range.end());
+    let min = range.start();
+    let max = range.end();
     Err(ServiceError::bad_arguments(format!("{name} is {value}: it must be {min} to {max}")))
 }
 

@@ -124,7 +124,8 @@ pub(crate) async fn remark(Sent { server, caller, body }: Sent<NewRemark>) -> Ht
     };
 
     // The remark is tied to an affected instance that the caller may steer.
-    let (tree, authority) = (server.latest().await?.tree, &caller.authority);
+    let tree = server.latest().await?.tree;
+    let authority = &caller.authority;
     let instances = match (incident, service) {
         _ if undo => {
             let existing =

@@ -90,7 +90,8 @@ impl HttpServer {
             return origin.to_string();
         }
 
-        let (members, id) = (self.node().cluster().local_status().members, self.node().id());
+        let members = self.node().cluster().local_status().members;
+        let id = self.node().id();
         let own = members.into_iter().map(|status| status.member).find(|member| member.node == id);
         format!("http://{}", own.map_or_else(String::new, |member| member.http_addr))
     }
@@ -98,13 +99,15 @@ impl HttpServer {
     /// Returns the ID of each ongoing incident, and the record that it will have once it has been
     /// reported. Incidents that only merit a notice are omitted.
     async fn seen(&self) -> Result<Vec<(String, IncidentNote)>, ServiceError> {
-        let (caller, node) = (Caller::of(vec![superuser()]), self.node().clone());
+        let caller = Caller::of(vec![superuser()]);
+        let node = self.node().clone();
         self.of_fleet(&caller, move |fleet| {
             let mut incidents = fleet.incidents();
             incidents.retain(|incident| incident.cause != Cause::Left);
             let bodies = IncidentBody::all(&node, fleet, &incidents, &[]);
             let records = incidents.iter().zip(&bodies).map(|(incident, body)| {
-                let (told, is_critical) = (Some(body.text()), incident.down > 0);
+                let told = Some(body.text());
+                let is_critical = incident.down > 0;
                 (incident.id.clone(), IncidentNote { to_ms: incident.to_ms, told, is_critical })
             });
             records.collect()

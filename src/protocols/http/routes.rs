@@ -188,7 +188,8 @@ impl Routes<'_> {
         let Some(server) = self.server else { return methods };
 
         let meter = server.0.meters.route(&openapi::plain(&template(&methods)));
-        let (operates, gate) = (operator_gate.is_some(), operator_gate.unwrap_or(Gate::Clients));
+        let operates = operator_gate.is_some();
+        let gate = operator_gate.unwrap_or(Gate::Clients);
         let without_query = methods.1.paths.values().flat_map(openapi::without_query).collect();
         let state = Front {
             server: server.clone(),

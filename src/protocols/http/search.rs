@@ -175,7 +175,8 @@ pub(crate) async fn search(
 
     let view = fresh.view(&server).await?;
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
-        let (authority, examined_max) = (&caller.authority[..], SEARCHED_ENTRIES_MAX);
+        let authority = &caller.authority[..];
+        let examined_max = SEARCHED_ENTRIES_MAX;
         let search = Search { tree, authority, words: &words, limit, examined_max };
         let mut body = search.page(next.as_deref().and_then(Cursor::parse));
         if params.count {
@@ -291,7 +292,8 @@ impl<'a> Search<'a> {
         examined: &mut usize,
         buffer: &mut String,
     ) -> Vec<Provider> {
-        let (tree, mut found) = (self.tree, Vec::new());
+        let tree = self.tree;
+        let mut found = Vec::new();
         let lowercase_name = service.to_lowercase();
 
         for list in lists.iter() {
@@ -393,7 +395,9 @@ pub(crate) async fn search_znodes(
     read::readable(&view, below.as_str(), &caller)?;
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
         let mut descendants = tree.descendants_after(below.as_str(), &after).peekable();
-        let (mut znodes, mut last, mut text) = (Vec::new(), None, String::new());
+        let mut znodes = Vec::new();
+        let mut last = None;
+        let mut text = String::new();
 
         for (index, (path, znode)) in descendants.by_ref().enumerate() {
             let data =
@@ -455,7 +459,8 @@ mod tests {
             let words = Words::new(text).unwrap();
             let search =
                 Search { tree: &tree, authority: &[], words: &words, limit, examined_max: 1 };
-            let (mut found, mut next) = (Vec::new(), None::<String>);
+            let mut found = Vec::new();
+            let mut next = None::<String>;
             loop {
                 let page = search.page(next.as_deref().and_then(Cursor::parse));
                 found.extend(page.services.iter().map(|result| result.name.to_owned()));

@@ -136,7 +136,8 @@ pub(crate) async fn renew_session(
         timeout_ms: timeout_ms.into(),
         next_renew_ms: Some(next_renew_ms(timeout_ms, misses, server.pressure()).into()),
     };
-    let (ephemerals, zxid) = (stored.num_ephemerals(), tree.zxid());
+    let ephemerals = stored.num_ephemerals();
+    let zxid = tree.zxid();
     answer::ok(zxid, &SessionRenewed { renewed, ephemerals, zxid: zxid.0 })
 }
 
@@ -197,7 +198,8 @@ pub(crate) async fn get_session(
     let session = view.tree.session(id);
     let session = session.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(zxid))?;
 
-    let (tree, authority) = (&view.tree, &caller.authority);
+    let tree = &view.tree;
+    let authority = &caller.authority;
     let is_shown = |path: &&ZnodePath| {
         caller.session == id || tree.is_found(path, authority) && tree.discloses(path, authority)
     };

@@ -47,7 +47,8 @@ impl Viewer {
     /// must also be allowed to read the parent, whose ACL may have changed since it subscribed.
     fn sees(&self, event: &Event) -> bool {
         let may_read = |acl| permits(acl, &self.authority, Perms::READ);
-        let (path, parent) = (event.path.as_str(), event.path.parent_str());
+        let path = event.path.as_str();
+        let parent = event.path.parent_str();
         may_read(&event.acl)
             && (may_read(&event.parent_acl)
                 || self.filters.iter().any(|filter| match filter.kind {

@@ -86,7 +86,9 @@ fn subscribe(
 ) -> Result<(Subscription, Viewer), ServiceError> {
     let tree = server.node().local();
     for Filter { path, kind } in &filters {
-        let (path, authority, reach) = (path.as_str(), &caller.authority, reach_of(*kind));
+        let path = path.as_str();
+        let authority = &caller.authority;
+        let reach = reach_of(*kind);
         server.node().access().permit_following(caller.session, authority, path, reach)?;
         // A znode that does not exist yet can be watched.
         if tree.readable(path, authority).err() == Some(Code::NoAuth) {

@@ -77,7 +77,8 @@ pub(crate) async fn get_znode(
     let znode = read::readable(&view, path.as_str(), &caller)?;
     read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
 
-    let (stat, zxid) = (znode.stat(), view.tree.zxid());
+    let stat = znode.stat();
+    let zxid = view.tree.zxid();
     let (tag, is_current) = tag(&view.tree, &path, &stat, &if_none_match);
     let response = if is_current {
         answer::empty_at(StatusCode::NOT_MODIFIED, zxid)
@@ -85,7 +86,8 @@ pub(crate) async fn get_znode(
         let bytes = znode.data().map_or_else(Bytes::new, |data| Bytes::copy_from_slice(data));
         answer::bytes_at(OCTETS, zxid, bytes)
     } else {
-        let (text, stat) = (Text::of(znode.data()), Stat::from(&stat));
+        let text = Text::of(znode.data());
+        let stat = Stat::from(&stat);
         let body = ZnodeBody { path: path.as_str(), text, stat, zxid: zxid.0 };
         answer::json_at(StatusCode::OK, zxid, &body)
     };
@@ -326,7 +328,9 @@ pub(crate) async fn get_acl(At(path): At, Read { server, caller, fresh, .. }: Re
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
 
-    let (tree, path, authority) = (&view.tree, path.as_str(), &caller.authority);
+    let tree = &view.tree;
+    let path = path.as_str();
+    let authority = &caller.authority;
     let found = tree.visible_acl(path, authority);
     let (acl, znode) =
         found.map_err(|code| ServiceError::unreadable(tree, authority, path, code))?;

@@ -40,7 +40,8 @@ impl BodyBudget {
         let mut taken = self.taken.lock();
         let taken = taken.get_or_insert_with(|| pool.none(self.site));
 
-        let (what, limit) = ("the memory for request bodies", pool.share_max());
+        let what = "the memory for request bodies";
+        let limit = pool.share_max();
         if taken.grow(bytes) {
             Ok(())
         } else if taken.places().saturating_add(bytes) > limit {

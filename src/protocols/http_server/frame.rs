@@ -76,7 +76,8 @@ impl Parts {
     /// are not copied.
     pub(crate) fn framed(self) -> Vec<Bytes> {
         let length: usize = self.0.iter().map(Bytes::len).sum();
-        let (mut chunks, mut buffer) = (Vec::new(), BytesMut::new());
+        let mut chunks = Vec::new();
+        let mut buffer = BytesMut::new();
         buffer.put_u8(0);
         buffer.put_u32(u32::try_from(length).expect("messages of this program are short"));
 

@@ -284,9 +284,10 @@ pub(crate) fn stream<M: Into<Parts> + Send>(
 /// gRPC, and get a plain 404.
 pub(crate) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
     let reason = format!("there is no {}", uri.path());
-    match headers.contains_key(CONTENT_TYPE) {
-        true => unary(Err(Status::new(Code::Unimplemented, reason))),
-        false => (StatusCode::NOT_FOUND, reason + "\n").into_response(),
+    if headers.contains_key(CONTENT_TYPE) {
+        unary(Err(Status::new(Code::Unimplemented, reason)))
+    } else {
+        (StatusCode::NOT_FOUND, reason + "\n").into_response()
     }
 }
 
@@ -382,7 +383,8 @@ mod tests {
         let router = Router::new().route("/test.Words/Upper", post(upper));
         let router = router.route("/test.Words/Echo", post(echo)).fallback(unknown);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let address = listener.local_addr().unwrap();
+        let stop = CancellationToken::new();
         let served = Served {
             name: "test",
             router,

@@ -324,7 +324,8 @@ mod tests {
         let end = CancellationToken::new();
         RequestStarter(Arc::downgrade(&requests)).execute(end.clone().cancelled_owned());
 
-        let (minute, days) = (Duration::from_secs(60), Duration::from_secs(300_000));
+        let minute = Duration::from_secs(60);
+        let days = Duration::from_secs(300_000);
         assert!(timeout(days, requests.have_ended(minute)).await.is_err());
 
         end.cancel();
@@ -383,7 +384,8 @@ mod tests {
         let (writes, arrived): (Arc<AtomicUsize>, Arc<AtomicUsize>) = Default::default();
         let socket = tokio::io::join(reader, CountedWriter { writer, writes: writes.clone() });
 
-        let (arrival_counter, release) = (arrived.clone(), CancellationToken::new());
+        let arrival_counter = arrived.clone();
+        let release = CancellationToken::new();
         let released = release.clone();
         let service = service_fn(move |_: hyper::Request<Incoming>| {
             arrival_counter.fetch_add(1, Ordering::Relaxed);

@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn closing_is_a_disconnect_only_if_the_connection_was_kept_for_one_session() {
-        let (a, b) = (SessionId(1), SessionId(2));
+        let a = SessionId(1);
+        let b = SessionId(2);
 
         // Each use is a request at the given time, or a live registration if there is no time.
         let after = |uses: &[(SessionId, Option<u64>)]| {

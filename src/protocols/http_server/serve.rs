@@ -107,12 +107,13 @@ pub(crate) async fn serve(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let Listener { socket: listener, port, hosts } = listener;
-    let (name, connection_limit) = (served.name, served.connections.clone());
+    let name = served.name;
+    let connection_limit = served.connections.clone();
     let address = listener.local_addr()?;
     tracing::info!(%address, "serving {name}");
 
-    let (connection_limit_log, descriptor_limit_log) =
-        (LogThrottle::default(), LogThrottle::default());
+    let connection_limit_log = LogThrottle::default();
+    let descriptor_limit_log = LogThrottle::default();
     let force_close = CancellationToken::new();
     let connections = TaskTracker::new();
     let mut acceptor = node.sessions().http_acceptor(listener, port.gate());
@@ -198,9 +199,10 @@ impl ServedPort {
     /// Builds the rejection of a request when there is no capacity for it or its response.
     fn busy(&self, is_grpc: bool) -> Response {
         let reason = "this node has no room left for requests and unread answers: use another node, or retry";
-        match is_grpc {
-            true => grpc::unary(Err(Status::no_room())),
-            false => (self.served.refuse)(ServiceError::busy(reason, RETRY_AFTER_MS)),
+        if is_grpc {
+            grpc::unary(Err(Status::no_room()))
+        } else {
+            (self.served.refuse)(ServiceError::busy(reason, RETRY_AFTER_MS))
         }
     }
 }
@@ -321,7 +323,9 @@ async fn connection(
             (None, Ok(slot)) => Ok((Box::pin(router.call(request)), slot)),
         };
 
-        let (state, wire, reader) = (state.clone(), wire.clone(), service_reader.clone());
+        let state = state.clone();
+        let wire = wire.clone();
+        let reader = service_reader.clone();
         async move {
             let mut response = match handling {
                 Ok((handling, slot)) => {
@@ -462,7 +466,8 @@ mod tests {
     /// the server's task.
     async fn served(node: Node) -> (SocketAddr, CancellationToken, JoinHandle<io::Result<()>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let address = listener.local_addr().unwrap();
+        let stop = CancellationToken::new();
         (address, stop.clone(), tokio::spawn(serve(listener, node, Arc::default(), stop)))
     }
 

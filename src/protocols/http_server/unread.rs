@@ -139,7 +139,8 @@ impl AnswerReader {
             }
         }
 
-        let (reader, is_call) = (self.clone(), grpc::is_call(&head.headers));
+        let reader = self.clone();
+        let is_call = grpc::is_call(&head.headers);
         let body = CountedBody { reader, parts, rest, is_call, is_over: false, _place: permit };
         Ok(Response::from_parts(head, Body::new(body)))
     }
@@ -237,7 +238,8 @@ impl CountedBody {
     fn next_piece(&mut self) -> Option<Bytes> {
         let AnswerPart { bytes, sent: charge } = self.parts.front_mut()?;
         let chunk = bytes.split_to(bytes.len().min(PIECE_BYTES_MAX));
-        let (reader, charge) = (self.reader.clone(), charge.clone());
+        let reader = self.reader.clone();
+        let charge = charge.clone();
         if bytes.is_empty() {
             self.parts.pop_front();
         }
@@ -253,9 +255,10 @@ impl CountedBody {
     fn break_off(&mut self) -> Result<Frame<Bytes>, axum::Error> {
         self.is_over = true;
         self.rest = Body::empty();
-        match self.is_call {
-            true => Ok(Frame::trailers(Status::no_room().headers())),
-            false => Err(axum::Error::new("there is no memory for the rest of the answer")),
+        if self.is_call {
+            Ok(Frame::trailers(Status::no_room().headers()))
+        } else {
+            Err(axum::Error::new("there is no memory for the rest of the answer"))
         }
     }
 }

@@ -285,9 +285,10 @@ fn with_values(document: &Value, description: &str, schemas: &[&Value]) -> Strin
         .flatten()
         .filter_map(|value| value.as_str().map(|value| format!("`{value}`")))
         .collect();
-    match values.is_empty() {
-        true => description.to_owned(),
-        false => format!("{description} Values: {}.", values.join(", ")).trim_start().to_owned(),
+    if values.is_empty() {
+        description.to_owned()
+    } else {
+        format!("{description} Values: {}.", values.join(", ")).trim_start().to_owned()
     }
 }
 

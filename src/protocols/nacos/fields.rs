@@ -59,7 +59,9 @@ where
 
 /// Returns an upper bound on the memory that `json` takes once it is parsed, in bytes.
 pub(super) fn memory_of(json: &[u8]) -> usize {
-    let (mut bytes, mut in_string, mut rest) = (json.len(), false, json.iter());
+    let mut bytes = json.len();
+    let mut in_string = false;
+    let mut rest = json.iter();
     while let Some(byte) = rest.next() {
         match byte {
             b'"' => in_string = !in_string,

@@ -227,7 +227,8 @@ impl NacosServer {
         origin: &GrpcClient,
         request: &Said,
     ) -> Result<Parts, ServiceError> {
-        let (kind, fields) = (request.kind.as_str(), &request.fields);
+        let kind = request.kind.as_str();
+        let fields = &request.fields;
         let credentials =
             credentials(|name| request.headers.get(name).cloned().unwrap_or_default());
         let caller = Caller::log_in(self.node(), origin.peer.as_ref(), credentials).await?;
@@ -243,7 +244,8 @@ impl NacosServer {
             }
             "ServiceQueryRequest" | "SubscribeServiceRequest" => {
                 count(&self.0.counters.reads);
-                let (name, is_query) = (ServiceName::read(fields)?, kind == "ServiceQueryRequest");
+                let name = ServiceName::read(fields)?;
+                let is_query = kind == "ServiceQueryRequest";
                 // Python clients send `healthOnly` instead.
                 let only_healthy = value(fields, "healthyOnly")?.or(value(fields, "healthOnly")?);
                 let filter = ListFilter {
@@ -278,7 +280,8 @@ impl NacosServer {
         request: &Said,
     ) -> Result<Parts, ServiceError> {
         let fields = &request.fields;
-        let (name, action) = (ServiceName::read(fields)?, text(fields, "type"));
+        let name = ServiceName::read(fields)?;
+        let action = text(fields, "type");
         let single = fields.get("instance").map(std::slice::from_ref);
         let batch = fields.get("instances").and_then(Value::as_array).map(Vec::as_slice);
         let values = single.or(batch).unwrap_or_default();
@@ -445,7 +448,8 @@ impl Drop for Conversation {
         let Some(client) = self.client.as_ref().filter(|_| !self.is_ended) else { return };
 
         // Have the leader probe whether the providers are still alive.
-        let (node, tree) = (self.server.node(), self.server.node().local());
+        let node = self.server.node();
+        let tree = self.server.node().local();
         let paths = client.registered();
         for session in paths.iter().filter_map(|path| tree.own_session(path.as_str())) {
             node.sessions().client_left(session, None);

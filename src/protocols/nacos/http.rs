@@ -174,7 +174,8 @@ fn is_on(fields: &Parameters, name: &str) -> bool {
 /// Extracts the credentials from a request, whose parameters `field` looks up. Some clients send a
 /// token, others a username and password.
 pub(super) fn credentials(field: impl Fn(&str) -> String) -> Option<Credentials> {
-    let (token, name) = (field("accessToken"), field("username"));
+    let token = field("accessToken");
+    let name = field("username");
     match (token.is_empty(), name.is_empty()) {
         (false, _) => Some(Credentials::Token(token)),
         (true, false) => Some(Credentials::Password(format!("{name}:{}", field("password")))),
@@ -235,7 +236,8 @@ async fn answer(
             return Ok(done(version));
         }
         ("POST", "auth/login" | "auth/users/login" | "auth/user/login") => {
-            let (name, password) = (text(fields, "username"), text(fields, "password"));
+            let name = text(fields, "username");
+            let password = text(fields, "password");
             let body_json = server.log_in(peer, &name, &password).await?;
             let bearer =
                 format!("Bearer {}", body_json["accessToken"].as_str().unwrap_or_default());
@@ -283,7 +285,8 @@ impl NacosRequest<'_> {
     /// `method`.
     async fn change(&self, method: &str) -> Result<Response, ServiceError> {
         let NacosRequest { server, fields, caller, .. } = self;
-        let (name, instance) = (ServiceName::read(fields)?, SentInstance::read(fields)?);
+        let name = ServiceName::read(fields)?;
+        let instance = SentInstance::read(fields)?;
         let path = path_of(&server.node().local(), &name, &instance)?;
 
         if method == "PUT" {
@@ -306,8 +309,9 @@ impl NacosRequest<'_> {
     /// necessary. A light beat for an unknown instance gets the code 20404, which makes the client
     /// re-register.
     async fn beat(&self) -> Result<Response, ServiceError> {
-        let (node, fields, full_beat) =
-            (self.server.node(), self.fields, text(self.fields, "beat"));
+        let node = self.server.node();
+        let fields = self.fields;
+        let full_beat = text(self.fields, "beat");
 
         let mut beat_fields = match &*full_beat {
             "" => fields.clone(),
@@ -355,9 +359,12 @@ impl NacosRequest<'_> {
         let (count, services) =
             self.server.services(&self.caller.authority, self.fields, group).await?;
 
-        let render = |(group, service, count): &Listing| match is_catalog {
-            true => json!({ "name": service, "groupName": group, "ipCount": count }),
-            false => json!(service),
+        let render = |(group, service, count): &Listing| {
+            if is_catalog {
+                json!({ "name": service, "groupName": group, "ipCount": count })
+            } else {
+                json!(service)
+            }
         };
         let key = match self.version {
             _ if is_catalog => "serviceList",
@@ -370,7 +377,8 @@ impl NacosRequest<'_> {
 
     /// Lists the instances of a service, or returns a single one for `ns/instance`.
     async fn list(&self) -> Result<Response, ServiceError> {
-        let (fields, name) = (self.fields, ServiceName::read(self.fields)?);
+        let fields = self.fields;
+        let name = ServiceName::read(self.fields)?;
         count(&self.server.0.counters.reads);
         self.server.check_readiness()?;
 
@@ -381,7 +389,8 @@ impl NacosRequest<'_> {
         let list = self.server.list(&self.caller.authority, &name).await?;
 
         if self.path == "ns/instance" {
-            let (ip, port) = (text(fields, "ip"), text(fields, "port"));
+            let ip = text(fields, "ip");
+            let port = text(fields, "port");
             let is_match = |host: &Value| host["ip"] == *ip && host["port"].to_string() == port;
             let Some(mut instance) = list.list.find(&filter.clusters, is_match) else {
                 return Ok((StatusCode::NOT_FOUND, "no matched ip found!").into_response());

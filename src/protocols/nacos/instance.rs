@@ -114,7 +114,8 @@ impl SentInstance {
 
     /// Converts the instance to a registration in the service `name`.
     pub(super) fn registration(self, name: &ServiceName) -> Result<Registration, PathError> {
-        let (path, weight) = (self.path(name)?, self.registry_weight().unwrap_or(WEIGHT_DEFAULT));
+        let path = self.path(name)?;
+        let weight = self.registry_weight().unwrap_or(WEIGHT_DEFAULT);
 
         let mut metadata = self.metadata;
         if !self.is_ephemeral {
@@ -185,7 +186,8 @@ fn check_of(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
         ..HealthCheck::default()
     };
 
-    let (id, node) = (addr(ip, port), ip.to_owned());
+    let id = addr(ip, port);
+    let node = ip.to_owned();
     CheckedService { id, node, checks: vec![check], ..CheckedService::default() }
 }
 
@@ -237,7 +239,8 @@ impl NacosInstance {
         let metadata = instance.metadata.iter().filter(|(key, _)| is_exposed(key));
         let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
 
-        let (ip, service) = (bare_host(&instance.host), grouped(group, service));
+        let ip = bare_host(&instance.host);
+        let service = grouped(group, service);
         let fields = json!({
             "instanceId": format!("{ip}#{}#{cluster}#{service}", instance.port),
             "ip": ip,

@@ -38,7 +38,8 @@ section! {
 impl Interface for Section {
     fn open(&self, mut context: Opening) -> OpenInterface {
         let server = NacosServer::new(context.node, context.stop);
-        let (http, grpc) = (context.sockets.next_tcp(), context.sockets.next_tcp());
+        let http = context.sockets.next_tcp();
+        let grpc = context.sockets.next_tcp();
         let serving = serve(http, grpc, server.clone());
         OpenInterface::new(move || server.gauges(), serving)
     }

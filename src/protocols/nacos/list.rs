@@ -226,7 +226,8 @@ mod tests {
 
     fn list(instances: &[(&str, bool, Health)]) -> Arc<List> {
         let build = |(cluster, is_ready, health): &(&str, bool, Health)| {
-            let (group, json) = ("G".to_owned(), format!(r#""c":"{cluster}"}}"#));
+            let group = "G".to_owned();
+            let json = format!(r#""c":"{cluster}"}}"#);
             let instance = NacosInstance {
                 group,
                 cluster: (*cluster).to_owned(),

@@ -232,7 +232,8 @@ impl NacosServer {
 
             let now_ms = self.now_ms();
             for client in self.0.clients.all() {
-                let (is_alive, paths) = (client.is_heard(since_ms, now_ms), client.registered());
+                let is_alive = client.is_heard(since_ms, now_ms);
+                let paths = client.registered();
                 let authority = client.authority();
                 self.node().access().note_poll(&authority);
 
@@ -274,7 +275,8 @@ pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::R
         http_server::serve(listener, server.node().clone(), served, server.0.stop.clone())
     };
 
-    let (http, grpc) = (serve(http, http::router(&server)), serve(grpc, grpc::router(&server)));
+    let http = serve(http, http::router(&server));
+    let grpc = serve(grpc, grpc::router(&server));
     let serving = async { tokio::try_join!(http, grpc).map(drop) };
     tokio::select! {
         biased;

@@ -32,7 +32,8 @@ impl NacosRequest<'_> {
         let path = ZnodePath::parse(NAMESPACES)?.child(&id)?;
 
         let node = self.server.node();
-        let (tree, authority) = (node.local(), &self.caller.authority);
+        let tree = node.local();
+        let authority = &self.caller.authority;
         // Only a caller who may create the namespace learns whether it exists.
         let may_create = tree.access().leads_to(authority, path.as_str(), Right::Register);
         let exists = id == DEFAULT || may_create && tree.get(path.as_str()).is_some();
@@ -48,7 +49,8 @@ impl NacosRequest<'_> {
 
     /// Lists the namespaces that the client may read, or reports whether a given one exists.
     pub(super) fn namespaces(&self) -> Response {
-        let (tree, authority) = (self.server.node().local(), &self.caller.authority);
+        let tree = self.server.node().local();
+        let authority = &self.caller.authority;
         let children = tree.get(NAMESPACES).into_iter().flat_map(|znode| znode.children());
         let readable =
             children.map(ZnodePath::as_str).filter(|path| tree.readable(path, authority).is_ok());

@@ -47,7 +47,8 @@ pub(super) async fn register(
     instance: SentInstance,
     liveness: Life,
 ) -> Result<ZnodePath, ServiceError> {
-    let (node, tree) = (server.node(), server.node().local());
+    let node = server.node();
+    let tree = server.node().local();
     let ((unhealthy_ms, grace_ms), is_ephemeral) = (instance.patience_ms(), instance.is_ephemeral);
 
     let path = path_of(&tree, name, &instance)?;

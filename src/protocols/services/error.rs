@@ -98,11 +98,10 @@ impl ServiceError {
         path: &str,
         right: Right,
     ) -> ServiceError {
-        let message = match tree.access().may(authority, path, right) {
-            true => format!(
-                "you may not do this with {path}: its access control list does not allow it"
-            ),
-            false => tree.access().refusal(authority, path, right),
+        let message = if tree.access().may(authority, path, right) {
+            format!("you may not do this with {path}: its access control list does not allow it")
+        } else {
+            tree.access().refusal(authority, path, right)
         };
         ServiceError::because(Code::NoAuth, message)
     }

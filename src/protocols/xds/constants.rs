@@ -121,8 +121,10 @@ mod tests {
     #[test]
     fn set_stays_complete_and_reencodes_few_groups_per_change() {
         const MANY: u32 = 1_000;
-        let (mut set, mut expected) = (Constants::new(ResourceKind::Cluster), BTreeSet::new());
-        let (mut rng, mut before) = (StdRng::seed_from_u64(5), Vec::<Bytes>::new());
+        let mut set = Constants::new(ResourceKind::Cluster);
+        let mut expected = BTreeSet::new();
+        let mut rng = StdRng::seed_from_u64(5);
+        let mut before = Vec::<Bytes>::new();
 
         for step in 0..3 * MANY {
             let name: Arc<str> = Arc::from(format!("s{}", rng.random_range(0..MANY)));

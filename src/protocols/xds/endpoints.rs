@@ -56,7 +56,8 @@ pub(super) struct EncodedList {
 impl EncodedList {
     pub(super) fn of(assignment: &ClusterLoadAssignment) -> EncodedList {
         let resource = any(ResourceKind::Endpoints.type_url(), assignment.encode_to_vec());
-        let (version, is_refusal) = (xxh3_64(&resource).max(1), assignment.policy.is_some());
+        let version = xxh3_64(&resource).max(1);
+        let is_refusal = assignment.policy.is_some();
         EncodedList { resource: resource.into(), version, is_refusal }
     }
 }
@@ -73,7 +74,8 @@ pub(super) struct ListEncodings {
 
 impl ListEncodings {
     pub(super) fn new(service: &str, instances: &[Arc<EndpointInstance>]) -> Arc<ListEncodings> {
-        let (service, instances) = (service.to_owned(), instances.to_vec());
+        let service = service.to_owned();
+        let instances = instances.to_vec();
         Arc::new(ListEncodings { service, instances, encoded: Default::default() })
     }
 
@@ -105,7 +107,8 @@ fn assigned(
     instances: &[Arc<EndpointInstance>],
     with_metadata: bool,
 ) -> (ClusterLoadAssignment, Vec<(String, &'static str)>) {
-    let (mut omitted, mut addresses) = (Vec::new(), BTreeSet::new());
+    let mut omitted = Vec::new();
+    let mut addresses = BTreeSet::new();
 
     // Omit draining instances, which Envoy would use if there were no others. Calls in progress
     // finish anyway.
@@ -198,7 +201,8 @@ mod tests {
         status: &str,
         health: Health,
     ) -> Arc<EndpointInstance> {
-        let (host, status) = (host.to_owned(), status.to_owned());
+        let host = host.to_owned();
+        let status = status.to_owned();
         let metadata = BTreeMap::from([(ZONE.to_owned(), zone.to_owned())]);
         Arc::new(EndpointInstance { host, port: 80, weight, status, health, metadata })
     }

@@ -60,7 +60,8 @@ impl Interface for Section {
 
     fn open(&self, mut context: Opening) -> OpenInterface {
         let server = XdsServer::new(context.node, self.networks.clone(), context.stop.clone());
-        let (socket, plain) = (context.sockets.next_tcp(), self.plain_networks.clone());
+        let socket = context.sockets.next_tcp();
+        let plain = self.plain_networks.clone();
         let serving = serve(socket, server.clone(), plain, context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }

@@ -265,12 +265,14 @@ pub async fn serve(
     plain: Vec<Network>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let (node, connections) = (server.node().clone(), server.0.connections.clone());
+    let node = server.node().clone();
+    let connections = server.0.connections.clone();
     let http2 = Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: true });
     let router = router(server);
     let without_tls = Some(only_from(plain, router.clone()));
 
-    let (name, refuse) = (ABOUT.title, http_server::refused);
+    let name = ABOUT.title;
+    let refuse = http_server::refused;
     let served = Served { name, router, without_tls, connections, http2, refuse };
     http_server::serve(listener.into(), node, served, shutdown).await
 }

@@ -69,7 +69,8 @@ async fn find(server: &XdsServer, request: Request) -> Result<Option<String>, Se
     }
 
     server.catch_up().await?;
-    let (mut version, mut assignments) = (Xxh3::new(), Vec::new());
+    let mut version = Xxh3::new();
+    let mut assignments = Vec::new();
     for name in names {
         let (assignment, _) = server.list(&authority, &name, true).await?;
         version.update(&assignment.resource);

@@ -103,7 +103,8 @@ pub(super) fn any(type_url: &str, message: impl AsRef<[u8]>) -> Vec<u8> {
 /// Encodes an `envoy.config.listener.v3.Listener`.
 fn listener(service: &str) -> Vec<u8> {
     // Clients reject a route without a prefix match.
-    let (prefix, action) = (field(1, ""), field(1, service));
+    let prefix = field(1, "");
+    let action = field(1, service);
     let route = [field(1, prefix), field(2, action)].concat();
     let virtual_host = [field(2, "*"), field(3, route)].concat();
     let filter = [field(1, "router"), field(4, any(ROUTER, ""))].concat();

@@ -253,7 +253,8 @@ mod tests {
 
     #[test]
     fn incremental_requests_name_only_the_differences() {
-        let (mut sub, none) = (Subscribed::default(), BTreeMap::new);
+        let mut sub = Subscribed::default();
+        let none = BTreeMap::new;
         let known = BTreeMap::from([("a".to_owned(), "1f".to_owned())]);
         sub.change(&["a", "b"], &[], known);
         assert_eq!(taken(&mut sub), ["a", "b"]);

@@ -288,7 +288,8 @@ fn voting_view(server: &ZkServer, _: &[AclId]) -> Value {
 }
 
 fn zabstate(server: &ZkServer, _: &[AclId]) -> Value {
-    let (status, zxid) = (server.node.cluster().local_status(), server.node.local().zxid().0);
+    let status = server.node.cluster().local_status();
+    let zxid = server.node.local().zxid().0;
     let this_node = status.members.iter().find(|entry| entry.member.node == status.node);
     let addresses = |address: &str| json!({ "all_addresses": [address], "one": address });
     let state = match status.leader {

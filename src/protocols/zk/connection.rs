@@ -143,7 +143,8 @@ pub(super) async fn connection(
         server.complaints.of_length(server, slot.tally.peer, &socket.input);
     }
     if socket.client_left {
-        let (sessions, channel) = (server.node.sessions(), state.line());
+        let sessions = server.node.sessions();
+        let channel = state.line();
         sessions.client_left(channel.session(), Some(channel.owner()));
         sessions.connection_ended(peer, channel.session());
     }
@@ -271,7 +272,8 @@ impl ClientSocket {
         let mut next_check = std::pin::pin!(tokio::time::sleep(timeout));
 
         let mut task: Option<Errand> = None;
-        let (mut is_notified, mut was_reading) = (true, true);
+        let mut is_notified = true;
+        let mut was_reading = true;
         let mut last_activity_us = node.now_micros();
 
         loop {

@@ -307,7 +307,8 @@ impl Conversation {
     /// Replies to the requests that the current state allows. Returns whether any progress was
     /// made. An error is the reason to close the connection.
     fn step(&mut self, now_us: u64) -> Result<bool, &'static str> {
-        let (wants_notifications, low_memory) = (self.has_room(), self.is_memory_short());
+        let wants_notifications = self.has_room();
+        let low_memory = self.is_memory_short();
         self.was_full = !wants_notifications;
         let capacity = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
 
@@ -320,11 +321,10 @@ impl Conversation {
                 // them.
                 let has_gap =
                     matches!(inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
-                let plan = match wants_notifications && !has_gap {
-                    true => {
-                        plan(pending, inbox, root, requester, &mut watches, (capacity, low_memory))
-                    }
-                    false => Plan::default(),
+                let plan = if wants_notifications && !has_gap {
+                    plan(pending, inbox, root, requester, &mut watches, (capacity, low_memory))
+                } else {
+                    Plan::default()
                 };
                 let made_progress = plan.has_moved;
                 ((root.clone(), plan), made_progress)

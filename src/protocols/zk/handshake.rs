@@ -99,7 +99,8 @@ async fn attach(
 
     let channel = node.open_channel(vec![of_address(address)]);
     let mut channel = channel.map_err(|_| "there are too many connections")?;
-    let (session, owner) = (request.session, Some(channel.owner()));
+    let session = request.session;
+    let owner = Some(channel.owner());
     let timeout_ms =
         node.sessions().negotiate_timeout_ms(u32::try_from(request.timeout_ms).unwrap_or(0));
 

@@ -74,8 +74,8 @@ impl Interface for Section {
         let address = listener.socket.local_addr().expect("the socket has an address");
         let server = ZkServer::new(context.node, self.clone(), context.common, address);
 
-        let (metrics_server, serving) =
-            (server.clone(), serve(listener, server.clone(), context.stop));
+        let metrics_server = server.clone();
+        let serving = serve(listener, server.clone(), context.stop);
         let open = OpenInterface::new(move || metrics_server.gauges(), serving);
         OpenInterface { commands: Some(Box::new(server)), ..open }
     }

@@ -50,15 +50,18 @@ fn rounded(value: f64) -> f64 {
 }
 
 fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
-    let (metrics, measures) = (&server.meters, server.node.monitoring().measures());
+    let metrics = &server.meters;
+    let measures = server.node.monitoring().measures();
     let latency = |sum, count, latency: &Mutex<Latency>| {
         let latency = *latency.lock();
         let (min, _, max) = latency.ms();
-        let (sum, count) = ((sum, latency.sum_us as f64 / 1e3), Some((count, latency.count)));
+        let sum = (sum, latency.sum_us as f64 / 1e3);
+        let count = Some((count, latency.count));
         MetricSummary { sum, count, bounds: Some((min, max)) }
     };
     let tasks = |sum, count, tasks: Tasks| {
-        let (sum, count) = ((sum, tasks.us as f64 / 1e3), Some((count, tasks.count)));
+        let sum = (sum, tasks.us as f64 / 1e3);
+        let count = Some((count, tasks.count));
         MetricSummary { sum, count, bounds: None }
     };
     let events =
@@ -163,8 +166,8 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
 }
 
 fn of_the_cluster(server: &ZkServer) -> Vec<Gauge> {
-    let (status, measures) =
-        (server.node.cluster().local_status(), server.node.monitoring().measures());
+    let status = server.node.cluster().local_status();
+    let measures = server.node.monitoring().measures();
     let voters = status.members.iter().filter(|member| member.voter).count();
     let mut gauges = vec![
         ("quorum_size", voters as f64),

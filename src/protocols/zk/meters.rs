@@ -255,7 +255,8 @@ impl Meters {
     /// Returns the packets received and sent since the start or the last reset.
     pub(super) fn packets(&self) -> (u64, u64) {
         let (received, sent) = self.all_packets();
-        let (before_received, before_sent) = (&self.before.0, &self.before.1);
+        let before_received = &self.before.0;
+        let before_sent = &self.before.1;
         (
             received.saturating_sub(before_received.load(Relaxed)),
             sent.saturating_sub(before_sent.load(Relaxed)),

@@ -96,9 +96,10 @@ pub(super) fn answer<'a>(
             match requester.sees(tree, &body.path) {
                 Err(Code::NoAuth) if is_ancestor() => {
                     let znode = tree.get(&body.path).ok_or(Code::NoNode.number())?;
-                    match permits(znode.acl(), requester.authority, Perms::READ) {
-                        true => Response::Stat(znode.stat()),
-                        false => return Err(Code::NoAuth.number()),
+                    if permits(znode.acl(), requester.authority, Perms::READ) {
+                        Response::Stat(znode.stat())
+                    } else {
+                        return Err(Code::NoAuth.number());
                     }
                 }
                 result => Response::Stat(result.map_err(Code::number)?.stat()),

@@ -197,7 +197,8 @@ fn line(text: &str) -> Option<(Member, bool)> {
     let (rest, http_port) = servers.rsplit_once(':')?;
     let (host, peer_port) = rest.rsplit_once(':')?;
     let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0);
-    let (http_port, peer_port) = (port(http_port)?, port(peer_port)?);
+    let http_port = port(http_port)?;
+    let peer_port = port(peer_port)?;
     if host.is_empty() || http_port == peer_port {
         return None;
     }
@@ -232,7 +233,9 @@ mod tests {
 
     fn asked(joining: &str, leaving: &str, all: &str) -> Reconfig {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        let (joining, leaving, new_members) = (some(joining), some(leaving), some(all));
+        let joining = some(joining);
+        let leaving = some(leaving);
+        let new_members = some(all);
         Reconfig { joining, leaving, new_members, config_id: -1 }
     }
 

@@ -52,8 +52,11 @@ impl Exchange {
 /// server's `rspauth` proof.
 fn verified(response: &BTreeMap<String, String>, nonce: &str, hash: &str) -> Option<String> {
     let get = |name: &str| response.get(name).map(String::as_str);
-    let (name, cnonce, uri) = (get("username")?, get("cnonce")?, get("digest-uri")?);
-    let (count, qop) = (get("nc")?, get("qop").unwrap_or("auth"));
+    let name = get("username")?;
+    let cnonce = get("cnonce")?;
+    let uri = get("digest-uri")?;
+    let count = get("nc")?;
+    let qop = get("qop").unwrap_or("auth");
     if get("nonce") != Some(nonce) || get("realm") != Some(SASL_REALM) || qop != "auth" {
         return None;
     }

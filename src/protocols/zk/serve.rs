@@ -74,7 +74,9 @@ pub async fn serve(
             continue;
         };
 
-        let (server, port, pending) = (server.clone(), port.clone(), acceptor.expect());
+        let server = server.clone();
+        let port = port.clone();
+        let pending = acceptor.expect();
         connections.spawn(async move {
             // Box the future, or each future that wraps it would need memory for two copies.
             let span = tracing::debug_span!("connection", protocol = "ZooKeeper", %peer);

@@ -108,19 +108,19 @@ pub(super) fn multi(requests: Vec<WriteOp>) -> Result<(Op, Shape), (usize, Code)
 
 /// Converts a `setACL` request to an op.
 pub(super) fn set_acl(request: roost_core::jute::SetAcl) -> Result<Op, Code> {
-    let (acl, aversion) = (received(request.acl), version(request.version));
+    let acl = received(request.acl);
+    let aversion = version(request.version);
     Ok(Op::SetAcl { path: path(&request.path)?, acl, aversion })
 }
 
 fn creation(create: Create, mode: CreateMode) -> Result<Op, Code> {
     check_data(create.data.as_ref())?;
-    let (parent, name) = match mode.is_sequential() {
-        true => ZnodePath::parse_sequential(&create.path).map_err(|_| Code::BadArguments)?,
-        false => {
-            let path = path(&create.path)?;
-            let parent = path.parent().ok_or(Code::NodeExists)?;
-            (parent, path.name().to_owned())
-        }
+    let (parent, name) = if mode.is_sequential() {
+        ZnodePath::parse_sequential(&create.path).map_err(|_| Code::BadArguments)?
+    } else {
+        let path = path(&create.path)?;
+        let parent = path.parent().ok_or(Code::NodeExists)?;
+        (parent, path.name().to_owned())
     };
     Ok(Op::Create { parent, name, data: create.data, acl: received(create.acl), mode })
 }

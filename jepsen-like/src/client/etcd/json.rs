@@ -46,7 +46,8 @@ pub(super) fn compare(key: &str, target: &str, result: &str, than: i64) -> Value
 }
 
 pub(super) fn put(key: &str, value: &[u8], lease: i64) -> Value {
-    let (key, value) = (encode(key), STANDARD.encode(value));
+    let key = encode(key);
+    let value = STANDARD.encode(value);
     json!({ "request_put": { "key": key, "value": value, "lease": lease.to_string() } })
 }
 

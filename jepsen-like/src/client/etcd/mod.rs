@@ -62,9 +62,12 @@ impl EtcdClient {
 
     async fn send(&self, method: &str, body: &Value, is_write: bool) -> Reply<Response> {
         let result = self.http.post(format!("{}{method}", self.url)).json(body).send().await;
-        result.map_err(|err| match err.is_connect() {
-            true => Trouble::Failed(err.to_string()),
-            false => Trouble::unanswered(is_write, err.to_string()),
+        result.map_err(|err| {
+            if err.is_connect() {
+                Trouble::Failed(err.to_string())
+            } else {
+                Trouble::unanswered(is_write, err.to_string())
+            }
         })
     }
 
@@ -135,9 +138,10 @@ impl EtcdClient {
     async fn create(&self, key: &str, value: &[u8], lease: i64) -> Reply<u64> {
         let absent = json!([compare(key, "CREATE", "EQUAL", 0)]);
         let response = self.txn(absent, json!([put(key, value, lease)]), json!([])).await?;
-        match response["succeeded"] == json!(true) {
-            true => Ok(revision(&response)),
-            false => Err(Trouble::Refused(Refusal::NodeExists)),
+        if response["succeeded"] == json!(true) {
+            Ok(revision(&response))
+        } else {
+            Err(Trouble::Refused(Refusal::NodeExists))
         }
     }
 
@@ -165,9 +169,10 @@ impl EtcdClient {
             KvCall::Read { key } => read(&self.range(key, None, false).await?),
             KvCall::ReadStale { key } => {
                 let response = self.range(key, None, true).await?;
-                match revision(&response) >= seen_zxid {
-                    true => read(&response),
-                    false => Err(Trouble::Failed("the server is behind".into())),
+                if revision(&response) >= seen_zxid {
+                    read(&response)
+                } else {
+                    Err(Trouble::Failed("the server is behind".into()))
                 }
             }
             KvCall::Create { key, value } => {
@@ -351,9 +356,10 @@ impl TargetClient for EtcdClient {
             let is_owner = json!([compare(path, "LEASE", "EQUAL", lease(session))]);
             let delete = json!([{ "request_delete_range": { "key": encode(path) } }]);
             let response = self.txn(is_owner, delete, json!([])).await?;
-            match response["succeeded"] == json!(true) {
-                true => Ok(revision(&response)),
-                false => Err(Trouble::Refused(Refusal::NoNode)),
+            if response["succeeded"] == json!(true) {
+                Ok(revision(&response))
+            } else {
+                Err(Trouble::Refused(Refusal::NoNode))
             }
         }
         .boxed()
@@ -420,7 +426,8 @@ impl TargetClient for EtcdClient {
     }
 
     fn watch(&self, parent: &str, since: Option<u64>) -> Subscription {
-        let (client, parent) = (self.clone(), parent.to_owned());
+        let client = self.clone();
+        let parent = parent.to_owned();
         Subscription::start(move |sender| client.follow(parent, since, sender))
     }
 

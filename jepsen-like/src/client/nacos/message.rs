@@ -29,7 +29,9 @@ impl Message {
 
     /// Encodes the message as a gRPC frame.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (mut metadata, mut any, mut payload) = (Vec::new(), Vec::new(), Vec::new());
+        let mut metadata = Vec::new();
+        let mut any = Vec::new();
+        let mut payload = Vec::new();
         append(&mut metadata, 3, self.kind.as_bytes());
         append(&mut any, 2, self.body.to_string().as_bytes());
         append(&mut payload, 2, &metadata);
@@ -126,7 +128,8 @@ mod tests {
         let long = Message::new("Long", json!({ "text": "x".repeat(70_000) }));
         let sent = [long.encode(), Message::new("B", json!({})).encode()].concat();
 
-        let (mut buffer, mut read) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut read = Vec::new();
         for chunk in sent.chunks(999) {
             buffer.extend(chunk);
             while let Some(message) = Message::take(&mut buffer).unwrap() {

@@ -246,7 +246,8 @@ impl TargetClient for NacosClient {
 
     fn watch(&self, parent: &str, _: Option<u64>) -> Subscription {
         let service = parent.split('/').nth(2).unwrap_or_default().to_owned();
-        let (addr, request_timeout) = (self.addr.clone(), self.patience);
+        let addr = self.addr.clone();
+        let request_timeout = self.patience;
         Subscription::start(move |sender| follow(addr, request_timeout, service, sender))
     }
 

@@ -65,7 +65,8 @@ impl Server {
 
 async fn start() -> (String, Shared) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, server) = (listener.local_addr().unwrap().to_string(), Shared::default());
+    let addr = listener.local_addr().unwrap().to_string();
+    let server = Shared::default();
     let shared = Arc::clone(&server);
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
@@ -88,7 +89,8 @@ async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, 
 
     if is_stream {
         server.lock().unwrap().streams.push(stream);
-        let (mut body, mut buffer) = (request.into_body(), Vec::new());
+        let mut body = request.into_body();
+        let mut buffer = Vec::new();
         while receive(&mut body, &mut buffer).await {
             while let Some(message) = Message::take(&mut buffer).unwrap() {
                 server.lock().unwrap().sent.push(message.kind);
@@ -97,7 +99,8 @@ async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, 
         return;
     }
 
-    let (mut body, mut buffer) = (request.into_body(), Vec::new());
+    let mut body = request.into_body();
+    let mut buffer = Vec::new();
     while receive(&mut body, &mut buffer).await {}
     let message = Message::take(&mut buffer).unwrap().unwrap();
     let response = Message::new("Response", server.lock().unwrap().answer(message)).encode();

@@ -157,7 +157,9 @@ impl TargetClient for ZkClient {
     }
 
     fn watch(&self, parent: &str, _: Option<u64>) -> Subscription {
-        let (addr, parent, request_timeout) = (self.addr.clone(), parent.to_owned(), self.patience);
+        let addr = self.addr.clone();
+        let parent = parent.to_owned();
+        let request_timeout = self.patience;
         Subscription::start(move |sender| follow(addr, request_timeout, parent, sender))
     }
 

@@ -74,7 +74,8 @@ pub struct ZkClient {
 impl ZkClient {
     /// Creates a client for the server at `addr`. It connects on the first request.
     pub fn new(node: u8, addr: &str, request_timeout: Duration) -> ZkClient {
-        let (addr, connections) = (addr.to_owned(), Mutex::default());
+        let addr = addr.to_owned();
+        let connections = Mutex::default();
         ZkClient {
             node,
             addr,
@@ -152,9 +153,10 @@ impl ZkClient {
     /// Sends a read request, preceded by a `sync` of `path` if `needs_sync` is set.
     async fn read(&self, path: &str, request: Request, needs_sync: bool) -> Reply<Answer> {
         let own = self.own(0).await?;
-        let response = match needs_sync {
-            true => own.ask_all(vec![Request::Sync(path.to_owned()), request], false).await?,
-            false => own.ask(request, false).await?,
+        let response = if needs_sync {
+            own.ask_all(vec![Request::Sync(path.to_owned()), request], false).await?
+        } else {
+            own.ask(request, false).await?
         };
         self.saw(response.0).await;
         Ok(response)
@@ -240,7 +242,8 @@ fn unexpected(response: &Answer) -> Trouble {
 }
 
 fn seen(data: Option<&[u8]>, stat: &Stat) -> Seen {
-    let (czxid, mzxid) = (stat.czxid.0, stat.mzxid.0);
+    let czxid = stat.czxid.0;
+    let mzxid = stat.mzxid.0;
     Seen { value: number(data.unwrap_or_default()), version: stat.version, czxid, mzxid }
 }
 

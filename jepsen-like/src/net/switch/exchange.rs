@@ -67,7 +67,8 @@ impl Exchange {
 
         let happens =
             |percent: u8| percent > 0 && self.links.draw(ends, 0..=99) < u64::from(percent);
-        let (is_lost, is_held_back) = (happens(link.loss_percent), happens(link.reorder_percent));
+        let is_lost = happens(link.loss_percent);
+        let is_held_back = happens(link.reorder_percent);
         let is_duplicated = happens(link.duplicate_percent);
         if link.loss_percent > 0 || link.reorder_percent > 0 || link.duplicate_percent > 0 {
             self.links.count(ends, |tally| {
@@ -99,14 +100,16 @@ impl Exchange {
         // A frame never leaves before an earlier one, unless that one was held back.
         let lane = self.lanes.entry((from, to)).or_default();
         let mut due_us = lane.last_due_us.max(now_us.saturating_add(delay_us));
-        match is_held_back {
-            true => due_us += link.reorder_ms * 1_000,
-            false => lane.last_due_us = due_us,
+        if is_held_back {
+            due_us += link.reorder_ms * 1_000
+        } else {
+            lane.last_due_us = due_us
         }
 
         for _ in 0..1 + u8::from(is_duplicated) {
             if self.under_way.len() < FRAMES_MAX {
-                let (number, bytes) = (self.taken, bytes.to_vec());
+                let number = self.taken;
+                let bytes = bytes.to_vec();
                 self.under_way.push(Reverse(Frame { due_us, number, from, to, bytes }));
             }
         }
@@ -138,9 +141,10 @@ impl Exchange {
     }
 
     fn link(&self, from: u8, to: u8) -> Link {
-        match from == HOST || to == HOST {
-            true => Link::default(),
-            false => self.state.borrow().link(End::Node(from), End::Node(to)),
+        if from == HOST || to == HOST {
+            Link::default()
+        } else {
+            self.state.borrow().link(End::Node(from), End::Node(to))
         }
     }
 }

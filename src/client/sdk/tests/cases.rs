@@ -85,7 +85,8 @@ fn providers_are_picked_as_the_cases_specify() {
         serde_json::from_str(include_str!("../../../../clients/cases.json")).unwrap();
     assert!(cases.len() > 5);
     for case in cases {
-        let (mut list, mut balancer) = (ServiceList::default(), Balancer::default());
+        let mut list = ServiceList::default();
+        let mut balancer = Balancer::default();
         for (zxid, step) in (1_u64..).zip(&case.steps) {
             play(&mut list, &mut balancer, zxid, step, &format!("{}, step {zxid}", case.name));
         }
@@ -129,9 +130,10 @@ fn play(list: &mut ServiceList, balancer: &mut Balancer, zxid: u64, step: &Step,
     let tried: Vec<String> = step.tried.iter().map(|id| by_id(id).addr()).collect();
     let mut found: BTreeMap<String, u64> = BTreeMap::new();
     for random in 0..turns.values().sum::<u64>().max(1) {
-        let picked = match tried.is_empty() {
-            true => balancer.pick_random(random),
-            false => balancer.pick_except(&tried),
+        let picked = if tried.is_empty() {
+            balancer.pick_random(random)
+        } else {
+            balancer.pick_except(&tried)
         };
         if let Some(instance) = picked {
             *found.entry(instance.id.clone()).or_default() += 1;

@@ -108,7 +108,8 @@ async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_reco
 
     servers.remove(0).stop().await;
 
-    let (mut errors, mut retried) = (0, 0);
+    let mut errors = 0;
+    let mut retried = 0;
     for _ in 0..60 {
         let picked = pool.pick().unwrap();
         match connect(picked.addr()).await {
@@ -271,9 +272,10 @@ fn told(
 
 #[tokio::test]
 async fn diverged_list_is_detected_by_checksum_and_refetched_on_its_own() {
-    let (a, b) =
-        (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
-    let (only_a, both) = (sign([&a]), sign([&a, &b]));
+    let a = super::instance::tests::instance("a", 1);
+    let b = super::instance::tests::instance("b", 2);
+    let only_a = sign([&a]);
+    let both = sign([&a, &b]);
 
     // The event that adds `b` is lost.
     let first = told("snapshot", None, "api", 5, &[&a], only_a)
@@ -299,8 +301,8 @@ async fn diverged_list_is_detected_by_checksum_and_refetched_on_its_own() {
 
 #[tokio::test]
 async fn forbidden_service_blocks_no_other_and_is_retried() {
-    let (a, b) =
-        (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
+    let a = super::instance::tests::instance("a", 1);
+    let b = super::instance::tests::instance("b", 2);
     let api_only = told("snapshot", Some(5), "api", 5, &[&a], sign([&a]));
     let web_snapshot = told("snapshot", Some(9), "web", 9, &[&b], sign([&b]));
     let api = version(5, sign([&a]));
@@ -333,9 +335,10 @@ async fn forbidden_service_blocks_no_other_and_is_retried() {
 
 #[tokio::test]
 async fn pending_changes_do_not_trigger_a_refetch() {
-    let (a, b) =
-        (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
-    let (only_a, both) = (sign([&a]), sign([&a, &b]));
+    let a = super::instance::tests::instance("a", 1);
+    let b = super::instance::tests::instance("b", 2);
+    let only_a = sign([&a]);
+    let both = sign([&a, &b]);
     let first = told("snapshot", None, "api", 5, &[&a], only_a)
         + &told("snapshot", Some(5), "web", 5, &[&a], only_a);
     let second = told("snapshot", Some(5), "api", 5, &[], 0);
@@ -372,8 +375,8 @@ async fn pending_changes_do_not_trigger_a_refetch() {
 
 #[tokio::test]
 async fn registry_with_live_instances_is_preferred_over_a_guarded_list() {
-    let (a, b) =
-        (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
+    let a = super::instance::tests::instance("a", 1);
+    let b = super::instance::tests::instance("b", 2);
     let none = serde_json::json!({"versions": {}, "zxid": 6});
     let snapshot = |service: &str, zxid, instances: &[&Instance]| {
         told("snapshot", Some(zxid), service, zxid, instances, 0)
@@ -410,7 +413,8 @@ async fn registry_with_live_instances_is_preferred_over_a_guarded_list() {
 async fn removed_instance_is_no_longer_probed_even_without_picks() {
     let gone = Instance { incarnation: 1, modified: 1, ..Instance::fixed("127.255.255.254", 1) };
     let stays = super::instance::tests::instance("b", 1);
-    let (only_stays, both) = (sign([&stays]), sign([&gone, &stays]));
+    let only_stays = sign([&stays]);
+    let both = sign([&gone, &stays]);
     let first = told("snapshot", Some(5), "web", 5, &[&gone, &stays], both);
     let second = told("snapshot", Some(6), "web", 6, &[&stays], only_stays);
     let versions = serde_json::json!({"versions": {"web": version(5, both)}, "zxid": 5});

@@ -70,7 +70,8 @@ impl Fake {
 type Notes = (Arc<Mutex<Vec<String>>>, Arc<Mutex<Vec<Value>>>);
 
 async fn answer(State((calls, bodies)): State<Notes>, request: Request) -> (StatusCode, String) {
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let body = to_bytes(request.into_body(), 1 << 20).await.unwrap();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     if uri.path().ends_with("/providers") {

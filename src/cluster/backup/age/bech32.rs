@@ -39,7 +39,9 @@ pub(super) fn decode(prefix: &str, text: &str) -> Option<[u8; 32]> {
 
 /// Converts `from`-bit values to `to`-bit values. The last value is padded with zeros.
 fn regroup(values: &[u8], from: u32, to: u32) -> Vec<u8> {
-    let (mut bits, mut count, mut out) = (0_u32, 0, Vec::new());
+    let mut bits = 0_u32;
+    let mut count = 0;
+    let mut out = Vec::new();
 
     for value in values {
         bits = bits << from | u32::from(*value);

@@ -43,7 +43,8 @@ pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<
             .seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut body)
             .expect("a key is short");
 
-        let (share, body) = (BASE64.encode(share.0), BASE64.encode(body));
+        let share = BASE64.encode(share.0);
+        let body = BASE64.encode(body);
         header.extend(format!("-> X25519 {share}\n{body}\n").bytes());
     }
 

@@ -16,7 +16,8 @@ const SEALED_BYTES: usize = CHUNK_BYTES + TAG_BYTES;
 
 /// Derives a key from `secret` with HKDF-SHA-256, using `purpose` as the label.
 pub(super) fn derive(secret: &[u8], salt: &[u8], purpose: &str) -> [u8; 32] {
-    let (salt, mut key) = (Salt::new(HKDF_SHA256, salt), [0; 32]);
+    let salt = Salt::new(HKDF_SHA256, salt);
+    let mut key = [0; 32];
     salt.extract(secret)
         .expand(&[purpose.as_bytes()], HKDF_SHA256)
         .and_then(|output| output.fill(&mut key))
@@ -82,7 +83,8 @@ impl Encryptor {
     /// Starts a file that any of `recipients` can decrypt. Fails if there are too many recipients
     /// or one of their keys is unusable.
     pub fn new(recipients: &[Recipient]) -> Result<Encryptor, String> {
-        let (file_key, nonce) = (random(), random());
+        let file_key = random();
+        let nonce = random();
         let mut head = header::write(recipients, &file_key)?;
         head.extend(nonce);
         Ok(Encryptor { chunks: Chunks::new(&file_key, &nonce), head, buffer: Vec::new() })

@@ -32,7 +32,8 @@ fn encrypt(content: &[u8], chunk_size: usize, recipients: &[Recipient]) -> Vec<u
 }
 
 fn decrypt(file: &[u8], chunk_size: usize, identities: &[Identity]) -> Result<Vec<u8>, String> {
-    let (mut decryptor, mut content) = (Decryptor::new(identities.to_vec()), Vec::new());
+    let mut decryptor = Decryptor::new(identities.to_vec());
+    let mut content = Vec::new();
     for chunk in file.chunks(chunk_size) {
         content.extend(decryptor.push(chunk)?);
     }
@@ -75,7 +76,8 @@ fn decrypts_a_file_written_by_age() {
 
 #[test]
 fn every_recipient_can_decrypt_for_any_chunk_size() {
-    let (first, second) = (Identity::random(), Identity::random());
+    let first = Identity::random();
+    let second = Identity::random();
     let recipients = [first.recipient(), second.recipient()];
     let sizes = [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 2 * CHUNK_BYTES];
     for size in sizes {

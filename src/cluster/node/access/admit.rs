@@ -95,15 +95,15 @@ impl NodeAccess<'_> {
         denial: Denial,
         multi_index: Option<u32>,
     ) -> Result<(), Error> {
-        let (applier, now_ms) = (&self.node.inner.applier, self.node.wall_ms());
+        let applier = &self.node.inner.applier;
+        let now_ms = self.node.wall_ms();
         applier.journal.denied((root.zxid(), now_ms), who, (op, path), &denial);
 
         let Denial { rule, why, is_enforced } = denial;
-        let (counter, what) = match is_enforced {
-            true => (&applier.counters.denied, "a policy denied the request"),
-            false => {
-                (&applier.counters.observed, "a policy in observe mode would deny the request")
-            }
+        let (counter, what) = if is_enforced {
+            (&applier.counters.denied, "a policy denied the request")
+        } else {
+            (&applier.counters.observed, "a policy in observe mode would deny the request")
         };
         counter.fetch_add(1, Ordering::Relaxed);
         tracing::info!(op, rule, path, who = ?names(who.1), why, "{what}");

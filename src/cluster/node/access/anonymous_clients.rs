@@ -246,11 +246,10 @@ impl NodeAccess<'_> {
         let restarted_ms = restarted_ms.filter(|_| is_used);
 
         let is_early = |ms: u64| self.node.now_ms() < ms + self.silence_ms_max();
-        match restarted_ms.is_some_and(is_early) {
-            true => {
-                Err("this node has started a moment ago, and does not know all its clients".into())
-            }
-            false => Ok(()),
+        if restarted_ms.is_some_and(is_early) {
+            Err("this node has started a moment ago, and does not know all its clients".into())
+        } else {
+            Ok(())
         }
     }
 
@@ -260,7 +259,9 @@ impl NodeAccess<'_> {
     /// If there is a `change`, the grants after it determine whether an anonymous client is at
     /// risk. Costs one call per member, or two with a `change`.
     pub async fn anonymous_clients(self, change: Option<&AccessChange>) -> AllAnonymousClients {
-        let (mut found, mut has_more, mut unknown) = (Vec::new(), false, BTreeSet::new());
+        let mut found = Vec::new();
+        let mut has_more = false;
+        let mut unknown = BTreeSet::new();
         let knows_all = self.check_clients_known().is_ok();
 
         let local = knows_all.then(|| self.anonymous_clients_here());
@@ -292,7 +293,8 @@ impl NodeAccess<'_> {
         }
 
         let root = self.node.local();
-        let (before, after) = (after(None, &root), after(change, &root));
+        let before = after(None, &root);
+        let after = after(change, &root);
         let before = change.map(|_| &before);
         let all = listed(&root, found, |session| {
             is_harmed(&root, before, &after, &[], root.ephemerals(session))
@@ -323,7 +325,8 @@ impl NodeAccess<'_> {
     /// Returns this node's authenticated clients that `change` would affect.
     pub(crate) fn dependents_here(self, change: &AccessChange) -> Vec<Dependent> {
         let root = self.node.local();
-        let (before, after) = (after(None, &root), after(Some(change), &root));
+        let before = after(None, &root);
+        let after = after(Some(change), &root);
 
         let clients = self.clients_here(&root).into_iter().filter(|(session, authority)| {
             let ephemerals = root.ephemerals(*session);
@@ -340,7 +343,8 @@ impl NodeAccess<'_> {
     /// Returns this node's unauthenticated clients.
     pub(crate) fn anonymous_clients_here(self) -> NodeAnswer {
         let root = self.node.local();
-        let (mut all, mut readers) = (Vec::new(), BTreeSet::new());
+        let mut all = Vec::new();
+        let mut readers = BTreeSet::new();
         for (session, authority) in self.clients_here(&root) {
             if root.access().knows(&authority) {
                 continue;
@@ -370,7 +374,8 @@ fn listed(
     found: Vec<(SessionId, String, Option<String>)>,
     is_harmed: impl Fn(SessionId) -> bool,
 ) -> Vec<AnonymousClient> {
-    let (mut sessions, mut readers) = (BTreeMap::new(), BTreeSet::new());
+    let mut sessions = BTreeMap::new();
+    let mut readers = BTreeSet::new();
     for (session, address, user) in found {
         if session.is_none() {
             readers.insert((address, user));

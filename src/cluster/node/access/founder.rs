@@ -145,11 +145,12 @@ impl<'a> NodeAccess<'a> {
         let waiting = progress.wait_for(|_| has_begun());
         let waited = tokio::time::timeout(PATIENCE, waiting).await;
 
-        match waited.is_ok_and(|outcome| outcome.is_ok()) || self.founder().is_none() {
-            true => Ok(()),
-            false => Err(Error::Timeout(
+        if waited.is_ok_and(|outcome| outcome.is_ok()) || self.founder().is_none() {
+            Ok(())
+        } else {
+            Err(Error::Timeout(
                 "the leader's first write, which requires logins: check that access.administrator is the same on all nodes",
-            )),
+            ))
         }
     }
 }

@@ -193,7 +193,8 @@ impl NodeAccess<'_> {
     /// Records, for the audit log and `roost doctor`, that a client was rejected for its
     /// credentials or permissions.
     pub(super) fn note_refusal(self, actor: Actor<'_>, action: Did<'_>, reason: &str) {
-        let (at_ms, journal) = (self.node.wall_ms(), &self.node.inner.applier.journal);
+        let at_ms = self.node.wall_ms();
+        let journal = &self.node.inner.applier.journal;
         self.node.inner.access.refusals.note(address_of(actor.1), reason, at_ms);
 
         // `access` cannot be confused with the name of a policy rule.

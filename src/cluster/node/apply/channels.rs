@@ -259,9 +259,10 @@ impl ChannelTable {
                 let is_released = !channel.notices.is_empty() && !channel.delay.is_on();
                 let has_capacity =
                     leave(channel, notices, Notice { zxid, kind, path: path.clone() });
-                let due_ms = match has_capacity {
-                    true => timing.due_ms(&channel.delay, channel.turn, index),
-                    false => timing.at.now_ms,
+                let due_ms = if has_capacity {
+                    timing.due_ms(&channel.delay, channel.turn, index)
+                } else {
+                    timing.at.now_ms
                 };
                 if is_released || !delays.delay(id, &mut channel.delay, due_ms, timing.at.now_ms) {
                     ring(channel, ringing);
@@ -389,9 +390,12 @@ impl ChannelTable {
         matches_earlier: impl Fn(&ZnodePath) -> bool,
     ) -> HashSet<WatcherId> {
         let has_match = |channel: &ChannelState| {
-            channel.notices.iter().any(|notice| match notice.zxid == zxid {
-                true => matches_new(&notice.path),
-                false => matches_earlier(&notice.path),
+            channel.notices.iter().any(|notice| {
+                if notice.zxid == zxid {
+                    matches_new(&notice.path)
+                } else {
+                    matches_earlier(&notice.path)
+                }
             })
         };
         self.channels.iter().filter(|(_, channel)| has_match(channel)).map(|(id, _)| *id).collect()

@@ -37,7 +37,8 @@ impl Drains {
     /// Call this after the channels have received their notifications, but before the change is
     /// published to `hub`. Cost without a drain: O(events).
     pub(crate) fn note(&mut self, change: &Change, hub: &Hub, channels: &ChannelTable) {
-        let (zxid, events) = (change.zxid(), change.events());
+        let zxid = change.zxid();
+        let events = change.events();
 
         for event in events.iter().filter(|event| event.kind == EventKind::Deleted) {
             // The drain has ended, unless the same transaction renews it. A later drain of the same

@@ -135,8 +135,10 @@ mod tests {
 
     #[test]
     fn abandoned_connection_does_not_keep_an_instance() {
-        let (owners, path) = (Owners::default(), ZnodePath::parse("/services/web/a").unwrap());
-        let (silent, alive) = (OwningConnection::new(1_000), OwningConnection::new(9_000));
+        let owners = Owners::default();
+        let path = ZnodePath::parse("/services/web/a").unwrap();
+        let silent = OwningConnection::new(1_000);
+        let alive = OwningConnection::new(9_000);
         for owner in [&silent, &alive] {
             owners.change(owner, [&path].into_iter(), std::iter::empty());
         }

@@ -209,9 +209,10 @@ pub(super) fn lines(
 
     // When the leader removes a drained instance, attribute that to the person who started the
     // drain.
-    let author = match change.is_of_client || interventions.is_empty() {
-        true => Author::default(),
-        false => change.author(),
+    let author = if change.is_of_client || interventions.is_empty() {
+        Author::default()
+    } else {
+        change.author()
     };
     let more = interventions.len().saturating_sub(AUDIT_INTERVENTIONS_MAX);
     for (index, event) in interventions.iter().enumerate().take(AUDIT_INTERVENTIONS_MAX) {
@@ -317,7 +318,8 @@ impl Journal {
         op: &'static str,
         path: &str,
     ) -> AuditLine {
-        let (node, path) = (self.identity.node(), path.to_owned());
+        let node = self.identity.node();
+        let path = path.to_owned();
         AuditLine { zxid: zxid.0, at_ms, node, op, path, result: "ok", ..AuditLine::default() }
     }
 

@@ -120,7 +120,8 @@ impl Out {
     fn open(file: AuditFile, unwritten: Arc<AtomicU64>) -> io::Result<Out> {
         let mut writer =
             OpenOptions::new().create(true).read(true).append(true).open(&file.path)?;
-        let (mut bytes, tail) = (writer.metadata()?.len(), tail(&mut writer)?);
+        let mut bytes = writer.metadata()?.len();
+        let tail = tail(&mut writer)?;
         if !tail.is_empty() && !tail.ends_with(b"\n") {
             // Terminate a line that a power failure cut short.
             writer.write_all(b"\n")?;

@@ -121,7 +121,8 @@ impl<'a> AppliedChange<'a> {
     /// Returns whether a client deleted something that may need to be restored. This excludes its
     /// own session's znodes, and the sequential znodes that queues delete constantly.
     pub(super) fn is_loss(&self, event: &Event) -> bool {
-        let (path, owner) = (event.path.as_str(), event.stat.ephemeral_owner);
+        let path = event.path.as_str();
+        let owner = event.stat.ephemeral_owner;
         if event.kind != EventKind::Deleted || !self.is_of_client || self.is_replaced(event) {
             return false;
         }

@@ -192,8 +192,10 @@ pub(super) fn lost(
     let size = |znode: &DeletedZnode| {
         ZNODE_BYTES + znode.path.as_str().len() + znode.data.as_ref().map_or(0, |data| data.len())
     };
-    let (at, bytes) = (change.at(), znodes.iter().map(size).sum());
-    let (authority, session) = (txn.authority.clone(), txn.session);
+    let at = change.at();
+    let bytes = znodes.iter().map(size).sum();
+    let authority = txn.authority.clone();
+    let session = txn.session;
     Some(TxnDeletions { at, authority, session, znodes, bytes, details })
 }
 
@@ -201,7 +203,8 @@ impl Ring<TxnDeletions> {
     /// Returns a page of the deletions before `zxid`, newest first. The page holds at most
     /// `bytes_max`, but always at least one transaction.
     fn before(&self, zxid: u64, bytes_max: usize) -> Known {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for part in self.latest_first().filter(|part| part.at.zxid < zxid) {
             bytes += part.bytes;
             let last = page.last().map(|newer: &Arc<TxnDeletions>| newer.at);
@@ -366,7 +369,8 @@ impl Journal {
     fn deletions(&self, now_ms: u64) -> (Vec<Deletion>, u64) {
         let records = self.kept.lock();
         let parts: Vec<_> = records.deletions.latest_first().cloned().collect();
-        let (last_evicted, since) = (records.deletions.forgotten.clone(), records.deletions.since);
+        let last_evicted = records.deletions.forgotten.clone();
+        let since = records.deletions.since;
         drop(records);
 
         let since_ms = since.map_or(now_ms, |since| since.at_ms);

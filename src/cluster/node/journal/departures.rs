@@ -230,7 +230,8 @@ impl NodeMonitoring<'_> {
 pub(crate) async fn look_for_missed(node: Node) {
     let clock = node.inner.applier.clock.clone();
     loop {
-        let (started_us, mut missed) = (clock.now_micros(), BTreeSet::new());
+        let started_us = clock.now_micros();
+        let mut missed = BTreeSet::new();
         for list in deserted(&node).into_iter().take(MISSED_MAX) {
             if !node.watching().followers(&list).await.all.is_empty() {
                 missed.insert(list);
@@ -245,7 +246,8 @@ pub(crate) async fn look_for_missed(node: Node) {
 
 /// Returns the lists whose last instance has deregistered.
 fn deserted(node: &Node) -> BTreeSet<ZnodePath> {
-    let (departures, tree) = (node.monitoring().departures(), node.local());
+    let departures = node.monitoring().departures();
+    let tree = node.local();
     let deregistered = departures.iter().filter(|departure| departure.what == Happened::Left);
     let lists = deregistered.filter_map(|departure| departure.path.parent());
     let is_empty =

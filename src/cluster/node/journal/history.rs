@@ -51,7 +51,8 @@ impl Happened {
     /// Returns the instance that `event` concerns, what happened to it, and the reason if the
     /// registry determined one.
     fn of(change: &AppliedChange<'_>, event: &Event) -> Option<(ZnodePath, What)> {
-        let (path, op) = (&event.path, &change.txn.op);
+        let path = &event.path;
+        let op = &change.txn.op;
 
         if is_health_note(path.as_str()) {
             let finding = Finding::read(event.data.as_deref()?)?;
@@ -169,7 +170,8 @@ pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Depart
     let has_author = change.is_of_client && !lists.is_empty() || ended.iter().any(is_removal);
     let author = if has_author { change.author() } else { Author::default() };
 
-    let (zxid, at_ms) = (change.applied.zxid.0, change.tree.wall_ms());
+    let zxid = change.applied.zxid.0;
+    let at_ms = change.tree.wall_ms();
     let happenings = lists.into_iter().map(|((list, what), (count, ids))| {
         let state = change.tree.services().list(list.as_str());
         let left = state.map_or(0, |state| state.entries as u64);
@@ -181,9 +183,10 @@ pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Depart
         Op::Expire { why: silence, .. } => Some(silence),
         _ => None,
     };
-    let departures = match ended.is_empty() {
-        true => Vec::new(),
-        false => departures::ended(change.at(), silence, &author, &change.applied.events, &ended),
+    let departures = if ended.is_empty() {
+        Vec::new()
+    } else {
+        departures::ended(change.at(), silence, &author, &change.applied.events, &ended)
     };
     (happenings.collect(), departures)
 }

@@ -180,7 +180,8 @@ impl Journal {
             missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::KEPT_MS),
         };
 
-        let (dropped, full_second) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
+        let dropped = AtomicU64::new(0);
+        let full_second = AtomicU64::new(u64::MAX);
         Journal {
             identity,
             file,
@@ -265,7 +266,8 @@ impl Journal {
         line.seq = records.seq;
         line.cluster = self.identity.cluster();
 
-        let (at, line) = (Moment { zxid: line.zxid, at_ms: line.at_ms }, Arc::new(line));
+        let at = Moment { zxid: line.zxid, at_ms: line.at_ms };
+        let line = Arc::new(line);
         records.lines[kind as usize].push(at, line.bytes(), line.clone());
         if let Some(file) = &self.file
             && !file.push(line)

@@ -117,7 +117,8 @@ mod tests {
             .iter()
             .map(|((at_ms, _), minute)| (*at_ms, minute.counts().collect::<Vec<_>>(), minute.left))
             .collect();
-        let (lost, back) = ((Happened::Expired, 5), (Happened::Registered, 5));
+        let lost = (Happened::Expired, 5);
+        let back = (Happened::Registered, 5);
         let minutes = [(MINUTE_MS, vec![lost], 0), (KEPT_MS + MINUTE_MS, vec![back], 5)];
         assert_eq!((all, totals.since_ms), (minutes.to_vec(), 5));
 

@@ -127,7 +127,8 @@ pub(super) async fn check_new(node: &Node, member: &Member) -> Result<(), String
     check(&addresses, &[])?;
 
     if !node.local().access().are_logins_required() {
-        let (peer_host, peers) = (host_of(&member.peer_addr), &node.inner.peers);
+        let peer_host = host_of(&member.peer_addr);
+        let peers = &node.inner.peers;
         let checks = addresses
             .iter()
             .map(async |address| peers.is_same_host(&peer_host, &host_of(&address.addr)).await);

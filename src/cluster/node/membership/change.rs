@@ -38,7 +38,9 @@ impl NodeCluster<'_> {
     /// network for open ports. Only clients on a member's machine therefore get a prompt and
     /// detailed error.
     pub async fn add_learner_for(self, client: &str, member: Member) -> Result<(), Error> {
-        let (id, addr, started) = (member.node, member.peer_addr.clone(), Instant::now());
+        let id = member.node;
+        let addr = member.peer_addr.clone();
+        let started = Instant::now();
         let result = self.add_learner(member).await;
         let Err(Error::Refused(why)) = &result else { return result };
 

@@ -254,12 +254,15 @@ pub(crate) async fn serve(node: Node, caller: Hello, payload: Bytes) -> Result<B
 /// Logs the rejection of a process that runs on a copied data directory, and records it for
 /// `roost doctor`.
 fn note_copy(node: &Node, caller: &Hello, why: &str) {
-    let (id, remote) = (caller.from, &caller.remote);
+    let id = caller.from;
+    let remote = &caller.remote;
     tracing::warn!(node = id, %remote, %why, "refused a process with a copy of a node's data directory");
 
     let mut copies = node.inner.cluster.copies.lock();
     let times = copies.get(&id).map_or(0, |last| last.times) + 1;
-    let (address, why, last_ms) = (caller.host(), why.to_owned(), node.wall_ms());
+    let address = caller.host();
+    let why = why.to_owned();
+    let last_ms = node.wall_ms();
     copies.insert(id, RefusedClient { address, why, times, last_ms });
 }
 
@@ -272,9 +275,12 @@ async fn judge(node: &Node, caller: &Hello, claim: &Claim) -> Result<ClaimVerdic
     // ahead of its own claim.
     let known = known(node, from);
 
-    let relation = || match from == node.id() {
-        true => Some(claim.starts.relation(membership.starts().present())),
-        false => membership.latest_start(from).map(|(latest, _)| claim.starts.relation(latest)),
+    let relation = || {
+        if from == node.id() {
+            Some(claim.starts.relation(membership.starts().present()))
+        } else {
+            membership.latest_start(from).map(|(latest, _)| claim.starts.relation(latest))
+        }
     };
     let found = match relation() {
         Some(Relation::Present) => AtAddress::Itself,

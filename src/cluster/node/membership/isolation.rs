@@ -82,7 +82,8 @@ impl NodeCluster<'_> {
 
 /// Periodically checks whether the node is isolated, and closes its client connections while it is.
 pub(crate) async fn run(node: Node) {
-    let (sender, threshold_ms) = (&node.inner.cluster.is_isolated, node.cluster().patience_ms());
+    let sender = &node.inner.cluster.is_isolated;
+    let threshold_ms = node.cluster().patience_ms();
     let mut checks = 0;
 
     loop {
@@ -95,11 +96,12 @@ pub(crate) async fn run(node: Node) {
         let has_changed = sender
             .send_if_modified(|previous| std::mem::replace(previous, is_isolated) != is_isolated);
         if has_changed {
-            match is_isolated {
-                true => tracing::warn!(
+            if is_isolated {
+                tracing::warn!(
                     "this node has no leader: its clients are sent to other nodes. Look for the cause with `roost status`"
-                ),
-                false => tracing::info!("this node has a leader again"),
+                )
+            } else {
+                tracing::info!("this node has a leader again")
             }
         }
 

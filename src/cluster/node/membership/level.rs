@@ -57,7 +57,8 @@ pub(crate) struct Programs {
 /// Polls the members while this node is the leader: immediately in a new term, and periodically
 /// after that.
 pub(crate) async fn run(node: Node, interval: Duration) {
-    let (mut last_term, mut next_poll_ms) = (None, 0);
+    let mut last_term = None;
+    let mut next_poll_ms = 0;
     loop {
         tokio::time::sleep(interval).await;
 
@@ -146,7 +147,8 @@ async fn ask(node: &Node, peer: &Peer) -> Result<Option<Program>, PeerError> {
 /// remote clock is, in milliseconds.
 pub(crate) fn compare_clocks(node: &Node) -> impl FnOnce(u64) -> i64 {
     let clock = node.inner.applier.clock.clone();
-    let (sent_ms, sent_us) = (clock.wall_ms(), clock.now_micros());
+    let sent_ms = clock.wall_ms();
+    let sent_us = clock.now_micros();
     move |remote_ms| {
         // Assume that the response was created halfway through the round trip.
         let half_rtt_ms = clock.now_micros().saturating_sub(sent_us) / 2_000;
@@ -311,7 +313,8 @@ mod tests {
     const TWO_DAYS_MS: i64 = 2 * 24 * 3_600_000;
 
     fn member(node: NodeId) -> Member {
-        let (peer_addr, http_addr) = (format!("{node}:1"), format!("{node}:2"));
+        let peer_addr = format!("{node}:1");
+        let http_addr = format!("{node}:2");
         Member { node, peer_addr, http_addr, zk_addr: None }
     }
 

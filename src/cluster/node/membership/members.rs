@@ -215,7 +215,8 @@ impl NodeCluster<'_> {
     /// Returns the status as this node knows it, without waiting. Other nodes may already know that
     /// the leader is gone.
     pub fn known_status(self) -> ClusterStatus {
-        let (obstacle, status) = (self.node.readiness().err(), self.local_status());
+        let obstacle = self.node.readiness().err();
+        let status = self.local_status();
         self.described(ClusterStatus { obstacle, ..status })
     }
 
@@ -289,14 +290,15 @@ impl NodeCluster<'_> {
         }));
 
         let empty: Vec<String> = queries.await.into_iter().flatten().collect();
-        match empty.is_empty() {
-            true => String::new(),
-            false => format!(
+        if empty.is_empty() {
+            String::new()
+        } else {
+            format!(
                 ". These members run with empty disks: {}. This node has the data: do not run `roost init` anywhere. If the lost disks \
                  were a majority, stop this node, save its data with `roost backup --offline DATA_DIR FILE`, and start anew with \
                  `roost restore FILE` (docs/BACKUP.md)",
                 empty.join(", ")
-            ),
+            )
         }
     }
 
@@ -452,7 +454,8 @@ mod tests {
         let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
         let members = || {
             let member = |node: NodeId| {
-                let (peer_addr, http_addr) = (format!("{node}:1"), format!("{node}:2"));
+                let peer_addr = format!("{node}:1");
+                let http_addr = format!("{node}:2");
                 Member { node, peer_addr, http_addr, zk_addr: None }
             };
             vec![member(1), member(2)]

@@ -123,9 +123,11 @@ impl Membership {
     /// Watches the leadership, recording when it last changed and how long each election took. Also
     /// keeps the Curator default in sync with the cluster id.
     pub(super) async fn follow(self: Arc<Self>, node: Node) {
-        let (clock, applier) = (&self.clock, &node.inner.applier);
+        let clock = &self.clock;
+        let applier = &node.inner.applier;
         let mut leadership = node.consensus().leadership();
-        let (mut previous_leader, mut leaderless_since_us) = (None, None);
+        let mut previous_leader = None;
+        let mut leaderless_since_us = None;
         let sync_curator_default =
             || applier.subscribers.lock().curator_by_default = self.shows_to_curator();
         sync_curator_default();

@@ -212,7 +212,8 @@ async fn leave(node: &Node, why: String) {
     tracing::warn!(%why, "this process does not belong to the cluster and stops serving");
     node.consensus().let_stand(false);
 
-    let (membership, reason) = (node.inner.cluster.membership.clone(), why.clone());
+    let membership = node.inner.cluster.membership.clone();
+    let reason = why.clone();
     // The write continues past the timeout rather than being cancelled, so that a later write of
     // the same record cannot undo it.
     let retiring = node.inner.tasks.spawn(async move { membership.retire(&reason).await });
@@ -229,7 +230,8 @@ async fn leave(node: &Node, why: String) {
 /// For `ClaimStep::Asks`, the leader's consent is sufficient. Otherwise enough voters must agree to
 /// form a quorum together with this node, which it needs anyway. See [`claim`].
 async fn ask(node: &Node, step: Step) -> (Participation, u64) {
-    let (participation, claim) = (&node.inner.cluster.participation, Claim::of(node, step));
+    let participation = &node.inner.cluster.participation;
+    let claim = Claim::of(node, step);
     let payload = Bytes::from(codec::encode(&claim));
     let members = node.cluster().local_status().members;
     let voters = members.iter().filter(|status| status.voter).count();
@@ -247,7 +249,9 @@ async fn ask(node: &Node, step: Step) -> (Participation, u64) {
         })
         .collect();
 
-    let (mut agreed, mut term, mut has_leader_consent) = (Agreed::default(), 0, false);
+    let mut agreed = Agreed::default();
+    let mut term = 0;
+    let mut has_leader_consent = false;
     let is_enough = |agreed: Agreed| match step {
         Step::Acts => agreed.all >= voters / 2,
         _ => {

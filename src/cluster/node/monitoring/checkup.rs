@@ -50,10 +50,13 @@ impl NodeMonitoring<'_> {
             |member: &&CheckedMember| !matches!(member.answer, FactsAnswer::Nothing(_));
         let answered = members.iter().filter(has_responded).map(|member| member.node).collect();
 
-        let (tree, now_ms, obstacle) = (self.node.local(), self.node.wall_ms(), status.obstacle);
+        let tree = self.node.local();
+        let now_ms = self.node.wall_ms();
+        let obstacle = status.obstacle;
         let zxid = tree.zxid().0;
         let examining = blocking::run(move || {
-            let (tree, authority) = (&tree, &authority[..]);
+            let tree = &tree;
+            let authority = &authority[..];
             examine(&Cluster { tree, authority, now_ms, obstacle, members })
         });
         let findings = examining.await.map_err(|_| Error::Stopping)?;
@@ -79,9 +82,10 @@ impl NodeMonitoring<'_> {
     async fn ask_all(self, members: &[MemberStatus]) -> Vec<CheckedMember> {
         let queries = members.iter().map(async |status| {
             let node = status.member.node;
-            let answer = match node == self.node.id() {
-                true => FactsAnswer::Facts(Box::new(self.facts()), 0),
-                false => self.ask_other(node).await,
+            let answer = if node == self.node.id() {
+                FactsAnswer::Facts(Box::new(self.facts()), 0)
+            } else {
+                self.ask_other(node).await
             };
             CheckedMember { node, is_voter: status.voter, lag: status.lag, answer }
         });

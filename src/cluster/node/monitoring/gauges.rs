@@ -82,7 +82,9 @@ impl NodeMonitoring<'_> {
     pub fn gauges(self) -> Vec<Gauge> {
         let Inner { applier, consensus, snapshots, wal, .. } = &*self.node.inner;
         let Inner { access, cluster, sessions, monitoring, .. } = &*self.node.inner;
-        let (tree, status, now_ms) = (applier.root(), consensus.status(), applier.clock.now_ms());
+        let tree = applier.root();
+        let status = consensus.status();
+        let now_ms = applier.clock.now_ms();
 
         let (watches, (channels, notices, delayed_channels), window_ms, events_per_s) = {
             let mut subscribers = applier.subscribers.lock();
@@ -95,7 +97,8 @@ impl NodeMonitoring<'_> {
         let exceeded = tree.quotas().filter(|(_, quota)| quota.is_exceeded());
         let age_s = consensus.age_ms().map_or(f64::NAN, |age_ms| age_ms as f64 / 1e3);
         let backup_s = tree.last_backup().map_or(0.0, |last| last.at_ms as f64 / 1e3);
-        let (denied, observed) = (&applier.counters.denied, &applier.counters.observed);
+        let denied = &applier.counters.denied;
+        let observed = &applier.counters.observed;
         let sessions_tracked = applier.expiry.lock().count();
         let snapshots = snapshots.stats();
         let copies_refused: u64 =

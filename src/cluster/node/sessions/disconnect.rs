@@ -32,7 +32,8 @@ impl NodeSessions<'_> {
         let Some(timeout_ms) = record.map(|record| record.timeout_ms()) else { return };
 
         let shortest = |mode| owner.and_then(|_| shortest(&root, session, mode));
-        let (enforced, observed) = (shortest(Mode::Enforce), shortest(Mode::Observe));
+        let enforced = shortest(Mode::Enforce);
+        let observed = shortest(Mode::Observe);
         let is_provider = root.provided_by(session).next().is_some();
         if enforced.is_none() && observed.is_none() && !is_provider {
             return;

@@ -153,8 +153,10 @@ mod tests {
     const TIMEOUT_MS: u32 = 5_000;
 
     async fn make(node: &Node, session: SessionId, znode: &str, data: &str, mode: CreateMode) {
-        let (znode, data) = (path(znode), Some(Data::new(data.as_bytes())));
-        let (parent, name) = (znode.parent().unwrap(), znode.name().to_owned());
+        let znode = path(znode);
+        let data = Some(Data::new(data.as_bytes()));
+        let parent = znode.parent().unwrap();
+        let name = znode.name().to_owned();
         node.done(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
     }
 
@@ -213,7 +215,8 @@ mod tests {
 
         let instance = path(&format!("{WEB}/1"));
         let czxid = node.local().get(instance.as_str()).unwrap().stat().czxid;
-        let (instances, term) = (vec![(instance, czxid, None)], node.leadership().term);
+        let instances = vec![(instance, czxid, None)];
+        let term = node.leadership().term;
         node.done(SessionId::NONE, Op::SetDead { instances, dead: true, term }).await;
 
         register(&node, 1).await;

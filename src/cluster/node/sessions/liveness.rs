@@ -296,7 +296,8 @@ async fn tell<T: Serialize + Clone + Sync>(
 
 /// Tells the leader which hosts' connections have closed, so that it probes the providers there.
 async fn report_gone(node: &Node, leader: Option<NodeId>) {
-    let (applier, reports) = (&node.inner.applier, &node.inner.sessions.reports);
+    let applier = &node.inner.applier;
+    let reports = &node.inner.sessions.reports;
     let closed = std::mem::take(&mut *reports.gone.lock());
     if closed.is_empty() || !applier.root().has(Feature::DeadPrograms) {
         return;

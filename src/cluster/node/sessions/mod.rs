@@ -175,7 +175,8 @@ impl NodeSessions<'_> {
             return Ok(());
         }
 
-        let (password, owner) = (*record.password(), None);
+        let password = *record.password();
+        let owner = None;
         let op = Op::AttachSession { session, password, owner, timeout_ms };
         let request = Txn::new(SessionId::NONE, Vec::new(), op);
         // If the session has ended in the meantime, its client will find out by itself.

@@ -78,7 +78,8 @@ impl Node {
 
         let network = ClientNetwork::named(address_of(&authority));
         let watched = Mutex::new(self.inner.watching.watched.none(network));
-        let (node, session) = (self.clone(), SessionId::NONE);
+        let node = self.clone();
+        let session = SessionId::NONE;
         Ok(Channel { node, id, owner, session, authority, bell: waker, watched })
     }
 }
@@ -164,8 +165,8 @@ impl Channel {
                 Ok(None) => {}
                 Ok(Some(deletion)) => *op = deletion,
                 Err(_) => {
-                    let (rule, reason) =
-                        ("curator".to_owned(), format!("{path} only shows providers"));
+                    let rule = "curator".to_owned();
+                    let reason = format!("{path} only shows providers");
                     return Err((Error::Forbidden { rule, why: reason, multi_index: None }, op));
                 }
             }
@@ -206,7 +207,8 @@ impl Channel {
     /// Checks a watch against the permissions and policies. If the client lacks permission, the
     /// watch is recorded as withheld, along with the event that it may have `missed`.
     fn admit(&self, path: &str, mode: WatchMode, missed: Option<EventType>) -> Result<(), Error> {
-        let (reach, access) = (reach_of_watch(mode), self.node.access());
+        let reach = reach_of_watch(mode);
+        let access = self.node.access();
         let permitted = access.permit_following(self.session, &self.authority, path, reach);
         if let Err(err) = permitted {
             let applier = &self.node.inner.applier;

@@ -63,7 +63,8 @@ impl NodeWatching<'_> {
     }
 
     async fn ask_watchers(self, path: &ZnodePath, of_children: bool) -> Followers {
-        let (request, local) = ((path, of_children), Some(self.answer(path, of_children)));
+        let request = (path, of_children);
+        let local = Some(self.answer(path, of_children));
         let responses =
             self.node.ask_members(CallKind::Watchers, &request, ASK_PATIENCE, local).await;
 
@@ -77,10 +78,8 @@ impl NodeWatching<'_> {
 
     /// Builds this node's response to a `CallKind::Watchers` request.
     pub(crate) fn answer(self, path: &ZnodePath, of_children: bool) -> FollowersAnswer {
-        let Followers { all, more, .. } = match of_children {
-            true => self.followers_here(path),
-            false => self.watchers_here(path),
-        };
+        let Followers { all, more, .. } =
+            if of_children { self.followers_here(path) } else { self.watchers_here(path) };
 
         let all = all.into_iter().map(|mut subscriber| {
             let address = subscriber.address.take();
@@ -168,7 +167,8 @@ impl NodeWatching<'_> {
     /// Cost: O(services), plus O(watched paths + their subscribers) under the lock that applying
     /// entries needs.
     pub fn listeners(self, pattern: &Pattern) -> (usize, usize) {
-        let (tree, is_wanted) = (self.node.local(), |path: &str| pattern.matches(path));
+        let tree = self.node.local();
+        let is_wanted = |path: &str| pattern.matches(path);
         let services = tree.services().all_after(None);
         let services =
             services.filter(|(_, _, lists)| lists.iter().any(|list| is_wanted(list.as_str())));

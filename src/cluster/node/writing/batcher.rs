@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn nothing_is_taken_from_a_broken_lane() {
-        let (broken, intact) = (CancellationToken::new(), CancellationToken::new());
+        let broken = CancellationToken::new();
+        let intact = CancellationToken::new();
         let mut pending = Pending::default();
         pending.add(chunk(&broken, &[1, 1]));
         pending.add(chunk(&intact, &[7]));

@@ -27,7 +27,8 @@ impl Node {
 
         // Use the bare key until fingerprints are active, and for results that were stored before
         // that.
-        let (tree, session) = (self.local(), request.session);
+        let tree = self.local();
+        let session = request.session;
         if !tree.has(Feature::KeysWithPrints) || tree.kept_result(session, &key).is_some() {
             request.idempotency_key = Some(key);
             return Ok(());
@@ -35,9 +36,10 @@ impl Node {
 
         let is_too_long =
             key.len() + PRINT_MARK.len_utf8() + fingerprint.len() > IDEMPOTENCY_KEY_BYTES_MAX;
-        let prefix = match is_too_long {
-            true => format!("{:x}{PRINT_MARK}", Sha256::digest(&key)),
-            false => format!("{key}{PRINT_MARK}"),
+        let prefix = if is_too_long {
+            format!("{:x}{PRINT_MARK}", Sha256::digest(&key))
+        } else {
+            format!("{key}{PRINT_MARK}")
         };
         let stored_key = format!("{prefix}{fingerprint}");
 
@@ -73,7 +75,8 @@ mod tests {
         for (index, key) in
             ["k".to_owned(), "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX)].iter().enumerate()
         {
-            let (first_path, other_path) = (format!("/{index}"), format!("/{index}-other"));
+            let first_path = format!("/{index}");
+            let other_path = format!("/{index}-other");
             let key_with = |fingerprint: &str| format!("{key}{PRINT_MARK}{fingerprint}");
             let first = submit(key_with("0123456789abcdef"), &first_path).await.unwrap();
             assert!(first.is_ok(), "{first:?}");

@@ -91,7 +91,8 @@ async fn calls_fail_fast_during_a_bounded_backoff() {
 #[tokio::test]
 async fn a_restarted_node_is_reached_again_over_tcp() {
     let node = Node::tcp().await;
-    let (addr, peer) = (node.addr.clone(), node.peer());
+    let addr = node.addr.clone();
+    let peer = node.peer();
     assert!(echo(&peer, b"").await.is_ok());
     node.stop().await;
 
@@ -142,7 +143,8 @@ async fn a_cancelled_token_stops_a_peer_and_the_last_handle_closes_the_connectio
     let links = MemoryLinks::default();
     let node = Node::start(&links.at("b"), "b", 2).await;
     let shutdown = CancellationToken::new();
-    let (stopped, dropped) = (memory_peer(&links, &shutdown), memory_peer(&links, &shutdown));
+    let stopped = memory_peer(&links, &shutdown);
+    let dropped = memory_peer(&links, &shutdown);
     echo(&stopped, b"").await.unwrap();
     echo(&dropped, b"").await.unwrap();
 

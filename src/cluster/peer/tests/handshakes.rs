@@ -41,7 +41,8 @@ async fn can_call(caller: &Secret, acceptor: &Secret) -> bool {
 
 #[tokio::test]
 async fn nodes_can_connect_at_every_step_of_a_secret_rotation() {
-    let (old, new) = (b"correct horse battery staple", b"quite another secret of 2026");
+    let old = b"correct horse battery staple";
+    let new = b"quite another secret of 2026";
     let steps = [
         Secret::new(old),
         Secret::new(old).accepting(new),
@@ -107,11 +108,9 @@ async fn callers_are_checked_again_after_the_node_joins_a_cluster() {
     let node = Node::admitting(&TcpNet::default(), "127.0.0.1:0", newcomer.clone(), admits).await;
 
     let joiner = NodeIdentity::new(3, 0, secret());
-    let (member, joiner_peer, foreign) = (
-        node.peer(),
-        node.peer_as(joiner.clone(), 2),
-        node.peer_as(NodeIdentity::new(1, 8, secret()), 2),
-    );
+    let member = node.peer();
+    let joiner_peer = node.peer_as(joiner.clone(), 2);
+    let foreign = node.peer_as(NodeIdentity::new(1, 8, secret()), 2);
     for peer in [&member, &joiner_peer, &foreign] {
         assert!(echo(peer, b"").await.is_ok());
     }
@@ -141,8 +140,10 @@ async fn a_connection_to_the_wrong_node_is_rejected() {
 #[tokio::test]
 async fn both_sides_learn_each_others_start_and_admission_sees_the_caller() {
     let (near, far) = tokio::io::duplex(4096);
-    let (us, them) = (identity(1).with_start(8), identity(2).with_start(9));
-    let (stream, seen) = (Some(CallKind::Snapshot), parking_lot::Mutex::default());
+    let us = identity(1).with_start(8);
+    let them = identity(2).with_start(9);
+    let stream = Some(CallKind::Snapshot);
+    let seen = parking_lot::Mutex::default();
     let record_caller = |hello: &Hello| {
         *seen.lock() = Some(hello.clone());
         Ok(())
@@ -163,7 +164,8 @@ async fn both_sides_learn_each_others_start_and_admission_sees_the_caller() {
 #[tokio::test]
 async fn a_caller_rejects_an_acceptor_of_another_cluster() {
     let (near, far) = tokio::io::duplex(4096);
-    let (us, them) = (identity(1), NodeIdentity::new(2, 9, secret()));
+    let us = identity(1);
+    let them = NodeIdentity::new(2, 9, secret());
     let (initiated, _) = tokio::join!(
         handshake::call_out(Box::new(near), &us, 2, None),
         handshake::take_in(Box::new(far), &them, |_| Ok(()))

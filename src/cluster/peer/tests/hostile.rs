@@ -265,7 +265,8 @@ proptest! {
                     attack(io, &garbage).await;
                 }
                 _ => {
-                    let (us, stream) = (identity(1), (stage == 3).then_some(CallKind::Submit));
+                    let us = identity(1);
+let stream = (stage == 3).then_some(CallKind::Submit);
                     let opened = call_out(Box::new(io), &us, 2, stream).await;
                     betray(opened.map_err(drop).unwrap(), &garbage).await;
                 }

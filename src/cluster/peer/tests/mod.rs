@@ -76,7 +76,9 @@ impl Handler for Fixture {
         kind: CallKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
-        let (gate, begun, from) = (self.gate.clone(), self.begun.clone(), caller.from);
+        let gate = self.gate.clone();
+        let begun = self.begun.clone();
+        let from = caller.from;
         if kind == CallKind::Lost {
             let number = self.numbered.fetch_add(1, Ordering::Relaxed);
             return std::future::ready(Ok(Bytes::from(number.to_string()))).boxed();
@@ -148,7 +150,8 @@ impl Node {
         let addr = acceptor.addr();
         let shutdown = CancellationToken::new();
 
-        let (gate, begun) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
+        let gate = Arc::new(Semaphore::new(0));
+        let begun = Arc::new(Semaphore::new(0));
         let fixture = Fixture::new(gate.clone(), begun.clone(), admits);
         let serving = serve(acceptor, identity, Arc::new(fixture), shutdown.clone());
         Node { addr, gate, begun, shutdown, serving: tokio::spawn(serving) }

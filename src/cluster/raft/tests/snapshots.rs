@@ -106,7 +106,8 @@ impl Handler for Taker {
         sender: StreamSender,
         receiver: StreamReceiver,
     ) -> BoxFuture<'static, ()> {
-        let (snapshots, consensus) = (self.snapshots.clone(), self.consensus.clone());
+        let snapshots = self.snapshots.clone();
+        let consensus = self.consensus.clone();
         let outcomes = self.outcomes.clone();
         async move {
             // The test may have finished already.
@@ -129,17 +130,20 @@ struct Bed {
 
 impl Bed {
     async fn new() -> Bed {
-        let (links, disks) = (MemoryLinks::default(), MemoryDisks::new());
+        let links = MemoryLinks::default();
+        let disks = MemoryDisks::new();
         let stop = CancellationToken::new();
         let identity = |node| NodeIdentity::new(node, 7, Secret::new(b"a secret of tests"));
         let store = Store::in_memory(&MemoryDisk::new(), &disks);
         let Store { log, snapshots, machine, seen, .. } = store;
 
-        let (net, token) = (links.at("2:1"), stop.clone());
+        let net = links.at("2:1");
+        let token = stop.clone();
         let dial: Dial = Arc::new(move |node, addr| {
             Peer::new(Arc::new(net.clone()), identity(2), node, addr, None, &token)
         });
-        let (options, clock) = (Options::default(), Clock::system());
+        let options = Options::default();
+        let clock = Clock::system();
         let starting = Consensus::start(2, &options, clock, log, machine, dial);
         let consensus = starting.await.unwrap();
 
@@ -305,7 +309,8 @@ async fn an_outdated_snapshot_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn a_local_snapshot_that_finishes_late_does_not_replace_a_newer_one() {
-    let (disk, disks) = (MemoryDisk::new(), MemoryDisks::new());
+    let disk = MemoryDisk::new();
+    let disks = MemoryDisks::new();
     let mut source = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut source).await;
     let newer = build(&mut source).await;

@@ -27,7 +27,8 @@ async fn start(store: Store) -> Consensus {
 }
 
 async fn try_start(store: Store) -> Result<Consensus, Error> {
-    let (net, stop) = (MemoryLinks::default().at("1:1"), CancellationToken::new());
+    let net = MemoryLinks::default().at("1:1");
+    let stop = CancellationToken::new();
     let dial: Dial = Arc::new(move |node, addr| {
         let identity = NodeIdentity::new(1, 7, Secret::new(b"a secret of tests"));
         Peer::new(Arc::new(net.clone()), identity, node, addr, None, &stop)
@@ -42,7 +43,8 @@ fn member() -> Member {
 
 #[tokio::test]
 async fn a_restarted_node_reports_its_members_immediately() {
-    let (disk, disks) = (MemoryDisk::new(), MemoryDisks::new());
+    let disk = MemoryDisk::new();
+    let disks = MemoryDisks::new();
     let store = Store::in_memory(&disk, &disks);
     let wal = store.wal.clone();
     let first = start(store).await;
@@ -85,7 +87,8 @@ async fn appends_are_processed_in_arrival_order() {
 async fn a_follower_is_current_once_its_leader_has_committed_an_entry_itself() {
     let follower = start(Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new())).await;
     let apply_and_get_age = async |entry: Entry| {
-        let (id, index) = (entry.log_id, entry.log_id.index);
+        let id = entry.log_id;
+        let index = entry.log_id.index;
         let rpc = AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(2, 3),
             prev_log_id: index.checked_sub(1).map(|before| log_id(1, before)),
@@ -151,7 +154,8 @@ fn from_the_future() -> [Bytes; 2] {
 #[tokio::test]
 async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
     for unknown in from_the_future() {
-        let (disk, disks) = (MemoryDisk::new(), MemoryDisks::new());
+        let disk = MemoryDisk::new();
+        let disks = MemoryDisks::new();
         let store = Store::in_memory(&disk, &disks);
         let seen = store.seen.clone();
         let consensus = start(store).await;

@@ -51,7 +51,8 @@ async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
 
         let session = *sink.session.lock();
         let creation = |n| {
-            let (parent, name) = (ZnodePath::root(), format!("z{n}"));
+            let parent = ZnodePath::root();
+            let name = format!("z{n}");
             let mode = CreateMode::Ephemeral;
             let create = Op::Create { parent, name, data: None, acl: Vec::new(), mode };
             Txn::new(session, Vec::new(), create)

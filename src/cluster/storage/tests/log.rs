@@ -467,7 +467,8 @@ fn missing_files_are_reported_and_an_unreadable_directory_is_not_treated_as_empt
     log.write_now(vec![append(0..1, 1, 9)]).unwrap();
     assert_eq!(disk.missing(), None);
 
-    let (file, aside) = (dir.path().join("log/1"), dir.path().join("log/aside"));
+    let file = dir.path().join("log/1");
+    let aside = dir.path().join("log/aside");
     std::fs::rename(&file, &aside).unwrap();
     assert_eq!(disk.missing().unwrap(), file.display().to_string());
 

@@ -85,17 +85,19 @@ impl Stubborn {
     }
 
     fn tidy(&self) -> io::Result<()> {
-        match self.is_untidy.load(Ordering::SeqCst) {
-            true => Err(io::ErrorKind::PermissionDenied.into()),
-            false => Ok(()),
+        if self.is_untidy.load(Ordering::SeqCst) {
+            Err(io::ErrorKind::PermissionDenied.into())
+        } else {
+            Ok(())
         }
     }
 
     fn check(&self) -> io::Result<()> {
         self.released.wait_while(&mut self.held.lock(), |held| *held);
-        match self.fails.load(Ordering::SeqCst) {
-            true => Err(io::Error::other("the disk is full")),
-            false => Ok(()),
+        if self.fails.load(Ordering::SeqCst) {
+            Err(io::Error::other("the disk is full"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -188,7 +188,8 @@ impl DubboRules {
     /// Applies the rules that select `instance`, in the same order as Dubbo's consumers do: by
     /// host, then by priority.
     pub fn apply(&self, instance: &mut Instance) {
-        let (host, port) = (normal_host(&instance.host), Some(instance.port));
+        let host = normal_host(&instance.host);
+        let port = Some(instance.port);
         for key in [None, Some(host.clone())] {
             let rules = self.by_host.get(&key).into_iter().flatten();
             for rule in rules.filter(|rule| rule.is_at(&host, port)) {
@@ -285,7 +286,8 @@ mod tests {
     fn changes(url: &str, provider: &str) -> (bool, bool) {
         let changes_in = |edition| {
             let rule = rule_by(edition, &coded(&format!("override://{url}"))).unwrap();
-            let (name, before) = (coded(&format!("dubbo://{provider}")), self::provider(provider));
+            let name = coded(&format!("dubbo://{provider}"));
+            let before = self::provider(provider);
             let mut after = before.clone();
             DubboRules::new([rule.clone()]).apply(&mut after);
             assert_eq!(after != before, !rule.is_empty() && rule.selects(&name), "{url}");
@@ -297,8 +299,11 @@ mod tests {
     #[test]
     fn rule_selects_the_same_providers_as_in_dubbo() {
         let plain = "10.0.0.1:20880/S";
-        let (red, second) = ("10.0.0.1:20880/S?group=red", "10.0.0.1:20880/S?version=2");
-        let (always, never, first_edition_only) = ((true, true), (false, false), (true, false));
+        let red = "10.0.0.1:20880/S?group=red";
+        let second = "10.0.0.1:20880/S?version=2";
+        let always = (true, true);
+        let never = (false, false);
+        let first_edition_only = (true, false);
 
         for (rule, provider, expected) in [
             ("0.0.0.0/S?weight=5", plain, always),
@@ -328,7 +333,8 @@ mod tests {
 
     #[test]
     fn rule_written_by_the_registry_can_contain_any_text() {
-        let (key, value) = ("a=b", "100% of x&y; 'z' %3D");
+        let key = "a=b";
+        let value = "100% of x&y; 'z' %3D";
         let text = format!("override://0.0.0.0/S?{}={}&roost=o", parameter(key), parameter(value));
         let mut shown = provider("10.0.0.1:1/S");
         DubboRules::new([rule(&coded(&text)).unwrap()]).apply(&mut shown);
@@ -376,11 +382,11 @@ mod tests {
         let with_query = |query: &str| {
             rule(&format!("override%3A%2F%2F10.0.0.1%3A20880%2FS%3F{query}")).unwrap()
         };
-        let (high, low) =
-            (with_query("weight%3D5%26priority%3D2"), with_query("weight%3D6%26priority%3D1"));
+        let high = with_query("weight%3D5%26priority%3D2");
+        let low = with_query("weight%3D6%26priority%3D1");
         assert_eq!(after(&[&high, &low, &all], "10.0.0.1").0, 5);
-        let (other, some) =
-            (with_query("group%3Dg%26weight%3D1"), with_query("application%3Da%26weight%3D1"));
+        let other = with_query("group%3Dg%26weight%3D1");
+        let some = with_query("application%3Da%26weight%3D1");
         assert_eq!(after(&[&other, &some], "10.0.0.1").0, 100);
         assert!(!other.selects("dubbo%3A%2F%2F10.0.0.1%3A1%2FS") && some.is_empty());
 

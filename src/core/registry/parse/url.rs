@@ -40,9 +40,12 @@ impl Url {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (host, port) = address(rest).ok_or_else(invalid)?;
 
-        let decode = |text: &str| match is_encoded {
-            true => percent_decode_str(text).decode_utf8_lossy().into_owned(),
-            false => text.to_owned(),
+        let decode = |text: &str| {
+            if is_encoded {
+                percent_decode_str(text).decode_utf8_lossy().into_owned()
+            } else {
+                text.to_owned()
+            }
         };
         let pair =
             |pair: &str| pair.split_once('=').map(|(key, value)| (decode(key), decode(value)));

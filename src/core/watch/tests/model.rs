@@ -68,7 +68,9 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (node, client, path) = (0..2usize, 0..3usize, 0..PATHS.len());
+    let node = 0..2usize;
+    let client = 0..3usize;
+    let path = 0..PATHS.len();
     let kind = prop::sample::select(vec![
         EventKind::Created,
         EventKind::Created,
@@ -209,7 +211,8 @@ impl World {
                 if let Some(Client { filters, upto, views, is_lost: false, .. }) =
                     &self.clients[*client]
                 {
-                    let (filters, known) = (filters.clone(), (*upto, views.clone()));
+                    let filters = filters.clone();
+                    let known = (*upto, views.clone());
                     self.subscribe(*client, *node, filters, Some(known));
                 }
             }

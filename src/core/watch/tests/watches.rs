@@ -23,7 +23,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (watcher, path) = (0..4usize, 0..PATHS.len());
+    let watcher = 0..4usize;
+    let path = 0..PATHS.len();
     let mode = prop::sample::select(WATCH_MODES.to_vec());
     let kind =
         prop::sample::select(vec![EventKind::Created, EventKind::Deleted, EventKind::DataChanged]);
@@ -109,7 +110,8 @@ proptest! {
     fn notifications_follow_zookeepers_rules(
         steps in prop::collection::vec(step(), 1..80),
     ) {
-        let (mut watches, mut naive) = (Watches::new(Bounds::default()), Naive::default());
+        let mut watches = Watches::new(Bounds::default());
+let mut naive = Naive::default();
         let mut ids: Vec<WatcherId> = (0..4).map(|_| watches.enter().unwrap()).collect();
 
         for step in steps {
@@ -156,7 +158,8 @@ proptest! {
 #[test]
 fn a_deletion_notifies_a_data_and_child_watcher_only_once() {
     let mut watches = Watches::new(Bounds::default());
-    let (both, child) = (watches.enter().unwrap(), watches.enter().unwrap());
+    let both = watches.enter().unwrap();
+    let child = watches.enter().unwrap();
     for mode in [WatchMode::Data, WatchMode::Child] {
         watches.add(both, &path(2), mode).unwrap();
     }

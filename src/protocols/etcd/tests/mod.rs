@@ -283,7 +283,8 @@ async fn empty_range_is_reported_before_a_duplicate_watch_id() {
     let mut watcher = Watcher::new(&router).await;
     let mut reasons = Vec::new();
     for (watch_id, range_end) in [(1, ""), (1, ""), (1, "a")] {
-        let (key, range_end) = (Bytes::from("a"), Bytes::from(range_end));
+        let key = Bytes::from("a");
+        let range_end = Bytes::from(range_end);
         let create = WatchCreateRequest { watch_id, key, range_end, ..Default::default() };
         watcher.0.send(&WatchRequest { create_request: Some(create), ..Default::default() });
         reasons.push(watcher.next().await.cancel_reason);
@@ -390,7 +391,8 @@ async fn only_a_standalone_range_may_return_a_large_response() {
 
 /// Grants the lease `id`, and puts `key` with it.
 fn lease_with(tree: &mut Tree, id: u64, key: &str) {
-    let (lease, key) = (SessionId(id), Data::new(key.as_bytes()));
+    let lease = SessionId(id);
+    let key = Data::new(key.as_bytes());
     let value = Some(Data::new(b""));
     let put = KeyRequest::Put { key, value, lease: Some(lease), wants_former: false };
     let grant = Op::Grant { lease, timeout_ms: 60_000, password: [7; 16] };

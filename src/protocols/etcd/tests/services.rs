@@ -80,7 +80,8 @@ async fn a_drained_instance_disappears_for_clients_but_its_provider_can_still_re
     let node = Node::in_memory().await;
     let router = served(&node);
     let lease = done(&router, "lease/grant", json!({"TTL": 60})).await["ID"].clone();
-    let (key, value) = ("service/shop/1", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#);
+    let key = "service/shop/1";
+    let value = r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#;
     let put = json!({"key": base64(key), "value": base64(value), "lease": lease});
     done(&router, "kv/put", put.clone()).await;
 

@@ -130,7 +130,8 @@ async fn a_transaction_that_writes_nothing_keeps_the_revision() {
 #[tokio::test]
 async fn the_events_of_a_service_agree_with_its_range_and_obey_the_request() {
     let router = served(&Node::in_memory().await);
-    let (key, range_end) = (Bytes::from("roost/shop/"), Bytes::from("roost/shop0"));
+    let key = Bytes::from("roost/shop/");
+    let range_end = Bytes::from("roost/shop0");
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch_range(["roost/shop/", "roost/shop0"], 0, true).await.created);
     let mut deletions = Watcher::new(&router).await;

@@ -10,7 +10,8 @@ use std::fmt::Write;
 /// Bundles the module `name` and its transitive imports into one script. `read` returns the source
 /// of a module.
 pub(super) fn bundle(name: &str, read: &impl Fn(&str) -> String) -> String {
-    let (mut script, mut done) = (String::new(), Vec::new());
+    let mut script = String::new();
+    let mut done = Vec::new();
     add(name, read, &mut script, &mut done);
     script
 }
@@ -24,7 +25,8 @@ fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, visited:
     visited.push(name.to_owned());
 
     let source = read(name);
-    let (mut code, mut exports) = (String::new(), String::new());
+    let mut code = String::new();
+    let mut exports = String::new();
     for mut line in source.lines() {
         // Turn imports into destructuring. The minified lit-html files have several imports on one
         // line.

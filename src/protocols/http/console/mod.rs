@@ -125,16 +125,16 @@ mod tests {
     #[test]
     fn every_file_in_the_web_folder_is_embedded() {
         let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/http/console/web"));
-        let (mut folders, mut found) = (vec![root.to_owned()], BTreeSet::new());
+        let mut folders = vec![root.to_owned()];
+        let mut found = BTreeSet::new();
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).unwrap() {
                 let path = entry.unwrap().path();
-                match path.is_dir() {
-                    true => folders.push(path),
-                    false => {
-                        let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-                        assert!(found.insert(name));
-                    }
+                if path.is_dir() {
+                    folders.push(path)
+                } else {
+                    let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+                    assert!(found.insert(name));
                 }
             }
         }

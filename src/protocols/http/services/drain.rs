@@ -28,7 +28,8 @@ pub(crate) struct DrainInstance {
 
 fn progress_answer(tree: &Tree, draining: &Draining, progress: DrainProgress) -> HttpResult {
     let DrainProgress { notified, lagging, unknown } = progress;
-    let (path, zxid) = (draining.path.to_string(), draining.zxid);
+    let path = draining.path.to_string();
+    let zxid = draining.zxid;
     let warning = admin::drain_warning(tree, &draining.path);
     answer::ok(zxid, &Drained { path, notified, lagging, unknown, warning, zxid: zxid.0 })
 }
@@ -50,8 +51,10 @@ async fn drain(
     if params.dry_run == Some(true) {
         let view = server.latest().await?;
         read::readable(&view, path.as_str(), caller)?;
-        let (warning, zxid) = (admin::drain_warning(&view.tree, &path), view.tree.zxid());
-        let (path, unknown) = (path.to_string(), Vec::new());
+        let warning = admin::drain_warning(&view.tree, &path);
+        let zxid = view.tree.zxid();
+        let path = path.to_string();
+        let unknown = Vec::new();
         let body = Drained { path, notified: 0, lagging: 0, unknown, warning, zxid: zxid.0 };
         return answer::ok(zxid, &body);
     }

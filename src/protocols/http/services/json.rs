@@ -141,19 +141,22 @@ impl<'a> UnparsableBody<'a> {
 
 impl<'a> Conflict<'a> {
     pub(crate) fn new(loser: Registered<'a>, winner: &'a ZnodePath) -> Conflict<'a> {
-        let (host, port) = (loser.instance.host.clone(), loser.instance.port);
+        let host = loser.instance.host.clone();
+        let port = loser.instance.port;
         Conflict { loser: origin(loser), host, port, winner: winner.as_str() }
     }
 }
 
 fn origin(registered: Registered<'_>) -> Origin {
     let Registered { path, stat, instance, .. } = registered;
-    let (layout, path) = (instance.layout.into_owned(), path.to_string());
+    let layout = instance.layout.into_owned();
+    let path = path.to_string();
     Origin { layout, path, session: session(&stat), incarnation: stat.czxid.0 }
 }
 
 fn gone(entry: &ListEntry<'_>, reason: &str) -> Gone {
-    let (id, path) = (entry.path.name().to_owned(), entry.path.to_string());
+    let id = entry.path.name().to_owned();
+    let path = entry.path.to_string();
     Gone { id, path, session: session(&entry.stat()), reason: reason.to_owned() }
 }
 
@@ -205,7 +208,8 @@ pub(crate) fn service_body<'a>(
         match entry.consumer() {
             Err(reason) => body.unparsable.push(UnparsableBody::of(&entry, reason)),
             Ok(metadata) => {
-                let (id, stat) = (entry.path.name().to_owned(), entry.stat());
+                let id = entry.path.name().to_owned();
+                let stat = entry.stat();
                 body.consumers.push(ConsumerBody {
                     base: Consumer { id, metadata, session: session(&stat) },
                     czxid: stat.czxid.0,

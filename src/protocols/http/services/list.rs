@@ -300,7 +300,8 @@ pub(crate) async fn list_conflicts(
     Read { server, caller, params, fresh }: Read<ConflictsParams>,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let (tree, zxid) = (&view.tree, view.tree.zxid());
+    let tree = &view.tree;
+    let zxid = view.tree.zxid();
     let service_filter = params.service.as_deref();
     let all =
         tree.services().named(&params.namespace, service_filter.unwrap_or_default(), &params.after);
@@ -308,7 +309,9 @@ pub(crate) async fn list_conflicts(
         .filter(|(name, _)| service_filter.is_none_or(|service_filter| service_filter == *name))
         .peekable();
 
-    let (mut conflicts, mut examined, mut last) = (Vec::new(), 0, None);
+    let mut conflicts = Vec::new();
+    let mut examined = 0;
+    let mut last = None;
     while examined < ENTRIES_EXAMINED_MAX {
         let Some((name, _)) = remaining.next() else { break };
         let selection = Selection::of(&params.namespace, name);

@@ -118,8 +118,8 @@ impl ListStream {
 
         let zxid = tree.zxid();
         let visibility = tree.visibility(follower.authority(), &selection.namespace);
-        let (lists, key) =
-            (&server.0.lists, (hash(&(selection, healthy_only, visibility)), zxid.0));
+        let lists = &server.0.lists;
+        let key = (hash(&(selection, healthy_only, visibility)), zxid.0);
         if let Some(list) = lists.get(key) {
             out.extend_from_slice(&list);
             return Ok(());

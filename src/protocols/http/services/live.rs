@@ -381,9 +381,10 @@ impl Live {
         let is_temporary = err.is_temporary() || err.is(Code::SessionExpired);
         let code = err.reason().name;
         let message = err.into_message();
-        match is_temporary {
-            true => self.explain("problem", code, &message),
-            false => self.end(code, &message),
+        if is_temporary {
+            self.explain("problem", code, &message)
+        } else {
+            self.end(code, &message)
         }
     }
 

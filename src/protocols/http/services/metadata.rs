@@ -94,7 +94,8 @@ pub(crate) async fn put_metadata(
         Reply::Checked => StatusCode::OK,
         _ => return Err(write::other_kind(zxid)),
     };
-    let (revision, path) = (revision.as_str(), path.as_str());
+    let revision = revision.as_str();
+    let path = path.as_str();
     Ok(answer::json_at(status, zxid, &MetadataKept { name: &name, revision, path, zxid: zxid.0 }))
 }
 
@@ -121,6 +122,7 @@ pub(crate) async fn get_metadata(
     let znode = read::readable(&view, path.as_str(), &caller)?;
     let Text { data, encoding } = Text::of(znode.data());
     let zxid = view.tree.zxid();
-    let (revision, path) = (revision.as_str(), path.as_str());
+    let revision = revision.as_str();
+    let path = path.as_str();
     read::answer(&view, &Metadata { name: &name, revision, path, data, encoding, zxid: zxid.0 })
 }

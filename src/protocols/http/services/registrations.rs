@@ -64,9 +64,10 @@ async fn register_one(
 ) -> HttpResult {
     let entries = [entry.only_new(create_only)];
     let registered = register_all(server.node(), caller, &entries, None).await;
-    let registered = match create_only {
-        true => registered.map_err(|err| err.unless_new(&entries[0].path)),
-        false => registered,
+    let registered = if create_only {
+        registered.map_err(|err| err.unless_new(&entries[0].path))
+    } else {
+        registered
     };
 
     let AllRegistered { entries: outcomes, zxid, .. } = registered?;

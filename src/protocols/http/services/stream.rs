@@ -74,7 +74,8 @@ pub(crate) async fn watch_services(
 
     let tree = server.node().local();
     let mut services = Vec::with_capacity(body.services.len());
-    let (mut watched, mut lists) = (vec![layouts()], Vec::new());
+    let mut watched = vec![layouts()];
+    let mut lists = Vec::new();
     for WatchedService { name, namespace, since } in body.services {
         let selection = Selection::of(&namespace, &name).resolved(&tree);
         view::admit_follower(server.node(), &caller, &tree, &selection, Right::Follow)?;
@@ -297,7 +298,8 @@ impl Stream {
                 self.is_described |= current.layouts().read_since(list.layout) > Zxid(0);
 
                 if permits(&event.parent_acl, &self.authority, Perms::READ) {
-                    let (zxid, is_silent) = (message.change.zxid(), event.is_silent);
+                    let zxid = message.change.zxid();
+                    let is_silent = event.is_silent;
                     self.changed.push(Recent { zxid, path, is_silent });
                 }
             }

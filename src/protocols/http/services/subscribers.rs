@@ -71,7 +71,8 @@ pub(crate) async fn get_subscribers(
     Read { server, caller, params, fresh }: Read<NamespaceParams>,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let (tree, zxid) = (&view.tree, view.tree.zxid());
+    let tree = &view.tree;
+    let zxid = view.tree.zxid();
     let selection = Selection::of(&params.namespace, &name);
     view::admit_follower(server.node(), &caller, tree, &selection, Right::Read)?;
     let lists = ServiceView::of(tree, &caller.authority, selection)?.followed_lists();

@@ -93,7 +93,8 @@ pub(crate) async fn versions(
     in_range("the number of services", body.services.len(), 0..=SERVICES_PER_REQUEST_MAX)?;
     let view = fresh.view(&server).await?;
 
-    let (mut versions, mut refused) = (BTreeMap::new(), BTreeMap::new());
+    let mut versions = BTreeMap::new();
+    let mut refused = BTreeMap::new();
     for name in &body.services {
         let selection = Selection {
             namespace: body.namespace.clone(),

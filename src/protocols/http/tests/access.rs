@@ -29,7 +29,8 @@ async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
     tokio::time::pause();
     let mut received = Vec::new();
     for mut stream in streams {
-        let (mut paths, mut buffer) = (Vec::new(), String::new());
+        let mut paths = Vec::new();
+        let mut buffer = String::new();
         loop {
             let (kind, id, data) = event(&mut stream, &mut buffer).await;
             if kind == "progress" && id >= Some(last) {

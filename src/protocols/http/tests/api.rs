@@ -162,7 +162,8 @@ impl Call {
         let operation = request.operation(document);
         let (method, template) = operation.split_once(' ').unwrap();
         let Request { headers, uri, body, .. } = request;
-        let (method, template) = (method.to_owned(), template.to_owned());
+        let method = method.to_owned();
+        let template = template.to_owned();
         Call { method, template, uri, headers, body: body.into_bytes() }
     }
 
@@ -201,7 +202,8 @@ async fn every_operation_of_the_document_responds_as_documented() {
     api.stop().await;
 
     let api = Bed::new().await;
-    let (mut session, mut token) = (String::new(), String::new());
+    let mut session = String::new();
+    let mut token = String::new();
     let mut token_id = String::new();
     for mut call in valid_calls(&api.document) {
         called.insert(format!("{} {}", call.method, call.template));
@@ -246,7 +248,8 @@ async fn fuzzed_requests_get_documented_responses() {
     let env_number = |name: &str, default: u64| {
         std::env::var(name).ok().map_or(default, |text| text.parse().expect(name))
     };
-    let (seed, cases) = (env_number("ROOST_SEED", 1), env_number("ROOST_API_CASES", HOSTILE_CASES));
+    let seed = env_number("ROOST_SEED", 1);
+    let cases = env_number("ROOST_API_CASES", HOSTILE_CASES);
     eprintln!("ROOST_SEED={seed} ROOST_API_CASES={cases}");
     let mut rng = StdRng::seed_from_u64(seed);
 

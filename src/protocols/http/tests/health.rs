@@ -171,8 +171,8 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
         .iter()
         .find(|(session, _)| held["providers"][0]["session"] == json!(session))
         .unwrap();
-    let (renew, auth) =
-        (format!("PUT /v1/sessions/{session}"), [("roost-session", token.as_str())]);
+    let renew = format!("PUT /v1/sessions/{session}");
+    let auth = [("roost-session", token.as_str())];
     assert_eq!(api.send(&renew, &auth, "").await.status, 200);
     pass_until(&api.node, "it is heard of", || api.node.local().suspect_count() == 1).await;
     settled(&api.node).await;

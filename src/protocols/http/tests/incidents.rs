@@ -241,7 +241,8 @@ async fn advice_names_an_unresponsive_node_if_the_providers_were_connected_to_it
     pass_until(&api.node, "web is silent", || api.node.local().suspect_count() == 1).await;
 
     // The session is connected to node 1, so only that node's failure changes the advice.
-    let (caller, node) = (Caller::of(vec![superuser()]), api.node.clone());
+    let caller = Caller::of(vec![superuser()]);
+    let node = api.node.clone();
     let inspect = move |fleet: &Fleet<'_>| {
         let incident = &fleet.incidents()[0];
         [vec![], vec![3], vec![3, 1]].map(|unresponsive: Vec<NodeId>| {
@@ -366,7 +367,8 @@ async fn the_only_voter_is_not_safe_to_restart() {
 
     // With `known=true`, the node responds from its own knowledge.
     let [known, queried] = ["?known=true", ""].map(|query| format!("/v1/cluster{query}"));
-    let (known, queried) = (api.get(&known).await.json(), api.get(&queried).await.json());
+    let known = api.get(&known).await.json();
+    let queried = api.get(&queried).await.json();
     assert_eq!((&known["leader"], &known["accepts_writes"]), (&json!(1), &json!(true)));
     assert_eq!(known["members"][0]["http_addr"], queried["members"][0]["http_addr"]);
 }

@@ -140,7 +140,8 @@ async fn versions_show_which_services_have_changed() {
     register(&api, &token, "web", "a", 1).await;
 
     let response = api.raw("GET /v1/version/watch", &[], "").await;
-    let (mut stream, mut buffer) = (response.into_body().into_data_stream(), String::new());
+    let mut stream = response.into_body().into_data_stream();
+    let mut buffer = String::new();
     let (_, id, data) = event(&mut stream, &mut buffer).await;
     let before = api.get("/v1/version").await.json()["zxid"].as_u64();
     assert_eq!((id, data["zxid"].as_u64()), (before, before));
@@ -203,7 +204,8 @@ async fn many_streams_of_a_flapping_instance_cost_a_fiftieth_of_whole_lists() {
         streams.push((stream, buffer, copy));
     }
 
-    let (mut delta_bytes, mut checksum) = (0, String::new());
+    let mut delta_bytes = 0;
+    let mut checksum = String::new();
     for flap in 0..FLAPS {
         match flap % 2 {
             0 => deregister(&api, "web", "i0500").await,
@@ -335,7 +337,8 @@ async fn a_resumed_stream_waits_for_its_wave() {
     let api = Bed::new().await;
     api.post("/v1/znodes/roost/effects?parents=true", "").await;
     // Register without a session, which would expire when the test advances the clock.
-    let (list, data) = ("/v1/znodes/services/web/providers", r#"{"host":"10.0.0.1","port":80}"#);
+    let list = "/v1/znodes/services/web/providers";
+    let data = r#"{"host":"10.0.0.1","port":80}"#;
     api.post(&format!("{list}/a?parents=true"), data).await;
 
     // The interval is so long that only the first wave runs during the test. This client's address

@@ -114,7 +114,8 @@ async fn subscribers_see_every_change_of_a_services_layout() {
 
         // Record the state that a polling client and a streaming client have.
         let full = api.get("/v1/services/pay?since=99999").await;
-        let (mut polled, mut streamed) = (Copy::default(), Copy::default());
+        let mut polled = Copy::default();
+        let mut streamed = Copy::default();
         polled.take(&full.json());
         let since = full.json()["to"].as_u64().unwrap();
         let tag = api.get("/v1/services/pay").await.header("etag").unwrap().to_owned();
@@ -145,7 +146,8 @@ async fn subscribers_see_every_change_of_a_services_layout() {
         assert_eq!(update["upsert"].as_array().unwrap().len(), providers.len());
     }
 
-    let (both, native_only) = (r#""10.0.0.5""h""#, r#""h""#);
+    let both = r#""10.0.0.5""h""#;
+    let native_only = r#""h""#;
     assert_eq!(addresses, [native_only, both, native_only, both, native_only]);
 
     // Streams that the change does not affect stay open.

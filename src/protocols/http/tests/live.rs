@@ -97,7 +97,8 @@ async fn a_request_with_the_token_resumes_without_a_write() {
 #[tokio::test]
 async fn a_request_with_the_same_key_resumes_without_a_write() {
     let api = Bed::new().await;
-    let (uri, body) = ("/v1/services/web/live?timeout_ms=4000", "port=9001");
+    let uri = "/v1/services/web/live?timeout_ms=4000";
+    let body = "port=9001";
     let keyed = [("idempotency-key", "a random text")];
     let first = Live::open(&api, uri, &keyed, body).await.registered().await;
 
@@ -137,7 +138,8 @@ async fn a_request_waits_until_the_previous_runs_session_expires() {
     let api = super::protection::silent(9).await;
     super::protection::suspects(&api, 3).await;
     let held = api.get("/v1/services/web").await.json()["providers"][0].clone();
-    let (id, port) = (held["id"].as_str().unwrap(), &held["port"]);
+    let id = held["id"].as_str().unwrap();
+    let port = &held["port"];
     let again = format!("id={id}&host=10.0.0.5&port={port}");
     Live::open(&api, "/v1/services/web/live", &[], &again).await.registered().await;
 }
@@ -159,7 +161,8 @@ async fn a_request_stops_waiting_once_the_previous_run_is_marked_dead() {
     // The new process listens on the port before it registers, so probes report it as dead and then
     // as alive again.
     for dead in [true, false] {
-        let (instances, term) = (instances.clone(), node.leadership().term);
+        let instances = instances.clone();
+        let term = node.leadership().term;
         node.done(SessionId::NONE, Op::SetDead { instances, dead, term }).await;
     }
     assert_ne!(session(&live.registered().await), session(&registered));

@@ -60,7 +60,8 @@ fn by_interface(instances: usize) -> Tree {
 /// Builds a tree in which each instance registers once and refers to a revision, whose metadata is
 /// stored once. Also returns the bytes that the instances themselves take, including their paths.
 fn by_application() -> (Tree, usize) {
-    let (mut tree, mut instance_bytes) = (Tree::new(), 0);
+    let mut tree = Tree::new();
+    let mut instance_bytes = 0;
     let sessions: Vec<SessionId> = (0..INSTANCES).map(|_| open(&mut tree)).collect();
 
     let metadata_path = format!("/dubbo/metadata/pay/{REVISION}");

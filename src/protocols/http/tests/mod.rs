@@ -132,7 +132,9 @@ async fn event(
             let field = |name: &str| {
                 text.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
             };
-            let (kind, id, data) = (field("event: "), field("id: "), field("data: "));
+            let kind = field("event: ");
+            let id = field("id: ");
+            let data = field("data: ");
             *buffer = rest.to_owned();
             if let (Some(kind), Some(data)) = (kind, data) {
                 let id = id.map(|id| id.parse().unwrap());

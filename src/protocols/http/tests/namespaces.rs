@@ -80,7 +80,8 @@ async fn two() -> Two {
     let as_b = [B, ("roost-session", b.1.as_str())];
     let uri = "/v1/ns/b/services/hidden-service";
     let hidden = provider("hidden-instance", "10.66.66.66", "hidden-data");
-    let (post, rivals) = (format!("POST {uri}/providers"), [B, ("roost-session", rival.as_str())]);
+    let post = format!("POST {uri}/providers");
+    let rivals = [B, ("roost-session", rival.as_str())];
     // Another session registers the same address, to create a conflict.
     let other = provider("hidden-instance-too", "10.66.66.66", "hidden-data");
     assert_eq!(api.send(&post, &as_b, hidden).await.status, 201);

@@ -238,7 +238,8 @@ impl Commands for OneCommand {
 
 #[tokio::test]
 async fn admin_commands_are_links_for_browsers_and_json_for_others() {
-    let (node, stop) = (Node::in_memory().await, CancellationToken::new());
+    let node = Node::in_memory().await;
+    let stop = CancellationToken::new();
     let extras = HttpExtras { commands: Some(Box::new(OneCommand)), ..HttpExtras::default() };
     let server = HttpServer::new(node.clone(), Arc::new(extras), stop.clone());
     let api = Bed { router: router(server.clone()), node, server, stop };

@@ -65,7 +65,8 @@ async fn client(ports: &Ports, name: &str) -> Running {
     let query = async |path: &str| {
         let first = get(*consul, path).await.to_lowercase();
         let index = first.split_once("x-consul-index: ").unwrap().1.lines().next().unwrap();
-        let (uri, consul) = (format!("{path}?index={index}&wait=50s"), *consul);
+        let uri = format!("{path}?index={index}&wait=50s");
+        let consul = *consul;
         run(async move { drop(get(consul, &uri).await) })
     };
 
@@ -78,7 +79,8 @@ async fn client(ports: &Ports, name: &str) -> Running {
         }
         "HTTP, a poll" => {
             let uri = format!("/v1/poll?watch=children_data:{LIST}&since={zxid}&wait_ms=60000");
-            let (router, request_line) = (api.router.clone(), format!("GET {uri}"));
+            let router = api.router.clone();
+            let request_line = format!("GET {uri}");
             run(async move {
                 let response = send(&router, "127.0.0.1", &request_line, &[], "");
                 assert_eq!(response.await.status(), 200);
@@ -89,8 +91,8 @@ async fn client(ports: &Ports, name: &str) -> Running {
             let address = socket.local_addr().unwrap().to_string();
             tokio::spawn(api.server.clone().serve(socket));
             run(async move {
-                let (registry, services) =
-                    (Registry::new("test", &[address]).unwrap(), ["shop".to_owned()]);
+                let registry = Registry::new("test", &[address]).unwrap();
+                let services = ["shop".to_owned()];
                 let options = SubscriptionOptions::default();
                 let _subscription =
                     sdk::Subscription::start(&[registry], &services, options).await.unwrap();

@@ -152,7 +152,8 @@ async fn a_denial_recommends_the_smallest_sufficient_grant() {
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let headers = [("authorization", &*bearer), ("roost-session", &*token)];
 
-    let (mut mismatches, mut tried) = (Vec::new(), 0);
+    let mut mismatches = Vec::new();
+    let mut tried = 0;
     for (request, least) in rows(&other) {
         // A response to HEAD has no message, and no grant allows reading user records.
         let has_advice = request.method != "HEAD" && !request.uri.contains("roost/access");
@@ -255,7 +256,8 @@ async fn responses_do_not_depend_on_data_that_the_client_may_not_read() {
     assert_eq!(set.status, 200, "{}", set.json());
 
     // Compare a node that has data with an empty one, as a user with no access to that data.
-    let (apis, mut bearers) = ([full, Bed::new().await], Vec::new());
+    let apis = [full, Bed::new().await];
+    let mut bearers = Vec::new();
     for api in &apis {
         let grant = json!({"may": "write", "pattern": "/elsewhere/**", "to": ["user:stranger"]});
         for (resource, body) in [
@@ -316,11 +318,10 @@ async fn a_provider_that_may_not_block_itself_is_told_that_block_ms_is_the_reaso
 async fn revoking_a_grant_ends_open_streams() {
     let api = Bed::new().await;
     let roles = roles(&api).await;
-    let (subscriber, admin) = (&roles[2], roles.last().unwrap());
-    let (subscriber, admin) = (
-        [("authorization", &*subscriber.authorization)],
-        [("authorization", &*admin.authorization)],
-    );
+    let subscriber = &roles[2];
+    let admin = roles.last().unwrap();
+    let subscriber = [("authorization", &*subscriber.authorization)];
+    let admin = [("authorization", &*admin.authorization)];
 
     let watch = api.raw("GET /v1/watch?watch=subtree:/services", &subscriber, "").await;
     assert_eq!(watch.status(), 200);

@@ -57,7 +57,8 @@ async fn a_renewal_is_not_delayed_by_password_throttling() {
     let opened = set(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
     let text = |name: &str| opened[name].as_str().unwrap();
     let renewal = format!("PUT /v1/sessions/{}", text("session"));
-    let (first_guess, second_guess) = (guess(4), guess(5));
+    let first_guess = guess(4);
+    let second_guess = guess(5);
     let with_session = [("authorization", first_guess.as_str()), ("roost-session", text("token"))];
     let without_session = [("authorization", second_guess.as_str())];
 

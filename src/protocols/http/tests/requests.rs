@@ -34,7 +34,8 @@ impl Request {
     pub(in crate::http) fn operation(&self, document: &Value) -> String {
         let path = self.uri.split('?').next().unwrap();
         let matches_path = |template: &&String| {
-            let (segments, names) = (path.split('/'), template.split('/'));
+            let segments = path.split('/');
+            let names = template.split('/');
             // A znode path can have any number of segments.
             let has_same_length =
                 template.ends_with("{path}") || segments.clone().count() == names.clone().count();

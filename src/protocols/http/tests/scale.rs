@@ -31,7 +31,9 @@ const PAGE: usize = 100;
 
 /// Applies `op` on behalf of `session`.
 pub(super) fn apply(tree: &mut Tree, session: SessionId, op: Op) -> Reply {
-    let (origin, owner, authority) = (Default::default(), None, Vec::new());
+    let origin = Default::default();
+    let owner = None;
+    let authority = Vec::new();
     let txn = Txn { origin, session, owner, authority, idempotency_key: None, op };
     match tree.apply(TxnTime::default(), &txn) {
         Outcome::Applied(applied) => applied.result.unwrap(),
@@ -68,7 +70,8 @@ fn make(
     data: Option<Data>,
     mode: CreateMode,
 ) {
-    let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
+    let parent = path.parent().unwrap();
+    let name = path.name().to_owned();
     apply(tree, session, Op::Create { parent, name, data, acl: Vec::new(), mode });
 }
 
@@ -90,7 +93,8 @@ fn list(service: usize) -> String {
 
 /// Returns the path and data of an instance's registration.
 fn entry(service: usize, instance: usize) -> (String, String) {
-    let (list, host) = (list(service), host(service, instance));
+    let list = list(service);
+    let host = host(service, instance);
     match service % OF_DUBBO {
         0 => (format!("{list}/dubbo%3A%2F%2F{host}%3A20880%2F{}", name(service)), String::new()),
         _ => (format!("{list}/i{instance:02}"), json!({"host": host, "port": 20880}).to_string()),
@@ -232,7 +236,8 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
         let body = json!({"services": names[100..200]}).to_string();
         api.post("/v1/versions", body).await.json()["versions"].clone()
     };
-    let (before, changed) = (versions().await, 101);
+    let before = versions().await;
+    let changed = 101;
 
     let since = api.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
     let instance_uri = |instance: usize| format!("/v1/znodes{}", entry(changed, instance).0);
@@ -251,7 +256,8 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
 
     let after = versions().await;
     let versions = |value: &Value| value.as_object().unwrap().clone();
-    let (before, after) = (versions(&before), versions(&after));
+    let before = versions(&before);
+    let after = versions(&after);
     let differing: Vec<_> = after.iter().filter(|(name, now)| before[*name] != **now).collect();
     assert_eq!(differing.len(), 1, "{differing:?}");
     assert_eq!((differing[0].0, &differing[0].1["sign"]), (&name(changed), &whole["sign"]));

@@ -165,7 +165,8 @@ fn responses_match_the_transcripts() {
     for script in
         fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/scripts/http")).unwrap()
     {
-        let (path, mut world) = (script.unwrap().path(), World::new());
+        let path = script.unwrap().path();
+        let mut world = World::new();
         let text = fs::read_to_string(&path).unwrap();
         let lines: Vec<(&str, String)> = text.lines().map(|line| (line, world.run(line))).collect();
 

@@ -159,7 +159,8 @@ async fn a_registration_that_another_session_took_over_is_not_overwritten() {
         // While the registration is in flight, the session deletes its znode and the other session
         // creates one at the same path. The new znode has the same version as the old one.
         api.node.before_next(mine, Op::Delete { path: path.clone(), version: None });
-        let (parent, name) = (path.parent().unwrap(), "i".to_owned());
+        let parent = path.parent().unwrap();
+        let name = "i".to_owned();
         let data = Some(Data::new(b"theirs"));
         let mode = CreateMode::Ephemeral;
         api.node.before_next(theirs, Op::Create { parent, name, data, acl: Vec::new(), mode });

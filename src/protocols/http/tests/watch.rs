@@ -16,7 +16,8 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
 
     let response = api.raw("GET /v1/watch?watch=children_data:/w&watch=data:/none", &[], "").await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");
-    let (mut stream, mut buffer) = (response.into_body().into_data_stream(), String::new());
+    let mut stream = response.into_body().into_data_stream();
+    let mut buffer = String::new();
 
     let (kind, id, data) = event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("snapshot", Some(2)));
@@ -61,7 +62,8 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
     // `Last-Event-ID` takes precedence over `since`.
     let last_event_id = [("last-event-id", "3")];
     let resumed = api.raw("GET /v1/watch?watch=children_data:/w&since=0", &last_event_id, "").await;
-    let (mut stream, mut buffer) = (resumed.into_body().into_data_stream(), String::new());
+    let mut stream = resumed.into_body().into_data_stream();
+    let mut buffer = String::new();
     assert_eq!(event(&mut stream, &mut buffer).await, ("change".to_owned(), Some(5), multi_event));
 }
 
@@ -80,7 +82,8 @@ async fn a_watch_of_children_alone_carries_no_data() {
     let change = &without_data["changes"][0]["changes"][0];
     assert!(change.get("data").is_none() && change["stat"]["version"] == 0, "{change}");
 
-    let (mut stream, mut buffer) = (with_data.into_body().into_data_stream(), String::new());
+    let mut stream = with_data.into_body().into_data_stream();
+    let mut buffer = String::new();
     let (_, _, data) = event(&mut stream, &mut buffer).await;
     assert_eq!(data["changes"][0]["data"], "1", "both from the one encoding of the change");
 }
@@ -89,7 +92,8 @@ async fn a_watch_of_children_alone_carries_no_data() {
 async fn a_stream_that_lost_changes_sends_a_reset_and_a_new_snapshot() {
     let api = Bed::new().await;
     let response = api.raw("GET /v1/watch?watch=data:/", &[], "").await;
-    let (mut stream, mut buffer) = (response.into_body().into_data_stream(), String::new());
+    let mut stream = response.into_body().into_data_stream();
+    let mut buffer = String::new();
     assert_eq!(event(&mut stream, &mut buffer).await.0, "snapshot");
 
     // Overflow the subscriber's mailbox.
@@ -110,7 +114,8 @@ async fn a_stream_from_a_zxid_that_the_cluster_never_reached_is_reset() {
     api.post("/v1/znodes/w", "1").await;
 
     let response = api.raw("GET /v1/watch?watch=data:/w&since=2", &[], "").await;
-    let (mut stream, mut buffer) = (response.into_body().into_data_stream(), String::new());
+    let mut stream = response.into_body().into_data_stream();
+    let mut buffer = String::new();
     let (kind, id, data) = event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id, &data["reason"]), ("reset", None, &json!("not_reached")));
     assert_eq!(event(&mut stream, &mut buffer).await.1, Some(1));
@@ -129,7 +134,8 @@ async fn a_stream_from_a_zxid_that_the_cluster_never_reached_is_reset() {
 async fn streams_and_polls_end_when_the_node_stops() {
     let api = Bed::new().await;
     let response = api.raw("GET /v1/watch?watch=subtree:/", &[], "").await;
-    let (mut stream, mut buffer) = (response.into_body().into_data_stream(), String::new());
+    let mut stream = response.into_body().into_data_stream();
+    let mut buffer = String::new();
     assert_eq!(event(&mut stream, &mut buffer).await.0, "snapshot");
     assert!(
         stream.next().now_or_never().is_none(),

@@ -12,7 +12,8 @@ use super::{Parts, take_message};
 pub(crate) fn check(stream: &[u8]) {
     let Some((chunk_size, stream)) = stream.split_first() else { return };
 
-    let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut messages = Vec::new();
     for chunk in stream.chunks(usize::from(*chunk_size).max(1)) {
         buffer.extend_from_slice(chunk);
         loop {

@@ -95,8 +95,8 @@ impl Call {
         let (requests, sent) = mpsc::unbounded::<Vec<u8>>();
         let body = Body::from_stream(sent.map(Ok::<_, Infallible>));
 
-        let (request_line, content_type) =
-            (format!("POST {method}"), (CONTENT_TYPE.as_str(), "application/grpc"));
+        let request_line = format!("POST {method}");
+        let content_type = (CONTENT_TYPE.as_str(), "application/grpc");
         let response = send(router, from, &request_line, &[content_type], body).await;
 
         // `Messages` decodes only requests, so wrap the response body in one.

@@ -121,7 +121,8 @@ pub(crate) async fn check_permissions(
     assert_eq!(rows.len(), operations, "each operation has a row");
 
     let ((node, users), (empty, empty_users)) = (with_users().await, with_users().await);
-    let (full, empty) = (router(&node), router(&empty));
+    let full = router(&node);
+    let empty = router(&empty);
     let mut failures = Vec::new();
 
     for (required, request) in &rows {

@@ -69,16 +69,19 @@ impl ConfigEntry {
     fn new(content: &Data, details: Option<&Data>, changed_ms: u64) -> ConfigEntry {
         let details: Parameters =
             details.and_then(|details| serde_json::from_slice(details).ok()).unwrap_or_default();
-        let (kind, key) = (text(&details, "type"), text(&details, "encryptedDataKey"));
+        let kind = text(&details, "type");
+        let key = text(&details, "encryptedDataKey");
         let kind = if kind.is_empty() { TEXT } else { &kind };
 
-        let (md5, lossy) = (md5_of(content), String::from_utf8_lossy(content));
+        let md5 = md5_of(content);
+        let lossy = String::from_utf8_lossy(content);
         let [json, kind_json, key_json] = [&*lossy, kind, &key].map(Value::from);
         let fields = format!(
             r#""content":{json},"md5":"{md5}","contentType":{kind_json},"encryptedDataKey":{key_json},"lastModified":{changed_ms},"beta":false"#
         );
 
-        let (kind, key) = (kind.to_owned(), key.into_owned());
+        let kind = kind.to_owned();
+        let key = key.into_owned();
         ConfigEntry { content: content.clone(), md5, kind, key, fields: fields.into() }
     }
 }
@@ -144,10 +147,12 @@ impl NacosServer {
 
         let znode = tree.readable(path, authority).map_err(unreadable)?;
         let content = content_of(znode).ok_or_else(|| unreadable(Code::NoNode))?;
-        let (stat, details) = (znode.stat(), tree.get(name.details()?.as_str()));
+        let stat = znode.stat();
+        let details = tree.get(name.details()?.as_str());
 
         let version = (stat.mzxid, details.map(|details| details.stat().mzxid));
-        let (key, cache) = ((hash(&path), hash(&version)), &self.0.entries);
+        let key = (hash(&path), hash(&version));
+        let cache = &self.0.entries;
         if let Some(entry) = cache.get(key) {
             return Ok(entry);
         }
@@ -218,7 +223,8 @@ impl NacosServer {
             return Err(Error::TooLarge { what: "the content, in bytes,", limit }.into());
         }
 
-        let (authority, path) = (&caller.authority, name.path.as_str());
+        let authority = &caller.authority;
+        let path = name.path.as_str();
         self.node().access().permit_at(SessionId::NONE, authority, path, Right::Write)?;
         // This node may not yet have the content that the client read, or the current details.
         self.node().read(Consistency::Linearizable, Zxid(0)).await?;
@@ -227,7 +233,8 @@ impl NacosServer {
         let attributes = attributes
             .filter(|attribute| !attribute.1.is_empty() && *attribute != ("type", TEXT.into()));
         let attributes: BTreeMap<&str, Cow<'_, str>> = map_of(attributes);
-        let (details, json) = (name.details()?, json!(attributes).to_string());
+        let details = name.details()?;
+        let json = json!(attributes).to_string();
 
         let plan = |tree: &Tree| {
             let current = tree.get(name.path.as_str()).filter(|_| !cas_md5.is_empty());
@@ -243,8 +250,8 @@ impl NacosServer {
                 Some(_) => vec![Op::Delete { path: details.clone(), version: None }],
                 None => tree.missing([&name.path]),
             };
-            let (data, version) =
-                (Data::new(content.as_bytes()), current.map(|znode| znode.stat().version));
+            let data = Data::new(content.as_bytes());
+            let version = current.map(|znode| znode.stat().version);
             ops.push(Op::SetData { path: name.path.clone(), data: Some(data), version });
             Ok(ops)
         };
@@ -262,7 +269,8 @@ impl NacosServer {
         params: &Parameters,
     ) -> Result<(), ServiceError> {
         check(params)?;
-        let (node, path) = (self.node(), name.path.as_str());
+        let node = self.node();
+        let path = name.path.as_str();
         node.access().permit_at(SessionId::NONE, &caller.authority, path, Right::Write)?;
         node.read(Consistency::Linearizable, Zxid(0)).await?;
 

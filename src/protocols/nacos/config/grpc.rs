@@ -32,7 +32,8 @@ impl NacosServer {
                 let empty = Parameters::new();
                 let attributes =
                     fields.get("additionMap").and_then(Value::as_object).unwrap_or(&empty);
-                let (content, cas_md5) = (text(fields, "content"), text(fields, "casMd5"));
+                let content = text(fields, "content");
+                let cas_md5 = text(fields, "casMd5");
                 let name = ConfigName::read(fields)?;
                 self.publish(caller, &name, (&content, &cas_md5), attributes).await?;
             }

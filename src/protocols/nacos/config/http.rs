@@ -39,7 +39,8 @@ impl NacosRequest<'_> {
                 if !self.header("betaIps").is_empty() {
                     return Err(refused("betaIps"));
                 }
-                let (name, content) = (ConfigName::read(fields)?, text(fields, "content"));
+                let name = ConfigName::read(fields)?;
+                let content = text(fields, "content");
                 server.publish(caller, &name, (&content, self.header("casMd5")), fields).await?;
                 Ok(json_answer(*version, "true"))
             }

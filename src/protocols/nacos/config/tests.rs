@@ -81,7 +81,8 @@ async fn only_one_of_two_concurrent_cas_publishes_succeeds() {
     let md5_of_1 = "c4ca4238a0b923820dcc509a6f75849b";
     assert_eq!(cas("1", "none").await, 200, "there is nothing to compare with");
 
-    let (path, data) = (path("/ns/dev/nacos/G/a"), Some(Data::new(b"2")));
+    let path = path("/ns/dev/nacos/G/a");
+    let data = Some(Data::new(b"2"));
     let concurrent_write = Op::SetData { path: path.clone(), data, version: None };
     fixture.node.before_next(SessionId::NONE, concurrent_write);
     assert_eq!(cas("3", md5_of_1).await, 409, "another client is faster");
@@ -219,7 +220,8 @@ async fn reading_needs_read_and_publishing_needs_write() {
 
     let node = Node::holding(tree).await;
     let server = NacosServer::new(node.clone(), CancellationToken::new());
-    let (name, none) = (ConfigName::new("", "G", "a").unwrap(), Parameters::new());
+    let name = ConfigName::new("", "G", "a").unwrap();
+    let none = Parameters::new();
 
     for (user, reads, writes) in [("bob", true, true), ("ann", true, false), ("eve", false, false)]
     {

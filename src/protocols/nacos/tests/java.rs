@@ -227,7 +227,8 @@ async fn node_without_a_cluster_rejects_clients() {
 async fn every_request_counts_as_a_heartbeat() {
     let test_server = Served::over(Node::in_memory().await);
     let mut client = connect(&test_server, "0.3").await;
-    let (server, start_ms) = (&test_server.server, test_server.server.now_ms());
+    let server = &test_server.server;
+    let start_ms = test_server.server.now_ms();
     while server.now_ms() == start_ms {
         tokio::task::yield_now().await;
     }

@@ -57,11 +57,10 @@ impl Bed {
         let form = fields.collect::<Vec<_>>().join("&");
 
         let headers = [("content-type", "application/x-www-form-urlencoded")];
-        let response = match request_line.starts_with("GET") {
-            true => {
-                send(&self.router, "127.0.0.1", &format!("{request_line}?{form}"), &[], "").await
-            }
-            false => send(&self.router, "127.0.0.1", request_line, &headers, form).await,
+        let response = if request_line.starts_with("GET") {
+            send(&self.router, "127.0.0.1", &format!("{request_line}?{form}"), &[], "").await
+        } else {
+            send(&self.router, "127.0.0.1", request_line, &headers, form).await
         };
         Got::whole(response).await
     }
@@ -505,7 +504,8 @@ async fn node_without_memory_for_large_messages_still_serves_small_ones() {
     let mut client = server.connect().await;
     client.introduce().await;
 
-    let (kind, messages) = ("ServiceQueryRequest", &server.server.0.messages);
+    let kind = "ServiceQueryRequest";
+    let messages = &server.server.0.messages;
     // Parsed objects take much more memory than their JSON text.
     let large = json!({"serviceName": "shop", "more": vec![json!({}); 100]});
 

@@ -133,7 +133,9 @@ fn trial(
     tombstones: &[ZnodePath],
 ) -> Deregistered {
     let Harm { emptied, harmed } = shown_harm(tree, &caller.authority, paths);
-    let (removed, tombstones, zxid) = (texts(paths), texts(tombstones), tree.zxid().0);
+    let removed = texts(paths);
+    let tombstones = texts(tombstones);
+    let zxid = tree.zxid().0;
     Deregistered {
         removed,
         tombstones,
@@ -284,7 +286,9 @@ async fn selected(
         response.session_closed = !ended.is_empty();
     }
 
-    let (target, reason, removed) = (&removal.wanted, &removal.reason, response.removed.len());
+    let target = &removal.wanted;
+    let reason = &removal.reason;
+    let removed = response.removed.len();
     tracing::info!(
         ?target,
         reason,

@@ -162,7 +162,8 @@ pub(crate) async fn drain_many(
     }
 
     let not_drained = |path: &ZnodePath, cause: ServiceError| {
-        let (path, message) = (path.to_string(), cause.into_message());
+        let path = path.to_string();
+        let message = cause.into_message();
         NotDrained { path, message }
     };
     let refused = denied.iter().map(|path| not_drained(path, not_permitted(&tree, &caller, path)));

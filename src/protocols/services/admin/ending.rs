@@ -60,7 +60,8 @@ pub(crate) async fn end_others(
     }))
     .await;
 
-    let (mut closed, mut zxid) = (Vec::new(), tree.zxid());
+    let mut closed = Vec::new();
+    let mut zxid = tree.zxid();
     for (session, outcome) in targets.into_iter().zip(outcomes) {
         let outcome = outcome?;
         zxid = zxid.max(outcome.zxid);

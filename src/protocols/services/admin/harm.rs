@@ -158,7 +158,8 @@ mod tests {
 
         let all_of_web = "web loses a, b, and has no other instance with traffic";
         let db = "red/db loses a, and has no other instance with traffic";
-        let (three_of_web, one_of_db) = (("web", 3), ("db", 1));
+        let three_of_web = ("web", 3);
+        let one_of_db = ("db", 1);
         for (at, expected, emptied) in [
             ("/services/web/providers/a", &["web loses a, and keeps 1"][..], &[][..]),
             ("/services/web/providers/idle", &[], &[]),

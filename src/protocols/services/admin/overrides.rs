@@ -197,7 +197,8 @@ pub(crate) async fn set_values(
 
     let mut expected: BTreeMap<String, Value> =
         map_of(merged.iter().map(|(key, value)| (pointer_to("/metadata", key), json!(value))));
-    let (set_by, reason) = (called(&caller.authority), "set by a client of the registry");
+    let set_by = called(&caller.authority);
+    let reason = "set by a client of the registry";
     let mut fields = json!({ "labels": merged, "reason": reason, "set_by": set_by });
     if let Some(weight) = weight {
         fields["weight"] = json!(weight);

@@ -50,7 +50,8 @@ pub(crate) fn remaining(
     }
 
     let problems: Vec<String> = others.iter().filter_map(|voter| voter.flaw()).collect();
-    let (left, majority) = (others.len() - problems.len(), voters.len() / 2 + 1);
+    let left = others.len() - problems.len();
+    let majority = voters.len() / 2 + 1;
     if left >= majority {
         return Ok(format!("{left} of {} voters remain", voters.len()));
     }

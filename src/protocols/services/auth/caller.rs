@@ -159,9 +159,10 @@ impl Caller {
     /// Returns the number that determines the wave in which the caller is notified. It is a hash of
     /// the session or address, so that it stays the same after a reconnect.
     pub(crate) fn turn(&self) -> u64 {
-        match self.session.is_none() {
-            true => turn_of(address_of(&self.authority).as_bytes()),
-            false => turn_of(&self.session.0.to_le_bytes()),
+        if self.session.is_none() {
+            turn_of(address_of(&self.authority).as_bytes())
+        } else {
+            turn_of(&self.session.0.to_le_bytes())
         }
     }
 

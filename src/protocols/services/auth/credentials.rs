@@ -205,7 +205,8 @@ impl Caller {
             return if is_required { Err(no_login()) } else { Ok(None) };
         };
 
-        let (issued, ttl_ms) = (node.access().new_token(), ttl_s * 1_000);
+        let issued = node.access().new_token();
+        let ttl_ms = ttl_s * 1_000;
         let expires_at_ms = node.wall_ms().saturating_add(ttl_ms);
         let path = ZnodePath::parse(&format!("{TOKENS}/{}", issued.id))?;
 

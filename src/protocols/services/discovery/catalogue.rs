@@ -99,7 +99,8 @@ impl<B: Projection> Catalogue<B> {
     /// Returns the services in the default namespace whose name equals `name`, ignoring case, and
     /// that the client can see in the service list.
     pub(crate) fn spelled_like(&self, authority: &[AclId], name: &str) -> Vec<Arc<str>> {
-        let (mut names, tree) = (self.with_names(|names| names.like(name)), self.0.node.local());
+        let mut names = self.with_names(|names| names.like(name));
+        let tree = self.0.node.local();
         names.retain(|name| is_listed::<B>(&tree, authority, "", name));
         names
     }
@@ -123,7 +124,8 @@ impl<B: Projection> Catalogue<B> {
     /// keep an old version of the tree in memory.
     fn begin(&self) {
         self.0.following.get_or_init(|| {
-            let (mut zxids, inner) = (self.0.node.watching().zxids(), Arc::downgrade(&self.0));
+            let mut zxids = self.0.node.watching().zxids();
+            let inner = Arc::downgrade(&self.0);
             let task = async move {
                 while zxids.next().await.is_some() {
                     let Some(catalogue) = inner.upgrade().map(Catalogue) else { return };
@@ -220,7 +222,8 @@ impl<B: Projection> Catalogue<B> {
         let index = ServiceIndex::new(tree, namespace, authority);
         let size = index.size.clone();
         let shared = Arc::new(tokio::sync::Mutex::new(index));
-        let (namespace, visibility) = (Arc::from(namespace), visibility.clone());
+        let namespace = Arc::from(namespace);
+        let visibility = visibility.clone();
         groups.push(ClientGroup { namespace, visibility, asked: now, size, seen: shared.clone() });
         shared
     }

@@ -468,7 +468,8 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(3);
         for step in 0..400 {
             let (place, data) = PLACES.choose(&mut rng).unwrap();
-            let (target, before) = (path(place), node.local());
+            let target = path(place);
+            let before = node.local();
             let op = match before.get(place).map(|znode| znode.stat().czxid) {
                 None => Op::Multi(before.put_ops(&target, Data::new(data.as_bytes()))),
                 Some(czxid) if rng.random_bool(0.3) => {

@@ -347,9 +347,10 @@ impl<B: Projection> ServiceIndex<B> {
     fn offer(&mut self, name: &Arc<str>, applications: &[String], is_provided: bool) {
         for application in applications {
             let interfaces = self.offers.entry(application.clone()).or_default();
-            match is_provided {
-                true => interfaces.insert(name.clone()),
-                false => interfaces.remove(name),
+            if is_provided {
+                interfaces.insert(name.clone())
+            } else {
+                interfaces.remove(name)
             };
             if interfaces.is_empty() {
                 self.offers.remove(application);
@@ -373,11 +374,13 @@ impl<B: Projection> ServiceEntry<B> {
 
     /// Returns the cached snapshot, building it if necessary.
     fn shared(&mut self, visibility: &Visibility) -> Arc<IndexedService<B>> {
-        let (zxid, revision) = (self.zxid, self.revision);
+        let zxid = self.zxid;
+        let revision = self.revision;
         let instances = &self.instances;
         let build = || {
             let instances = instances.values().cloned().collect();
-            let (visibility, answer) = (hash(&visibility), OnceCell::new());
+            let visibility = hash(&visibility);
+            let answer = OnceCell::new();
             Arc::new(IndexedService { zxid, revision, visibility, instances, answer })
         };
         self.shared.get_or_insert_with(build).clone()
@@ -396,7 +399,9 @@ impl RegisteredAddresses {
         paths: BTreeSet<ZnodePath>,
         choose: fn(Vec<Registered<'a>>) -> Vec<Registered<'a>>,
     ) -> Vec<(ZnodePath, Option<Registered<'a>>)> {
-        let (mut results, mut changed, mut loaded) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        let mut results = Vec::new();
+        let mut changed = BTreeSet::new();
+        let mut loaded = BTreeMap::new();
 
         // Update the address of each dirty registration.
         for path in paths {
@@ -523,9 +528,10 @@ fn admitted<'a>(
 ) -> Result<ServiceView<'a>, ServiceError> {
     let service = ServiceView::of(tree, authority, Selection::of(namespace, name))?;
     let mut lists = service.followed_lists().into_iter();
-    match lists.all(|path| is_admitted(tree, authority, path)) {
-        true => Ok(service),
-        false => Err(service.is_denied()),
+    if lists.all(|path| is_admitted(tree, authority, path)) {
+        Ok(service)
+    } else {
+        Err(service.is_denied())
     }
 }
 
@@ -602,7 +608,8 @@ pub(super) mod tests {
     #[test]
     fn incrementally_updated_index_equals_a_fresh_one() {
         let (mut tree, session) = with_session();
-        let (mut index, mut partial) = (new(&tree), ServiceIndex::new(&Tree::new(), "", &[]));
+        let mut index = new(&tree);
+        let mut partial = ServiceIndex::new(&Tree::new(), "", &[]);
         let mut rng = StdRng::seed_from_u64(3);
 
         for step in 0..600 {
@@ -611,7 +618,8 @@ pub(super) mod tests {
             match tree.get(place).map(|znode| znode.stat().czxid) {
                 None => put(&mut tree, session, place, data),
                 Some(czxid) if rng.random_bool(0.3) => {
-                    let (works, term) = (rng.random(), 1);
+                    let works = rng.random();
+                    let term = 1;
                     apply(&mut tree, session, Op::SetHealth { path: target, czxid, works, term });
                 }
                 Some(_) => {

@@ -42,7 +42,9 @@ pub(crate) fn page<'a>(
     let is_visible_service = |lists| view::is_service(tree, lists) && is_shown(lists);
     let mut candidates = named.filter(|(_, lists)| is_visible_service(*lists)).peekable();
 
-    let (mut services, mut examined, mut last) = (Vec::new(), 0, None);
+    let mut services = Vec::new();
+    let mut examined = 0;
+    let mut last = None;
     while services.len() < limit && examined < ENTRIES_EXAMINED_MAX {
         let Some((name, lists)) = candidates.next() else { break };
         last = Some(name);

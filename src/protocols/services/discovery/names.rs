@@ -28,9 +28,10 @@ impl Names {
             }
 
             let spellings = self.all.entry(key(name)).or_default();
-            match services.lists(namespace, name).is_empty() {
-                true => spellings.remove(name),
-                false => spellings.insert(Arc::from(name)),
+            if services.lists(namespace, name).is_empty() {
+                spellings.remove(name)
+            } else {
+                spellings.insert(Arc::from(name))
             };
             if spellings.is_empty() {
                 self.all.remove(&key(name));
@@ -62,7 +63,8 @@ mod tests {
 
     #[test]
     fn names_are_found_ignoring_case_and_by_suffix() {
-        let (mut tree, mut names) = (Tree::new(), Names::default());
+        let mut tree = Tree::new();
+        let mut names = Names::default();
         for name in ["Web", "web", "db.Shop.eu"] {
             put(&mut tree, SessionId::NONE, &format!("/services/{name}/providers/a"), "{}");
             names.follow(tree.services());

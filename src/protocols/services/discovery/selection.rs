@@ -30,7 +30,8 @@ pub(crate) struct Selection {
 impl Selection {
     /// Creates a selection of all instances of a service.
     pub(crate) fn of(namespace: &str, service: &str) -> Selection {
-        let (namespace, service) = (namespace.to_owned(), service.to_owned());
+        let namespace = namespace.to_owned();
+        let service = service.to_owned();
         Selection { namespace, service, ..Selection::default() }
     }
 

@@ -165,7 +165,8 @@ impl<'a> ServiceView<'a> {
     /// Returns the zxid of the service's last change, and its checksum. Only instance lists count
     /// if `instances_only` is set. Runs in O(lists).
     pub(crate) fn state(&self, instances_only: bool) -> (Zxid, u64) {
-        let (mut revision, mut checksum) = (Zxid(0), 0_u64);
+        let mut revision = Zxid(0);
+        let mut checksum = 0_u64;
         for (path, list) in &self.lists {
             // A mapping has no entries, but its data determines which applications provide the
             // service.
@@ -266,7 +267,8 @@ impl<'a> ServiceView<'a> {
     /// revision lists its services. During a rollout, only some instances of an application may
     /// provide an interface.
     fn check_offer(&self, list: &List<'_>, instance: &Instance) -> Result<(), String> {
-        let (application, service) = (&*list.service, self.selection.service.as_str());
+        let application = &*list.service;
+        let service = self.selection.service.as_str();
         let Some(revision) = instance.metadata_revision.as_deref() else { return Ok(()) };
         if application == service || !is_of_application(instance) {
             return Ok(());
@@ -517,7 +519,9 @@ fn count<'a>(
     authority: &[AclId],
     lists: impl IntoIterator<Item = (&'a ZnodePath, List<'a>)>,
 ) -> (usize, usize, BTreeSet<&'a str>) {
-    let (mut instances, mut consumers, mut layouts) = (0, 0, BTreeSet::new());
+    let mut instances = 0;
+    let mut consumers = 0;
+    let mut layouts = BTreeSet::new();
     for (path, list) in lists {
         let Some(state) = tree.services().list(path.as_str()) else { continue };
         if state.entries == 0 || tree.readable(path.as_str(), authority).is_err() {

@@ -213,7 +213,8 @@ impl<'a> Fleet<'a> {
         reader: &OverviewReader<'_>,
         lists: &mut BTreeMap<Cow<'a, str>, usize>,
     ) {
-        let (tree, authority) = (self.tree, self.authority);
+        let tree = self.tree;
+        let authority = self.authority;
         if !view::is_service(tree, service_lists) || !view::is_shown(tree, authority, service_lists)
         {
             return;
@@ -308,8 +309,8 @@ impl<'a> Fleet<'a> {
         let list = path.parent()?;
         let is_gone = self.tree.readable(list.as_str(), self.authority).err() == Some(Code::NoNode);
         let place = self.tree.layouts().list_at(list.as_str())?;
-        let (namespace, name) =
-            (Cow::from(place.namespace.to_owned()), Cow::from(place.service.into_owned()));
+        let namespace = Cow::from(place.namespace.to_owned());
+        let name = Cow::from(place.service.into_owned());
 
         // The service may still have another list.
         let has_other_list = self.tree.services().lists(&namespace, &name).iter().next().is_some();

@@ -87,7 +87,8 @@ impl Fleet<'_> {
             // The problems that bridged the gap may have been resolved since. Both still belong
             // together if a recorded incident spans them.
             let is_recorded = || {
-                let (kind, both_ms) = (a.kind(), (b.at_ms, a.at_ms));
+                let kind = a.kind();
+                let both_ms = (b.at_ms, a.at_ms);
                 records.iter().any(|(id, record)| record.has(id, &kind, both_ms, PAUSE_MS_MAX))
             };
             a.origin() == b.origin()
@@ -110,8 +111,10 @@ impl Fleet<'_> {
         problems: &[&InstanceProblem],
         records: &BTreeMap<String, IncidentNote>,
     ) -> Incident {
-        let (mut services, mut hosts) = (BTreeMap::new(), BTreeMap::new());
-        let (mut networks, mut down) = (BTreeMap::new(), BTreeSet::new());
+        let mut services = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
+        let mut networks = BTreeMap::new();
+        let mut down = BTreeSet::new();
         for problem in problems {
             *services.entry(problem.service).or_default() += 1;
             if self.takes_down(problem) {
@@ -135,8 +138,10 @@ impl Fleet<'_> {
 
         // Reuse the ID of a recorded incident, so that it stays stable when the earliest problems
         // are resolved.
-        let (first, last) = (problems[0], problems[problems.len() - 1]);
-        let (kind, times_ms) = (first.kind(), (first.at_ms, last.at_ms));
+        let first = problems[0];
+        let last = problems[problems.len() - 1];
+        let kind = first.kind();
+        let times_ms = (first.at_ms, last.at_ms);
         let record =
             records.iter().find(|(id, record)| record.has(id, &kind, times_ms, PAUSE_MS_MAX));
         let id = record.map_or_else(|| format!("{}-{kind}", first.at_ms), |(id, _)| id.clone());

@@ -79,7 +79,8 @@ mod tests {
     #[tokio::test]
     async fn service_has_an_outage_while_its_dead_instances_are_held() {
         let (tree, session) = with_session();
-        let (mut tree, instance_path) = (tree.with_all_features(), "/services/web/providers/a");
+        let mut tree = tree.with_all_features();
+        let instance_path = "/services/web/providers/a";
         put(&mut tree, session, instance_path, r#"{"host":"10.0.0.1","port":80}"#);
         let instances =
             vec![(path(instance_path), tree.get(instance_path).unwrap().stat().czxid, None)];

@@ -53,7 +53,8 @@ impl ServiceOverview {
             let is_failed = main.instance.status == OUT
                 && main.health.0 == Health::Healthy
                 && main.status_by != StatusSource::Operator;
-            let (instance, health) = (main.instance, main.health.0);
+            let instance = main.instance;
+            let health = main.health.0;
             let wants_traffic = instance.wants_traffic();
             let is_out = [STATUS_DEFAULT, OUT].contains(&&*instance.status);
             overview.failed += u64::from(is_failed);

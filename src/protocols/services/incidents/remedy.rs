@@ -203,7 +203,8 @@ impl Fleet<'_> {
     /// Suggests retiring the service at `index`, which has no instances.
     fn retire(&self, index: usize) -> IncidentAction {
         let service = &self.services[index];
-        let (name, namespace) = (&*service.name, &*service.namespace);
+        let name = &*service.name;
+        let namespace = &*service.namespace;
         let options = match namespace {
             "" => String::new(),
             namespace => format!(" --namespace {}", quoted(namespace)),

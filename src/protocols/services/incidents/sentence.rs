@@ -78,9 +78,10 @@ fn describe_span(span_ms: u64) -> String {
 fn common(incident: &Incident) -> String {
     let Incident { shared, hosts, networks, instances, .. } = incident;
     let labels: Vec<String> = shared.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    let labels = match labels.is_empty() {
-        true => String::new(),
-        false => format!(", all with {}", labels.join(" and ")),
+    let labels = if labels.is_empty() {
+        String::new()
+    } else {
+        format!(", all with {}", labels.join(" and "))
     };
 
     let place = match (&hosts[..], &networks[..]) {

@@ -209,7 +209,8 @@ async fn note_own_values(
         // Retry, because the leader may be changing the effect record concurrently.
         for _ in 0..NOTE_ATTEMPTS {
             let (_, Some(update)) = node.local().with_patches(path, data) else { break };
-            let (session, authority) = (caller.session, &caller.authority);
+            let session = caller.session;
+            let authority = &caller.authority;
             node.access().permit_at(session, authority, path.as_str(), Right::Register)?;
             // The registry writes the record itself, so the client needs no permission on it.
             node.submit(Txn::new(SessionId::NONE, vec![superuser()], update)).await?;
@@ -319,12 +320,11 @@ pub(crate) async fn deregister(
     path: ZnodePath,
     force: bool,
 ) -> Result<Zxid, ServiceError> {
-    let op = match force {
-        true => Op::Delete { path: path.clone(), version: None },
-        false => {
-            caller.need_session()?;
-            Op::DeleteOwn { path: path.clone() }
-        }
+    let op = if force {
+        Op::Delete { path: path.clone(), version: None }
+    } else {
+        caller.need_session()?;
+        Op::DeleteOwn { path: path.clone() }
     };
 
     let outcome = node.submit(caller.request(0, op)).await?;
@@ -540,7 +540,8 @@ mod tests {
             let mut caller = Caller { session, ..nobody() };
 
             if is_changed {
-                let (service, id) = (Some("web".to_owned()), Some("a".to_owned()));
+                let service = Some("web".to_owned());
+                let id = Some("a".to_owned());
                 let host = "10.0.0.7".to_owned();
                 let wanted =
                     Registration { service, id, host, port: 81, ..Registration::default() };

@@ -30,7 +30,8 @@ const ATTEMPTS: usize = 4;
 
 /// Checks that the caller has the `register` permission on `path`.
 fn permit(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
-    let (authority, path) = (&caller.authority, path.as_str());
+    let authority = &caller.authority;
+    let path = path.as_str();
     Ok(node.access().permit_at(SessionId::NONE, authority, path, Right::Register)?)
 }
 
@@ -50,7 +51,8 @@ fn permit_status(
         return Ok(());
     }
 
-    let (authority, target) = (&caller.authority, path.as_str());
+    let authority = &caller.authority;
+    let target = path.as_str();
     let steering = node.access().permit_at(SessionId::NONE, authority, target, Right::Steer);
     match (registering, steering.map_err(ServiceError::from)) {
         (Err(register_err), Err(steer_err)) => {
@@ -182,8 +184,8 @@ pub(crate) async fn change_checks(
     }
 
     // The session timeout depends on the checks' TTLs, so it may have to change as well.
-    let (tree, timeout_ms) =
-        (node.local(), node.sessions().negotiate_timeout_ms(checked.timeout_ms()));
+    let tree = node.local();
+    let timeout_ms = node.sessions().negotiate_timeout_ms(checked.timeout_ms());
     if let Some(session) = tree.own_session(path.as_str())
         && tree.session(session).is_some_and(|record| record.timeout_ms() != timeout_ms)
     {

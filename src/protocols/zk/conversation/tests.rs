@@ -171,7 +171,8 @@ async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
 async fn superuser_password_is_queued_even_if_authentication_is_not_required() {
     for (auth, waits) in [("super:a guess", true), ("super:test", true), ("ann:a guess", false)] {
         let mut conversation = conversation().await;
-        let (scheme, auth) = ("digest".to_owned(), Some(Data::new(auth.as_bytes())));
+        let scheme = "digest".to_owned();
+        let auth = Some(Data::new(auth.as_bytes()));
         take(&mut conversation, &Request::Auth(Auth { kind: 0, scheme, auth }));
         assert_eq!(conversation.advance(0), Ok(()));
         assert_eq!(conversation.errand().is_some(), waits);

@@ -256,8 +256,10 @@ impl<'a> NodeAccess<'a> {
 
         // Read the user's zxid before its passwords, so that a cached result never outlives a
         // change to the user.
-        let (user_zxid, stored) = (user_zxid(), self.passwords_of(&source.name));
-        let (password, memory) = (password.to_owned(), memory.clone());
+        let user_zxid = user_zxid();
+        let stored = self.passwords_of(&source.name);
+        let password = password.to_owned();
+        let memory = memory.clone();
         let clock = self.node.inner.applier.clock.clone();
 
         // The closure owns the guards and runs to completion even if the client disconnects.
@@ -432,7 +434,8 @@ impl<'a> NodeAccess<'a> {
     pub fn new_token(self) -> NewToken {
         let mut id = [0; 8];
         rand::rng().fill_bytes(&mut id);
-        let (id, secret) = (hex(&id), new_secret() + &new_secret());
+        let id = hex(&id);
+        let secret = new_secret() + &new_secret();
         let token = format!("{TOKEN_PREFIX}{id}_{secret}");
         NewToken { token, hash: token_hash(&secret), id }
     }

@@ -72,7 +72,8 @@ impl Queue {
         let mut waiting = self.waiting.lock();
         let Waiting { places: slots, addresses } = &mut *waiting;
 
-        let (address, is_new) = (addresses.get(&source.address), !slots.contains_key(&key));
+        let address = addresses.get(&source.address);
+        let is_new = !slots.contains_key(&key);
         if address.is_some_and(|address| address.clients >= LOGINS_CLIENTS_PER_ADDRESS_MAX) {
             return None;
         }
@@ -92,7 +93,8 @@ impl Queue {
         address.places += usize::from(is_new);
         let slot = slots.entry(key.clone()).or_default();
         slot.clients += 1;
-        let (same, address) = (slot.line.clone(), address.line.clone());
+        let same = slot.line.clone();
+        let address = address.line.clone();
         Some(QueueSlot { queue: self.clone(), key, same, address })
     }
 

@@ -74,7 +74,8 @@ async fn ten_thousand_clients_of_one_user_cost_one_hash() {
     let logins = (0..10_000).map(|number| {
         // Half of the clients share one address.
         let address = if number % 2 == 0 { 0 } else { number };
-        let (node, peer) = (node.clone(), format!("10.0.{}.{}", address / 250, address % 250));
+        let node = node.clone();
+        let peer = format!("10.0.{}.{}", address / 250, address % 250);
         tokio::spawn(async move { node.access().log_in(&peer, "ann", PASSWORD).await })
     });
 

@@ -85,8 +85,8 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let (mut paced, mut plain) =
-            (ChannelTable::new(Bounds::default()), ChannelTable::new(Bounds::default()));
+        let mut paced = ChannelTable::new(Bounds::default());
+        let mut plain = ChannelTable::new(Bounds::default());
         let open = |channels: &mut ChannelTable, waker: &Arc<Notify>, index: usize| {
             channels.open(owner(1, 1, index as u64), Arc::from([]), waker.clone()).unwrap()
         };
@@ -111,7 +111,8 @@ impl World {
                 assert!(self.look(index, true), "its notices precede the state that it reads");
                 let client = &self.clients[index];
                 assert_eq!(Vec::from(client.inbox.notices.clone()), client.expected);
-                let (id, path) = (client.id.unwrap(), ZnodePath::parse(PATHS[path_index]).unwrap());
+                let id = client.id.unwrap();
+                let path = ZnodePath::parse(PATHS[path_index]).unwrap();
                 self.paced.watches.add(id, &path, mode).unwrap();
                 self.plain.watches.add(id, &path, mode).unwrap();
             }
@@ -168,7 +169,8 @@ impl World {
 
         self.plain.take_ringing();
         for client in &mut self.clients {
-            let (id, mut inbox) = (client.id.unwrap(), Inbox::default());
+            let id = client.id.unwrap();
+            let mut inbox = Inbox::default();
             self.plain.look(id, &mut inbox);
             assert!(
                 self.plain.take(id, false, Moment::default, &mut inbox),

@@ -51,7 +51,8 @@ pub(super) fn probed<'a>(
     let instances = lists.filter_map(move |list| tree.get(list.as_str()));
     let instances = instances.flat_map(|list| list.children());
     let instances = instances.filter_map(move |path| {
-        let (service, znode) = (record(tree, path)?, tree.get(path.as_str())?);
+        let service = record(tree, path)?;
+        let znode = tree.get(path.as_str())?;
         let client = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
         Some((path, (znode.stat().czxid, client), service.checks))
     });
@@ -174,7 +175,8 @@ pub(super) fn take_result(
 impl NodeInstances<'_> {
     /// Marks an instance as healthy again, because its provider has resumed reporting.
     pub async fn note_recovery(self, path: &ZnodePath, czxid: Zxid) -> Result<(), Error> {
-        let (root, term) = (self.node.local(), self.node.leadership().term);
+        let root = self.node.local();
+        let term = self.node.leadership().term;
         let op = match root.health(path, czxid).0 {
             Health::Gone => {
                 let owner = root.get(path.as_str()).and_then(|znode| znode.ephemeral_owner());

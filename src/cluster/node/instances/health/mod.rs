@@ -359,10 +359,8 @@ impl NodeInstances<'_> {
     /// Determines which addresses this node may probe. Returns `None` if probing is disabled.
     async fn reach(self) -> Option<Reach> {
         let prober = self.node.inner.instances.prober.clone()?;
-        let members = match prober.asks_clients() {
-            true => Some(self.addresses_of_members().await),
-            false => None,
-        };
+        let members =
+            if prober.asks_clients() { Some(self.addresses_of_members().await) } else { None };
         Some(Reach { prober, members })
     }
 
@@ -412,7 +410,8 @@ pub(crate) async fn run(node: Node) {
 
     loop {
         let now_ms = clock.now_ms();
-        let (root, term) = (node.local(), confirmed_term(&node));
+        let root = node.local();
+        let term = confirmed_term(&node);
         if term != checker.term {
             (probes, scanning, liveness_probes) = Default::default();
             checker.lead(&root, term, now_ms);

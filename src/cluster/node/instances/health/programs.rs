@@ -335,7 +335,8 @@ impl Programs {
         }
         self.agenda.insert((next_ms, path.clone()));
 
-        let (next_ms, pause_ms) = (Some(next_ms), RETRY_MS_MIN / 2);
+        let next_ms = Some(next_ms);
+        let pause_ms = RETRY_MS_MIN / 2;
         let state = ProgramState { program, next_ms, pause_ms, ..Default::default() };
         self.known.insert(path, state);
     }
@@ -515,7 +516,9 @@ mod tests {
             let at = SocketAddr::new(HOST, port);
             let probe = Probe::Tcp { addr: at.to_string() };
             let targets = vec![ProbeTarget { at, probe, http: None, tls: None, within: PATIENCE }];
-            let (czxid, session, host) = (Zxid(7), SessionId(1), Some(HOST));
+            let czxid = Zxid(7);
+            let session = SessionId(1);
+            let host = Some(HOST);
             Program { czxid, session, host, targets, is_governed: false }
         };
 

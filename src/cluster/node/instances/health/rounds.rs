@@ -213,8 +213,8 @@ mod tests {
 
     #[test]
     fn first_result_is_recorded_immediately_and_a_new_message_later() {
-        let (mut schedule, check) =
-            (ProbeSchedule::default(), (path("/a"), Some("tcp".to_owned())));
+        let mut schedule = ProbeSchedule::default();
+        let check = (path("/a"), Some("tcp".to_owned()));
         let rounds = Rounds { interval_ms: 1_000, rise: 1, fall: 1 };
         schedule.follow(BTreeMap::from([(check, Asking { rounds, ..asking(7) })]), 0);
         let mut probe = |now_ms, before: Option<&str>, message: &str| {

@@ -158,7 +158,8 @@ fn instance_with_a_ttl_check_is_neither_probed_nor_dropped() {
 fn checks_written_through_another_protocol_have_the_same_limits() {
     let (mut tree, session) = with_session();
     for interval_ms in [0, u64::MAX] {
-        let (id, probe) = (interval_ms.to_string(), Some("tcp://10.0.0.7:80".to_owned()));
+        let id = interval_ms.to_string();
+        let probe = Some("tcp://10.0.0.7:80".to_owned());
         let timeout_ms = u64::MAX;
         let check = HealthCheck { id, probe, interval_ms, timeout_ms, ..HealthCheck::default() };
         consul_instance(&mut tree, session, check);
@@ -173,7 +174,8 @@ fn checks_written_through_another_protocol_have_the_same_limits() {
 fn checks_of_consul_clients_come_before_instances_that_policies_select() {
     let mut tree = with_instances(&["/a"], 2);
     policy(&mut tree, "all", "/a", ALWAYS);
-    let (id, probe) = ("tcp".to_owned(), Some("tcp://10.0.0.7:80".to_owned()));
+    let id = "tcp".to_owned();
+    let probe = Some("tcp://10.0.0.7:80".to_owned());
     let check = HealthCheck { id, probe, ..HealthCheck::default() };
     let checked = consul_instance(&mut tree, SessionId::NONE, check);
 
@@ -241,8 +243,10 @@ async fn instance_is_removed_after_its_check_has_failed_long_enough() {
         node.done(SessionId::NONE, create(at, "")).await;
     }
 
-    let (path, data) = (path(&at), Some(Data::new(data.as_bytes())));
-    let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
+    let path = path(&at);
+    let data = Some(Data::new(data.as_bytes()));
+    let parent = path.parent().unwrap();
+    let name = path.name().to_owned();
     let mode = CreateMode::Ephemeral;
     node.done(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
 

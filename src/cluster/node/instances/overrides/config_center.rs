@@ -119,7 +119,8 @@ fn rules_of(tree: &Tree, configurators: Vec<&ZnodePath>) -> BTreeMap<ZnodePath, 
         let Some(interface) = path.parent().and_then(|list| list.parent()) else { continue };
         let claim = Layouts::default().read_claim(path.as_str(), None);
         let label = |key: &str| claim.labels.get(key).map(String::as_str).unwrap_or_default();
-        let (group, version) = (label("group"), label("version"));
+        let group = label("group");
+        let version = label("version");
         let name = percent_decode_str(interface.name()).decode_utf8_lossy();
 
         let is_for_all = group == ANY;

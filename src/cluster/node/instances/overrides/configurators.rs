@@ -40,9 +40,13 @@ impl RuleTarget {
     /// Yields a target for each address in `claimed` that has a port.
     fn of(list: &str, claimed: &Claim) -> impl Iterator<Item = RuleTarget> {
         let label = |key: &str| claimed.labels.get(key).cloned();
-        let (list, group, version) = (list.to_owned(), label("group"), label("version"));
+        let list = list.to_owned();
+        let group = label("group");
+        let version = label("version");
         claimed.addresses.iter().filter_map(move |(host, port)| {
-            let (list, group, version) = (list.clone(), group.clone(), version.clone());
+            let list = list.clone();
+            let group = group.clone();
+            let version = version.clone();
             Some(RuleTarget { list, host: host.clone(), port: (*port)?, group, version })
         })
     }

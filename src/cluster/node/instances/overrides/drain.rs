@@ -157,7 +157,8 @@ impl NodeInstances<'_> {
     pub(crate) fn progress_here(self, draining: &Draining) -> Option<(u64, u64)> {
         let mut subscribers = self.node.inner.applier.subscribers.lock();
         let subscribers = &mut *subscribers;
-        let (hub, channels) = (&subscribers.hub, &subscribers.channels);
+        let hub = &subscribers.hub;
+        let channels = &subscribers.channels;
         subscribers.drains.progress(&draining.path, draining.czxid, hub, channels)
     }
 }
@@ -211,9 +212,10 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     let path = &leaving.path;
 
     // Do not reveal whether the znode exists to a client without permission.
-    let missing_code = match tree.may(&leaving.authority, path.as_str(), Right::Steer) {
-        true => Code::NoNode,
-        false => Code::NoAuth,
+    let missing_code = if tree.may(&leaving.authority, path.as_str(), Right::Steer) {
+        Code::NoNode
+    } else {
+        Code::NoAuth
     };
     let znode = tree.get(path.as_str()).ok_or(missing_code)?;
 
@@ -241,7 +243,8 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     };
 
     let mut ops = vec![Op::Check { path: path.clone(), version: Some(znode.stat().version) }];
-    let (data, mode) = (Data::new(&drain.to_data()), CreateMode::Ttl(leaving.deadline_ms));
+    let data = Data::new(&drain.to_data());
+    let mode = CreateMode::Ttl(leaving.deadline_ms);
     // Replace an earlier drain that was recorded under another path, since its deadline no longer
     // applies.
     let earlier = drain_of(tree, path).map(|(earlier, _)| earlier).filter(|other| *other != record);

@@ -248,7 +248,8 @@ pub(crate) fn of_drain(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<V
             if policy.pattern.matches(path.as_str())
                 && overrides.target.selects(path.as_str(), &claimed)
             {
-                let (claimed, by) = (claimed.clone(), (name, set_at(tree, name)));
+                let claimed = claimed.clone();
+                let by = (name, set_at(tree, name));
                 wanted.add(tree, &Selected { path, znode, claimed, overrides, by }, false);
             }
         }

@@ -60,19 +60,23 @@ impl PlanningPace {
 /// Reconciles the tree with the overrides. Acts only while this node is the leader and has a
 /// quorum, and only after the tree has changed.
 pub(crate) async fn run(node: Node) {
-    let (mut planned_zxid, mut observed) = (Zxid(0), BTreeSet::new());
-    let (clock, mut pause) = (node.inner.applier.clock.clone(), EFFECTS_INTERVAL);
+    let mut planned_zxid = Zxid(0);
+    let mut observed = BTreeSet::new();
+    let clock = node.inner.applier.clock.clone();
+    let mut pause = EFFECTS_INTERVAL;
     let mut pace = PlanningPace::default();
 
     loop {
         tokio::time::sleep(pause).await;
         pause = EFFECTS_INTERVAL;
-        let (term, root) = (confirmed_term(&node), node.local());
+        let term = confirmed_term(&node);
+        let root = node.local();
         if term.is_none() || root.zxid() == planned_zxid || !effects::is_needed(&root) {
             continue;
         }
 
-        let (tree, started_us) = (root.clone(), clock.now_micros());
+        let tree = root.clone();
+        let started_us = clock.now_micros();
         let planning = blocking::run(move || {
             let ops = effects::plan(&tree).into_iter().chain(config_center::plan(&tree));
             (effects::observed(&tree), ops.collect::<Vec<_>>())

@@ -38,7 +38,8 @@ struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     fn new(tree: &'a Tree, mode: Mode) -> Candidates<'a> {
-        let (all, mut index) = (overrides(tree, mode), tree.policies().clone());
+        let all = overrides(tree, mode);
+        let mut index = tree.policies().clone();
         let (mut single, mut others) = (HashMap::<_, Vec<usize>>::new(), HashMap::new());
 
         for (rank, (name, _, overrides)) in all.iter().enumerate() {
@@ -95,7 +96,8 @@ pub(super) fn selected(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
                 && (is_confirmed || policy.pattern.names_folder())
                 && overrides.target.selects(path.as_str(), &claimed)
             {
-                let (claimed, by) = (claimed.clone(), (name, set_at(tree, name)));
+                let claimed = claimed.clone();
+                let by = (name, set_at(tree, name));
                 found.push((rank, Selected { path, znode, claimed, overrides, by }));
             }
         }
@@ -165,7 +167,8 @@ mod tests {
         for n in 1..=INSTANCES {
             let data = json!({"host": "10.0.0.7", "port": n}).to_string();
             put(&mut tree, session, &format!("/services/web/providers/{n}"), &data);
-            let (pattern, instance) = ("/services/web/**", format!("10.0.0.7:{n}"));
+            let pattern = "/services/web/**";
+            let instance = format!("10.0.0.7:{n}");
             let policy = json!({"set_by": "a", "reason": "b", "pattern": pattern, "instance": instance, "weight": n});
             put(
                 &mut tree,

@@ -55,7 +55,8 @@ fn written(path: PathBuf) -> Vec<String> {
 
 #[test]
 fn line_names_the_client_without_its_secrets() {
-    let (audit, mut fixture) = (audit(7, None), Bed::new());
+    let audit = audit(7, None);
+    let mut fixture = Bed::new();
     fixture.apply(
         &[&audit],
         Op::Multi(vec![create("/roost", ""), create("/roost/a", "{\"reason\":\"r\"}")]),
@@ -72,7 +73,8 @@ fn line_names_the_client_without_its_secrets() {
 
 #[test]
 fn line_for_a_user_or_grant_omits_secrets() {
-    let (audit, mut fixture) = (audit(7, None), Bed::new());
+    let audit = audit(7, None);
+    let mut fixture = Bed::new();
     let parents = ["/roost", "/roost/access", "/roost/access/users", "/roost/access/grants"];
     fixture.apply(&[], Op::Multi(parents.map(|path| create(path, "")).into()));
 
@@ -161,7 +163,8 @@ fn deregistration_names_the_client_even_if_it_may_be_the_provider() {
     let (mut tree, session) = with_session();
     let instance = "/services/web/providers/a";
     put(&mut tree, session, instance, r#"{"host":"10.0.0.1","port":1}"#);
-    let (audit, mut fixture) = (audit(7, None), Bed { tree, seq: 0 });
+    let audit = audit(7, None);
+    let mut fixture = Bed { tree, seq: 0 };
 
     // This is how Eureka, Consul and Nacos clients deregister.
     fixture.apply(&[&audit], Op::CloseSession { session, unless_moved_from: None });
@@ -186,11 +189,13 @@ fn replaying_the_log_continues_the_file_without_duplicates() {
 
     // Each start replays all earlier transactions, and adds a new one with two lines.
     for starts in 1..=3 {
-        let (audit, mut fixture) = (open(), Bed::new());
+        let audit = open();
+        let mut fixture = Bed::new();
         audit.restored(Zxid(0), 0);
         fixture.apply(&[&audit, &in_memory], create("/roost", ""));
         for round in 0..starts {
-            let (a, b) = (format!("/roost/a{round}"), format!("/roost/b{round}"));
+            let a = format!("/roost/a{round}");
+            let b = format!("/roost/b{round}");
             fixture.apply(&[&audit], Op::Multi(vec![create(&a, ""), create(&b, "")]));
             if round + 1 == starts {
                 expected.extend([a, b]);
@@ -214,7 +219,8 @@ fn lines_of_an_earlier_cluster_do_not_suppress_those_of_a_new_one() {
     let dir = tempfile::tempdir().unwrap();
     let run = |cluster, changes: u64| {
         let file = Writer::start(file(dir.path(), 1 << 20)).unwrap();
-        let (audit, mut fixture) = (audit(cluster, Some(file)), Bed::new());
+        let audit = audit(cluster, Some(file));
+        let mut fixture = Bed::new();
         fixture.apply(&[&audit], create("/roost", ""));
         for change in 0..changes {
             fixture.apply(&[&audit], create(&format!("/roost/{cluster}-{change}"), ""));

@@ -303,7 +303,8 @@ fn split_into_batches(znodes: &[DeletedZnode]) -> Vec<&[DeletedZnode]> {
 
 /// Returns the ops that create the missing znodes and their missing parents, with their counters.
 fn create_ops(tree: &Tree, znodes: &[DeletedZnode], counters: &Counters) -> Vec<Op> {
-    let (mut ops, mut created) = (Vec::new(), BTreeSet::new());
+    let mut ops = Vec::new();
+    let mut created = BTreeSet::new();
     for znode in znodes.iter().filter(|znode| is_missing(tree, znode)) {
         if tree.get(znode.path.as_str()).is_some() {
             ops.push(Op::Delete { path: znode.path.clone(), version: None });

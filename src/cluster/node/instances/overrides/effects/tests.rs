@@ -105,7 +105,8 @@ fn dubbo_override_has_a_configurator_until_it_is_removed() {
 /// path of the record.
 fn drain(tree: &mut Tree, session: SessionId, instance: &str) -> ZnodePath {
     let instance = path(instance);
-    let (set_by, reason) = ("a".to_owned(), "b".to_owned());
+    let set_by = "a".to_owned();
+    let reason = "b".to_owned();
     let czxid = tree.get(instance.as_str()).unwrap().stat().czxid.0;
     let drain = Drain {
         czxid,
@@ -341,7 +342,8 @@ fn only_the_override_with_precedence_sets_a_dubbo_parameter() {
 
     // A drain takes precedence over all overrides from the start.
     let czxid = tree.get(&provider).unwrap().stat().czxid.0;
-    let (set_by, reason) = ("a".to_owned(), "b".to_owned());
+    let set_by = "a".to_owned();
+    let reason = "b".to_owned();
     let drain = Drain {
         czxid,
         session: String::new(),
