@@ -65,7 +65,7 @@ struct Step {
     passed_ms: u64,
     node: u64,
     /// How the transaction's sequence number relates to the expected one.
-    turn: Turn,
+    turn: Sequence,
     /// 0 for no session, [`STALE_SESSION`] for a session that may have ended, and otherwise an
     /// index into the live sessions.
     session: u64,
@@ -77,10 +77,10 @@ struct Step {
 }
 
 /// See [`Step::session`].
-const LOST: u64 = 99;
+const STALE_SESSION: u64 = 99;
 
 #[derive(Clone, Copy, Debug)]
-enum Turn {
+enum Sequence {
     Next,
     Again,
     TooEarly,
@@ -93,19 +93,19 @@ impl Step {
     fn resolve(self, tree: &Tree, opened: &[SessionId]) -> Txn {
         let live: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
         let resolve = |n: SessionId| match n.0 {
-            LOST => opened.first().copied().unwrap_or(SessionId(LOST)),
+            STALE_SESSION => opened.first().copied().unwrap_or(SessionId(STALE_SESSION)),
             n if n == 0 || live.is_empty() => SessionId::NONE,
             n => live[n as usize % live.len()],
         };
 
         let (incarnation, seq) = tree.origin_last(self.node).unwrap_or((1, 0));
         let (incarnation, seq) = match self.turn {
-            Turn::Next => (incarnation, seq + 1),
-            Turn::Again => (incarnation, seq),
-            Turn::TooEarly => (incarnation, seq + 3),
-            Turn::Restarted => (incarnation + 2, 1),
-            Turn::RestartedTooEarly => (incarnation + 1, 2),
-            Turn::Outdated => (incarnation.saturating_sub(1), seq + 1),
+            Sequence::Next => (incarnation, seq + 1),
+            Sequence::Again => (incarnation, seq),
+            Sequence::TooEarly => (incarnation, seq + 3),
+            Sequence::Restarted => (incarnation + 2, 1),
+            Sequence::RestartedTooEarly => (incarnation + 1, 2),
+            Sequence::Outdated => (incarnation.saturating_sub(1), seq + 1),
         };
 
         let op = match self.op {
@@ -170,7 +170,7 @@ fn first_steps() -> Vec<Step> {
     let step = |op| Step {
         passed_ms: 1,
         node: 0,
-        turn: Turn::Next,
+        turn: Sequence::Next,
         session: 0,
         owner: None,
         authority: Vec::new(),
@@ -181,7 +181,7 @@ fn first_steps() -> Vec<Step> {
 }
 
 fn sessions() -> impl Strategy<Value = u64> {
-    prop_oneof![6 => Just(0), 12 => 1..4u64, 1 => Just(LOST)]
+    prop_oneof![6 => Just(0), 12 => 1..4u64, 1 => Just(STALE_SESSION)]
 }
 
 fn names() -> impl Strategy<Value = String> {
@@ -347,7 +347,7 @@ fn ops() -> BoxedStrategy<Op> {
             Op::Multi(ops)
         }),
         1 => (1..=FEATURE_LEVEL_MAX)
-            .prop_map(|level| Op::RaiseLevel { to: Requirement::of(level).unwrap(), term: 1 }),
+            .prop_map(|level| Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 }),
         1 => (1..9u32, owners())
             .prop_map(|(timeout_ms, owner)| Op::OpenSession { timeout_ms, password: [3; 16], owner }),
         1 => (sessions(), 3..5u8, owners(), 1..9u32).prop_map(|(session, byte, owner, timeout_ms)| {
@@ -370,12 +370,12 @@ fn ops() -> BoxedStrategy<Op> {
 
 fn steps() -> impl Strategy<Value = Step> {
     let turn = prop_oneof![
-        40 => Just(Turn::Next),
-        1 => Just(Turn::Again),
-        1 => Just(Turn::TooEarly),
-        1 => Just(Turn::Restarted),
-        1 => Just(Turn::RestartedTooEarly),
-        1 => Just(Turn::Outdated),
+        40 => Just(Sequence::Next),
+        1 => Just(Sequence::Again),
+        1 => Just(Sequence::TooEarly),
+        1 => Just(Sequence::Restarted),
+        1 => Just(Sequence::RestartedTooEarly),
+        1 => Just(Sequence::Outdated),
     ];
     let key = prop_oneof![6 => Just(None), 2 => (0..3u8).prop_map(|n| Some(n.to_string()))];
     let owner = prop_oneof![9 => Just(None), 1 => owners().prop_map(Some)];
@@ -408,7 +408,7 @@ fn reload(tree: &Tree) -> Result<Tree, String> {
 /// maintains.
 fn check_invariants(tree: &Tree) -> Result<(), TestCaseError> {
     prop_assert_eq!(tree.digest(), tree.recomputed_digest());
-    prop_assert_eq!(tree.services(), &tree.found_services());
+    prop_assert_eq!(tree.services(), &tree.scan_services());
 
     let paths: BTreeSet<&str> =
         tree.descendants("/").map(|(path, _)| path.as_str()).chain(["/"]).collect();
@@ -519,7 +519,7 @@ let mut model = Naive::new();
     }
 
     #[test]
-    fn no_hostile_transaction_makes_the_tree_panic(txns in vec(absurd(), 1..40)) {
+    fn no_hostile_transaction_makes_the_tree_panic(txns in vec(hostile_txn(), 1..40)) {
         let mut tree = Tree::new();
         for (time, txn, flips) in txns {
             tree.apply(time, &txn);
@@ -535,7 +535,7 @@ let mut model = Naive::new();
             }
         }
 
-        check_invariants_of_absurd(&tree)?;
+        check_basic_invariants(&tree)?;
     }
 
     #[test]
@@ -570,7 +570,7 @@ for (position, byte) in flips {
 
 /// Generates a transaction with extreme values, along with its time and some bytes to corrupt in
 /// its encoding.
-fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
+fn hostile_txn() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
     let edges = || prop_oneof![Just(0), Just(1), Just(2), Just(u64::MAX), any::<u64>()];
     let text = || prop_oneof![names(), ".{0,9}", Just("x".repeat(5000))];
     let time = (edges(), edges()).prop_map(|(wall_ms, cluster_ms)| TxnTime { wall_ms, cluster_ms });
@@ -645,7 +645,7 @@ fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
 
 /// A subset of `check_invariants` without the clock arithmetic, which extreme times would overflow
 /// in the check itself.
-fn check_invariants_of_absurd(tree: &Tree) -> Result<(), TestCaseError> {
+fn check_basic_invariants(tree: &Tree) -> Result<(), TestCaseError> {
     prop_assert_eq!(tree.digest(), tree.recomputed_digest());
     prop_assert_eq!(tree.descendants("/").count() + 1, tree.znode_count());
     let loaded = reload(tree).map_err(TestCaseError::fail)?;

@@ -60,7 +60,7 @@ impl World {
 
     /// Applies `op` on behalf of `client` and formats the outcome, including the stat if `stat` is
     /// true.
-    fn speak(&mut self, client: &Client, op: Op, stat: bool) -> Output {
+    fn submit(&mut self, client: &Client, op: Op, stat: bool) -> Output {
         match self.apply(client, op) {
             Outcome::Applied(applied) => format_applied(&applied, stat),
             Outcome::Duplicate => Ok("ignored: a duplicate".to_owned()),
@@ -87,8 +87,8 @@ impl World {
             // Raises the cluster's feature level: level N
             "level" => {
                 let level = args.next_pos().ok_or("which level?")?.parse()?;
-                let to = Requirement::of(level).ok_or("no such level")?;
-                self.speak(&Client::default(), Op::RaiseLevel { to, term: 1 }, false)?
+                let to = Requirement::for_level(level).ok_or("no such level")?;
+                self.submit(&Client::default(), Op::RaiseLevel { to, term: 1 }, false)?
             }
             // Opens a session that a connection owns: open owner=NODE/GENERATION [timeout=MS]
             "open" => {
@@ -105,7 +105,7 @@ impl World {
                 let timeout_ms = args.take_key("timeout").map_or(Ok(10_000), str::parse)?;
                 self.clients.insert(client_name.to_owned(), Client { session, owner, ..client });
                 let op = Op::AttachSession { session, password, owner, timeout_ms };
-                self.speak(&Client::default(), op, false)?
+                self.submit(&Client::default(), op, false)?
             }
             // Closes a session the way expiry does: expire CLIENT
             // [unless_moved_from=NODE/GENERATION|none]
@@ -113,7 +113,7 @@ impl World {
                 let session = self.session_of(args.next_pos().ok_or("whose session?")?);
                 let expected_owner =
                     args.take_key("unless_moved_from").map(parse_owner).transpose()?;
-                self.speak(
+                self.submit(
                     &Client::default(),
                     Op::CloseSession { session, unless_moved_from: expected_owner },
                     false,
@@ -168,13 +168,13 @@ impl World {
             "members" => {
                 let lines = std::iter::from_fn(|| args.next_pos());
                 let lines = lines.map(|line| line.to_owned() + "\n").collect();
-                self.speak(&Client::default(), Op::SetMembers { lines }, false)?
+                self.submit(&Client::default(), Op::SetMembers { lines }, false)?
             }
             // Proposes to reap the given paths: reap PATH...
             "reap" => {
                 let paths: Result<_, _> =
                     std::iter::from_fn(|| args.next_pos()).map(ZnodePath::parse).collect();
-                self.speak(&Client::default(), Op::Reap { paths: paths? }, false)?
+                self.submit(&Client::default(), Op::Reap { paths: paths? }, false)?
             }
             // Writes the tree to a snapshot and loads it again.
             "reload" => {
@@ -212,18 +212,18 @@ impl World {
     fn zkcli(&mut self, client_name: &str, line: &str) -> Output {
         let client = self.clients.get(client_name).cloned().unwrap_or_default();
         match zkcli::parse(line)? {
-            Command::Change { op, stat } => self.speak(&client, op, stat),
+            Command::Change { op, stat } => self.submit(&client, op, stat),
             Command::OpenSession { timeout_ms } => self.open(client_name, None, timeout_ms),
             Command::CloseSession { session } => {
                 let session = session.unwrap_or(client.session);
-                self.speak(&client, Op::CloseSession { session, unless_moved_from: None }, false)
+                self.submit(&client, Op::CloseSession { session, unless_moved_from: None }, false)
             }
             Command::DeleteAll { path } => {
                 let mut subtree: Vec<_> =
                     self.tree.descendants(path.as_str()).map(|(path, _)| path.clone()).collect();
                 subtree.insert(0, path);
                 let delete = |path| Op::Delete { path, version: None };
-                self.speak(
+                self.submit(
                     &client,
                     Op::Multi(subtree.into_iter().rev().map(delete).collect()),
                     false,

@@ -14,11 +14,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::ap::{self, Form};
 use crate::fault::{Kit, Net};
 use crate::history::load;
-use crate::history::registry::Noted;
-use crate::report::{self, About, Comparison};
+use crate::history::registry::TimedEvent;
+use crate::report::{self, Comparison, SystemInfo};
 use crate::run::{RunResult, run};
 use crate::schedule::{Family, Schedule, parse_ms};
-use crate::target::{ApRegistry, Etcd, Rnacos, Roost, System, Use, ZooKeeper};
+use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
 
 /// The targets that run when `--target` is not given.
@@ -28,15 +28,15 @@ const ALL_TARGETS: &str =
     "roost, roost-zk, roost-tuned, roost-etcd, ap-described, ap-careful, rnacos, zookeeper, etcd";
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
-const FAMILIES: &str = "network,process";
+const DEFAULT_FAMILIES: &str = "network,process";
 /// The default fault families of `compare --publish`.
-const FAMILIES_PUBLISHED: &str = "network,process,clock";
+const DEFAULT_PUBLISH_FAMILIES: &str = "network,process,clock";
 
 /// How many times `compare --publish` attempts a run before it gives up.
-const ATTEMPTS: usize = 3;
+const PUBLISH_ATTEMPTS: usize = 3;
 
 /// The metadata file in the directory of a published comparison.
-const COMPARISON: &str = "comparison.json";
+const COMPARISON_FILE: &str = "comparison.json";
 
 /// Chaos tests for service registries: runs CP and AP systems under the same faults, checks their
 /// histories and writes a report.
@@ -73,7 +73,7 @@ enum Verb {
         nodes: u8,
         #[arg(long, default_value = "60s", value_parser = parse_ms)]
         duration: u64,
-        #[arg(long, default_value = FAMILIES)]
+        #[arg(long, default_value = DEFAULT_FAMILIES)]
         faults: String,
         #[arg(long, value_enum, default_value = "proxies")]
         net: Net,
@@ -154,7 +154,7 @@ pub fn main() -> ExitCode {
     let command = Command::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(obey_until_told(command)),
+        Ok(runtime) => runtime.block_on(execute_until_signal(command)),
         Err(err) => Err(format!("cannot start: {err}")),
     };
 
@@ -170,34 +170,34 @@ pub fn main() -> ExitCode {
 
 /// Executes `command`, aborting on SIGTERM or Ctrl-C. Aborting drops the cluster, which kills its
 /// nodes just like the end of a run.
-async fn obey_until_told(command: Command) -> Result<bool, String> {
+async fn execute_until_signal(command: Command) -> Result<bool, String> {
     let mut sigterm = signal(SignalKind::terminate()).map_err(|err| err.to_string())?;
     tokio::select! {
-        outcome = obey(command) => outcome,
+        outcome = execute(command) => outcome,
         _ = sigterm.recv() => Err("told to stop".into()),
         _ = ctrl_c() => Err("interrupted".into()),
     }
 }
 
 /// Executes `command` and returns whether all guarantees held.
-async fn obey(command: Command) -> Result<bool, String> {
+async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
         Verb::Run(args) => run_all(&args, &args.workload).await,
         Verb::Compare { run, publish: true, seeds } => publish(&run, seeds).await,
         Verb::Compare { run, .. } => run_all(&run, &[Workload::Registry, Workload::Register]).await,
         Verb::Schedule { seed, nodes, duration, faults, net } => {
-            let families = families(&faults, seed, net)?;
+            let families = select_families(&faults, seed, net)?;
             print!("{}", Schedule::generate(seed, nodes, duration, &families));
             Ok(true)
         }
         Verb::Report { dir } => {
-            if dir.join(COMPARISON).is_file() {
-                return publish_again(&dir);
+            if dir.join(COMPARISON_FILE).is_file() {
+                return write_comparison(&dir);
             }
 
             let results = load_results(&dir)?;
-            draw(&dir, &results)?;
-            Ok(results.iter().all(RunResult::is_good))
+            write_report(&dir, &results)?;
+            Ok(results.iter().all(RunResult::is_success))
         }
         Verb::ApServe { node, form, listen, peer } => {
             ap::serve(ap::Options { node, form, listen, peers: peer }).await.map(|()| true)
@@ -207,7 +207,7 @@ async fn obey(command: Command) -> Result<bool, String> {
 
 /// Parses the comma-separated fault families in `names`. Families that this machine does not
 /// support are dropped with a warning.
-fn families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String> {
+fn select_families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String> {
     let mut families: BTreeSet<Family> = match names {
         "all" => Family::ALL.into(),
         names => names.split(',').map(str::parse).collect::<Result<_, _>>()?,
@@ -218,7 +218,7 @@ fn families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String
         families.remove(if seed.is_multiple_of(2) { &Family::Rate } else { &Family::Clock });
     }
 
-    for (family, reason) in Kit::find(&families, net).lacking() {
+    for (family, reason) in Kit::detect(&families, net).unsupported() {
         eprintln!("SKIPPED: no faults of the family {family}: {reason}");
         families.remove(family);
     }
@@ -227,14 +227,14 @@ fn families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String
 }
 
 /// Reads the schedule from the `--schedule` file, or generates one from the seed.
-fn schedule(args: &RunArgs) -> Result<Schedule, String> {
+fn load_schedule(args: &RunArgs) -> Result<Schedule, String> {
     let Some(path) = &args.schedule else {
         if !(1..=9).contains(&args.nodes) {
             return Err("--nodes: expected 1 to 9".into());
         }
 
-        let faults = args.faults.as_deref().unwrap_or(FAMILIES);
-        let families = families(faults, args.seed, args.net)?;
+        let faults = args.faults.as_deref().unwrap_or(DEFAULT_FAMILIES);
+        let families = select_families(faults, args.seed, args.net)?;
         return Ok(Schedule::generate(args.seed, args.nodes, args.duration, &families));
     };
 
@@ -243,7 +243,7 @@ fn schedule(args: &RunArgs) -> Result<Schedule, String> {
 }
 
 /// Returns the target called `name`. Fails if it is unknown or not installed.
-fn system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
+fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
     let current_exe =
         std::env::current_exe().map_err(|err| format!("where is this program? {err}"))?;
     let ap =
@@ -262,12 +262,12 @@ fn system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
             }
 
             let variant = match name {
-                "roost" => Use::Http,
-                "roost-zk" => Use::Zk,
-                "roost-tuned" => Use::Tuned,
-                _ => Use::Etcd,
+                "roost" => AccessMode::Http,
+                "roost-zk" => AccessMode::Zk,
+                "roost-tuned" => AccessMode::Tuned,
+                _ => AccessMode::Etcd,
             };
-            Ok(Arc::new(Roost { program, used: variant, workload: Workload::Registry }))
+            Ok(Arc::new(Roost { program, access: variant, workload: Workload::Registry }))
         }
         "rnacos" => Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?)),
         "zookeeper" => match ZooKeeper::missing() {
@@ -283,15 +283,15 @@ fn system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
 }
 
 /// Returns the targets given by `--target`, or by default all installed ones.
-fn systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
+fn select_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
     if !args.target.is_empty() {
-        return args.target.iter().map(|name| system(name, args)).collect();
+        return args.target.iter().map(|name| find_system(name, args)).collect();
     }
 
     let is_optional = |name: &str| matches!(name, "rnacos" | "zookeeper" | "etcd");
     let mut systems = Vec::new();
     for name in TARGETS {
-        match system(name, args) {
+        match find_system(name, args) {
             Ok(system) => systems.push(system),
             Err(reason) if is_optional(name) => println!("{name} is left out: {reason}"),
             Err(reason) => return Err(reason),
@@ -304,8 +304,8 @@ fn systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
 /// Runs each of `workloads` against the selected targets and writes the report. Returns whether all
 /// guarantees held.
 async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String> {
-    let schedule = schedule(args)?;
-    let systems = systems(args)?;
+    let schedule = load_schedule(args)?;
+    let systems = select_systems(args)?;
 
     let with_path = |err: std::io::Error| format!("{}: {err}", args.out.display());
     std::fs::create_dir_all(&args.out).map_err(with_path)?;
@@ -325,14 +325,14 @@ async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String>
             let result =
                 run(Arc::clone(system), &schedule, *workload, args.timeout, args.net, &args.out)
                     .await?;
-            say(&result);
+            print_result(&result);
             results.push(result);
         }
     }
 
-    write(&args.out.join("summary.json"), &json(&results)?)?;
-    draw(&args.out, &results)?;
-    Ok(results.iter().all(RunResult::is_good))
+    write_file(&args.out.join("summary.json"), &to_json(&results)?)?;
+    write_report(&args.out, &results)?;
+    Ok(results.iter().all(RunResult::is_success))
 }
 
 /// Runs the registry workload with `seeds` consecutive seeds and writes the comparison page.
@@ -341,13 +341,13 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
         return Err("--nodes: expected 1 to 9".into());
     }
 
-    let systems = systems(args)?;
-    let faults = args.faults.as_deref().unwrap_or(FAMILIES_PUBLISHED);
-    let families = families(faults, args.seed, args.net)?;
+    let systems = select_systems(args)?;
+    let faults = args.faults.as_deref().unwrap_or(DEFAULT_PUBLISH_FAMILIES);
+    let families = select_families(faults, args.seed, args.net)?;
     let mut about = Comparison {
         command: command_line(),
-        machine: machine(),
-        systems: systems.iter().map(|system| about(system.as_ref())).collect(),
+        machine: describe_machine(),
+        systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
         ..Comparison::default()
     };
 
@@ -358,7 +358,7 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
 
         let dir = args.out.join(format!("seed-{seed}"));
         std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
-        write(&dir.join("schedule.txt"), &schedule.to_string())?;
+        write_file(&dir.join("schedule.txt"), &schedule.to_string())?;
 
         let mut results = Vec::new();
         for system in &systems {
@@ -372,12 +372,12 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
             let name = system.name();
             // Some systems occasionally fail to start, so retry. If every attempt fails, the runs
             // of the other systems are still valid.
-            for _ in 0..ATTEMPTS {
+            for _ in 0..PUBLISH_ATTEMPTS {
                 let system = Arc::clone(system);
                 let workload = Workload::Registry;
                 match run(system, &schedule, workload, args.timeout, args.net, &dir).await {
                     Ok(result) => {
-                        say(&result);
+                        print_result(&result);
                         results.push(result);
                         break;
                     }
@@ -389,21 +389,21 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
             }
         }
 
-        is_good &= results.len() == systems.len() && results.iter().all(RunResult::is_good);
-        write(&dir.join("summary.json"), &json(&results)?)?;
+        is_good &= results.len() == systems.len() && results.iter().all(RunResult::is_success);
+        write_file(&dir.join("summary.json"), &to_json(&results)?)?;
         about.schedules.push(schedule.to_string());
 
         // Update the page after every seed, so that an interrupted comparison still has one.
-        write(&args.out.join(COMPARISON), &json(&about)?)?;
-        publish_again(&args.out)?;
+        write_file(&args.out.join(COMPARISON_FILE), &to_json(&about)?)?;
+        write_comparison(&args.out)?;
     }
     Ok(is_good)
 }
 
 /// Writes the comparison page from the files in `dir`. Returns whether every run completed and all
 /// guarantees held.
-fn publish_again(dir: &Path) -> Result<bool, String> {
-    let path = dir.join(COMPARISON);
+fn write_comparison(dir: &Path) -> Result<bool, String> {
+    let path = dir.join(COMPARISON_FILE);
     let with_path = |reason: String| format!("{}: {reason}", path.display());
     let text = std::fs::read_to_string(&path).map_err(|err| with_path(err.to_string()))?;
     let about: Comparison =
@@ -416,15 +416,15 @@ fn publish_again(dir: &Path) -> Result<bool, String> {
     }
 
     let page = dir.join("comparison.html");
-    write(&page, &report::comparison(&about, &results))?;
+    write_file(&page, &report::comparison(&about, &results))?;
     println!("comparison: {}", page.display());
 
     let runs = about.systems.len() * about.schedules.len();
-    Ok(results.len() == runs && results.iter().all(RunResult::is_good))
+    Ok(results.len() == runs && results.iter().all(RunResult::is_success))
 }
 
-fn about(system: &dyn System) -> About {
-    About {
+fn describe_system(system: &dyn System) -> SystemInfo {
+    SystemInfo {
         name: system.name(),
         version: system.version(),
         settings: system.settings(),
@@ -441,20 +441,20 @@ fn command_line() -> String {
     )
 }
 
-fn machine() -> String {
+fn describe_machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     format!("All of them ran on one machine with {cores} cores.")
 }
 
-fn json(value: &impl Serialize) -> Result<String, String> {
+fn to_json(value: &impl Serialize) -> Result<String, String> {
     serde_json::to_string_pretty(value).map_err(|err| err.to_string())
 }
 
-fn write(path: &Path, text: &str) -> Result<(), String> {
+fn write_file(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|err| format!("{}: {err}", path.display()))
 }
 
-fn say(result: &RunResult) {
+fn print_result(result: &RunResult) {
     let (answered, failed, unknown) = result.requests;
     println!("  requests: {answered} answered, {failed} failed, {unknown} unknown");
     if let Some(measures) = &result.measures {
@@ -483,13 +483,13 @@ fn load_results(dir: &Path) -> Result<Vec<RunResult>, String> {
     // Recompute the measures from the history, so that old runs benefit from improved analysis.
     for result in results.iter_mut().filter(|result| result.workload == Workload::Registry) {
         let history = dir.join(format!("{}-registry.jsonl", result.target));
-        let events: Vec<Noted> = load(&history).map_err(|err| err.to_string())?;
+        let events: Vec<TimedEvent> = load(&history).map_err(|err| err.to_string())?;
         result.measures = Some(crate::check::registry::measure(&events, &result.frame));
     }
     Ok(results)
 }
 
-fn draw(dir: &Path, results: &[RunResult]) -> Result<(), String> {
+fn write_report(dir: &Path, results: &[RunResult]) -> Result<(), String> {
     let path = dir.join("report.html");
     std::fs::write(&path, report::html(results))
         .map_err(|err| format!("{}: {err}", path.display()))?;

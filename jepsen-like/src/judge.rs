@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 
 use crate::check::registry::measure;
-use crate::check::session::{SessionLife, ghost_us, gone_in_time};
-use crate::check::watch::{Told, Written};
+use crate::check::session::{SessionHistory, check_liveness, ghost_us};
+use crate::check::watch::{Notification, WatchedWrite};
 use crate::check::{
-    Demand, Verdict, enough, lock, lock_state, monotonic, multi, recovery, session, set, steering,
-    watch, wgl, witness,
+    ActivityRequirement, Verdict, check_activity, lock, lock_state, monotonic, multi, recovery,
+    session, set, steering, watch, wgl, witness,
 };
-use crate::fault::Tormented;
-use crate::history::kv::{KvAnswer, KvCall, KvOp};
-use crate::history::registry::{Answered, Event, Noted};
+use crate::fault::NemesisReport;
+use crate::history::kv::{KvCall, KvOp, KvResponse};
+use crate::history::registry::{Event, RequestOutcome, TimedEvent};
 use crate::history::{Op, Outcome, Request};
 use crate::run::RunResult;
 use crate::workload::{
@@ -31,7 +31,7 @@ pub(crate) const GRACE_US: u64 = 5_000_000;
 /// Guards against a run that passes only because too little happened.
 pub const ENOUGH: &str = "enough happened";
 /// Guards against faults that had no effect.
-pub const ACTED: &str = "faults acted";
+pub const FAULTS_EFFECTIVE: &str = "faults acted";
 /// Verdict name for `check::registry`.
 pub const LOST: &str = "no acknowledged registration is lost";
 /// Verdict name for `check::witness`.
@@ -39,7 +39,7 @@ pub const WITNESS: &str = "one history in zxid order (witness)";
 /// Verdict name for `check::wgl`.
 pub const LINEARIZABLE: &str = "each key is linearizable (search)";
 /// Verdict name for `check::multi`.
-pub const WHOLE: &str = "transactions are whole";
+pub const ATOMIC: &str = "transactions are whole";
 /// Verdict name for `check::monotonic`.
 pub const MONOTONIC: &str = "no client's view goes back";
 /// Verdict name for `check::set`.
@@ -53,7 +53,7 @@ pub const IN_TIME: &str = "silent sessions are gone in time";
 /// Verdict name for the stream check in `check::watch`.
 pub const STREAM: &str = "subscribers are told all, once, in order";
 /// Verdict name for the convergence check in `check::watch`.
-pub const ARRIVED: &str = "each replay is the tree in the end";
+pub const CONVERGED: &str = "each replay is the tree in the end";
 /// Verdict name for [`lock_state::check_intact`].
 pub const LOCK_INTACT: &str = "a lock exists while its holder may rely on it";
 /// Verdict name for [`lock_state::check_released`].
@@ -70,34 +70,35 @@ pub const SERVICE_WATCH: &str = "etcd watches of a service resume and catch up";
 pub const COVERED: &str = "every lock, command and round was covered";
 
 impl RunResult {
-    fn say(&mut self, name: &str, verdict: Verdict) {
+    fn add_verdict(&mut self, name: &str, verdict: Verdict) {
         self.verdicts.insert(name.into(), verdict);
     }
 
-    fn seconds(&self) -> usize {
+    fn duration_secs(&self) -> usize {
         (self.frame.end_us / 1_000_000) as usize
     }
 
     /// Counts `requests` by outcome and records whether there was enough activity for a conclusive
     /// run. `has_other_activity` is the workload's own additional condition.
-    fn say_enough(&mut self, requests: &[Request], has_other_activity: bool) {
+    fn check_activity(&mut self, requests: &[Request], has_other_activity: bool) {
         let bands = self.bands.iter().map(|band| (band.from_ms * 1_000, band.until_ms * 1_000));
-        let answered_min = self.seconds() * ANSWERED_PER_SECOND_MIN;
+        let answered_min = self.duration_secs() * ANSWERED_PER_SECOND_MIN;
         let other_activity = if has_other_activity {
             Verdict::Ok
         } else {
             Verdict::Unknown("too little happened to say anything".into())
         };
-        self.say(
+        self.add_verdict(
             ENOUGH,
-            enough(requests, &Demand { answered_min, bands: bands.collect() }).and(other_activity),
+            check_activity(requests, &ActivityRequirement { answered_min, bands: bands.collect() })
+                .and(other_activity),
         );
 
         for request in requests {
             match request.result {
-                Answered::Ok | Answered::Refused => self.requests.0 += 1,
-                Answered::Failed => self.requests.1 += 1,
-                Answered::Unknown => self.requests.2 += 1,
+                RequestOutcome::Ok | RequestOutcome::Refused => self.requests.0 += 1,
+                RequestOutcome::Failed => self.requests.1 += 1,
+                RequestOutcome::Unknown => self.requests.2 += 1,
             }
         }
     }
@@ -109,8 +110,9 @@ fn requests<C, R>(history: &[Op<C, R>]) -> Vec<Request> {
 
 /// Records the injected faults, whether they had an observable effect, and whether the nodes
 /// recovered from them.
-pub fn faults(nemesis: Tormented, result: &mut RunResult) {
-    let Tormented { bands, breaches, unseen, seen } = nemesis;
+pub fn faults(nemesis: NemesisReport, result: &mut RunResult) {
+    let NemesisReport { bands, violations: breaches, ineffective: unseen, effective: seen } =
+        nemesis;
     let effective = match (unseen.is_empty(), bands.len()) {
         (false, _) => Verdict::Unknown(format!("not seen to act: {}", unseen.join(", "))),
         (true, 1..) if seen == 0 => {
@@ -124,12 +126,12 @@ pub fn faults(nemesis: Tormented, result: &mut RunResult) {
     result.frame.healed_us = healed_ms * 1_000;
     result.bands = bands;
 
-    result.say("nodes come through their faults", Verdict::of(breaches));
-    result.say(ACTED, effective);
+    result.add_verdict("nodes come through their faults", Verdict::from_violations(breaches));
+    result.add_verdict(FAULTS_EFFECTIVE, effective);
 }
 
 /// Evaluates a run of the registry workload.
-pub fn registry(events: &[Noted], result: &mut RunResult) {
+pub fn registry(events: &[TimedEvent], result: &mut RunResult) {
     let requests: Vec<Request> = events
         .iter()
         .filter_map(|event| match event.what {
@@ -138,34 +140,34 @@ pub fn registry(events: &[Noted], result: &mut RunResult) {
         })
         .collect();
     let measures = measure(events, &result.frame);
-    result.say_enough(&requests, measures.calls > 0);
+    result.check_activity(&requests, measures.calls > 0);
 
     let lost = measures.lost.iter();
     let lost = lost.map(|id| format!("{id} renewed and is missing from a list at the end"));
-    result.say(LOST, Verdict::of(lost.collect()));
+    result.add_verdict(LOST, Verdict::from_violations(lost.collect()));
     result.measures = Some(measures);
 }
 
 /// Evaluates a run of the register, multi or monotonic workload.
 pub fn register(recorded: &register::Recorded, result: &mut RunResult) {
     let register::Recorded { history, monotonic: processes } = recorded;
-    result.say_enough(&requests(history), true);
-    result.say(WITNESS, witness::check(history));
-    result.say(LINEARIZABLE, wgl::check(history));
-    result.say(WHOLE, multi::check(history));
-    result.say(MONOTONIC, monotonic::check(history, processes));
+    result.check_activity(&requests(history), true);
+    result.add_verdict(WITNESS, witness::check(history));
+    result.add_verdict(LINEARIZABLE, wgl::check(history));
+    result.add_verdict(ATOMIC, multi::check(history));
+    result.add_verdict(MONOTONIC, monotonic::check(history, processes));
 }
 
 /// Evaluates a run of the set workload.
 pub fn set(recorded: &sets::Recorded, result: &mut RunResult) {
     let sets::Recorded { adds, removes, found } = recorded;
-    result.say_enough(&[requests(adds), requests(removes)].concat(), true);
+    result.check_activity(&[requests(adds), requests(removes)].concat(), true);
 
     let verdict = match found {
         Some(found) => set::check(adds, removes, found),
         None => Verdict::Unknown("nobody could say what was there in the end".into()),
     };
-    result.say(SET, verdict);
+    result.add_verdict(SET, verdict);
 
     let count = found.as_ref().map_or(0, BTreeMap::len);
     result.figures.insert("elements at the end".into(), count as f64);
@@ -174,24 +176,24 @@ pub fn set(recorded: &sets::Recorded, result: &mut RunResult) {
 /// Evaluates a run of the lock workload.
 pub fn lock(recorded: &locks::Recorded, result: &mut RunResult) {
     // Fewer than one acquisition every two seconds is too little contention to prove anything.
-    result.say_enough(&recorded.requests, recorded.held.len() * 2 >= result.seconds());
+    result.check_activity(&recorded.requests, recorded.held.len() * 2 >= result.duration_secs());
 
-    let mut by_lock: BTreeMap<&str, Vec<lock::Holding>> = BTreeMap::new();
+    let mut by_lock: BTreeMap<&str, Vec<lock::Acquisition>> = BTreeMap::new();
     for held in &recorded.held {
         by_lock.entry(&held.lock).or_default().push(held.holding.clone());
     }
     let verdicts = by_lock.values().map(|holdings| lock::check(holdings));
-    result.say(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
+    result.add_verdict(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
 
     result.figures.insert("times that a lock was held".into(), recorded.held.len() as f64);
 }
 
 /// Evaluates a run of the session workload.
 pub fn session(recorded: &sessions::Recorded, result: &mut RunResult) {
-    let lives: &[SessionLife] = &recorded.lives;
-    result.say_enough(&recorded.requests, lives.len() * 4 >= result.seconds());
-    result.say(NEVER_EARLY, session::check(lives));
-    result.say(IN_TIME, gone_in_time(lives, result.frame.healed_us, GRACE_US));
+    let lives: &[SessionHistory] = &recorded.lives;
+    result.check_activity(&recorded.requests, lives.len() * 4 >= result.duration_secs());
+    result.add_verdict(NEVER_EARLY, session::check(lives));
+    result.add_verdict(IN_TIME, check_liveness(lives, result.frame.healed_us, GRACE_US));
 
     result.figures.insert("sessions".into(), lives.len() as f64);
     let ghosts_s = ghost_us(lives, GRACE_US) as f64 / 1e6;
@@ -200,7 +202,7 @@ pub fn session(recorded: &sessions::Recorded, result: &mut RunResult) {
 
 /// Evaluates a run of the watch workload.
 pub fn watch(recorded: &watches::Recorded, result: &mut RunResult) {
-    result.say_enough(&requests(&recorded.writes), true);
+    result.check_activity(&requests(&recorded.writes), true);
     judge_streams(recorded, result);
 }
 
@@ -211,20 +213,20 @@ pub fn mixed(recorded: &mixed::Recorded, result: &mut RunResult) {
         all_requests.extend(requests(&watched.writes));
         judge_streams(watched, result);
     }
-    result.say_enough(&all_requests, recorded.watched.is_some());
+    result.check_activity(&all_requests, recorded.watched.is_some());
 
     let mut covered = Verdict::Ok;
     if !recorded.uncovered.is_empty() {
         covered = Verdict::Unknown(recorded.uncovered.join("; "));
     }
-    result.say(COVERED, covered);
+    result.add_verdict(COVERED, covered);
 
     judge_locks(recorded, result);
-    result.say(STEERING, steering::check(&recorded.rounds));
-    result.say(RECOVERY, recovery::check(&recorded.recoveries));
+    result.add_verdict(STEERING, steering::check(&recorded.rounds));
+    result.add_verdict(RECOVERY, recovery::check(&recorded.recoveries));
 
     let service_watches = recorded.service_watches.values().map(judge_service_watch);
-    result.say(SERVICE_WATCH, service_watches.fold(Verdict::Ok, Verdict::and));
+    result.add_verdict(SERVICE_WATCH, service_watches.fold(Verdict::Ok, Verdict::and));
 
     let commands = recorded.commands.iter().filter(|command| command.error.is_none()).count();
     let rounds = recorded.rounds.iter().filter(|round| round.abandoned.is_none()).count();
@@ -236,20 +238,20 @@ pub fn mixed(recorded: &mixed::Recorded, result: &mut RunResult) {
 fn judge_locks(recorded: &mixed::Recorded, result: &mut RunResult) {
     let mixed::Recorded { claims, sightings, probes, .. } = recorded;
 
-    let mut by_lock: BTreeMap<&str, Vec<lock::Holding>> = BTreeMap::new();
+    let mut by_lock: BTreeMap<&str, Vec<lock::Acquisition>> = BTreeMap::new();
     for claim in claims {
         by_lock.entry(&claim.lock).or_default().extend(claim.holding.clone());
     }
     let verdicts = by_lock.values().map(|holdings| lock::check(holdings));
-    result.say(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
-    result.say(LOCK_INTACT, lock_state::check_intact(claims, sightings));
-    result.say(LOCK_RELEASED, lock_state::check_released(claims, sightings));
+    result.add_verdict(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
+    result.add_verdict(LOCK_INTACT, lock_state::check_intact(claims, sightings));
+    result.add_verdict(LOCK_RELEASED, lock_state::check_released(claims, sightings));
 
     let outages = lock_state::find_outages(probes);
     let faults: Vec<_> =
         result.bands.iter().map(|band| (band.from_ms * 1_000, band.until_ms * 1_000)).collect();
     let liveness = lock_state::check_liveness(claims, sightings, &outages, &faults, GRACE_US);
-    result.say(LOCK_LIVENESS, liveness);
+    result.add_verdict(LOCK_LIVENESS, liveness);
 
     let grants: usize = by_lock.values().map(Vec::len).sum();
     result.figures.insert("times that a lock was held".into(), grants as f64);
@@ -257,30 +259,33 @@ fn judge_locks(recorded: &mixed::Recorded, result: &mut RunResult) {
 
 fn judge_service_watch(replay: &watches::Replay) -> Verdict {
     let resumable = replay.streams.iter().map(|stream| watch::check_resumable(stream));
-    resumable.fold(judge_arrival(&replay.streams, replay.tree.as_ref()), Verdict::and)
+    resumable.fold(judge_convergence(&replay.streams, replay.tree.as_ref()), Verdict::and)
 }
 
 /// Checks that replaying each stream yields the final `tree`, if it could be read.
-fn judge_arrival(streams: &[Vec<Told>], tree: Option<&BTreeMap<String, u64>>) -> Verdict {
+fn judge_convergence(
+    streams: &[Vec<Notification>],
+    tree: Option<&BTreeMap<String, u64>>,
+) -> Verdict {
     match tree {
-        Some(tree) => watch::arrived(streams, tree),
+        Some(tree) => watch::check_converged(streams, tree),
         None => Verdict::Unknown("nobody could say what was there in the end".into()),
     }
 }
 
 fn judge_streams(recorded: &watches::Recorded, result: &mut RunResult) {
     let watches::Recorded { writes, streams, tree } = recorded;
-    let written: Vec<Written> = writes.iter().filter_map(written).collect();
-    result.say(STREAM, watch::check(&written, streams));
-    result.say(ARRIVED, judge_arrival(streams, tree.as_ref()));
+    let written: Vec<WatchedWrite> = writes.iter().filter_map(possible_write).collect();
+    result.add_verdict(STREAM, watch::check(&written, streams));
+    result.add_verdict(CONVERGED, judge_convergence(streams, tree.as_ref()));
 
     let mut changes = 0.0;
     let mut snapshots = 0.0;
     for notification in streams.iter().flatten() {
         match notification {
-            Told::Change { .. } => changes += 1.0,
-            Told::Snapshot { .. } => snapshots += 1.0,
-            Told::Reset | Told::Progress { .. } | Told::CatchUp { .. } => {}
+            Notification::Change { .. } => changes += 1.0,
+            Notification::Snapshot { .. } => snapshots += 1.0,
+            Notification::Reset | Notification::Progress { .. } | Notification::CatchUp { .. } => {}
         }
     }
     result.figures.insert("changes told".into(), changes);
@@ -289,35 +294,35 @@ fn judge_streams(recorded: &watches::Recorded, result: &mut RunResult) {
 
 /// Returns the write that `op` performed or may have performed, or `None` if it certainly wrote
 /// nothing.
-fn written(op: &KvOp) -> Option<Written> {
+fn possible_write(op: &KvOp) -> Option<WatchedWrite> {
     let (key, value) = match &op.call {
         KvCall::Create { key, value } | KvCall::Set { key, value } => (key, Some(*value)),
         KvCall::Delete { key } => (key, None),
         _ => return None,
     };
     let zxid = match &op.outcome {
-        Outcome::Ok(KvAnswer::Done { zxid, .. }) => Some(*zxid),
+        Outcome::Ok(KvResponse::Done { zxid, .. }) => Some(*zxid),
         Outcome::Unknown(_) => None,
         _ => return None,
     };
 
     let path = watches::common_name(key.rsplit('/').next().unwrap_or_default());
-    Some(Written { path, value, zxid })
+    Some(WatchedWrite { path, value, zxid })
 }
 
 #[cfg(test)]
 mod tests {
     use super::{ENOUGH, LOCK, faults, lock};
     use crate::check::Verdict;
-    use crate::check::lock::Holding;
-    use crate::fault::Tormented;
+    use crate::check::lock::Acquisition;
+    use crate::fault::NemesisReport;
     use crate::history::Request;
-    use crate::history::registry::Answered;
+    use crate::history::registry::RequestOutcome;
     use crate::report::tests::result;
-    use crate::workload::lock::{Held, Recorded};
+    use crate::workload::lock::{LockRecord, Recorded};
 
-    fn held(lock: &str, czxid: u64, granted_us: u64) -> Held {
-        let holding = Holding {
+    fn held(lock: &str, czxid: u64, granted_us: u64) -> LockRecord {
+        let holding = Acquisition {
             process: czxid as u32,
             czxid,
             asked_us: granted_us,
@@ -327,42 +332,47 @@ mod tests {
             release_sent_us: None,
             released_zxid: None,
         };
-        Held { lock: lock.to_owned(), holding }
+        LockRecord { lock: lock.to_owned(), holding }
     }
 
-    fn tormented(bands: &[(u64, u64)], seen: usize) -> Tormented {
-        let band = |&(from_ms, until_ms): &(u64, u64)| crate::run::Band {
+    fn nemesis_report(bands: &[(u64, u64)], seen: usize) -> NemesisReport {
+        let band = |&(from_ms, until_ms): &(u64, u64)| crate::run::FaultSpan {
             from_ms,
             until_ms,
             fault: "kill n1".into(),
         };
-        Tormented { bands: bands.iter().map(band).collect(), seen, ..Tormented::default() }
+        NemesisReport {
+            bands: bands.iter().map(band).collect(),
+            effective: seen,
+            ..NemesisReport::default()
+        }
     }
 
     #[test]
     fn ineffective_faults_are_inconclusive_and_healing_starts_when_the_last_fault_ends() {
         let mut run = result("roost", 0, &[]);
-        faults(tormented(&[(3_000, 4_200), (1_000, 6_300)], 1), &mut run);
+        faults(nemesis_report(&[(3_000, 4_200), (1_000, 6_300)], 1), &mut run);
         assert!(run.verdicts["faults acted"].is_ok());
         assert_eq!(run.frame.healed_us, 6_300_000);
 
-        faults(tormented(&[(3_000, 4_200)], 0), &mut run);
+        faults(nemesis_report(&[(3_000, 4_200)], 0), &mut run);
         assert!(matches!(run.verdicts["faults acted"], Verdict::Unknown(_)));
 
-        faults(tormented(&[], 0), &mut run);
+        faults(nemesis_report(&[], 0), &mut run);
         assert!(run.verdicts["faults acted"].is_ok(), "none was wanted");
     }
 
     #[test]
     fn locks_are_checked_separately_and_few_acquisitions_are_inconclusive() {
         let mut run = result("roost", 0, &[]);
-        let request = |index: u64| Request { start_us: index * 100_000, result: Answered::Ok };
+        let request =
+            |index: u64| Request { start_us: index * 100_000, result: RequestOutcome::Ok };
         let requests = (0..100).map(request).collect();
         let mut recorded = Recorded { held: vec![held("a", 1, 0), held("b", 2, 0)], requests };
 
         lock(&recorded, &mut run);
         assert!(run.verdicts[LOCK].is_ok(), "two locks may have two holders");
-        assert!(matches!(run.verdicts[ENOUGH], Verdict::Unknown(_)) && !run.is_good());
+        assert!(matches!(run.verdicts[ENOUGH], Verdict::Unknown(_)) && !run.is_success());
 
         recorded.held.push(held("a", 3, 500));
         lock(&recorded, &mut run);

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::check::Verdict;
-use crate::check::registry::{Distribution, Frame, Measures};
+use crate::check::registry::{Distribution, Measures, RunInfo};
 use crate::client::TargetClient;
 use crate::clock::Clock;
-use crate::fault::{Net, Rig, Tormented, torment};
+use crate::fault::{NemesisReport, Net, Rig, run_nemesis};
 use crate::history::save;
 use crate::judge;
 use crate::net::Links;
@@ -20,13 +20,13 @@ use crate::schedule::Schedule;
 use crate::target::{Cluster, System};
 use crate::workload::{Workload, World, lock, mixed, register, registry, session, set, watch};
 
-pub use crate::fault::Band;
+pub use crate::fault::FaultSpan;
 
 /// How many times to poll the nodes after a run, waiting for them to converge.
-const AGREE_ATTEMPTS: u32 = 200;
+const CONVERGE_ATTEMPTS: u32 = 200;
 /// The interval at which timer lag is sampled.
 const LAG_INTERVAL_MS: u64 = 50;
-const AGREE_INTERVAL: Duration = Duration::from_millis(50);
+const CONVERGE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,9 +38,9 @@ pub struct RunResult {
     /// The seed of the schedule and the workload.
     pub seed: u64,
     /// The timing and size of the run. The times in `measures` use the same clock.
-    pub frame: Frame,
+    pub frame: RunInfo,
     /// The injected faults and their time spans.
-    pub bands: Vec<Band>,
+    pub bands: Vec<FaultSpan>,
     /// The measurements of the registry workload, or `None` for other workloads.
     pub measures: Option<Measures>,
     /// The number of client requests that got a response, definitely failed, and had an unknown
@@ -62,18 +62,19 @@ pub struct RunResult {
 
 impl RunResult {
     /// Returns whether there was too little activity to draw conclusions.
-    pub fn is_empty(&self) -> bool {
+    pub fn lacks_activity(&self) -> bool {
         matches!(self.verdicts.get(judge::ENOUGH), Some(Verdict::Unknown(_)))
     }
 
     /// Returns whether the run proves nothing, because there was too little activity or a fault had
     /// no observable effect.
-    pub fn is_void(&self) -> bool {
-        self.is_empty() || matches!(self.verdicts.get(judge::ACTED), Some(Verdict::Unknown(_)))
+    pub fn is_inconclusive(&self) -> bool {
+        self.lacks_activity()
+            || matches!(self.verdicts.get(judge::FAULTS_EFFECTIVE), Some(Verdict::Unknown(_)))
     }
 
     /// Returns whether every guarantee of the system definitely held.
-    pub fn is_good(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         let mut promised =
             self.verdicts.iter().filter(|(name, _)| !self.unpromised.contains(*name));
         promised.all(|(_, verdict)| verdict.is_ok())
@@ -117,13 +118,13 @@ pub async fn run(
         target: system.name(),
         workload,
         seed: schedule.seed,
-        frame: Frame {
+        frame: RunInfo {
             start_us: 0,
             // Filled in once the nemesis has finished.
             healed_us: 0,
             end_us: schedule.duration_ms * 1_000,
             timeout_us: timeout_ms * 1_000,
-            consumers: registry::consumers(schedule.nodes),
+            consumers: registry::consumer_count(schedule.nodes),
             nodes: schedule.nodes,
         },
         bands: Vec::new(),
@@ -135,26 +136,26 @@ pub async fn run(
         timer_lag_ms: Distribution::default(),
     };
 
-    let lag = tokio::spawn(timer_lag(clock, schedule.duration_ms));
+    let lag = tokio::spawn(measure_timer_lag(clock, schedule.duration_ms));
     let observers = cluster.observers()?;
     let endpoints = mixed::Endpoints::new(&cluster);
-    let nemesis = torment(&mut cluster, &mut rig, schedule, clock);
-    work(&world, observers, endpoints, nemesis, &history, &mut result).await?;
+    let nemesis = run_nemesis(&mut cluster, &mut rig, schedule, clock);
+    run_workload(&world, observers, endpoints, nemesis, &history, &mut result).await?;
     result.timer_lag_ms = lag.await.map_err(|err| format!("a task failed: {err}"))?;
 
-    let exited = cluster.ended();
+    let exited = cluster.exited_nodes();
     let exited =
         exited.iter().map(|(node, reason)| format!("node {node} ended by itself: {reason}"));
-    result.verdicts.insert("nodes keep running".into(), Verdict::of(exited.collect()));
+    result.verdicts.insert("nodes keep running".into(), Verdict::from_violations(exited.collect()));
 
-    if let Some(verdict) = agree(&cluster).await {
+    if let Some(verdict) = check_convergence(&cluster).await {
         result.verdicts.insert("nodes agree".into(), verdict);
     }
     Ok(result)
 }
 
 /// Measures how late this process's timers fire, until `end_ms`.
-async fn timer_lag(clock: Clock, end_ms: u64) -> Distribution {
+async fn measure_timer_lag(clock: Clock, end_ms: u64) -> Distribution {
     let mut lags = Vec::new();
     let mut due_ms = clock.now_ms();
     while due_ms + LAG_INTERVAL_MS < end_ms {
@@ -162,16 +163,16 @@ async fn timer_lag(clock: Clock, end_ms: u64) -> Distribution {
         clock.sleep_until_ms(due_ms).await;
         lags.push(clock.now_us() as f64 / 1e3 - due_ms as f64);
     }
-    Distribution::of(lags)
+    Distribution::new(lags)
 }
 
 /// Runs the workload's clients concurrently with `nemesis`, saves the history to the file
 /// `history`, and checks it.
-async fn work(
+async fn run_workload(
     world: &World,
     observers: Vec<Arc<dyn TargetClient>>,
     endpoints: Result<mixed::Endpoints, String>,
-    nemesis: impl Future<Output = Result<Tormented, String>>,
+    nemesis: impl Future<Output = Result<NemesisReport, String>>,
     history: &Path,
     result: &mut RunResult,
 ) -> Result<(), String> {
@@ -238,18 +239,20 @@ async fn work(
 
 /// Waits until all nodes report the same zxid, then compares their state digests. Returns `None` if
 /// the system does not expose digests.
-async fn agree(cluster: &Cluster) -> Option<Verdict> {
-    for _ in 0..AGREE_ATTEMPTS {
+async fn check_convergence(cluster: &Cluster) -> Option<Verdict> {
+    for _ in 0..CONVERGE_ATTEMPTS {
         let digests = cluster.system().digests(cluster.places()).await?;
         let zxids: BTreeSet<u64> = digests.iter().map(|(zxid, _)| *zxid).collect();
         if digests.len() == cluster.places().len() && zxids.len() == 1 {
             let distinct: BTreeSet<&String> = digests.iter().map(|(_, digest)| digest).collect();
             return Some(match distinct.len() {
                 1 => Verdict::Ok,
-                _ => Verdict::of(vec![format!("the nodes' states differ: {digests:?}")]),
+                _ => {
+                    Verdict::from_violations(vec![format!("the nodes' states differ: {digests:?}")])
+                }
             });
         }
-        sleep(AGREE_INTERVAL).await;
+        sleep(CONVERGE_INTERVAL).await;
     }
 
     Some(Verdict::Unknown("the nodes did not come to one zxid in time".into()))

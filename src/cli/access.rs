@@ -13,7 +13,7 @@ use roost_client::client::model::{
 };
 use roost_net::text;
 
-use super::output::{CliError, at, headed, local, time};
+use super::output::{CliError, format_time, local, path_error, table_with_heading};
 use super::{Context, explain, parse};
 
 #[derive(Debug, Subcommand)]
@@ -47,14 +47,14 @@ pub enum AccessCommand {
         #[arg(long)]
         sasl: bool,
         #[command(flatten)]
-        how: Forced,
+        how: ForceArgs,
     },
     /// Remove a user and revoke its tokens.
     RemoveUser {
         /// Name of the user.
         name: String,
         #[command(flatten)]
-        how: Forced,
+        how: ForceArgs,
     },
     /// Create a token that authenticates a machine as a user.
     ///
@@ -66,14 +66,14 @@ pub enum AccessCommand {
         #[arg(long, value_name = "TIME", value_parser = parse::ttl, default_value = "90d")]
         ttl: u64,
         #[command(flatten)]
-        why: Why,
+        why: ReasonArgs,
     },
     /// Revoke a token.
     RevokeToken {
         /// Token id, as listed by `roost access show`.
         id: String,
         #[command(flatten)]
-        why: Why,
+        why: ReasonArgs,
     },
     /// Grant a permission on a set of paths.
     ///
@@ -94,14 +94,14 @@ pub enum AccessCommand {
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
-        how: Forced,
+        how: ForceArgs,
     },
     /// Revoke a grant.
     Revoke {
         /// Name of the grant, as listed by `roost access show`.
         name: String,
         #[command(flatten)]
-        how: Forced,
+        how: ForceArgs,
     },
     /// Require all clients to authenticate.
     ///
@@ -112,12 +112,12 @@ pub enum AccessCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        why: Why,
+        why: ReasonArgs,
     },
     /// Stop requiring authentication, which gives everyone full access.
     Open {
         #[command(flatten)]
-        why: Why,
+        why: ReasonArgs,
     },
     /// Check whether an identity has a permission, and show the grant that allows it.
     Test {
@@ -132,17 +132,17 @@ pub enum AccessCommand {
 
 /// Options for a change that can cut off clients.
 #[derive(Debug, clap::Args)]
-pub struct Forced {
+pub struct ForceArgs {
     /// Proceed even if connected clients would lose credentials or a permission that they use.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    why: Why,
+    why: ReasonArgs,
 }
 
 /// The reason for a change.
 #[derive(Debug, clap::Args)]
-pub struct Why {
+pub struct ReasonArgs {
     /// Reason for the change, recorded in the audit log.
     #[arg(long)]
     reason: Option<String>,
@@ -151,17 +151,18 @@ pub struct Why {
 pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result<(), CliError> {
     let client = &context.client;
     let output = &context.output;
-    let not_found =
-        |what: String| move |error| explain::named(error, &what, "`roost access show` lists all");
+    let not_found = |what: String| {
+        move |error| explain::not_found(error, &what, "`roost access show` lists all")
+    };
 
     match command {
         AccessCommand::Show => {
             let access = client.access().await?;
-            output.result(&access, || tables(&access))
+            output.result(&access, || format_access(&access))
         }
         AccessCommand::Clients => {
             let clients = client.access_clients(None).await?;
-            output.result(&clients, || listed(&clients, |_| true))
+            output.result(&clients, || format_clients(&clients, |_| true))
         }
         AccessCommand::User {
             name,
@@ -170,13 +171,20 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             new_password,
             keep_old: keep_old_s,
             sasl,
-            how: Forced { force, why },
+            how: ForceArgs { force, why },
         } => {
             let password = password_file.map(|file| read_password(&file)).transpose()?;
             let groups = (!groups.is_empty()).then_some(groups);
             let has_new_password = new_password || password.is_some();
             let replacement = json!({ "groups": groups, "new_password": has_new_password, "keep_old_s": keep_old_s });
-            check(context, &format!("user:{name}"), Some(&replacement), force, KEEP_OLD).await?;
+            check_dependents(
+                context,
+                &format!("user:{name}"),
+                Some(&replacement),
+                force,
+                KEEP_OLD_ADVICE,
+            )
+            .await?;
 
             let sasl = sasl.then_some(true);
             let reason = why.reason;
@@ -187,8 +195,9 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
                 None => String::new(),
             })
         }
-        AccessCommand::RemoveUser { name, how: Forced { force, why } } => {
-            check(context, &format!("user:{name}"), None, force, ANOTHER).await?;
+        AccessCommand::RemoveUser { name, how: ForceArgs { force, why } } => {
+            check_dependents(context, &format!("user:{name}"), None, force, REPLACE_FIRST_ADVICE)
+                .await?;
             let response = client.remove_user(&name, why.reason.as_deref()).await;
             let response = response.map_err(not_found(format!("the user {name}")))?;
             output.result(&response, String::new)
@@ -204,11 +213,12 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             let response = response.map_err(not_found(format!("the token {id}")))?;
             output.result(&response, String::new)
         }
-        AccessCommand::Grant { permission, pattern, to, name, how: Forced { force, why } } => {
-            let to: Vec<String> = to.iter().flat_map(|to| split(to)).collect();
+        AccessCommand::Grant { permission, pattern, to, name, how: ForceArgs { force, why } } => {
+            let to: Vec<String> = to.iter().flat_map(|to| split_grantees(to)).collect();
             if let Some(name) = &name {
                 let replacement = json!({ "may": permission, "pattern": pattern, "to": to });
-                check(context, name, Some(&replacement), force, ANOTHER).await?;
+                check_dependents(context, name, Some(&replacement), force, REPLACE_FIRST_ADVICE)
+                    .await?;
             }
 
             let name = name.unwrap_or_else(|| default_name(&permission, &pattern, &to));
@@ -216,14 +226,14 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             let response = client.set_grant(&name, &grant).await?;
             output.result(&response, || format!("{name}\n"))
         }
-        AccessCommand::Revoke { name, how: Forced { force, why } } => {
-            check(context, &name, None, force, ANOTHER).await?;
+        AccessCommand::Revoke { name, how: ForceArgs { force, why } } => {
+            check_dependents(context, &name, None, force, REPLACE_FIRST_ADVICE).await?;
             let response = client.remove_grant(&name, why.reason.as_deref()).await;
             let response = response.map_err(not_found(format!("the grant {name}")))?;
             output.result(&response, String::new)
         }
         AccessCommand::Require { force, why } => {
-            refuse_if_needed(context, &[], force, &login_or_grants).await?;
+            reject_if_clients_at_risk(context, &[], force, &advice_for_anonymous_clients).await?;
             set_logins(context, true, why).await
         }
         AccessCommand::Open { why } => set_logins(context, false, why).await,
@@ -248,13 +258,13 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
 }
 
 /// The advice for clients that still use the old password.
-const KEEP_OLD: &str = "With --keep-old 7d, the old password also works for this time";
+const KEEP_OLD_ADVICE: &str = "With --keep-old 7d, the old password also works for this time";
 /// The advice for clients that would lose a user or a permission.
-const ANOTHER: &str = "Give each another login or permission first";
+const REPLACE_FIRST_ADVICE: &str = "Give each another login or permission first";
 
 /// Rejects a change to a grant or user that connected clients depend on. `target` is the grant's
 /// name or `user:NAME`, and `replacement` is its new definition.
-async fn check(
+async fn check_dependents(
     context: &Context,
     target: &str,
     replacement: Option<&Value>,
@@ -269,11 +279,11 @@ async fn check(
 
     let replacement = replacement.map(Value::to_string);
     let parameters = [("without", Some(target)), ("instead", replacement.as_deref())];
-    refuse_if_needed(context, &parameters, force, &|_clients| advice.to_owned()).await
+    reject_if_clients_at_risk(context, &parameters, force, &|_clients| advice.to_owned()).await
 }
 
 /// Returns advice on how to keep unauthenticated clients working once authentication is required.
-fn login_or_grants(clients: &AccessClients) -> String {
+fn advice_for_anonymous_clients(clients: &AccessClients) -> String {
     let at_risk = clients.clients.iter().filter(|client| client.at_risk);
     let paths = at_risk.flat_map(|client| &client.ephemerals);
     let folders: BTreeSet<&str> = paths.filter_map(|path| path.split('/').nth(1)).collect();
@@ -288,7 +298,7 @@ fn login_or_grants(clients: &AccessClients) -> String {
 }
 
 /// Rejects a change that would cut off connected clients, unless `force` is set.
-async fn refuse_if_needed(
+async fn reject_if_clients_at_risk(
     context: &Context,
     change: &[(&str, Option<&str>)],
     force: bool,
@@ -303,12 +313,12 @@ async fn refuse_if_needed(
 
     let at_risk = clients.clients.iter().filter(|client| client.at_risk).count();
     if at_risk > 0 && !context.output.json {
-        eprint!("{}", listed(&clients, |client| client.at_risk));
+        eprint!("{}", format_clients(&clients, |client| client.at_risk));
     }
 
     let message = match at_risk {
         0 if clients.unknown.is_empty() => return Ok(()),
-        0 => format!("clients may be cut off. {}", not_known(&clients)),
+        0 => format!("clients may be cut off. {}", describe_unknown_nodes(&clients)),
         1 => format!("1 client is connected and would be cut off. {}", advice(&clients)),
         _ => format!("{at_risk} clients are connected and would be cut off. {}", advice(&clients)),
     };
@@ -321,7 +331,7 @@ async fn refuse_if_needed(
 }
 
 /// Describes the nodes whose clients are unknown.
-fn not_known(clients: &AccessClients) -> String {
+fn describe_unknown_nodes(clients: &AccessClients) -> String {
     let nodes: Vec<String> = clients.unknown.iter().map(ToString::to_string).collect();
     let nodes = nodes.join(", ");
     let after_s = clients.known_after_ms.div_ceil(1_000);
@@ -329,7 +339,7 @@ fn not_known(clients: &AccessClients) -> String {
 }
 
 /// Formats the clients that pass `is_shown` as a table, and notes if the list may be incomplete.
-fn listed(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> bool) -> String {
+fn format_clients(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> bool) -> String {
     let shown: Vec<_> = clients.clients.iter().filter(|client| is_shown(client)).collect();
     let rows =
         shown.iter().map(|AccessClient { address, user, session, ephemerals, at_risk, .. }| {
@@ -345,26 +355,26 @@ fn listed(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> bool) -> 
     let mut text = match (shown.is_empty(), clients.unknown.is_empty()) {
         (true, true) => "No client is connected without a login.\n".to_owned(),
         (true, false) => String::new(),
-        (false, _) => headed(["ADDRESS", "SESSION", "AT RISK", "REGISTERED"], rows),
+        (false, _) => table_with_heading(["ADDRESS", "SESSION", "AT RISK", "REGISTERED"], rows),
     };
 
     if clients.more {
         text += "There are more.\n";
     }
     if !clients.unknown.is_empty() {
-        text += &format!("Clients may be missing. {}.\n", not_known(clients));
+        text += &format!("Clients may be missing. {}.\n", describe_unknown_nodes(clients));
     }
     text
 }
 
-async fn set_logins(context: &Context, required: bool, why: Why) -> Result<(), CliError> {
+async fn set_logins(context: &Context, required: bool, why: ReasonArgs) -> Result<(), CliError> {
     let done = context.client.set_logins(&SetLogins { required, reason: why.reason }).await?;
     context.output.result(&done, String::new)
 }
 
 /// Splits a comma-separated list of grantees. A certificate subject is kept whole, because it may
 /// contain commas.
-fn split(text: &str) -> Vec<String> {
+fn split_grantees(text: &str) -> Vec<String> {
     if text.starts_with("x509:") {
         vec![text.to_owned()]
     } else {
@@ -387,11 +397,12 @@ fn read_password(file: &Path) -> Result<String, CliError> {
     } else {
         text::read(file)
     };
-    let text = read.map_err(at(format!("cannot read the password from {}", file.display())))?;
+    let text =
+        read.map_err(path_error(format!("cannot read the password from {}", file.display())))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-fn tables(access: &Access) -> String {
+fn format_access(access: &Access) -> String {
     let users = access.users.iter().map(|user| {
         let sasl = if user.sasl { "yes" } else { "" };
         vec![user.name.clone(), user.groups.join(","), sasl.to_owned()]
@@ -400,8 +411,8 @@ fn tables(access: &Access) -> String {
         vec![grant.name.clone(), grant.may.clone(), grant.pattern.clone(), grant.to.join(",")]
     });
     let tokens = access.tokens.iter();
-    let tokens =
-        tokens.map(|token| vec![token.id.clone(), token.user.clone(), time(token.expires_at_ms)]);
+    let tokens = tokens
+        .map(|token| vec![token.id.clone(), token.user.clone(), format_time(token.expires_at_ms)]);
 
     let mut text = if access.logins_required {
         "Logins are required.\n".to_owned()
@@ -409,9 +420,12 @@ fn tables(access: &Access) -> String {
         "Logins are not required: everybody may do everything.\n".to_owned()
     };
     for (is_empty, table) in [
-        (access.users.is_empty(), headed(["USER", "GROUPS", "SASL"], users)),
-        (access.grants.is_empty(), headed(["GRANT", "PERMISSION", "PATTERN", "TO"], grants)),
-        (access.tokens.is_empty(), headed(["TOKEN", "USER", "EXPIRES"], tokens)),
+        (access.users.is_empty(), table_with_heading(["USER", "GROUPS", "SASL"], users)),
+        (
+            access.grants.is_empty(),
+            table_with_heading(["GRANT", "PERMISSION", "PATTERN", "TO"], grants),
+        ),
+        (access.tokens.is_empty(), table_with_heading(["TOKEN", "USER", "EXPIRES"], tokens)),
     ] {
         if !is_empty {
             text += &format!("\n{table}");
@@ -422,15 +436,17 @@ fn tables(access: &Access) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{AccessClient, AccessClients, default_name, login_or_grants, split};
+    use super::{
+        AccessClient, AccessClients, advice_for_anonymous_clients, default_name, split_grantees,
+    };
 
     #[test]
     fn default_names_are_deterministic_and_distinct() {
-        let name = |pattern, to: &str| default_name("register", pattern, &split(to));
+        let name = |pattern, to: &str| default_name("register", pattern, &split_grantees(to));
         assert_eq!(name("/a/b", "user:ann"), name("/a/b", " user:ann"));
         assert_ne!(name("/a/b", "user:ann"), name("/a_b", "user:ann"));
-        assert_eq!(split("user:a, group:b"), ["user:a", "group:b"]);
-        assert_eq!(split("x509:CN=a,O=b"), ["x509:CN=a,O=b"]);
+        assert_eq!(split_grantees("user:a, group:b"), ["user:a", "group:b"]);
+        assert_eq!(split_grantees("x509:CN=a,O=b"), ["x509:CN=a,O=b"]);
     }
 
     #[test]
@@ -449,11 +465,11 @@ mod tests {
             ..AccessClients::default()
         };
 
-        let advice = login_or_grants(&clients);
+        let advice = advice_for_anonymous_clients(&clients);
         assert_eq!(advice.matches("'/dubbo/**'").count(), 1, "{advice}");
         assert!(!advice.contains("/services"), "{advice}");
 
         clients.clients.retain(|client| !client.at_risk);
-        assert_eq!(login_or_grants(&clients), "Give each a login");
+        assert_eq!(advice_for_anonymous_clients(&clients), "Give each a login");
     }
 }

@@ -73,7 +73,7 @@ impl Args {
             .value_name("URL")
             .value_delimiter(',')
             .action(ArgAction::Append)
-            .help_heading(SHARED)
+            .help_heading(GLOBAL_OPTIONS_HEADING)
             .help("Addresses of one or more nodes (`-e` means --ephemeral here)");
         let tree = without_empty_variables(Args::command());
         guess::with_groups(tree.mut_subcommand("create", |create| create.arg(endpoint)))
@@ -85,11 +85,11 @@ impl Args {
         let words: Vec<OsString> = std::env::args_os().collect();
         let tree = Args::command_tree();
         if words.len() < 2 {
-            println!("{}", guess::first_help(&tree));
+            println!("{}", guess::overview(&tree));
             std::process::exit(0);
         }
 
-        if let Some(suggestion) = guess::meant(&tree, &words[1..]) {
+        if let Some(suggestion) = guess::suggest(&tree, &words[1..]) {
             let usage_error = CliError::Usage(format!("did you mean `{suggestion}`?"));
             usage_error.report(words.iter().any(|word| word == "--json"));
             std::process::exit(usage_error.exit_code().into());
@@ -113,11 +113,11 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 /// The help heading for global options. Without it, clap would mix them with each command's own
 /// options.
-const SHARED: &str = "Options of all commands";
+const GLOBAL_OPTIONS_HEADING: &str = "Options of all commands";
 
 /// Options that apply to every subcommand.
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = SHARED)]
+#[command(next_help_heading = GLOBAL_OPTIONS_HEADING)]
 pub struct GlobalArgs {
     /// Addresses of one or more cluster nodes, separated by commas.
     #[arg(
@@ -423,7 +423,7 @@ pub enum Verb {
         command: Option<IncidentCommand>,
     },
     /// List the instances that left in the last hour and have not returned, and why each left.
-    Departures(SomeServices),
+    Departures(ServiceFilter),
     /// Check whether it is safe to restart a node now, and what would remain.
     ///
     /// Exits with status 1 if restarting the node would stop writes. Without --node, checks every
@@ -439,7 +439,7 @@ pub enum Verb {
     /// from a single node's memory.
     History {
         #[command(flatten)]
-        of: SomeServices,
+        of: ServiceFilter,
         /// How far back to look, e.g. 10m or 3d. Defaults to one hour.
         #[arg(long, value_name = "TIME", value_parser = parse::duration)]
         last: Option<Duration>,
@@ -454,7 +454,7 @@ pub enum Verb {
 
 /// Selects one service or all services.
 #[derive(Debug, clap::Args)]
-pub struct SomeServices {
+pub struct ServiceFilter {
     /// Name of a service. Defaults to all services.
     pub service: Option<String>,
     /// Namespace of the service.
@@ -709,7 +709,7 @@ mod tests {
             // types.
             parse(&line).unwrap_or_else(|err| panic!("{line}: {err}"));
             let words: Vec<OsString> = line.split(' ').skip(1).map(OsString::from).collect();
-            assert_eq!(guess::meant(&Args::command_tree(), &words), None, "{line}");
+            assert_eq!(guess::suggest(&Args::command_tree(), &words), None, "{line}");
             uncovered.retain(|verb| !format!("{line} ").starts_with(&format!("{verb} ")));
         }
 

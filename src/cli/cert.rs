@@ -13,7 +13,7 @@ use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Issued, Subject, TlsFiles, check_name, names_in};
 
 use super::args::GlobalArgs;
-use super::output::{CliError, Output, at, local};
+use super::output::{CliError, Output, local, path_error};
 
 /// The file stem of the CA's certificate and key.
 const AUTHORITY: &str = "ca";
@@ -82,7 +82,7 @@ pub enum CertCommand {
     /// Requires the files from `roost cert ca` in the same directory.
     Client {
         /// Name of the client.
-        #[arg(value_parser = client_name)]
+        #[arg(value_parser = parse_client_name)]
         name: String,
         #[command(flatten)]
         place: CertDir,
@@ -101,7 +101,7 @@ pub struct CertDir {
 }
 
 /// Validates a client name, which is also used as a file name.
-fn client_name(text: &str) -> Result<String, String> {
+fn parse_client_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     let is_name = text.chars().all(is_allowed) && (1..=64).contains(&text.chars().count());
     if !is_name || text.starts_with('.') {
@@ -169,7 +169,7 @@ pub(super) fn issue(
                 path.display(),
                 dir.display()
             )),
-            _ => at(path.display())(err),
+            _ => path_error(path.display())(err),
         })
     };
     let ca_error = |reason| local(format!("{}: {reason}", dir.join("ca.crt").display()));
@@ -187,7 +187,7 @@ pub(super) fn write_node(dir: &Path, issued: &Issued) -> Result<(PathBuf, PathBu
         // An earlier attempt may have left this file behind.
         let _ = fs::remove_file(&new);
         let written = create(&new, text, 0o640).and_then(|()| fs::rename(&new, &path));
-        written.map_err(at(path.display())).map(|()| path)
+        written.map_err(path_error(path.display())).map(|()| path)
     };
     Ok((write(CERTIFICATE, &issued.certificate)?, write("node.key", &issued.key)?))
 }
@@ -199,18 +199,18 @@ pub(super) fn write(
     name: &str,
     issued: &Issued,
 ) -> Result<(PathBuf, PathBuf), CliError> {
-    fs::create_dir_all(dir).map_err(at(dir.display()))?;
+    fs::create_dir_all(dir).map_err(path_error(dir.display()))?;
 
     // Keep the `*` of a wildcard name out of the file name.
     let path = |extension: &str| dir.join(format!("{}.{extension}", name.replace('*', "_")));
     let certificate = path("crt");
     let key = path("key");
 
-    create(&key, &issued.key, 0o600).map_err(at(key.display()))?;
+    create(&key, &issued.key, 0o600).map_err(path_error(key.display()))?;
     create(&certificate, &issued.certificate, 0o644).map_err(|err| {
         // The key that was just created is useless without its certificate.
         let _ = fs::remove_file(&key);
-        at(certificate.display())(err)
+        path_error(certificate.display())(err)
     })?;
     Ok((certificate, key))
 }

@@ -12,7 +12,7 @@ use roost_client::client::model::{
 };
 
 use super::Context;
-use super::output::{CliError, cell, headed, items, local, status_table};
+use super::output::{CliError, cell, items, local, status_table, table_with_heading};
 
 /// How long to wait for each member's digest.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ pub(super) async fn join(context: &Context, args: &JoinArgs) -> Result<(), CliEr
     };
 
     let deadline = Instant::now() + context.timeout.unwrap_or(CATCH_UP_TIMEOUT);
-    let client_until_deadline = || context.client.with_timeout(left(deadline));
+    let client_until_deadline = || context.client.with_timeout(time_until(deadline));
     let mut joined = client_until_deadline().add_learner(&member).await;
     if joined.is_ok() && !args.learner {
         joined = client_until_deadline().promote(args.node).await;
@@ -108,10 +108,12 @@ pub(super) async fn address(context: &Context, args: AddressArgs) -> Result<(), 
 /// Prints the cluster's status. Fails if the cluster does not accept writes.
 pub(super) async fn status(context: &Context) -> Result<(), CliError> {
     let deadline = Instant::now() + context.client.timeout();
-    let (cluster, no_writes_reason) = look(context, deadline).await?;
+    let (cluster, no_writes_reason) = fetch_cluster(context, deadline).await?;
 
-    let requests =
-        cluster.members.iter().map(|status| digest_of(context, &status.member, left(deadline)));
+    let requests = cluster
+        .members
+        .iter()
+        .map(|status| fetch_node_status(context, &status.member, time_until(deadline)));
     let digests: Vec<Result<NodeStatus, Error>> = join_all(requests).await;
 
     let nodes: Vec<_> = cluster
@@ -159,7 +161,7 @@ pub(super) async fn restart_check(context: &Context, node: Option<u64>) -> Resul
                 restart["clients"].as_u64().map_or("?".to_owned(), |count| count.to_string());
             vec![entry["node"].to_string(), is_safe.to_owned(), clients, cell(restart, "why")]
         });
-        headed(["NODE", "SAFE", "CLIENTS", "WHY"], rows)
+        table_with_heading(["NODE", "SAFE", "CLIENTS", "WHY"], rows)
     })?;
 
     match nodes.iter().filter(|entry| entry["restart"]["safe"] != true).count() {
@@ -170,8 +172,11 @@ pub(super) async fn restart_check(context: &Context, node: Option<u64>) -> Resul
 
 /// Returns the cluster's status and, if it does not accept writes, the reason. An isolated node
 /// cannot speak for the rest of the cluster, so the other members are asked too.
-async fn look(context: &Context, deadline: Instant) -> Result<(Cluster, Option<String>), CliError> {
-    let client = context.client.with_timeout(left(deadline));
+async fn fetch_cluster(
+    context: &Context,
+    deadline: Instant,
+) -> Result<(Cluster, Option<String>), CliError> {
+    let client = context.client.with_timeout(time_until(deadline));
     let cluster = client.cluster().await?;
     if cluster.accepts_writes != Some(false) {
         return Ok((cluster, None));
@@ -181,7 +186,7 @@ async fn look(context: &Context, deadline: Instant) -> Result<(Cluster, Option<S
     let others = cluster.members.iter().filter(|status| status.member.node != cluster.node);
     let requests = others.map(async |status| {
         let client = context.client.with_endpoints(vec![status.member.http_addr.clone()]).ok()?;
-        let client = client.with_timeout(left(deadline).min(CONFIRM_TIMEOUT)).impatient();
+        let client = client.with_timeout(time_until(deadline).min(CONFIRM_TIMEOUT)).impatient();
         client.cluster().await.ok().filter(|cluster| cluster.accepts_writes == Some(true))
     });
 
@@ -191,12 +196,12 @@ async fn look(context: &Context, deadline: Instant) -> Result<(Cluster, Option<S
     }
 }
 
-fn left(deadline: Instant) -> Duration {
+fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
 /// Fetches a member's own status directly from that member.
-async fn digest_of(
+async fn fetch_node_status(
     context: &Context,
     member: &Member,
     within: Duration,
@@ -207,8 +212,8 @@ async fn digest_of(
 
 /// Prints the cluster's problems, most urgent first. Fails if one of them is critical.
 pub(super) async fn doctor(context: &Context) -> Result<(), CliError> {
-    let checkup = better(context, context.client.checkup().await?).await;
-    context.output.result(&checkup, || problems(&checkup))?;
+    let checkup = prefer_quorum_checkup(context, context.client.checkup().await?).await;
+    context.output.result(&checkup, || format_checkup(&checkup))?;
     let critical = checkup.findings.iter().filter(|finding| finding.urgency == Urgency::Critical);
     match critical.count() {
         0 => Ok(()),
@@ -219,13 +224,13 @@ pub(super) async fn doctor(context: &Context) -> Result<(), CliError> {
 
 /// If `checkup` came from a node without a quorum, tries to replace it with one from a node that
 /// has a quorum.
-async fn better(context: &Context, checkup: Checkup) -> Checkup {
+async fn prefer_quorum_checkup(context: &Context, checkup: Checkup) -> Checkup {
     if !checkup.findings.iter().any(|finding| finding.code == NO_WRITES) {
         return checkup;
     }
 
     let deadline = Instant::now() + context.client.timeout();
-    let Ok((cluster, None)) = look(context, deadline).await else { return checkup };
+    let Ok((cluster, None)) = fetch_cluster(context, deadline).await else { return checkup };
 
     let mut members = cluster.members.iter().map(|status| &status.member);
     let other = members.find(|member| member.node == cluster.node);
@@ -236,7 +241,7 @@ async fn better(context: &Context, checkup: Checkup) -> Checkup {
     }
 }
 
-fn problems(checkup: &Checkup) -> String {
+fn format_checkup(checkup: &Checkup) -> String {
     let Checkup { answered, findings, .. } = checkup;
     let nodes = match answered.len() {
         // A node that is not in a cluster lists no ids, but has still responded.

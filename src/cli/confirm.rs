@@ -13,7 +13,7 @@ use super::output::{CliError, local};
 /// if the user declines.
 pub(super) fn confirm(warning: &str, question: &str, force: bool) -> Result<(), CliError> {
     eprintln!("roost: warning: {warning}");
-    if force || !stdin().is_terminal() || is_confirmed(question)? {
+    if force || !stdin().is_terminal() || prompt_yes_no(question)? {
         Ok(())
     } else {
         Err(local("nothing was changed"))
@@ -21,7 +21,7 @@ pub(super) fn confirm(warning: &str, question: &str, force: bool) -> Result<(), 
 }
 
 /// Asks a yes/no question on the terminal. The default is no.
-pub(super) fn is_confirmed(question: &str) -> Result<bool, CliError> {
+pub(super) fn prompt_yes_no(question: &str) -> Result<bool, CliError> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
     let read = stdin().read_line(&mut answer);
@@ -34,7 +34,7 @@ pub(super) fn is_confirmed(question: &str) -> Result<bool, CliError> {
 ///
 /// Nobody reads a script's warnings in time, so without a terminal the command only proceeds with
 /// `force`.
-pub(super) async fn before(
+pub(super) async fn confirm_impact(
     preview: impl Future<Output = Result<Value, Error>>,
     question: &str,
     force: bool,
@@ -52,7 +52,8 @@ pub(super) async fn before(
     };
 
     // Nodes running earlier versions do not report affected services.
-    match named(&serde_json::from_value::<Vec<HarmedService>>(harmed).unwrap_or_default()) {
+    match format_warning(&serde_json::from_value::<Vec<HarmedService>>(harmed).unwrap_or_default())
+    {
         None => Ok(()),
         Some(warning) if is_script => {
             Err(local(format!("{warning}: nothing was changed, and --force goes on nevertheless")))
@@ -62,23 +63,26 @@ pub(super) async fn before(
 }
 
 /// The maximum number of services that a warning lists by name.
-const NAMED_MAX: usize = 5;
+const LISTED_SERVICES_MAX: usize = 5;
 
 /// Formats the warning about services that would lose live instances. Returns `None` if there are
 /// none.
-fn named(harmed: &[HarmedService]) -> Option<String> {
-    let listed: Vec<String> = harmed.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+fn format_warning(harmed: &[HarmedService]) -> Option<String> {
+    let listed: Vec<String> =
+        harmed.iter().take(LISTED_SERVICES_MAX).map(ToString::to_string).collect();
     let listed = listed.join("; ");
     match harmed.len() {
         0 => None,
-        1..=NAMED_MAX => Some(listed),
-        total => Some(format!("{listed}; and {} more services lose some", total - NAMED_MAX)),
+        1..=LISTED_SERVICES_MAX => Some(listed),
+        total => {
+            Some(format!("{listed}; and {} more services lose some", total - LISTED_SERVICES_MAX))
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{HarmedService, named};
+    use super::{HarmedService, format_warning};
 
     #[test]
     fn the_warning_lists_some_services_and_counts_the_rest() {
@@ -89,7 +93,7 @@ mod tests {
             ids: vec!["a".to_owned()],
             left: n - 1,
         };
-        let warning = |count| named(&(1..=count).map(harmed).collect::<Vec<_>>());
+        let warning = |count| format_warning(&(1..=count).map(harmed).collect::<Vec<_>>());
 
         assert_eq!(warning(0), None);
         let first = "s1 loses a, and has no other instance with traffic";

@@ -15,7 +15,7 @@ use super::output::{CliError, local};
 use super::{Context, confirm, explain, parse};
 
 /// The number of instances whose drain progress is polled concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENT_POLLS_MAX: usize = 16;
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("target").required(true).args(["instance", "ip", "selector"]))]
@@ -60,40 +60,40 @@ impl DrainArgs {
         context.client.in_namespace(self.namespace.as_deref().unwrap_or_default())
     }
 
-    fn drain(&self) -> Drain {
-        let deadline_ms = millis(self.deadline);
+    fn to_request(&self) -> Drain {
+        let deadline_ms = saturating_millis(self.deadline);
         let wait = if self.no_wait { "none" } else { "all_subscribers" }.to_owned();
         let wait_ms = Some(deadline_ms.min(POLL_WAIT_MS_MAX));
         Drain { deadline_ms, wait, wait_ms, reason: self.reason.clone() }
     }
 
-    fn selection(&self, dry_run: bool) -> DrainMany {
+    fn to_bulk_request(&self, dry_run: bool) -> DrainMany {
         DrainMany {
             instances: None,
             ip: self.ip.clone(),
             selector: (!self.selector.is_empty()).then(|| self.selector.iter().cloned().collect()),
             services: self.service.clone().map(|service| vec![service]),
             pattern: None,
-            deadline_ms: millis(self.deadline),
+            deadline_ms: saturating_millis(self.deadline),
             reason: self.reason.clone(),
             dry_run,
         }
     }
 }
 
-fn millis(time: Duration) -> u64 {
+fn saturating_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(super) async fn execute(context: &Context, args: DrainArgs) -> Result<(), CliError> {
     match &args.instance {
-        _ if args.end => end(context, &args).await,
-        Some(instance) => drain(context, &args, instance).await,
+        _ if args.end => cancel_drains(context, &args).await,
+        Some(instance) => drain_one(context, &args, instance).await,
         None => drain_all(context, &args).await,
     }
 }
 
-async fn drain(context: &Context, args: &DrainArgs, instance: &str) -> Result<(), CliError> {
+async fn drain_one(context: &Context, args: &DrainArgs, instance: &str) -> Result<(), CliError> {
     let service = args.service.as_deref();
 
     // Ignore errors here: the drain itself fails with a better message, and earlier versions have
@@ -104,41 +104,43 @@ async fn drain(context: &Context, args: &DrainArgs, instance: &str) -> Result<()
         confirm::confirm(&warning, "Drain it nevertheless?", args.force)?;
     }
 
-    let drain = args.drain();
-    let client = patient(&client, args.deadline);
+    let drain = args.to_request();
+    let client = long_poll_client(&client, args.deadline);
     let response = match service {
         Some(service) => client.drain(service, instance, &drain).await,
         None => client.drain_instance(instance, &drain).await,
     };
-    let response = response.map_err(|error| unknown(error, service, instance))?;
-    context.output.result(&response, || told(&response) + "\n" + &silent(&response))
+    let response = response.map_err(|error| instance_error(error, service, instance))?;
+    context
+        .output
+        .result(&response, || format_progress(&response) + "\n" + &format_unknown_nodes(&response))
 }
 
 /// Returns a client whose timeout allows for a long poll of up to `wait`.
-fn patient(client: &Client, wait: Duration) -> Client {
+fn long_poll_client(client: &Client, wait: Duration) -> Client {
     let wait = wait.min(Duration::from_millis(POLL_WAIT_MS_MAX));
     client.with_timeout(client.timeout() + wait)
 }
 
 /// Explains the failure of a command on one instance.
-fn unknown(error: Error, service: Option<&str>, instance: &str) -> CliError {
+fn instance_error(error: Error, service: Option<&str>, instance: &str) -> CliError {
     let hint = match service {
         Some(service) => format!("`roost service get {service}` lists all"),
         None if instance.starts_with('/') => "`roost ls -R /services` lists all".to_owned(),
-        None => return no_path(instance),
+        None => return not_a_path_error(instance),
     };
-    explain::named(error, &format!("the instance {instance}"), &hint)
+    explain::not_found(error, &format!("the instance {instance}"), &hint)
 }
 
-fn no_path(instance: &str) -> CliError {
+fn not_a_path_error(instance: &str) -> CliError {
     CliError::Usage(format!("{instance} is not a path: add --service"))
 }
 
-fn told(progress: &Drained) -> String {
+fn format_progress(progress: &Drained) -> String {
     format!("{} consumers notified, {} not yet", progress.notified, progress.lagging)
 }
 
-fn silent(progress: &Drained) -> String {
+fn format_unknown_nodes(progress: &Drained) -> String {
     let line = |node: &u64| format!("node {node} did not report its consumers\n");
     progress.unknown.iter().map(line).collect()
 }
@@ -148,25 +150,25 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     let client = args.client(context);
 
     // Do a dry run first, to warn about services that would be left without traffic.
-    let dry_run = client.drain_all(&args.selection(true)).await?;
+    let dry_run = client.drain_all(&args.to_bulk_request(true)).await?;
     if !dry_run.unserved.is_empty() {
         let warning = format!("no other instance of {} gets traffic", dry_run.unserved.join(", "));
         confirm::confirm(&warning, "Drain them nevertheless?", args.force)?;
     }
 
     let start = Instant::now();
-    let response = client.drain_all(&args.selection(false)).await?;
+    let response = client.drain_all(&args.to_bulk_request(false)).await?;
     if response.instances.is_empty() && response.refused.is_empty() {
         explain::warn_no_match(args.service.as_slice(), client.namespace());
     }
 
     let progress = stream::iter(&response.instances).map(async |path| {
         let remaining = args.deadline.saturating_sub(start.elapsed());
-        patient(&client, remaining).drain_progress(path, remaining).await
+        long_poll_client(&client, remaining).drain_progress(path, remaining).await
     });
     let mut drained = Vec::new();
     if !args.no_wait {
-        let mut progress = progress.buffered(AT_ONCE);
+        let mut progress = progress.buffered(CONCURRENT_POLLS_MAX);
         while let Some(result) = progress.next().await {
             match result {
                 Ok(status) => drained.push(status),
@@ -181,7 +183,9 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     context.output.result(&value, || {
         let lines = response.instances.iter().map(|path| {
             let progress = drained.iter().find(|status| status.path == *path);
-            let progress = progress.map(|status| format!(": {}\n{}", told(status), silent(status)));
+            let progress = progress.map(|status| {
+                format!(": {}\n{}", format_progress(status), format_unknown_nodes(status))
+            });
             format!("draining {path}{}", progress.unwrap_or_else(|| "\n".to_owned()))
         });
         lines.collect::<String>()
@@ -197,12 +201,12 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
 }
 
 /// Cancels the drains of the selected instances.
-async fn end(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
+async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
     let client = args.client(context);
     let paths = match (&args.instance, &args.service) {
         (Some(instance), Some(service)) => {
             let listed = client.service(service).await;
-            let listed = listed.map_err(|error| unknown(error, Some(service), instance))?;
+            let listed = listed.map_err(|error| instance_error(error, Some(service), instance))?;
             let found = listed.providers.into_iter().find(|provider| {
                 let etcd_id = provider.id.strip_prefix('=').filter(|_| provider.layout == "etcd");
                 provider.id == *instance || etcd_id == Some(instance)
@@ -211,8 +215,8 @@ async fn end(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
             vec![found.ok_or_else(missing)?.path]
         }
         (Some(path), None) if path.starts_with('/') => vec![path.clone()],
-        (Some(id), None) => return Err(no_path(id)),
-        (None, _) => client.drain_all(&args.selection(true)).await?.instances,
+        (Some(id), None) => return Err(not_a_path_error(id)),
+        (None, _) => client.drain_all(&args.to_bulk_request(true)).await?.instances,
     };
 
     let mut ended = Vec::new();

@@ -14,7 +14,7 @@ use roost_protocols::http::acl_out;
 use super::args::GlobalArgs;
 use super::backup::{IdentityArgs, load};
 use super::output::{CliError, Output, local};
-use super::stopped::{EntryPosition, Stopped};
+use super::stopped::{EntryPosition, StoppedNode};
 
 #[derive(Debug, clap::Args)]
 pub struct DumpArgs {
@@ -39,10 +39,10 @@ pub(super) fn execute(args: &DumpArgs, global: &GlobalArgs) -> Result<(), CliErr
         return if args.no_tree { Ok(()) } else { show_tree(&tree, out) };
     }
 
-    let mut stopped = Stopped::open(&args.data_dir)?;
+    let mut stopped = StoppedNode::open(&args.data_dir)?;
     let mut tree = std::mem::take(&mut stopped.tree);
     let log_output = (!args.no_log).then_some(out);
-    stopped.each_entry(|position, content| {
+    stopped.for_each_entry(|position, content| {
         let is_applied = position.committed && !position.in_snapshot;
         show_entry(&position, content, is_applied.then_some(&mut tree), log_output)
     })?;
@@ -55,7 +55,7 @@ pub(super) fn execute(args: &DumpArgs, global: &GlobalArgs) -> Result<(), CliErr
 
 impl EntryPosition {
     /// Formats the position as the prefix of an output line.
-    fn text(&self) -> String {
+    fn line_prefix(&self) -> String {
         let uncommitted = if self.committed { "" } else { "(commit unknown) " };
         format!("{} {} {uncommitted}", self.index, self.term)
     }
@@ -71,7 +71,9 @@ fn show_entry(
     let show_text = |text: &str| {
         let EntryPosition { index, term, committed, .. } = position;
         let json = json!({"index": index, "term": term, "committed": committed, "entry": text});
-        out.map_or(Ok(()), |out| out.result(&json, || format!("{}{text}\n", position.text())))
+        out.map_or(Ok(()), |out| {
+            out.result(&json, || format!("{}{text}\n", position.line_prefix()))
+        })
     };
 
     let encoded = match content {
@@ -131,7 +133,11 @@ fn show_txn(
         let session =
             if txn.session.is_none() { String::new() } else { format!(" session={}", txn.session) };
         let zxid = zxid.map_or(String::new(), |zxid| format!(" zxid={zxid}"));
-        format!("{}origin={origin}{session} {:?}{zxid} => {result}\n", position.text(), txn.op)
+        format!(
+            "{}origin={origin}{session} {:?}{zxid} => {result}\n",
+            position.line_prefix(),
+            txn.op
+        )
     })
 }
 
@@ -155,7 +161,7 @@ fn show_tree(tree: &Tree, out: Output) -> Result<(), CliError> {
         let payload = Payload(znode.data().map(|data| data.to_vec()));
         let acl = acl_out(znode.acl());
         let stat = znode.stat();
-        let line = Line { path: path.as_str(), payload, mode, ttl_ms, acl, stat };
+        let line = ZnodeLine { path: path.as_str(), payload, mode, ttl_ms, acl, stat };
         out.result(&line, || {
             let data = znode.data().map(|data| format!("\"{}\"", data.escape_ascii()));
             let data = data.as_deref().unwrap_or("null");
@@ -178,7 +184,7 @@ pub(super) fn mode_of(znode: &Znode) -> (Mode, Option<u64>) {
 
 /// A znode as it is printed.
 #[derive(Serialize)]
-struct Line<'a> {
+struct ZnodeLine<'a> {
     path: &'a str,
     /// Encoded as in the HTTP API's responses.
     #[serde(flatten)]

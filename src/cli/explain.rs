@@ -38,7 +38,7 @@ pub(super) fn znode(error: Error, path: &str) -> CliError {
 const BUILT_IN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
 /// Fails if `path` is a built-in znode, which cannot be deleted.
-pub(super) fn system(path: &str) -> Result<(), CliError> {
+pub(super) fn check_deletable(path: &str) -> Result<(), CliError> {
     if !BUILT_IN.contains(&path) {
         return Ok(());
     }
@@ -49,7 +49,7 @@ pub(super) fn system(path: &str) -> Result<(), CliError> {
 }
 
 /// Explains a recursive delete that failed because another client created a child concurrently.
-pub(super) fn refilled(error: Error, path: &str) -> CliError {
+pub(super) fn concurrent_create(error: Error, path: &str) -> CliError {
     explain(error, path, &|_| {
         Some(format!("another client has created a child of {path} meanwhile: repeat the command"))
     })
@@ -57,7 +57,7 @@ pub(super) fn refilled(error: Error, path: &str) -> CliError {
 
 /// Explains the failure of a command on an `object` that may not exist. `hint` tells the user how
 /// to find the right one.
-pub(super) fn named(error: Error, object: &str, hint: &str) -> CliError {
+pub(super) fn not_found(error: Error, object: &str, hint: &str) -> CliError {
     explain(error, object, &|code| {
         (code == "no_node").then(|| format!("{object} does not exist: {hint}"))
     })
@@ -81,7 +81,11 @@ pub(super) fn session(error: Error, session: &str) -> CliError {
 }
 
 /// Explains a registration that failed because another session owns the instance.
-pub(super) fn taken(error: Error, provider: &ServiceProvider, namespace: &str) -> CliError {
+pub(super) fn already_registered(
+    error: Error,
+    provider: &ServiceProvider,
+    namespace: &str,
+) -> CliError {
     let id = provider.id();
     let service = &provider.name;
     let namespace_flag = match namespace {
@@ -130,7 +134,7 @@ pub(super) fn warn_no_match(services: &[String], namespace: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Error, Refusal, named, session, system, znode};
+    use super::{Error, Refusal, check_deletable, not_found, session, znode};
 
     fn refused(code: &str, message: &str) -> Error {
         let code = code.to_owned();
@@ -155,9 +159,9 @@ mod tests {
             assert_eq!(failure.exit_code() == 4, code == "no_node");
         }
 
-        let text = system("/zookeeper").unwrap_err().to_string();
+        let text = check_deletable("/zookeeper").unwrap_err().to_string();
         assert_eq!(text, "bad_arguments: /zookeeper belongs to the system and cannot be deleted");
-        assert!(system("/a").is_ok());
+        assert!(check_deletable("/a").is_ok());
 
         let text =
             session(refused("auth_failed", "Roost-Session is wrong"), "0x1.secret").to_string();
@@ -167,7 +171,7 @@ mod tests {
         );
 
         let text =
-            named(refused("no_node", "no such znode"), "the service web", "look").to_string();
+            not_found(refused("no_node", "no such znode"), "the service web", "look").to_string();
         assert_eq!(text, "no_node: the service web does not exist: look");
     }
 }

@@ -9,8 +9,10 @@ use serde_json::Value;
 use roost_client::client::{Error, encode_element};
 use roost_net::clock::Clock;
 
-use super::args::SomeServices;
-use super::output::{CliError, cell, cells, headed, items, qualified, time};
+use super::args::ServiceFilter;
+use super::output::{
+    CliError, cell, cells, format_time, items, qualified_name, table_with_heading,
+};
 use super::{Context, explain};
 
 /// Prints the services in `namespace` with their versions, sorted by name.
@@ -27,18 +29,18 @@ pub(super) async fn services(
         context.client.ask("/v1/overview", &parameters).await
     };
 
-    let response = all_pages(["services"], fetch_page).await?;
+    let response = fetch_all_pages(["services"], fetch_page).await?;
     let heading = ["SERVICE", "INSTANCES", "CONSUMERS", "STATE", "VERSIONS"];
     context.output.table(&response, "services", heading, |service| {
         let mut row = cells(service, ["name", "providers", "consumers", "condition"]);
-        row.push(versions(&service["instances"]["versions"]));
+        row.push(format_versions(&service["instances"]["versions"]));
         row
     })
 }
 
 /// Formats a service's versions and their instance counts, with the most traffic first. If there
 /// are several versions, adds each one's share of the traffic.
-fn versions(versions: &Value) -> String {
+fn format_versions(versions: &Value) -> String {
     let mut entries: Vec<_> = versions.as_object().into_iter().flatten().collect();
     entries.sort_by_key(|(_, version)| {
         Reverse((number(version, "weight"), number(version, "instances")))
@@ -64,7 +66,7 @@ pub(super) async fn troubled(context: &Context, namespace: &str) -> Result<(), C
     let heading = ["SERVICE", "STATE", "INSTANCES", "LOST", "SUSPECT", "UNHEALTHY", "FAILED"];
     context.output.table(&response, "services", heading, |service| {
         let rest = ["condition", "providers", "lost", "suspect", "unhealthy", "failed"];
-        [vec![qualified(service, "name")], cells(service, rest)].concat()
+        [vec![qualified_name(service, "name")], cells(service, rest)].concat()
     })
 }
 
@@ -77,7 +79,7 @@ pub(super) async fn subscribers(
     let path = format!("/v1/services/{}/subscribers", encode_element(service));
     let parameters = [("namespace", Some(namespace)), context.consistency()];
     let response = context.client.ask(&path, &parameters).await.map_err(|error| {
-        explain::named(error, &format!("the service {service}"), "`roost services` lists all")
+        explain::not_found(error, &format!("the service {service}"), "`roost services` lists all")
     })?;
 
     let heading = ["RUNS", "CLIENT", "NODE", "LIST", "STILL HAS"];
@@ -87,7 +89,7 @@ pub(super) async fn subscribers(
         let list = match (&subscriber["has_seen"], subscriber["list_at_ms"].as_u64()) {
             (Value::Bool(true), _) => "current".to_owned(),
             (_, None) => "old".to_owned(),
-            (_, Some(at_ms)) => time(at_ms),
+            (_, Some(at_ms)) => format_time(at_ms),
         };
         let [runs, node, still_has] =
             ["runs", "node", "still_has"].map(|field| cell(subscriber, field));
@@ -102,7 +104,7 @@ pub(super) async fn effects(context: &Context, below: Option<&str>) -> Result<()
         let parameters = [("below", below), ("after", after.as_deref()), context.consistency()];
         context.client.ask("/v1/overrides", &parameters).await
     };
-    let response = all_pages(["effects"], fetch_page).await?;
+    let response = fetch_all_pages(["effects"], fetch_page).await?;
 
     context.output.result(&response, || {
         let heading = ["INSTANCE", "FIELD", "VALUE", "WAS", "BY", "ENDS", "REASON"];
@@ -111,20 +113,20 @@ pub(super) async fn effects(context: &Context, below: Option<&str>) -> Result<()
             values.map(|(field, value)| {
                 let change = [
                     field.trim_start_matches('/'),
-                    &plain(value),
-                    &plain(&effect["before"][field]),
+                    &format_value(value),
+                    &format_value(&effect["before"][field]),
                 ]
                 .map(str::to_owned);
                 let reason = cells(&effect["reasons"][field], ["set_by", "ends_at_ms", "reason"]);
                 [vec![cell(effect, "path")], change.to_vec(), reason].concat()
             })
         });
-        headed(heading, rows)
+        table_with_heading(heading, rows)
     })
 }
 
 /// Formats a field's value for display. Null means that the instance did not set the field.
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "default".to_owned(),
         Value::String(text) => text.clone(),
@@ -138,7 +140,7 @@ pub(super) fn number(object: &Value, name: &str) -> u64 {
 }
 
 /// Prints the instances that have left, most recent first.
-pub(super) async fn departures(context: &Context, filter: &SomeServices) -> Result<(), CliError> {
+pub(super) async fn departures(context: &Context, filter: &ServiceFilter) -> Result<(), CliError> {
     let parameters =
         [("service", filter.service.as_deref()), ("namespace", filter.namespace.as_deref())];
     let response = context.client.ask("/v1/departures", &parameters).await?;
@@ -146,7 +148,7 @@ pub(super) async fn departures(context: &Context, filter: &SomeServices) -> Resu
     let heading = ["TIME", "SERVICE", "WHAT", "ID", "ADDRESS", "BY", "REASON"];
     context.output.table(&response, "departures", heading, |departure| {
         let mut row = cells(departure, ["at_ms", "", "what", "id", "host", "set_by", "reason"]);
-        row[1] = qualified(departure, "service");
+        row[1] = qualified_name(departure, "service");
         if !row[4].is_empty() {
             row[4] += &format!(":{}", departure["port"]);
         }
@@ -158,7 +160,7 @@ pub(super) async fn departures(context: &Context, filter: &SomeServices) -> Resu
 /// recent first.
 pub(super) async fn history(
     context: &Context,
-    SomeServices { service, namespace }: &SomeServices,
+    ServiceFilter { service, namespace }: &ServiceFilter,
     last: Option<Duration>,
 ) -> Result<(), CliError> {
     let from = last.map(|last| Clock::system().wall_ms().saturating_sub(last.as_millis() as u64));
@@ -171,7 +173,7 @@ pub(super) async fn history(
     context.output.table(&response, "changes", heading, |change| {
         let fields = ["at_ms", "", "what", "count", "left", "ids", "by", "reason"];
         let mut row = cells(change, fields);
-        row[1] = qualified(change, "service");
+        row[1] = qualified_name(change, "service");
         if number(change, "count") > items(&change["ids"]).count() as u64 {
             row[5] += " …";
         }
@@ -184,18 +186,19 @@ pub(super) async fn search(context: &Context, words: &[String]) -> Result<(), Cl
     let text = words.join(" ");
     let fetch_page =
         async |after: Option<String>| context.client.search(&text, after.as_deref()).await;
-    let found = all_pages(["services", "instances"], fetch_page).await?;
+    let found = fetch_all_pages(["services", "instances"], fetch_page).await?;
 
     context.output.result(&found, || {
         let services = items(&found["services"]);
-        let services = services.map(|item| [vec![qualified(item, "name")], vec![String::new(); 4]]);
+        let services =
+            services.map(|item| [vec![qualified_name(item, "name")], vec![String::new(); 4]]);
         let instances = items(&found["instances"]).map(|item| {
             let address = format!("{}:{}", cell(item, "host"), item["port"]);
             let state = vec![cell(item, "id"), address, cell(item, "status"), cell(item, "health")];
-            [vec![qualified(item, "service")], state]
+            [vec![qualified_name(item, "service")], state]
         });
         let rows = services.chain(instances).map(|row| row.concat());
-        headed(["SERVICE", "ID", "ADDRESS", "STATUS", "HEALTH"], rows)
+        table_with_heading(["SERVICE", "ID", "ADDRESS", "STATUS", "HEALTH"], rows)
     })
 }
 
@@ -209,7 +212,7 @@ pub(super) async fn search_znodes(
     let fetch_page = async |after: Option<String>| {
         context.client.search_znodes(&text, below, after.as_deref()).await
     };
-    let found = all_pages(["znodes"], fetch_page).await?;
+    let found = fetch_all_pages(["znodes"], fetch_page).await?;
     context.output.result(&found, || {
         items(&found["znodes"]).map(|znode| cell(znode, "path") + "\n").collect::<String>()
     })
@@ -217,7 +220,7 @@ pub(super) async fn search_znodes(
 
 /// Fetches all pages. Returns the last page, with the arrays named in `lists` extended to hold the
 /// items of every page.
-pub(super) async fn all_pages<const N: usize>(
+pub(super) async fn fetch_all_pages<const N: usize>(
     lists: [&str; N],
     fetch_page: impl AsyncFn(Option<String>) -> Result<Value, Error>,
 ) -> Result<Value, CliError> {

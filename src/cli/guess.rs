@@ -23,7 +23,7 @@ const GROUPS: [(&str, &str); 6] = [
 /// In a pattern, `*` matches any word that is not a path. In a suggestion, the example between
 /// braces is replaced by the word at `*`, or else by the word that follows the pattern. The longest
 /// matching pattern wins.
-const MEANT: &[(&str, &str)] = &[
+const SUGGESTIONS: &[(&str, &str)] = &[
     (
         "service list, service ls, services list, list, ps, catalog services, get services, get svc, get pod, get pods, \
          get deployments, get all",
@@ -104,19 +104,19 @@ const MEANT: &[(&str, &str)] = &[
 
 /// Makes the top-level help list the commands in groups.
 pub(super) fn with_groups(tree: Command) -> Command {
-    let groups = groups(&tree);
+    let groups = format_groups(&tree);
     tree.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{groups}\nOptions of all commands:\n{{options}}{{after-help}}\n"
     ))
 }
 
 /// Returns the overview that `roost` prints when it has no arguments.
-pub(super) fn first_help(tree: &Command) -> String {
+pub(super) fn overview(tree: &Command) -> String {
     let about = tree.get_about().map(ToString::to_string).unwrap_or_default();
-    format!("{about}\n{}\n`roost COMMAND --help` explains a command.", groups(tree))
+    format!("{about}\n{}\n`roost COMMAND --help` explains a command.", format_groups(tree))
 }
 
-fn groups(tree: &Command) -> String {
+fn format_groups(tree: &Command) -> String {
     let mut text = String::new();
     for (heading, names) in GROUPS {
         text += &format!("\n{heading}:\n");
@@ -130,15 +130,15 @@ fn groups(tree: &Command) -> String {
 }
 
 /// Returns each pattern with its suggestion.
-fn meanings() -> impl Iterator<Item = (&'static str, &'static str)> {
-    MEANT
+fn suggestions() -> impl Iterator<Item = (&'static str, &'static str)> {
+    SUGGESTIONS
         .iter()
         .flat_map(|(patterns, command)| patterns.split(", ").map(|pattern| (pattern, *command)))
 }
 
 /// Suggests the roost command for `words`, if they are another tool's command. `words` excludes the
 /// program name.
-pub(super) fn meant(tree: &Command, words: &[OsString]) -> Option<String> {
+pub(super) fn suggest(tree: &Command, words: &[OsString]) -> Option<String> {
     let typed = without_options(tree, words);
     let group = typed.first().and_then(|first| tree.find_subcommand(first));
     let is_known = |word: &str| group.is_some_and(|group| group.find_subcommand(word).is_some());
@@ -150,7 +150,7 @@ pub(super) fn meant(tree: &Command, words: &[OsString]) -> Option<String> {
             })
     };
     let (pattern, command) =
-        meanings().filter(matches_input).max_by_key(|(pattern, _)| pattern.len())?;
+        suggestions().filter(matches_input).max_by_key(|(pattern, _)| pattern.len())?;
 
     // Substitute the user's word for the example between braces.
     let Some((before, rest)) = command.split_once('{') else { return Some(command.to_owned()) };
@@ -200,7 +200,7 @@ mod tests {
 
     fn guess(line: &str) -> Option<String> {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        meant(&Args::command_tree(), &words)
+        suggest(&Args::command_tree(), &words)
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn suggestions_parse_and_their_patterns_do_not() {
-        for (typed, _) in meanings() {
+        for (typed, _) in suggestions() {
             let command = guess(&typed.replace('*', "web")).unwrap();
             // Fill in the placeholders for numbers and addresses.
             let line = command.replace("HOST:PORT", "a:1").replace("--node ID", "--node 2");

@@ -9,7 +9,7 @@ use roost_client::client::encode_element;
 
 use super::Context;
 use super::fleet::number;
-use super::output::{CliError, cell, items, qualified};
+use super::output::{CliError, cell, items, qualified_name};
 use super::service::NamespaceArgs;
 
 /// The number of incidents for which callers are looked up.
@@ -25,7 +25,7 @@ pub enum IncidentCommand {
         /// Id of the incident.
         id: String,
         #[command(flatten)]
-        remark: Remark,
+        remark: RemarkArgs,
     },
     /// Mark a service without instances as decommissioned.
     ///
@@ -36,13 +36,13 @@ pub enum IncidentCommand {
         #[command(flatten)]
         of: NamespaceArgs,
         #[command(flatten)]
-        remark: Remark,
+        remark: RemarkArgs,
     },
 }
 
 /// Options for acknowledging an incident or retiring a service.
 #[derive(Debug, clap::Args)]
-pub struct Remark {
+pub struct RemarkArgs {
     /// Note for other operators, also recorded in the audit log.
     #[arg(long)]
     reason: String,
@@ -55,7 +55,7 @@ pub(super) async fn execute(
     context: &Context,
     command: Option<IncidentCommand>,
 ) -> Result<(), CliError> {
-    let (mut request, Remark { reason, undo }) = match command {
+    let (mut request, RemarkArgs { reason, undo }) = match command {
         None => return list(context).await,
         Some(IncidentCommand::Acknowledge { id, remark }) => (json!({"incident": id}), remark),
         Some(IncidentCommand::Retire { service, of, remark }) => {
@@ -74,7 +74,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
     let mut response: Value = context.client.ask("/v1/incidents", &[context.consistency()]).await?;
     let incidents = response["incidents"].as_array_mut().into_iter().flatten();
     for incident in incidents.take(EXPLAINED_MAX) {
-        let callers = callers(context, incident).await;
+        let callers = fetch_callers(context, incident).await;
         incident["callers"] = callers.into_iter().collect();
     }
 
@@ -82,14 +82,14 @@ async fn list(context: &Context) -> Result<(), CliError> {
         let [services, troubled, down] =
             ["services", "troubled", "down"].map(|name| number(&response["totals"], name));
         let degraded = troubled.saturating_sub(down);
-        let incidents: String = items(&response["incidents"]).map(paragraph).collect();
+        let incidents: String = items(&response["incidents"]).map(format_incident).collect();
         format!("{down} of {services} services down, {degraded} degraded\n{incidents}")
     })
 }
 
 /// Returns the services that call an incident's services. Empty if the user lacks the permission to
 /// see them.
-async fn callers(context: &Context, incident: &Value) -> BTreeSet<String> {
+async fn fetch_callers(context: &Context, incident: &Value) -> BTreeSet<String> {
     let mut callers = BTreeSet::new();
     for service in items(&incident["services"]).take(NAMED_MAX) {
         let name = cell(service, "name");
@@ -104,10 +104,10 @@ async fn callers(context: &Context, incident: &Value) -> BTreeSet<String> {
     callers
 }
 
-fn paragraph(incident: &Value) -> String {
+fn format_incident(incident: &Value) -> String {
     let [message, advice, id] = ["message", "advice", "id"].map(|name| cell(incident, name));
     let names =
-        items(&incident["services"]).take(NAMED_MAX).map(|service| qualified(service, "name"));
+        items(&incident["services"]).take(NAMED_MAX).map(|service| qualified_name(service, "name"));
     let mut lines = if message.is_empty() {
         // Version 0.4.0 only reports the cause.
         vec![format!("{}: {}", cell(incident, "cause"), names.collect::<Vec<_>>().join(", "))]

@@ -35,7 +35,7 @@ pub(super) fn completions(shell: Shell) -> Result<(), CliError> {
 }
 
 pub(super) fn man(dir: &Path) -> Result<(), CliError> {
-    let written = pages().and_then(|pages| write_files(dir, pages.into_iter()));
+    let written = man_pages().and_then(|pages| write_files(dir, pages.into_iter()));
     written
         .map_err(|err| local(format!("cannot write the manual pages to {}: {err}", dir.display())))
 }
@@ -77,7 +77,7 @@ fn commands() -> String {
     text = text.replace("\n  ", "\n- ").replace("codes:\n", "codes:\n\n").replace("\n`", "\n\n`");
 
     text += "## Options of all commands\n\n";
-    text += &arguments(root.get_arguments().filter(|arg| arg.is_global_set()));
+    text += &arguments_table(root.get_arguments().filter(|arg| arg.is_global_set()));
     describe(&root, &mut text);
     text
 }
@@ -89,13 +89,13 @@ fn describe(command: &clap::Command, text: &mut String) {
         let about = command.get_long_about().or(command.get_about());
         let about = about.map(ToString::to_string).unwrap_or_default();
         *text += &format!("\n## {name}\n\n{about}\n\n");
-        *text += &arguments(command.get_arguments().filter(|arg| !arg.is_global_set()));
+        *text += &arguments_table(command.get_arguments().filter(|arg| !arg.is_global_set()));
         describe(command, text);
     }
 }
 
 /// Renders `args` as a Markdown table, or as nothing if none is visible.
-fn arguments<'a>(args: impl Iterator<Item = &'a clap::Arg>) -> String {
+fn arguments_table<'a>(args: impl Iterator<Item = &'a clap::Arg>) -> String {
     let shown = args.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help");
     let rows = shown.map(|arg| {
         let help = arg.get_long_help().or(arg.get_help());
@@ -142,14 +142,14 @@ fn write_files(dir: &Path, files: impl Iterator<Item = (String, Vec<u8>)>) -> io
 
 /// Returns the file name and content of each man page: one for `roost`, and one for each visible
 /// subcommand.
-fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
+fn man_pages() -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut root = super::Args::command_tree().disable_help_subcommand(true);
     root.build();
 
     let mut pending = vec![root];
     let mut pages = Vec::new();
     while let Some(command) = pending.pop() {
-        pages.push(page(&command)?);
+        pages.push(man_page(&command)?);
         pending.extend(
             command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned(),
         );
@@ -157,7 +157,7 @@ fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(pages)
 }
 
-fn page(command: &clap::Command) -> io::Result<(String, Vec<u8>)> {
+fn man_page(command: &clap::Command) -> io::Result<(String, Vec<u8>)> {
     let man = Man::new(command.clone()).section(SECTION);
     let name = man.get_filename();
     let title = name.trim_end_matches(".1").to_uppercase();
@@ -176,13 +176,13 @@ fn page(command: &clap::Command) -> io::Result<(String, Vec<u8>)> {
         man.render_subcommands_section(&mut page)?;
     }
     if let Some(help) = command.get_after_help() {
-        table(&help.to_string()).to_writer(&mut page)?;
+        preformatted_section(&help.to_string()).to_writer(&mut page)?;
     }
     Ok((name, page))
 }
 
 /// Renders `text` as a preformatted section, with its first line as the heading.
-fn table(text: &str) -> roff::Roff {
+fn preformatted_section(text: &str) -> roff::Roff {
     let (heading, lines) = text.split_once('\n').unwrap_or((text, ""));
     let mut section = roff::Roff::new();
     section.control("SH", [heading.trim_end_matches(':').to_uppercase().as_str()]);

@@ -69,15 +69,15 @@ use roost_net::tls::TlsFiles;
 use roost_protocols::config::Config;
 
 /// The default request timeout.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit status under systemd when a node must not be restarted until its configuration changes
 /// (`EX_CONFIG` in `sysexits.h`). Other supervisors get status 1, as in earlier versions.
-const EXIT_FINAL: u8 = 78;
+const EXIT_NO_RESTART: u8 = 78;
 
 impl GlobalArgs {
     /// Returns the request timeout.
     fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(TIMEOUT)
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// Builds a client from these options.
@@ -122,7 +122,7 @@ impl GlobalArgs {
 }
 
 /// Warns that a long-running command has a secret in its arguments, and suggests `alternative`.
-fn warn_of_secret(alternative: &str) {
+fn warn_secret_in_args(alternative: &str) {
     eprintln!(
         "roost: other users of this machine can see the login in the arguments of this command: use {alternative}"
     );
@@ -151,7 +151,7 @@ impl Context {
 
     /// Returns the held session's token. Opens a new session if there is none or it has expired.
     async fn session(&mut self) -> Result<&str, CliError> {
-        if self.held.as_ref().is_some_and(HeldSession::is_lost) {
+        if self.held.as_ref().is_some_and(HeldSession::is_expired) {
             eprintln!(
                 "roost: the session has expired and its ephemeral znodes are deleted; opening a new session"
             );
@@ -185,19 +185,19 @@ impl Context {
 
     /// Keeps the held session alive until the process is interrupted, then closes it. Returns
     /// immediately in a shell. Fails if the session expires.
-    async fn stay(&mut self) -> Result<(), CliError> {
+    async fn hold_until_interrupted(&mut self) -> Result<(), CliError> {
         if self.is_shell {
             return Ok(());
         }
         let Some(held) = &mut self.held else { return Ok(()) };
         tokio::select! {
-            () = signal::interrupted() => self.leave().await,
-            () = held.lost() => Err(local("the session has expired and its ephemeral znodes are deleted: run the command again")),
+            () = signal::interrupted() => self.close_session().await,
+            () = held.expired() => Err(local("the session has expired and its ephemeral znodes are deleted: run the command again")),
         }
     }
 
     /// Closes the held session, if any.
-    async fn leave(&mut self) -> Result<(), CliError> {
+    async fn close_session(&mut self) -> Result<(), CliError> {
         match self.held.take() {
             Some(held) => held.close().await,
             None => Ok(()),
@@ -231,7 +231,7 @@ pub async fn execute(args: Args) -> ExitCode {
         Command::Shell => shell::execute(&global).await.map(|()| 0),
         Command::Bench(args) => bench::execute(args, &global).await.map(|()| 0),
         Command::Dev(args) => dev::execute(args, &global).await.map(|()| 0),
-        Command::Serve(args) if args.check => check(&args.config, &global).map(|()| 0),
+        Command::Serve(args) if args.check => check_config(&args.config, &global).map(|()| 0),
         Command::Serve(args) => {
             let ServeArgs { config, closed, everywhere, stop_on_stdin_eof, .. } = &args;
             let adapt = |config: &mut Config| {
@@ -246,7 +246,7 @@ pub async fn execute(args: Args) -> ExitCode {
                 Ok(()) => Ok(0),
                 Err(exit) if exit.is_final && roost::server::is_notifying() => {
                     CliError::Local(exit.why).report(global.json);
-                    Ok(EXIT_FINAL)
+                    Ok(EXIT_NO_RESTART)
                 }
                 Err(exit) => Err(CliError::Local(exit.why)),
             }
@@ -276,7 +276,7 @@ pub async fn execute(args: Args) -> ExitCode {
 
 /// Validates a node's configuration. The last problem is returned as the error, and the others are
 /// printed to stderr.
-fn check(config: &std::path::Path, global: &GlobalArgs) -> Result<(), CliError> {
+fn check_config(config: &std::path::Path, global: &GlobalArgs) -> Result<(), CliError> {
     match roost::server::check(config) {
         Ok(text) => {
             let output = Output { json: global.json };
@@ -299,7 +299,7 @@ async fn execute_single(verb: Verb, global: &GlobalArgs) -> Result<(), CliError>
     let result = execute_verb(verb, &mut context).await;
 
     // Close the session even if the verb failed. Otherwise it would linger until its timeout.
-    let closed = context.leave().await;
+    let closed = context.close_session().await;
     result.and(closed)
 }
 
@@ -331,7 +331,7 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         Verb::Address(args) => cluster::address(context, args).await,
         Verb::Leave { node, force } => {
             let id = node.to_string();
-            confirm::before(
+            confirm::confirm_impact(
                 context.client.ask("/v1/emptied", &[("node", Some(id.as_str()))]),
                 "This happens unless these programs know another node. Remove it nevertheless?",
                 force,

@@ -14,7 +14,7 @@ use roost_client::client::model::{Cluster, NodeStatus, Payload, Service, Stat, f
 use roost_client::sdk::Instance;
 
 /// The smallest clock offset that `status` reports.
-const CLOCK_DIFFERENCE_MS: u64 = 1_000;
+const CLOCK_OFFSET_WARNING_MS: u64 = 1_000;
 
 /// The error of a failed command.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ pub(super) fn local(reason: impl ToString) -> CliError {
 
 /// Returns a function that converts an I/O error on the file or directory `name`, for use with
 /// `map_err`.
-pub(super) fn at(name: impl fmt::Display) -> impl FnOnce(io::Error) -> CliError {
+pub(super) fn path_error(name: impl fmt::Display) -> impl FnOnce(io::Error) -> CliError {
     move |err| match err.kind() {
         io::ErrorKind::AlreadyExists => {
             local(format!("{name} exists and is not changed: move it away, or use another --dir"))
@@ -100,7 +100,7 @@ pub(super) fn at(name: impl fmt::Display) -> impl FnOnce(io::Error) -> CliError 
 }
 
 /// Returns the directory that contains `file`, or `.` for a bare file name.
-pub(super) fn directory(file: &Path) -> &Path {
+pub(super) fn parent_dir(file: &Path) -> &Path {
     file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -135,7 +135,7 @@ impl Output {
         heading: [&str; N],
         row: impl Fn(&Value) -> Vec<String>,
     ) -> Result<(), CliError> {
-        self.result(response, || headed(heading, items(&response[list]).map(row)))
+        self.result(response, || table_with_heading(heading, items(&response[list]).map(row)))
     }
 
     pub(super) fn write(self, bytes: &[u8]) -> Result<(), CliError> {
@@ -162,7 +162,7 @@ pub(super) fn cell(object: &Value, field: &str) -> String {
             items(&object[field]).filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
         }
         value => match value.as_u64().filter(|_| field.ends_with("_ms")) {
-            Some(ms) => time(ms),
+            Some(ms) => format_time(ms),
             None => value.to_string(),
         },
     }
@@ -174,7 +174,7 @@ pub(super) fn cells<const N: usize>(object: &Value, fields: [&str; N]) -> Vec<St
 }
 
 /// Returns the service name in the field `name`, prefixed with its namespace if it has one.
-pub(super) fn qualified(object: &Value, name: &str) -> String {
+pub(super) fn qualified_name(object: &Value, name: &str) -> String {
     full_name(&cell(object, "namespace"), &cell(object, name))
 }
 
@@ -184,9 +184,9 @@ pub(super) fn stat_lines(stat: &Stat) -> String {
         "cZxid = {:#x}\nctime = {}\nmZxid = {:#x}\nmtime = {}\npZxid = {:#x}\ncversion = {}\ndataVersion = {}\n\
          aclVersion = {}\nephemeralOwner = {}\ndataLength = {}\nnumChildren = {}\n",
         stat.czxid,
-        time(stat.ctime_ms),
+        format_time(stat.ctime_ms),
         stat.mzxid,
-        time(stat.mtime_ms),
+        format_time(stat.mtime_ms),
         stat.pzxid,
         stat.cversion,
         stat.version,
@@ -198,12 +198,12 @@ pub(super) fn stat_lines(stat: &Stat) -> String {
 }
 
 /// Formats a timestamp, given in milliseconds since the Unix epoch.
-pub(super) fn time(ms: u64) -> String {
-    httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(ms.min(MS_MAX)))
+pub(super) fn format_time(ms: u64) -> String {
+    httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(ms.min(TIMESTAMP_MS_MAX)))
 }
 
 /// The last millisecond of the year 9999, which is the latest time that httpdate can format.
-const MS_MAX: u64 = 253_402_300_799_999;
+const TIMESTAMP_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Formats a znode's data as a line: the raw bytes, or `null` if it has none.
 pub(super) fn data_line(payload: &Payload) -> Vec<u8> {
@@ -245,7 +245,7 @@ pub(super) fn table(rows: &[Vec<String>]) -> String {
 }
 
 /// Formats `rows` as a table under `heading`, or as `(none)` if there are no rows.
-pub(super) fn headed<const N: usize>(
+pub(super) fn table_with_heading<const N: usize>(
     heading: [&str; N],
     rows: impl Iterator<Item = Vec<String>>,
 ) -> String {
@@ -372,11 +372,11 @@ pub(super) fn status_table(
         });
 
     let more: String = serves.chain(unready).collect();
-    out + &headed(heading, rows) + &more + &status_remarks(cluster)
+    out + &table_with_heading(heading, rows) + &more + &status_warnings(cluster)
 }
 
 /// Returns a warning line for each member that holds back the feature level or whose clock is off.
-fn status_remarks(cluster: &Cluster) -> String {
+fn status_warnings(cluster: &Cluster) -> String {
     let highest = cluster.members.iter().filter_map(|status| status.feature_level).max();
     let next = highest.filter(|highest| *highest > cluster.feature_level);
 
@@ -392,7 +392,7 @@ fn status_remarks(cluster: &Cluster) -> String {
         }
 
         let ahead_ms = status.clock_ahead_ms.unwrap_or(0);
-        if ahead_ms.unsigned_abs() >= CLOCK_DIFFERENCE_MS {
+        if ahead_ms.unsigned_abs() >= CLOCK_OFFSET_WARNING_MS {
             let offset_s = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
             remarks += &format!(
@@ -409,7 +409,7 @@ mod tests {
     use roost_client::client::{Error, Refusal};
 
     use super::{
-        CliError, change_line, data_line, service_table, stat_lines, status_remarks, status_table,
+        CliError, change_line, data_line, service_table, stat_lines, status_table, status_warnings,
         table,
     };
 
@@ -424,7 +424,7 @@ mod tests {
         let remarks = |level: u32| {
             let cluster = serde_json::json!({"node": 1, "term": 1, "state": "leader", "zxid": 1,
                 "digest": "d", "feature_level": level, "members": members});
-            status_remarks(&serde_json::from_value(cluster).unwrap())
+            status_warnings(&serde_json::from_value(cluster).unwrap())
         };
 
         let clock = "the clock of node 3 is 172800 s behind the leader's: correct the wrong one\n";

@@ -12,7 +12,7 @@ use roost_net::tls::TlsFiles;
 use roost_protocols::config::Config;
 
 use super::output::CliError;
-use roost::server::{endpoint_of, is_running};
+use roost::server::{is_running, local_endpoint};
 
 /// The environment variable that names the data directory of a local node.
 const DATA_DIR: &str = "ROOST_DATA_DIR";
@@ -41,7 +41,7 @@ pub(super) fn credentials() -> Vec<String> {
 
 /// Returns the local node's address and TLS files, if this user can read its configuration.
 pub(super) fn node() -> Option<(String, TlsFiles)> {
-    endpoint_of(config()?)
+    local_endpoint(config()?)
 }
 
 /// Extends an anonymous client's authentication error with a hint on how to use the local node's

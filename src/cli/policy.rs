@@ -111,7 +111,7 @@ pub(super) async fn execute(context: &Context, command: &PolicyCommand) -> Resul
         PolicyCommand::Ls { kind } => list(context, kind.as_deref()).await,
         PolicyCommand::Get { kind, name } => {
             let response = context.client.policy(kind, name).await;
-            let response = response.map_err(|error| missing(error, kind, name))?;
+            let response = response.map_err(|error| policy_error(error, kind, name))?;
             context.output.result(&response, || pretty(&response["policy"]))
         }
         PolicyCommand::Set { kind, name, policy, force } => {
@@ -119,7 +119,7 @@ pub(super) async fn execute(context: &Context, command: &PolicyCommand) -> Resul
         }
         PolicyCommand::Rm { kind, name, reason } => {
             let removed = context.client.remove_policy(kind, name, reason.as_deref()).await;
-            let removed = removed.map_err(|error| missing(error, kind, name))?;
+            let removed = removed.map_err(|error| policy_error(error, kind, name))?;
             context.output.result(&removed, String::new)
         }
         PolicyCommand::Test { kind, policy, write, data, follow, from } => {
@@ -144,15 +144,15 @@ pub(super) async fn set(
 ) -> Result<(), CliError> {
     let request = json!({ "kind": kind, "name": name, "policy": policy });
     let preview = context.client.test_policy(&request);
-    confirm::before(preview, "Set it nevertheless?", force).await?;
+    confirm::confirm_impact(preview, "Set it nevertheless?", force).await?;
     let response = context.client.set_policy(kind, name, policy).await?;
     context.output.result(&response, || response.text())
 }
 
 /// Explains the failure of a command on a policy that may not exist.
-fn missing(error: Error, kind: &str, name: &str) -> CliError {
+fn policy_error(error: Error, kind: &str, name: &str) -> CliError {
     let hint = format!("`roost policy ls {kind}` lists all");
-    explain::named(error, &format!("the policy {kind}/{name}"), &hint)
+    explain::not_found(error, &format!("the policy {kind}/{name}"), &hint)
 }
 
 async fn list(context: &Context, kind: Option<&str>) -> Result<(), CliError> {

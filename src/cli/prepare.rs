@@ -11,21 +11,21 @@ use roost_cluster::node::{Founder, new_secret};
 use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Subject, check_name};
 use roost_protocols::config::INTERFACES;
-use roost_protocols::interface::About;
+use roost_protocols::interface::ProtocolInfo;
 
 use super::args::GlobalArgs;
 use super::cert;
 use super::dev::new_cluster_secret;
-use super::output::{CliError, Output, at, local};
+use super::output::{CliError, Output, local, path_error};
 
 /// The name of the initial administrator.
 const ADMINISTRATOR: &str = "admin";
 /// The validity periods of the CA and of the node certificates.
 const AUTHORITY_DAYS: u32 = 3_650;
 const NODE_DAYS: u32 = 365;
-const HTTP: u16 = 8_081;
-const PEER: u16 = 7_081;
-const ZK: u16 = 2_181;
+const HTTP_PORT: u16 = 8_081;
+const PEER_PORT: u16 = 7_081;
+const ZK_PORT: u16 = 2_181;
 /// The maximum number of voters.
 const NODES_MAX: usize = 7;
 
@@ -33,7 +33,7 @@ const NODES_MAX: usize = 7;
 pub struct PrepareArgs {
     /// Host name or IP address at which clients and other nodes reach a node. Append any additional
     /// names for its certificate, separated by commas. Give one argument per node.
-    #[arg(required = true, value_name = "NAME[,NAME...]", value_parser = names)]
+    #[arg(required = true, value_name = "NAME[,NAME...]", value_parser = parse_node_names)]
     nodes: Vec<NodeNames>,
     /// Output directory. Must not exist yet.
     #[arg(long, default_value = "cluster")]
@@ -50,7 +50,7 @@ pub struct PrepareArgs {
 #[derive(Clone, Debug)]
 struct NodeNames(Vec<String>);
 
-fn names(text: &str) -> Result<NodeNames, String> {
+fn parse_node_names(text: &str) -> Result<NodeNames, String> {
     let parsed: Vec<String> =
         text.split(',').map(|name| check_name(name.trim())).collect::<Result<_, String>>()?;
     if parsed[0].contains('*') {
@@ -71,12 +71,12 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
 
     let dir = &args.dir;
     if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        fs::create_dir_all(parent).map_err(at(parent.display()))?;
+        fs::create_dir_all(parent).map_err(path_error(parent.display()))?;
     }
     // The directory's mode keeps its files private, whatever their own modes are.
-    fs::DirBuilder::new().mode(0o700).create(dir).map_err(at(dir.display()))?;
+    fs::DirBuilder::new().mode(0o700).create(dir).map_err(path_error(dir.display()))?;
     let write = |path: PathBuf, text: &str, mode| {
-        cert::create(&path, text, mode).map_err(at(path.display()))
+        cert::create(&path, text, mode).map_err(path_error(path.display()))
     };
 
     let now_s = Clock::system().wall_ms() / 1_000;
@@ -88,9 +88,9 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
 
     for (index, NodeNames(names)) in nodes.iter().enumerate() {
         let node = dir.join(&names[0]);
-        fs::create_dir(&node).map_err(at(node.display()))?;
+        fs::create_dir(&node).map_err(path_error(node.display()))?;
         let issued = cert::issue(dir, Subject::Node(names), NODE_DAYS, now_s)?;
-        let settings = settings(index + 1, &names[0], args, (&secret, &founder));
+        let settings = node_config(index + 1, &names[0], args, (&secret, &founder));
         // Group-readable, because the node reads these files through its user's group.
         write(node.join("node.toml"), &settings, 0o640)?;
         cert::write_node(&node, &issued)?;
@@ -98,15 +98,20 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
     }
 
     write(dir.join("login"), &format!("{ADMINISTRATOR}:{password}\n"), 0o600)?;
-    let absolute_dir = fs::canonicalize(dir).map_err(at(dir.display()))?;
-    write(dir.join("env"), &env(nodes, &absolute_dir), 0o600)?;
+    let absolute_dir = fs::canonicalize(dir).map_err(path_error(dir.display()))?;
+    write(dir.join("env"), &env_script(nodes, &absolute_dir), 0o600)?;
 
     let value = json!({ "dir": absolute_dir, "nodes": nodes.iter().map(|node| &node.0[0]).collect::<Vec<_>>() });
     Output { json: global.json }.result(&value, || next_steps(args))
 }
 
 /// Renders a node's configuration file, given the cluster secret and the initial administrator.
-fn settings(id: usize, name: &str, args: &PrepareArgs, (secret, founder): (&str, &str)) -> String {
+fn node_config(
+    id: usize,
+    name: &str,
+    args: &PrepareArgs,
+    (secret, founder): (&str, &str),
+) -> String {
     // A JSON string is also a valid TOML string.
     let quoted = |text: &str| Value::from(text).to_string();
     let path = |file: &str| quoted(&args.config_dir.join(file).display().to_string());
@@ -118,8 +123,8 @@ fn settings(id: usize, name: &str, args: &PrepareArgs, (secret, founder): (&str,
     let founder = quoted(founder);
 
     let interfaces = INTERFACES.iter().filter(|about| about.has_tls).map(|about| {
-        let About { name, port, .. } = about;
-        let comment_prefix = if *port == ZK { "" } else { "# " };
+        let ProtocolInfo { name, port, .. } = about;
+        let comment_prefix = if *port == ZK_PORT { "" } else { "# " };
         format!("[{name}]\n{comment_prefix}listen = \"0.0.0.0:{port}\"\ntls = \"required\"\n\n")
     });
     let interfaces: String = interfaces.collect();
@@ -132,11 +137,11 @@ id = {id}
 data_dir = {data_dir}
 
 [http]
-listen = "0.0.0.0:{HTTP}"
+listen = "0.0.0.0:{HTTP_PORT}"
 tls = "required"
 
 [peer]
-listen = "0.0.0.0:{PEER}"
+listen = "0.0.0.0:{PEER_PORT}"
 tls = "required"
 
 {interfaces}[tls]
@@ -157,10 +162,10 @@ administrator = {founder}
 
 /// Renders a shell script with the environment variables that point `roost` and the SDKs at the
 /// cluster.
-fn env(nodes: &[NodeNames], dir: &Path) -> String {
+fn env_script(nodes: &[NodeNames], dir: &Path) -> String {
     let join_nodes = |render: &dyn Fn(usize, &str) -> String, separator: &str| {
         let all =
-            nodes.iter().enumerate().map(|(index, node)| render(index + 1, &host(&node.0[0])));
+            nodes.iter().enumerate().map(|(index, node)| render(index + 1, &url_host(&node.0[0])));
         all.collect::<Vec<_>>().join(separator)
     };
     let quoted = |file: &str| {
@@ -170,15 +175,18 @@ fn env(nodes: &[NodeNames], dir: &Path) -> String {
 
     format!(
         "# For the shell: . ./env\nexport ROOST_ENDPOINTS={}\nexport ROOST_CA={}\nexport ROOST_AUTH_FILE={}\nexport ROOST_MEMBERS='{}'\n",
-        join_nodes(&|_, host| format!("https://{host}:{HTTP}"), ","),
+        join_nodes(&|_, host| format!("https://{host}:{HTTP_PORT}"), ","),
         quoted("ca.crt"),
         quoted("login"),
-        join_nodes(&|id, host| format!("{id}={host}:{PEER},{host}:{HTTP},{host}:{ZK}"), " "),
+        join_nodes(
+            &|id, host| format!("{id}={host}:{PEER_PORT},{host}:{HTTP_PORT},{host}:{ZK_PORT}"),
+            " "
+        ),
     )
 }
 
 /// Formats a host for use in a URL, with brackets around an IPv6 address.
-fn host(name: &str) -> String {
+fn url_host(name: &str) -> String {
     if name.contains(':') { format!("[{name}]") } else { name.to_owned() }
 }
 
@@ -187,7 +195,7 @@ fn next_steps(args: &PrepareArgs) -> String {
     let config_dir = args.config_dir.display();
     let copies = args.nodes.iter().map(|node| {
         let name = &node.0[0];
-        format!("  scp {dir}/{name}/* root@{}:{config_dir}/\n", host(name))
+        format!("  scp {dir}/{name}/* root@{}:{config_dir}/\n", url_host(name))
     });
     format!(
         "{dir} has a directory for each node, and what you need as the administrator. Keep it secret.\n\n\

@@ -4,8 +4,8 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::Context;
-use super::fleet::all_pages;
-use super::output::{CliError, cell, cells, headed, items};
+use super::fleet::fetch_all_pages;
+use super::output::{CliError, cell, cells, items, table_with_heading};
 
 #[derive(Debug, Subcommand)]
 pub enum ProtectionCommand {
@@ -14,7 +14,7 @@ pub enum ProtectionCommand {
     /// Confirm that the clients of held sessions are dead, and expire those sessions.
     Confirm {
         #[command(flatten)]
-        whose: Whose,
+        whose: SessionSelector,
         /// Reason for the confirmation, recorded in the audit log.
         #[arg(long)]
         reason: String,
@@ -24,7 +24,7 @@ pub enum ProtectionCommand {
 /// Selects the sessions to expire.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub struct Whose {
+pub struct SessionSelector {
     /// Id of the session to expire (0x…).
     session: Option<String>,
     /// Expire all held sessions of this service, given as the parent path of its instances.
@@ -46,9 +46,9 @@ pub(super) async fn execute(
         ProtectionCommand::Ls => list(context).await,
         ProtectionCommand::Confirm { whose, reason } => {
             let target = match whose {
-                Whose { session: Some(session), .. } => ("session", json!(session)),
-                Whose { service: Some(service), .. } => ("service", json!(service)),
-                Whose { incident: Some(incident), .. } => ("incident", json!(incident)),
+                SessionSelector { session: Some(session), .. } => ("session", json!(session)),
+                SessionSelector { service: Some(service), .. } => ("service", json!(service)),
+                SessionSelector { incident: Some(incident), .. } => ("incident", json!(incident)),
                 _ => ("all", json!(true)),
             };
             let response = context.client.confirm_removal(target, reason).await?;
@@ -63,13 +63,13 @@ pub(super) async fn execute(
 async fn list(context: &Context) -> Result<(), CliError> {
     let fetch_page =
         async |after: Option<String>| context.client.protection(after.as_deref()).await;
-    let response = all_pages(["suspects"], fetch_page).await?;
+    let response = fetch_all_pages(["suspects"], fetch_page).await?;
     context.output.result(&response, || {
         let service = |entry: &Value| {
             cells(entry, ["service", "policy", "mode", "present", "lost", "budget"])
         };
         let heading = ["SERVICE", "POLICY", "MODE", "PRESENT", "LOST", "BUDGET"];
-        let services = headed(heading, items(&response["services"]).map(service));
+        let services = table_with_heading(heading, items(&response["services"]).map(service));
 
         let suspects = items(&response["suspects"]).map(|entry| {
             let seconds =
@@ -77,7 +77,8 @@ async fn list(context: &Context) -> Result<(), CliError> {
             let times = vec![seconds("since_ms"), seconds("left_ms")];
             [vec![cell(entry, "session")], times, cells(entry, ["services", "reason"])].concat()
         });
-        let suspects = headed(["SUSPECT", "SINCE", "LEFT", "SERVICES", "REASON"], suspects);
+        let suspects =
+            table_with_heading(["SUSPECT", "SINCE", "LEFT", "SERVICES", "REASON"], suspects);
         format!("{services}\n{suspects}")
     })
 }

@@ -15,18 +15,18 @@ use roost_cluster::backup::{Head, Part, Reader};
 
 use super::Context;
 use super::args::GlobalArgs;
-use super::backup::{IdentityArgs, described, each_piece};
+use super::backup::{IdentityArgs, describe_backup, for_each_chunk};
 use super::output::{CliError, Output, local};
 use super::parse;
 use super::restore_path;
 use super::signal::interrupted;
 
 /// The number of file chunks that may be queued for upload.
-const PIECES_WAITING_MAX: usize = 2;
+const QUEUED_CHUNKS_MAX: usize = 2;
 /// The default timeout for the nodes to elect a leader that has the restored state.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often to poll whether the cluster accepts writes.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -73,12 +73,13 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
     let RestoreArgs { file, identity, member, .. } = args;
     let client = global.client()?;
     client.prefer_ready_endpoint().await;
-    refuse_data(&client).await?;
+    check_node_is_empty(&client).await?;
 
     // Read the file on another thread, and wait for its metadata before starting the upload.
-    let (chunks, receiver) = mpsc::channel(PIECES_WAITING_MAX);
+    let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
     let (head_sender, head) = oneshot::channel();
-    let reading = tokio::task::spawn_blocking(move || read(&file, &identity, head_sender, &chunks));
+    let reading =
+        tokio::task::spawn_blocking(move || stream_backup(&file, &identity, head_sender, &chunks));
     let Ok(head) = head.await else {
         // The reader only exits before the metadata if it has failed.
         return reading.await.map_err(local)?;
@@ -91,7 +92,7 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
 
     eprintln!(
         "restoring {}Later writes are lost. Clients that have seen any of them get new sessions and register again.",
-        described(&head)
+        describe_backup(&head)
     );
     let members = (!member.is_empty()).then_some(member.as_slice());
     let sent = client.restore(members, receiver).await;
@@ -100,14 +101,14 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
     let response = sent?;
 
     let deadline = Instant::now() + global.timeout.unwrap_or(ELECTION_TIMEOUT);
-    accept_writes(&client, deadline).await?;
+    wait_until_writable(&client, deadline).await?;
     Output { json: global.json }
         .result(&response, || b"restored: the new cluster accepts writes\n".to_vec())
 }
 
 /// Fails if the node already belongs to a cluster. The node checks this too, but only after it has
 /// received the whole file.
-async fn refuse_data(client: &Client) -> Result<(), CliError> {
+async fn check_node_is_empty(client: &Client) -> Result<(), CliError> {
     let cluster = match client.cluster().await {
         // This is all that an uninitialized node tells an anonymous client.
         Err(error) if error.is("not_initialized") => return Ok(()),
@@ -124,7 +125,7 @@ async fn refuse_data(client: &Client) -> Result<(), CliError> {
 
 /// Reads and verifies a backup. Sends its metadata to `head_sender` and all of its bytes to
 /// `chunks`.
-fn read(
+fn stream_backup(
     file: &Path,
     identity: &IdentityArgs,
     head_sender: oneshot::Sender<Head>,
@@ -133,7 +134,7 @@ fn read(
     let mut reader = Reader::default();
     let mut head_sender = Some(head_sender);
     let mut is_wanted = true;
-    let result = each_piece(file, identity, |chunk| {
+    let result = for_each_chunk(file, identity, |chunk| {
         for part in reader.push(&chunk)? {
             if let (Part::Head(head), Some(head_sender)) = (part, head_sender.take()) {
                 // The receiver may have been dropped.
@@ -154,7 +155,7 @@ fn read(
     })
 }
 
-async fn accept_writes(client: &Client, deadline: Instant) -> Result<(), CliError> {
+async fn wait_until_writable(client: &Client, deadline: Instant) -> Result<(), CliError> {
     eprintln!("Stored on the first node. Waiting until a majority of the nodes has the state.");
     loop {
         let reason = match client.cluster().await {
@@ -178,6 +179,6 @@ async fn accept_writes(client: &Client, deadline: Instant) -> Result<(), CliErro
                 client.address()
             )));
         }
-        sleep(ASK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

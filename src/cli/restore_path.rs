@@ -16,12 +16,12 @@ use roost_protocols::http::acl_out;
 
 use super::Context;
 use super::backup::{IdentityArgs, load};
-use super::confirm::is_confirmed;
+use super::confirm::prompt_yes_no;
 use super::dump::mode_of;
 use super::output::{CliError, local};
 use super::restore::RestoreArgs;
 use super::undo::check_complete;
-use super::znode::descend;
+use super::znode::visit_descendants;
 
 /// The approximate maximum size of one request, in bytes.
 const REQUEST_BYTES: usize = 1 << 20;
@@ -36,7 +36,7 @@ const COORDINATION_DATA: &str =
 const POLICIES: &str = "/roost/policies/";
 
 /// The znodes that the running cluster has, by path, with their data and stat if they are readable.
-type Present = BTreeMap<String, Option<(Payload, Stat)>>;
+type LiveZnodes = BTreeMap<String, Option<(Payload, Stat)>>;
 
 /// How a subtree in the running cluster differs from the backup.
 #[derive(Debug, Default, Serialize)]
@@ -98,13 +98,13 @@ pub(super) async fn execute(
     args: RestoreArgs,
 ) -> Result<(), CliError> {
     let RestoreArgs { file, identity, overwrite, force, .. } = args;
-    let (head, tree) = read(file, identity).await?;
+    let (head, tree) = load_backup(file, identity).await?;
     let root = ZnodePath::parse(path).map_err(|err| local(err.reason))?;
     if tree.get(path).is_none() {
         return Err(local(format!("the backup has no {path}")));
     }
 
-    let present = present(&context.client, &tree, &root).await?;
+    let present = fetch_live_znodes(&context.client, &tree, &root).await?;
     let restorable = || tree.subtree(path).filter(|(path, _)| is_restorable(path));
 
     // Only the backup knows how its etcd keys were created, which tells a lock from an instance.
@@ -112,7 +112,7 @@ pub(super) async fn execute(
     let mut skipped = Vec::new();
     for (path, znode) in restorable().filter(|(path, _)| !present.contains_key(path.as_str())) {
         if znode.ephemeral_owner().is_none() || tree.is_instance(path, znode) {
-            missing.push(former(&tree, path, znode));
+            missing.push(to_former_znode(&tree, path, znode));
         } else {
             let message = COORDINATION_DATA.to_owned();
             skipped.push(NotRestored { path: path.to_string(), message, failed: false });
@@ -124,7 +124,7 @@ pub(super) async fn execute(
 
     // Find the znodes whose data has changed. Leave those alone that a session now owns.
     let mut changes = Vec::new();
-    for update in restorable().filter_map(|(path, znode)| change(path, znode, &present)) {
+    for update in restorable().filter_map(|(path, znode)| plan_update(path, znode, &present)) {
         if let Some(Some((_, stat))) = present.get(&update.0)
             && stat.ephemeral_owner.is_some()
         {
@@ -144,7 +144,7 @@ pub(super) async fn execute(
     };
     send(&context.client, &requests, true, &mut difference).await?;
 
-    eprintln!("the backup is from {}", super::output::time(head.last_write_ms));
+    eprintln!("the backup is from {}", super::output::format_time(head.last_write_ms));
     if head.plain && !missing.is_empty() {
         eprintln!(
             "roost: warning: the backup is without secrets: access control lists that name users permit nobody"
@@ -156,7 +156,7 @@ pub(super) async fn execute(
         || !difference.counters.is_empty()
         || overwrite && !changes.is_empty();
     if has_work {
-        let is_approved = force || stdin().is_terminal() && is_confirmed("Restore this?")?;
+        let is_approved = force || stdin().is_terminal() && prompt_yes_no("Restore this?")?;
         if !is_approved {
             return Err(local("nothing was restored: confirm it on the terminal, or add --force"));
         }
@@ -199,7 +199,10 @@ pub(super) async fn execute(
     check_complete(&difference.refused)
 }
 
-async fn read(file: std::path::PathBuf, identity: IdentityArgs) -> Result<(Head, Tree), CliError> {
+async fn load_backup(
+    file: std::path::PathBuf,
+    identity: IdentityArgs,
+) -> Result<(Head, Tree), CliError> {
     tokio::task::spawn_blocking(move || load(&file, &identity)).await.map_err(local)?
 }
 
@@ -214,8 +217,12 @@ fn is_restorable(path: &ZnodePath) -> bool {
 }
 
 /// Fetches the subtree at `root` from the running cluster.
-async fn present(client: &Client, tree: &Tree, root: &ZnodePath) -> Result<Present, CliError> {
-    let mut present = Present::new();
+async fn fetch_live_znodes(
+    client: &Client,
+    tree: &Tree,
+    root: &ZnodePath,
+) -> Result<LiveZnodes, CliError> {
+    let mut present = LiveZnodes::new();
     let first = match client.get(root.as_str(), ReadOptions::Linearizable).await {
         Ok(znode) => znode,
         Err(error) if error.is("no_node") => return Ok(present),
@@ -223,7 +230,7 @@ async fn present(client: &Client, tree: &Tree, root: &ZnodePath) -> Result<Prese
     };
     present.insert(root.to_string(), Some((first.payload, first.stat)));
 
-    descend(client, root.as_str(), true, &mut |path, child| {
+    visit_descendants(client, root.as_str(), true, &mut |path, child| {
         let found = child.stat.map(|stat| (child.payload, stat));
         present.insert(path.to_owned(), found);
         // Only descend into znodes that the backup has. Everything under the others is newer too.
@@ -234,7 +241,7 @@ async fn present(client: &Client, tree: &Tree, root: &ZnodePath) -> Result<Prese
 }
 
 /// Converts a znode from the backup to the form that the undo API accepts.
-fn former(backup: &Tree, path: &ZnodePath, znode: &Znode) -> FormerZnode {
+fn to_former_znode(backup: &Tree, path: &ZnodePath, znode: &Znode) -> FormerZnode {
     let (mode, ttl_ms) = mode_of(znode);
     let former = FormerZnode {
         path: path.to_string(),
@@ -255,7 +262,7 @@ type ZnodeUpdate = (String, Payload, i32);
 
 /// Returns the update that reverts a znode to the backup's data, if its data has changed. Ephemeral
 /// znodes are skipped, because registrations change all the time.
-fn change(path: &ZnodePath, znode: &Znode, present: &Present) -> Option<ZnodeUpdate> {
+fn plan_update(path: &ZnodePath, znode: &Znode, present: &LiveZnodes) -> Option<ZnodeUpdate> {
     let (data, stat) = present.get(path.as_str())?.as_ref()?;
     let payload = Payload(znode.data().map(|data| data.to_vec()));
     let is_changed = *data != payload && znode.ephemeral_owner().is_none();

@@ -47,7 +47,7 @@ impl InstanceArgs {
     pub(super) fn registration(&self, node: &str) -> Result<Registration, CliError> {
         let (host, port) = match (&self.addr, self.port) {
             (Some(addr), _) => addr.clone(),
-            (None, port) => (own_address(node)?, port.unwrap_or_default()),
+            (None, port) => (local_address(node)?, port.unwrap_or_default()),
         };
         Ok(Registration {
             id: self.id.clone(),
@@ -61,7 +61,7 @@ impl InstanceArgs {
 }
 
 /// Returns the local IP address that this machine uses to reach `node`.
-fn own_address(node: &str) -> Result<String, CliError> {
+fn local_address(node: &str) -> Result<String, CliError> {
     let authority = node.split_once("://").map_or(node, |(_, rest)| rest);
     let authority = authority.split('/').next().unwrap_or(authority);
 
@@ -95,7 +95,7 @@ pub(super) async fn execute(
             let service = context.client.in_namespace(&of.namespace).service(name).await;
             let hint = "`roost services` lists all";
             let service = service
-                .map_err(|error| explain::named(error, &format!("the service {name}"), hint))?;
+                .map_err(|error| explain::not_found(error, &format!("the service {name}"), hint))?;
             context.output.result(&service, || service_table(&service))
         }
         ServiceCommand::Subscribers { name, of } => {
@@ -114,7 +114,7 @@ pub(super) async fn execute(
                     ));
                 }
                 let hint = format!("`roost service get {name}` lists all");
-                explain::named(error, &format!("the instance {id} of {name}"), &hint)
+                explain::not_found(error, &format!("the instance {id} of {name}"), &hint)
             })?;
             context.output.result(&response, String::new)
         }
@@ -131,13 +131,13 @@ async fn register(context: &mut Context, args: &RegisterArgs) -> Result<(), CliE
     let registered = client.register(&provider.name, &provider.registration).await;
     let registered = registered.map_err(|error| match error.code() {
         "auth_failed" | "session_expired" => explain::session(error, token),
-        "node_exists" => explain::taken(error, &provider, &args.of.namespace),
+        "node_exists" => explain::already_registered(error, &provider, &args.of.namespace),
         _ => CliError::Client(error),
     })?;
 
     context.output.result(&registered, || format!("Registered {}\n", registered.path))?;
     if args.session.is_none() {
-        context.stay().await?;
+        context.hold_until_interrupted().await?;
     }
     Ok(())
 }

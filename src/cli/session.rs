@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use roost_client::client::{Client, jittered};
 use roost_net::threads::spawn;
 
-use super::output::{CliError, headed};
+use super::output::{CliError, table_with_heading};
 use super::{Context, explain, parse};
 
 #[derive(Debug, Subcommand)]
@@ -66,12 +66,12 @@ impl HeldSession {
     }
 
     /// Returns whether the session has expired.
-    pub(super) fn is_lost(&self) -> bool {
+    pub(super) fn is_expired(&self) -> bool {
         self.renewal.is_finished()
     }
 
     /// Waits until the session expires.
-    pub(super) async fn lost(&mut self) {
+    pub(super) async fn expired(&mut self) {
         // The join cannot fail: the task does not panic, and is never aborted while this waits.
         let _ = (&mut self.renewal).await;
     }
@@ -140,7 +140,7 @@ pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Resu
                         session.ephemerals.to_string(),
                     ]
                 });
-                headed(["SESSION", "TIMEOUT_MS", "EPHEMERALS"], rows)
+                table_with_heading(["SESSION", "TIMEOUT_MS", "EPHEMERALS"], rows)
             })
         }
         SessionCommand::Show { session } => {

@@ -100,7 +100,7 @@ pub(super) async fn execute(global: &GlobalArgs) -> Result<(), CliError> {
         }
         let _ = editor.save_history(&file);
     }
-    context.leave().await
+    context.close_session().await
 }
 
 /// Runs a verb until it finishes or is interrupted, and prints its error, if any. Only fails if

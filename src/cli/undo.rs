@@ -2,7 +2,7 @@
 
 use roost_client::client::model::{Deletion, Deletions, NotRestored, Undo, Undone};
 
-use super::output::{CliError, headed, local, time};
+use super::output::{CliError, format_time, local, table_with_heading};
 use super::{Context, explain};
 
 #[derive(Debug, clap::Args)]
@@ -22,7 +22,7 @@ pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), Cli
     let UndoArgs { deletion, dry_run, reason } = args;
     let deletion = match deletion {
         None => return list(context).await,
-        Some(path) if path.starts_with('/') => latest_at(context, &path).await?,
+        Some(path) if path.starts_with('/') => latest_deletion_at(context, &path).await?,
         Some(number) => number.parse().map_err(|_| {
             let problem = format!("{number:?} is neither a path nor the number of a deletion");
             CliError::Usage(format!("{problem}: `roost undo` lists the deletions"))
@@ -32,9 +32,9 @@ pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), Cli
     let request = Undo { deletion: Some(deletion), dry_run, reason, ..Undo::default() };
     let response = context.client.undo(&request).await.map_err(|error| {
         let hint = "`roost undo` lists what this node remembers. `roost restore FILE --path PATH` restores from a backup";
-        explain::named(error, &format!("the deletion {deletion}"), hint)
+        explain::not_found(error, &format!("the deletion {deletion}"), hint)
     })?;
-    context.output.result(&response, || lines(&response))?;
+    context.output.result(&response, || format_undone(&response))?;
     if dry_run { Ok(()) } else { check_complete(&response.refused) }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn check_complete(refused: &[NotRestored]) -> Result<(), CliError> {
     Err(local(format!("not everything was restored: {path}: {message}{more}")))
 }
 
-pub(super) fn lines(response: &Undone) -> String {
+pub(super) fn format_undone(response: &Undone) -> String {
     let verb = if response.dry_run { "would restore" } else { "restored" };
     let restored = response.restored.iter().map(|path| format!("{verb} {path}\n"));
     let counters = response.counters.iter();
@@ -65,12 +65,12 @@ pub(super) fn lines(response: &Undone) -> String {
 }
 
 /// Returns the number of the latest deletion at `path` that still has something to restore.
-async fn latest_at(context: &Context, path: &str) -> Result<u64, CliError> {
+async fn latest_deletion_at(context: &Context, path: &str) -> Result<u64, CliError> {
     let found: Deletions = context.client.ask("/v1/deletions", &[("path", Some(path))]).await?;
     let Some(latest) = found.deletions.first() else {
         return Err(local(format!(
             "nothing that was deleted at {path} since {} can be restored: `roost restore FILE --path {path}` restores it from a backup",
-            time(found.since_ms)
+            format_time(found.since_ms)
         )));
     };
 
@@ -96,7 +96,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
             let partial = if deletion.partial { "+" } else { "" };
             vec![
                 deletion.deletion.to_string(),
-                time(deletion.at_ms),
+                format_time(deletion.at_ms),
                 deletion.path.clone(),
                 format!("{}{partial}", deletion.znodes),
                 deletion.instances.to_string(),
@@ -108,8 +108,8 @@ async fn list(context: &Context) -> Result<(), CliError> {
 
         // Always say how far back the list goes. Otherwise an empty list would suggest that nothing
         // was deleted.
-        let table = headed(heading, found.deletions.iter().map(row));
-        let since = time(found.since_ms);
+        let table = table_with_heading(heading, found.deletions.iter().map(row));
+        let since = format_time(found.since_ms);
         let hint = "are not known here: `roost restore FILE --path PATH` restores from a backup";
         format!("{table}Deletions before {since} {hint}.\n")
     })

@@ -45,12 +45,12 @@ fn kinds() -> impl TypedValueParser<Value = WatchKind> {
 
 /// Tracks what has been printed, so that the snapshot after a reset can be printed as a diff.
 #[derive(Debug, Default)]
-struct Shown {
+struct PrintedState {
     /// The zxid of each path's last change, or 0 if the stream did not report it.
     mzxids: BTreeMap<String, u64>,
 }
 
-impl Shown {
+impl PrintedState {
     /// Records `event` and returns the lines to print for it.
     fn lines(&mut self, event: &WatchEvent) -> Vec<u8> {
         match event {
@@ -103,7 +103,7 @@ impl Shown {
 pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), CliError> {
     let filter = WatchFilter { kind: args.kind, path: args.path.clone() };
     let mut watch = context.client.watch(&[filter], args.since);
-    let mut shown = Shown::default();
+    let mut shown = PrintedState::default();
     let stop = interrupted();
     tokio::pin!(stop);
 
@@ -148,7 +148,7 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
 mod tests {
     use roost_client::client::model::WatchEvent;
 
-    use super::Shown;
+    use super::PrintedState;
 
     fn event(kind: &str, json: &str) -> WatchEvent {
         match kind {
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_later_snapshot_is_printed_as_a_diff() {
-        let mut shown = Shown::default();
+        let mut shown = PrintedState::default();
         let first = shown.lines(&snapshot(&[("/s/a", 1), ("/s/b", 2), ("/s/c", 3)]));
         assert_eq!(first, b"+ /s/a d\n+ /s/b d\n+ /s/c d\n");
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 use roost_core::types::parse_address;
-use roost_protocols::xds::{ABOUT, Channel, bootstrap};
+use roost_protocols::xds::{ABOUT, ChannelCredentials, bootstrap};
 
 use super::args::GlobalArgs;
-use super::output::{CliError, Output, at};
+use super::output::{CliError, Output, path_error};
 
 #[derive(Debug, Subcommand)]
 pub enum XdsCommand {
@@ -20,7 +20,7 @@ pub enum XdsCommand {
     Bootstrap {
         /// Addresses of one or more nodes, or a single DNS name that resolves to all of them. Use
         /// the port from the `[xds]` section.
-        #[arg(required = true, value_name = "HOST:PORT", value_parser = node)]
+        #[arg(required = true, value_name = "HOST:PORT", value_parser = parse_node)]
         nodes: Vec<Node>,
     },
 }
@@ -34,7 +34,7 @@ pub struct Node {
     is_secure: Option<bool>,
 }
 
-fn node(text: &str) -> Result<Node, String> {
+fn parse_node(text: &str) -> Result<Node, String> {
     let (is_secure, address) = match (text.strip_prefix("https://"), text.strip_prefix("http://")) {
         (Some(rest), _) => (Some(true), rest),
         (None, Some(rest)) => (Some(false), rest),
@@ -54,7 +54,7 @@ pub(super) fn execute(command: &XdsCommand, global: &GlobalArgs) -> Result<(), C
     let files = global.tls.files();
 
     // Use absolute paths, because the client runs in a different directory.
-    let absolute = |path: &PathBuf| std::path::absolute(path).map_err(at(path.display()));
+    let absolute = |path: &PathBuf| std::path::absolute(path).map_err(path_error(path.display()));
     let ca = files.ca.as_ref().map(absolute).transpose()?;
     let certificate = files.certificate.as_ref().map(absolute).transpose()?;
     // The key may be in the same file as the certificate.
@@ -63,9 +63,12 @@ pub(super) fn execute(command: &XdsCommand, global: &GlobalArgs) -> Result<(), C
     let is_secure = nodes.iter().find_map(|node| node.is_secure);
     let is_secure = is_secure.unwrap_or(ca.is_some() || certificate.is_some());
     let channel = if is_secure {
-        Channel::Secure { ca: ca.as_deref(), identity: certificate.as_deref().zip(key.as_deref()) }
+        ChannelCredentials::Secure {
+            ca: ca.as_deref(),
+            identity: certificate.as_deref().zip(key.as_deref()),
+        }
     } else {
-        Channel::Plain
+        ChannelCredentials::Plain
     };
 
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();

@@ -16,7 +16,7 @@ use super::{Context, confirm};
 const BATCH_ZNODES: usize = 1_000;
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of list requests that run concurrently.
-const LISTS_AT_ONCE: usize = 16;
+const CONCURRENT_LISTS_MAX: usize = 16;
 
 #[derive(Debug, clap::Args)]
 pub struct LsArgs {
@@ -222,8 +222,8 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
     let path = args.path.as_str();
     // Check this up front. With `-r`, the descendants would otherwise be deleted before the
     // failure.
-    explain::system(path)?;
-    confirm::before(
+    explain::check_deletable(path)?;
+    confirm::confirm_impact(
         context.client.ask("/v1/emptied", &[("path", Some(path))]),
         "Remove them nevertheless?",
         args.force,
@@ -251,7 +251,7 @@ pub(super) async fn remove_subtree(client: &Client, root: &str) -> Result<u64, C
     }
 
     let mut paths = vec![root.to_owned()];
-    descend(client, root, false, &mut |path, _| {
+    visit_descendants(client, root, false, &mut |path, _| {
         paths.push(path.to_owned());
         true
     })
@@ -274,7 +274,7 @@ pub(super) async fn remove_subtree(client: &Client, root: &str) -> Result<u64, C
 
 /// Visits the descendants of `root` breadth-first. `visit` returns whether to descend into that
 /// znode. `values` also fetches each znode's data.
-pub(super) async fn descend(
+pub(super) async fn visit_descendants(
     client: &Client,
     root: &str,
     values: bool,
@@ -286,7 +286,7 @@ pub(super) async fn descend(
             let children = client.children(&path, values, true, ReadOptions::Linearizable).await;
             (path, children)
         });
-        let mut lists = std::pin::pin!(lists.buffered(LISTS_AT_ONCE));
+        let mut lists = std::pin::pin!(lists.buffered(CONCURRENT_LISTS_MAX));
 
         while let Some((parent, children)) = lists.next().await {
             let children = match children {
@@ -325,7 +325,7 @@ async fn remove_all(client: &Client, mut paths: Vec<String>) -> Result<u64, CliE
                 paths.remove(index);
             }
             Some(index) if error.is("not_empty") => {
-                return Err(explain::refilled(error, &paths[index]));
+                return Err(explain::concurrent_create(error, &paths[index]));
             }
             Some(index) => return Err(explain::znode(error, &paths[index])),
             None => return Err(error.into()),
@@ -359,14 +359,14 @@ pub(super) async fn create(context: &mut Context, args: &CreateArgs) -> Result<(
         client.create(&request).await.map_err(|error| match args.path.rsplit_once('/') {
             Some((parent, _)) if error.is("no_node") => {
                 let hint = format!("create it first, or add -p to create {} with it", args.path);
-                explain::named(error, &format!("the parent {parent}"), &hint)
+                explain::not_found(error, &format!("the parent {parent}"), &hint)
             }
             _ => explain::znode(error, &args.path),
         })?;
 
     context.output.result(&created, || format!("Created {}\n", created.path))?;
     if mode == Mode::Ephemeral && args.session.is_none() {
-        context.stay().await?;
+        context.hold_until_interrupted().await?;
     }
     Ok(())
 }

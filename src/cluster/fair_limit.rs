@@ -20,7 +20,7 @@ struct Inner {
     max: AtomicUsize,
     /// The number of units in use. Only modified while `by_network` is locked.
     taken: AtomicUsize,
-    by_site: Mutex<HashMap<ClientNetwork, usize>>,
+    by_network: Mutex<HashMap<ClientNetwork, usize>>,
 }
 
 impl Inner {
@@ -38,16 +38,16 @@ impl Inner {
 /// The units held by one client. They are released on drop.
 #[derive(Debug)]
 pub struct Permit {
-    shares: FairLimit,
-    site: ClientNetwork,
-    places: usize,
+    limit: FairLimit,
+    network: ClientNetwork,
+    units: usize,
 }
 
 impl FairLimit {
     /// Creates a pool of `max` free units.
     pub fn new(max: usize) -> FairLimit {
         let (taken, by_site) = Default::default();
-        FairLimit(Arc::new(Inner { max: AtomicUsize::new(max), taken, by_site }))
+        FairLimit(Arc::new(Inner { max: AtomicUsize::new(max), taken, by_network: by_site }))
     }
 
     /// Changes the size of the pool. Clients keep the units that they already hold.
@@ -73,91 +73,115 @@ impl FairLimit {
     /// Takes all but `left` units, to simulate many other addresses filling the pool.
     #[cfg(any(test, feature = "testing"))]
     pub fn all_but(&self, left: usize) -> Permit {
-        let network = ClientNetwork::named("192.0.2.1");
+        let network = ClientNetwork::parse_lossy("192.0.2.1");
         let units = self.max() - left;
-        let mut by_network = self.0.by_site.lock();
+        let mut by_network = self.0.by_network.lock();
         assert_eq!(self.0.taken.swap(units, Relaxed), 0, "none is taken");
         by_network.insert(network, units);
-        Permit { shares: self.clone(), site: network, places: units }
+        Permit { limit: self.clone(), network, units }
     }
 
     /// Acquires `units` for a client. Returns `None` if too few are free, or if the client's
     /// address would exceed its fair share.
     pub fn take(&self, network: ClientNetwork, units: usize) -> Option<Permit> {
-        let mut permit = self.none(network);
+        let mut permit = self.empty_permit(network);
         permit.grow(units).then_some(permit)
     }
 
     /// Returns a permit that holds no units yet and can grow later.
-    pub fn none(&self, network: ClientNetwork) -> Permit {
-        Permit { shares: self.clone(), site: network, places: 0 }
+    pub fn empty_permit(&self, network: ClientNetwork) -> Permit {
+        Permit { limit: self.clone(), network, units: 0 }
     }
 }
 
 impl Permit {
     /// Returns the number of units that this permit holds.
-    pub fn places(&self) -> usize {
-        self.places
+    pub fn units(&self) -> usize {
+        self.units
     }
 
     /// Acquires `units` more. Returns `false`, and changes nothing, if they are not available.
     pub fn grow(&mut self, units: usize) -> bool {
-        let mut by_network = self.shares.0.by_site.lock();
+        let mut by_network = self.limit.0.by_network.lock();
         let fits = self.fits(&by_network, units);
         if fits {
-            self.shares.0.add(&mut by_network, self.site, units);
+            self.limit.0.add(&mut by_network, self.network, units);
             drop(by_network);
-            self.places += units;
+            self.units += units;
         }
         fits
     }
 
     /// Returns whether the client could acquire one more unit right now.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         // Fast path without the lock: if the total is below the share of a single address, no
         // address can have reached its share.
-        self.shares.taken() < self.shares.share_max() || self.fits(&self.shares.0.by_site.lock(), 1)
+        self.limit.taken() < self.limit.share_max() || self.fits(&self.limit.0.by_network.lock(), 1)
     }
 
     /// Returns whether the client may acquire `units` more. Afterwards, its address may hold at
     /// most `ADDRESS_SHARE` times as many units as remain free.
     fn fits(&self, by_network: &HashMap<ClientNetwork, usize>, units: usize) -> bool {
-        let held = by_network.get(&self.site).map_or(0, |held| *held).saturating_add(units);
-        let free = self.shares.max().checked_sub(self.shares.taken().saturating_add(units));
+        let held = by_network.get(&self.network).map_or(0, |held| *held).saturating_add(units);
+        let free = self.limit.max().checked_sub(self.limit.taken().saturating_add(units));
         free.is_some_and(|free| held <= free.saturating_mul(ADDRESS_SHARE))
     }
 
     /// Releases some of the permit's units.
     pub fn shrink(&mut self, units: usize) {
-        self.places -= units;
-        drop(Permit { shares: self.shares.clone(), site: self.site, places: units });
+        self.units -= units;
+        drop(Permit { limit: self.limit.clone(), network: self.network, units });
     }
 
     /// Resizes the permit to exactly `units`, even if that overcommits the pool. No client can then
     /// acquire more until enough units are released.
     pub fn set(&mut self, units: usize) {
-        match units.checked_sub(self.places) {
+        match units.checked_sub(self.units) {
             Some(0) => {}
             Some(more) => {
-                self.shares.0.add(&mut self.shares.0.by_site.lock(), self.site, more);
-                self.places = units;
+                self.limit.0.add(&mut self.limit.0.by_network.lock(), self.network, more);
+                self.units = units;
             }
-            None => self.shrink(self.places - units),
+            None => self.shrink(self.units - units),
         }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut by_network = self.shares.0.by_site.lock();
-        self.shares.0.taken.fetch_sub(self.places, Relaxed);
+        let mut by_network = self.limit.0.by_network.lock();
+        self.limit.0.taken.fetch_sub(self.units, Relaxed);
 
-        if let Some(held) = by_network.get_mut(&self.site) {
-            *held -= self.places;
+        if let Some(held) = by_network.get_mut(&self.network) {
+            *held -= self.units;
             if *held == 0 {
-                by_network.remove(&self.site);
+                by_network.remove(&self.network);
             }
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl FairLimit {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `empty_permit`")]
+    pub fn none(&self, network: ClientNetwork) -> Permit {
+        self.empty_permit(network)
+    }
+}
+
+impl Permit {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `units`")]
+    pub fn places(&self) -> usize {
+        self.units()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_capacity`")]
+    pub fn has_room(&self) -> bool {
+        self.has_capacity()
     }
 }
 
@@ -166,7 +190,7 @@ mod tests {
     use super::*;
 
     fn take_all(limit: &FairLimit, address: &str) -> Vec<Permit> {
-        std::iter::from_fn(|| limit.take(ClientNetwork::named(address), 1)).collect()
+        std::iter::from_fn(|| limit.take(ClientNetwork::parse_lossy(address), 1)).collect()
     }
 
     #[test]
@@ -175,22 +199,22 @@ mod tests {
         let first = take_all(&limit, "10.0.0.1");
         let second = take_all(&limit, "10.0.0.2");
         assert_eq!((first.len(), second.len()), (768, 192));
-        assert!(limit.take(ClientNetwork::named("10.0.0.3"), 40).is_some());
+        assert!(limit.take(ClientNetwork::parse_lossy("10.0.0.3"), 40).is_some());
 
         drop(first);
         assert_eq!(limit.taken(), 192);
-        assert!(limit.take(ClientNetwork::named("10.0.0.2"), 500).is_some());
+        assert!(limit.take(ClientNetwork::parse_lossy("10.0.0.2"), 500).is_some());
 
         drop(second);
-        assert!(limit.0.by_site.lock().is_empty());
-        let all = limit.take(ClientNetwork::named("10.0.0.2"), limit.share_max());
+        assert!(limit.0.by_network.lock().is_empty());
+        let all = limit.take(ClientNetwork::parse_lossy("10.0.0.2"), limit.share_max());
         assert!(all.is_some_and(|mut all| !all.grow(1)));
     }
 
     #[test]
     fn a_permit_grows_while_there_is_capacity() {
         let limit = FairLimit::new(100);
-        let mut permit = limit.take(ClientNetwork::named("10.0.0.1"), 70).unwrap();
+        let mut permit = limit.take(ClientNetwork::parse_lossy("10.0.0.1"), 70).unwrap();
         assert!(permit.grow(5) && !permit.grow(1));
         assert_eq!(limit.taken(), 75);
 
@@ -204,17 +228,17 @@ mod tests {
     #[test]
     fn an_overcommitted_pool_has_no_capacity_for_any_client() {
         let limit = FairLimit::new(100);
-        let [mut first, second] =
-            ["10.0.0.1", "10.0.0.2"].map(|address| limit.none(ClientNetwork::named(address)));
+        let [mut first, second] = ["10.0.0.1", "10.0.0.2"]
+            .map(|address| limit.empty_permit(ClientNetwork::parse_lossy(address)));
 
         first.set(75);
-        assert!(!first.has_room() && second.has_room());
+        assert!(!first.has_capacity() && second.has_capacity());
 
         first.set(200);
-        assert!(!first.has_room() && !second.has_room());
+        assert!(!first.has_capacity() && !second.has_capacity());
 
         first.set(7);
-        assert!(first.has_room() && second.has_room());
+        assert!(first.has_capacity() && second.has_capacity());
         assert_eq!(limit.taken(), 7);
     }
 }

@@ -62,7 +62,7 @@ pub fn restrict(path: &Path) -> io::Result<()> {
         Err(err) => return Err(err),
     };
 
-    let mut result = restrict_alone(path);
+    let mut result = restrict_one(path);
     if !kind.is_dir() {
         return result;
     }
@@ -93,11 +93,11 @@ pub fn restrict_own(dir: &Path, ours: impl Fn(&str) -> bool) -> io::Result<()> {
         }
     }
 
-    restrict_alone(dir)
+    restrict_one(dir)
 }
 
 /// Removes group and world access from `path` if it is world-accessible. Does not recurse.
-fn restrict_alone(path: &Path) -> io::Result<()> {
+fn restrict_one(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode();
     if mode & OTHERS == 0 {
         return Ok(());
@@ -117,7 +117,7 @@ mod tests {
         fs::metadata(path).unwrap().permissions().mode() & 0o777
     }
 
-    fn set(path: &Path, mode: u32) {
+    fn set_mode(path: &Path, mode: u32) {
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     }
 
@@ -130,10 +130,10 @@ mod tests {
         let [open, group] = ["deep/open", "deep/group"].map(|name| store.join(name));
         for (file, before) in [(&open, 0o644), (&group, 0o640), (&elsewhere, 0o644)] {
             fs::write(file, "x").unwrap();
-            set(file, before);
+            set_mode(file, before);
         }
         symlink(&elsewhere, store.join("link")).unwrap();
-        set(&store, 0o755);
+        set_mode(&store, 0o755);
 
         restrict(&store).unwrap();
         assert_eq!(
@@ -152,7 +152,7 @@ mod tests {
 
         for (round, line) in ["one", "two"].into_iter().enumerate() {
             fs::write(&left, "of a process that was killed").unwrap();
-            set(&left, 0o644);
+            set_mode(&left, 0o644);
             super::write(&path, line).unwrap();
             assert_eq!(
                 (super::read(&path).unwrap().as_str(), mode(&path)),
@@ -170,7 +170,7 @@ mod tests {
         let ours = |name: &str| name == "raft";
         fs::create_dir(dir.path().join("raft")).unwrap();
         fs::create_dir(dir.path().join("theirs")).unwrap();
-        set(dir.path(), 0o755);
+        set_mode(dir.path(), 0o755);
 
         restrict_own(dir.path(), ours).unwrap();
         assert_eq!(mode(dir.path()), 0o755);

@@ -16,7 +16,7 @@ pub use tokio::sync::watch::error::RecvError as Gone;
 pub struct Sender<T> {
     // Must be dropped before `notifier`, so that the woken receivers see a closed channel.
     values: watch::Sender<T>,
-    bell: Bell,
+    notifier: Notifier,
 }
 
 /// The receiving half of the channel. A clone inherits which value the original has seen.
@@ -27,9 +27,9 @@ pub struct Receiver<T> {
 
 /// Wakes the waiting receivers, including when it is dropped.
 #[derive(Clone)]
-struct Bell(Arc<Notify>);
+struct Notifier(Arc<Notify>);
 
-impl Drop for Bell {
+impl Drop for Notifier {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -39,12 +39,12 @@ impl Drop for Bell {
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
     let (values, receiver) = watch::channel(value);
     let changed = Arc::new(Notify::new());
-    (Sender { values, bell: Bell(changed.clone()) }, Receiver { values: receiver, changed })
+    (Sender { values, notifier: Notifier(changed.clone()) }, Receiver { values: receiver, changed })
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Sender<T> {
-        Sender { values: self.values.clone(), bell: self.bell.clone() }
+        Sender { values: self.values.clone(), notifier: self.notifier.clone() }
     }
 }
 
@@ -58,14 +58,14 @@ impl<T> Sender<T> {
     /// Sets the value. Fails, and gives `value` back, if there are no receivers.
     pub fn send(&self, value: T) -> Result<(), T> {
         self.values.send(value).map_err(|err| err.0)?;
-        self.bell.0.notify_waiters();
+        self.notifier.0.notify_waiters();
         Ok(())
     }
 
     /// Sets the value, even if there are no receivers.
     pub fn set(&self, value: T) {
         self.values.send_replace(value);
-        self.bell.0.notify_waiters();
+        self.notifier.0.notify_waiters();
     }
 
     /// Modifies the value in place, and notifies receivers if `modify` returns `true`. Returns the
@@ -73,7 +73,7 @@ impl<T> Sender<T> {
     pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let modified = self.values.send_if_modified(modify);
         if modified {
-            self.bell.0.notify_waiters();
+            self.notifier.0.notify_waiters();
         }
         modified
     }
@@ -85,7 +85,7 @@ impl<T> Sender<T> {
 
     /// Creates a receiver for which the current value counts as already seen.
     pub fn subscribe(&self) -> Receiver<T> {
-        Receiver { values: self.values.subscribe(), changed: self.bell.0.clone() }
+        Receiver { values: self.values.subscribe(), changed: self.notifier.0.clone() }
     }
 }
 

@@ -17,7 +17,7 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 1 + 8 + 8 + 4;
 /// The offset of `Txn::origin.seq` in an encoded transaction, where [`set_seq`] writes. It is
 /// constant because `origin` is the first field and all of its fields have a fixed width.
-const SEQ_AT: usize = 16;
+const SEQ_OFFSET: usize = 16;
 
 /// Why a batch could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +58,7 @@ pub fn decode_txn(bytes: &[u8]) -> Result<Txn, DecodeError> {
 ///
 /// Panics if `encoded` is too short to be a transaction.
 pub fn set_seq(encoded: &mut [u8], seq: u64) {
-    encoded[SEQ_AT..SEQ_AT + 8].copy_from_slice(&seq.to_le_bytes());
+    encoded[SEQ_OFFSET..SEQ_OFFSET + 8].copy_from_slice(&seq.to_le_bytes());
 }
 
 /// Joins encoded transactions into a batch.

@@ -13,8 +13,8 @@ use serde_json::{Map, Value};
 
 use crate::policy::Pattern;
 pub use crate::policy::pointer_to;
-use crate::registry::Finding;
-use crate::types::{PathError, SessionId, ZnodePath, Zxid, escaped, is_below_keys};
+use crate::registry::HealthRecord;
+use crate::types::{PathError, SessionId, ZnodePath, Zxid, escape_name, is_below_keys};
 
 /// Implements JSON encoding and decoding for each of the given record types.
 macro_rules! notes {
@@ -33,11 +33,11 @@ macro_rules! notes {
     };
 }
 
-notes!(Drain, Effect, Finding, IncidentNote, LastBackup, Loss, Remark, Suspect);
+notes!(Drain, Effect, HealthRecord, IncidentRecord, LastBackup, Loss, Remark, Suspect);
 
 /// Returns whether `path` belongs to a record that the registry creates automatically. Losing a
 /// rack can produce thousands of them.
-pub fn is_note(path: &str) -> bool {
+pub fn is_automatic_record(path: &str) -> bool {
     [EFFECTS, INCIDENTS, LOSSES, SUSPECTS].iter().any(|folder| path.starts_with(folder))
 }
 
@@ -70,11 +70,11 @@ impl Tombstone {
     pub fn path(&self) -> Result<ZnodePath, PathError> {
         let path = match self {
             Tombstone::Path(path) => {
-                format!("{TOMBSTONES}/path={}", escaped(path.as_str()))
+                format!("{TOMBSTONES}/path={}", escape_name(path.as_str()))
             }
             Tombstone::Address { host, port, scope } => {
                 let prefix = address_prefix(host, *port);
-                format!("{prefix}{}", escaped(scope.as_str()))
+                format!("{prefix}{}", escape_name(scope.as_str()))
             }
         };
         ZnodePath::parse(&path)
@@ -84,7 +84,7 @@ impl Tombstone {
 /// Returns the path prefix shared by all tombstones for an address. The encoded scope follows the
 /// prefix.
 pub fn address_prefix(host: &str, port: Option<u16>) -> String {
-    let host = escaped(host);
+    let host = escape_name(host);
     match port {
         Some(port) => format!("{TOMBSTONES}/ip={host}:{port}@"),
         None => format!("{TOMBSTONES}/ip={host}@"),
@@ -93,7 +93,7 @@ pub fn address_prefix(host: &str, port: Option<u16>) -> String {
 
 /// Parses the scope of an address tombstone from `rest`, the part of its path after the prefix.
 /// Returns `None` if the scope is invalid.
-pub fn scope_of(rest: &str) -> Option<Pattern> {
+pub fn parse_scope(rest: &str) -> Option<Pattern> {
     Pattern::parse(&percent_decode_str(rest).decode_utf8().ok()?).ok()
 }
 
@@ -103,7 +103,7 @@ pub fn tombstone_scope(path: &str) -> Option<Pattern> {
     let name = path.strip_prefix(TOMBSTONES)?.strip_prefix('/')?;
     let scope =
         name.strip_prefix("path=").or_else(|| Some(name.strip_prefix("ip=")?.split_once('@')?.1));
-    scope_of(scope?)
+    parse_scope(scope?)
 }
 
 /// The parent znode of drain records, each named after the path of a registration.
@@ -159,13 +159,13 @@ impl Drain {
 
     /// Returns the path of the drain record for the registration at `target`. Fails if the path
     /// would be too long.
-    pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
-        ZnodePath::parse(&format!("{DRAINS}/{}", escaped(target.as_str())))
+    pub fn record_path(target: &ZnodePath) -> Result<ZnodePath, PathError> {
+        ZnodePath::parse(&format!("{DRAINS}/{}", escape_name(target.as_str())))
     }
 
     /// Returns the path of the registration that the drain at `record` targets, or `None` if
     /// `record` is not a drain record.
-    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+    pub fn target_path(record: &ZnodePath) -> Option<ZnodePath> {
         let name = record.as_str().strip_prefix(DRAINS)?.strip_prefix('/')?;
         ZnodePath::parse(&percent_decode_str(name).decode_utf8().ok()?).ok()
     }
@@ -210,7 +210,7 @@ impl Patched {
     pub fn restore(&self, json: &mut Value) {
         for (pointer, original) in &self.before {
             if json.pointer(pointer) == self.shown.get(pointer) {
-                put_at(json, pointer, original.clone());
+                set_at_pointer(json, pointer, original.clone());
             }
         }
     }
@@ -218,7 +218,7 @@ impl Patched {
 
 /// Sets the value at a JSON pointer, creating missing parent objects. A null `value` removes the
 /// field.
-pub fn put_at(json: &mut Value, pointer: &str, value: Value) {
+pub fn set_at_pointer(json: &mut Value, pointer: &str, value: Value) {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return };
 
     let mut current = json;
@@ -239,12 +239,12 @@ pub fn put_at(json: &mut Value, pointer: &str, value: Value) {
 impl Effect {
     /// Returns the path of the effect record for the znode at `target`. Fails if the path would be
     /// too long.
-    pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
-        ZnodePath::parse(&format!("{EFFECTS}/{}", escaped(target.as_str())))
+    pub fn record_path(target: &ZnodePath) -> Result<ZnodePath, PathError> {
+        ZnodePath::parse(&format!("{EFFECTS}/{}", escape_name(target.as_str())))
     }
 
     /// Returns the path of the znode that the effect at `record` describes.
-    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+    pub fn target_path(record: &ZnodePath) -> Option<ZnodePath> {
         ZnodePath::parse(&percent_decode_str(record.name()).decode_utf8().ok()?).ok()
     }
 }
@@ -274,16 +274,16 @@ pub struct Suspect {
 
 impl Suspect {
     /// Returns the path of the record for `session`.
-    pub fn note_of(session: SessionId) -> ZnodePath {
+    pub fn record_path(session: SessionId) -> ZnodePath {
         ZnodePath::parse(&format!("{SUSPECTS}/{session}")).expect("hex digits are a name")
     }
 
     /// Returns the session that the suspect at `record` describes, or `None` if `record` is not a
     /// suspect record.
-    pub fn session_of(record: &ZnodePath) -> Option<SessionId> {
+    pub fn session_from_path(record: &ZnodePath) -> Option<SessionId> {
         let session = record.name().parse().ok()?;
         // Each session has exactly one record, named after the canonical form of its ID.
-        (Suspect::note_of(session) == *record).then_some(session)
+        (Suspect::record_path(session) == *record).then_some(session)
     }
 
     /// Returns a human-readable reason for holding a session. `answers` is whether its address
@@ -308,18 +308,18 @@ pub struct Loss {
 impl Loss {
     /// Returns the parent znode of the loss records for `service`. Fails if the path would be too
     /// long.
-    pub fn notes_of(service: &str) -> Result<ZnodePath, PathError> {
-        ZnodePath::parse(&format!("{LOSSES}/{}", escaped(service)))
+    pub fn parent_path(service: &str) -> Result<ZnodePath, PathError> {
+        ZnodePath::parse(&format!("{LOSSES}/{}", escape_name(service)))
     }
 
     /// Returns the path of the record that counts the losses of `service` during the second that
     /// contains `at_ms`.
-    pub fn note_of(service: &str, at_ms: u64) -> Result<ZnodePath, PathError> {
-        Loss::notes_of(service)?.child(&(at_ms / 1000).to_string())
+    pub fn record_path(service: &str, at_ms: u64) -> Result<ZnodePath, PathError> {
+        Loss::parent_path(service)?.child(&(at_ms / 1000).to_string())
     }
 
     /// Returns the path of the provider list whose loss records are stored under `parent`.
-    pub fn service_of(parent: &ZnodePath) -> Option<ZnodePath> {
+    pub fn service_from_path(parent: &ZnodePath) -> Option<ZnodePath> {
         ZnodePath::parse(&percent_decode_str(parent.name()).decode_utf8().ok()?).ok()
     }
 }
@@ -346,13 +346,13 @@ pub struct Remark {
 impl Remark {
     /// Returns the path of the acknowledgement for incident `id`. Fails if `id` is not a valid
     /// znode name.
-    pub fn on_incident(id: &str) -> Result<ZnodePath, PathError> {
+    pub fn incident_path(id: &str) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(ACKNOWLEDGED)?.child(id)
     }
 
     /// Returns the path of the record that retires a service. Fails if the path would be too long.
-    pub fn on_service(namespace: &str, name: &str) -> Result<ZnodePath, PathError> {
-        ZnodePath::parse(&format!("{RETIRED}/{}", escaped(&format!("{namespace}/{name}"))))
+    pub fn service_path(namespace: &str, name: &str) -> Result<ZnodePath, PathError> {
+        ZnodePath::parse(&format!("{RETIRED}/{}", escape_name(&format!("{namespace}/{name}"))))
     }
 }
 
@@ -361,7 +361,7 @@ impl Remark {
 /// An incident ID, such as `1766500000000-5f1c2a3b`, consists of the time of the first problem (in
 /// ms since the Unix epoch) and the incident's kind, which identifies its cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IncidentNote {
+pub struct IncidentRecord {
     /// When the most recent problem started, in ms since the Unix epoch.
     pub to_ms: u64,
     /// The notification that was sent when the incident started.
@@ -371,22 +371,22 @@ pub struct IncidentNote {
     pub is_critical: bool,
 }
 
-impl IncidentNote {
+impl IncidentRecord {
     /// Returns the path of the record for incident `id`. Fails if `id` is not a valid znode name.
     pub fn path(id: &str) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(INCIDENTS)?.child(id)
     }
 
     /// Returns the start time of incident `id`, in ms since the Unix epoch.
-    pub fn from_ms(id: &str) -> u64 {
+    pub fn start_ms(id: &str) -> u64 {
         id.split('-').next().and_then(|ms| ms.parse().ok()).unwrap_or(0)
     }
 
-    /// Returns whether problems of `kind` that started between `from_ms` and `to_ms` belong to
-    /// incident `id`. A gap longer than `pause_ms` starts a new incident.
+    /// Returns whether problems of `kind` that started between `start_ms` and `to_ms` belong to
+    /// incident `id`. A gap longer than `backoff_ms` starts a new incident.
     pub fn has(&self, id: &str, kind: &str, (from_ms, to_ms): (u64, u64), pause_ms: u64) -> bool {
         id.ends_with(kind)
-            && IncidentNote::from_ms(id) <= to_ms
+            && IncidentRecord::start_ms(id) <= to_ms
             && from_ms <= self.to_ms.saturating_add(pause_ms)
     }
 }
@@ -408,6 +408,100 @@ pub struct LastBackup {
     pub plain: bool,
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::IncidentRecord as IncidentNote;
+#[doc(hidden)]
+pub use self::is_automatic_record as is_note;
+#[doc(hidden)]
+pub use self::parse_scope as scope_of;
+#[doc(hidden)]
+pub use self::set_at_pointer as put_at;
+impl Drain {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
+    pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
+        Self::record_path(target)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `target_path`")]
+    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+        Self::target_path(record)
+    }
+}
+
+impl Effect {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
+    pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
+        Self::record_path(target)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `target_path`")]
+    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+        Self::target_path(record)
+    }
+}
+
+impl Suspect {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
+    pub fn note_of(session: SessionId) -> ZnodePath {
+        Self::record_path(session)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `session_from_path`")]
+    pub fn session_of(record: &ZnodePath) -> Option<SessionId> {
+        Self::session_from_path(record)
+    }
+}
+
+impl Loss {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `parent_path`")]
+    pub fn notes_of(service: &str) -> Result<ZnodePath, PathError> {
+        Self::parent_path(service)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
+    pub fn note_of(service: &str, at_ms: u64) -> Result<ZnodePath, PathError> {
+        Self::record_path(service, at_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `service_from_path`")]
+    pub fn service_of(parent: &ZnodePath) -> Option<ZnodePath> {
+        Self::service_from_path(parent)
+    }
+}
+
+impl Remark {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `incident_path`")]
+    pub fn on_incident(id: &str) -> Result<ZnodePath, PathError> {
+        Self::incident_path(id)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `service_path`")]
+    pub fn on_service(namespace: &str, name: &str) -> Result<ZnodePath, PathError> {
+        Self::service_path(namespace, name)
+    }
+}
+
+impl IncidentRecord {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `start_ms`")]
+    pub fn from_ms(id: &str) -> u64 {
+        Self::start_ms(id)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -425,23 +519,27 @@ mod tests {
             Tombstone::Address { host: "::1".to_owned(), port: Some(80), scope: scope.clone() };
         let path = by_address.path().unwrap();
         let rest = path.as_str().strip_prefix(&address_prefix("::1", Some(80))).unwrap();
-        assert_eq!(scope_of(rest), Some(scope.clone()));
+        assert_eq!(parse_scope(rest), Some(scope.clone()));
         assert_eq!(tombstone_scope(path.as_str()), Some(scope));
-        assert_eq!(scope_of("nonsense"), None);
+        assert_eq!(parse_scope("nonsense"), None);
     }
 
     #[test]
     fn record_paths_and_data_round_trip() {
         let session = SessionId(0x0100_0000_0000_0007);
-        let record = Suspect::note_of(session);
+        let record = Suspect::record_path(session);
         assert_eq!(record.as_str(), "/roost/suspects/0x0100000000000007");
-        assert_eq!(Suspect::session_of(&record), Some(session));
+        assert_eq!(Suspect::session_from_path(&record), Some(session));
         for other in ["/roost/suspects/0x7", "/roost/suspects/x", "/a/0x0100000000000007"] {
-            assert_eq!(Suspect::session_of(&ZnodePath::parse(other).unwrap()), None, "{other}");
+            assert_eq!(
+                Suspect::session_from_path(&ZnodePath::parse(other).unwrap()),
+                None,
+                "{other}"
+            );
         }
 
-        let parent = Loss::notes_of("/services/a%2f/providers").unwrap();
-        assert_eq!(Loss::service_of(&parent).unwrap().as_str(), "/services/a%2f/providers");
+        let parent = Loss::parent_path("/services/a%2f/providers").unwrap();
+        assert_eq!(Loss::service_from_path(&parent).unwrap().as_str(), "/services/a%2f/providers");
 
         assert_eq!(Loss::read(&Loss { lost: 3 }.to_data()), Some(Loss { lost: 3 }));
         assert!(Loss::read(b"3").is_none() && Suspect::read(b"{}").is_none());

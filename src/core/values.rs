@@ -30,7 +30,7 @@ pub fn private_networks() -> Vec<Network> {
 }
 
 /// Deserializes a string and converts it with `parse`.
-pub fn one<'de, D: Deserializer<'de>, T, E: Display>(
+pub fn from_string<'de, D: Deserializer<'de>, T, E: Display>(
     deserializer: D,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<T, D::Error> {
@@ -42,11 +42,11 @@ pub fn optional<'de, D: Deserializer<'de>, T, E: Display>(
     text: D,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<Option<T>, D::Error> {
-    one(text, |text| if text.is_empty() { Ok(None) } else { parse(text).map(Some) })
+    from_string(text, |text| if text.is_empty() { Ok(None) } else { parse(text).map(Some) })
 }
 
 /// Deserializes a list of strings and converts each with `parse`.
-pub fn all<'de, D: Deserializer<'de>, T, E: Display>(
+pub fn from_strings<'de, D: Deserializer<'de>, T, E: Display>(
     texts: D,
     parse: impl Fn(&str) -> Result<T, E>,
 ) -> Result<Vec<T>, D::Error> {
@@ -56,7 +56,7 @@ pub fn all<'de, D: Deserializer<'de>, T, E: Display>(
 
 /// Deserializes a listen address.
 pub fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
-    one(deserializer, parse_address)
+    from_string(deserializer, parse_address)
 }
 
 /// Deserializes a listen address. An empty string yields `None`.
@@ -89,7 +89,7 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
 
 /// Deserializes a list of networks in CIDR notation.
 pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Network>, D::Error> {
-    all(deserializer, |text| {
+    from_strings(deserializer, |text| {
         Network::parse(text).ok_or_else(|| {
             format!("{text:?} is not a network: write it as ADDRESS/BITS, e.g. 10.0.0.0/8")
         })
@@ -97,7 +97,7 @@ pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Networ
 }
 
 /// Formats `networks` in sorted order, so that the same set always produces the same string.
-pub fn listed(networks: &[Network]) -> String {
+pub fn format_networks(networks: &[Network]) -> String {
     let mut texts: Vec<String> = networks.iter().map(Network::to_string).collect();
     texts.sort();
     if texts.is_empty() { "none".to_owned() } else { texts.join(" ") }
@@ -105,7 +105,7 @@ pub fn listed(networks: &[Network]) -> String {
 
 /// Deserializes a file system path.
 pub fn path<'de, D: Deserializer<'de>>(text: D) -> Result<PathBuf, D::Error> {
-    one(text, |text| parse_path(text, Path::exists))
+    from_string(text, |text| parse_path(text, Path::exists))
 }
 
 /// Parses a path, rejecting a leading `~` because no shell expands it in the configuration.
@@ -131,12 +131,12 @@ where
     D: Deserializer<'de>,
     T: TryFrom<u64>,
 {
-    deserializer.deserialize_any(Bytes(PhantomData))
+    deserializer.deserialize_any(ByteSizeVisitor(PhantomData))
 }
 
-struct Bytes<T>(PhantomData<T>);
+struct ByteSizeVisitor<T>(PhantomData<T>);
 
-impl<T: TryFrom<u64>> Visitor<'_> for Bytes<T> {
+impl<T: TryFrom<u64>> Visitor<'_> for ByteSizeVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -170,6 +170,15 @@ fn parse_size(text: &str) -> Option<u64> {
 
     number.parse::<u64>().ok()?.checked_mul(unit)
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::format_networks as listed;
+#[doc(hidden)]
+pub use self::from_string as one;
+#[doc(hidden)]
+pub use self::from_strings as all;
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ use std::slice;
 use roost_core::jute::{OpResult, Ops, PathWatch, ReadOp, Request, Response, WriteOp};
 
 use super::side::{Connection, ZkResult};
-use super::{Result, unexpected};
+use super::{Result, unexpected_response};
 
 const OPS_MAX: usize = 500;
 /// The maximum size of a batch of writes. Servers accept 1 MB per request by default.
@@ -24,16 +24,16 @@ pub(super) async fn read_data(
         groups.clone().map(|group| Request::MultiRead(Ops(group.iter().map(read).collect())));
 
     let mut responses = Vec::with_capacity(paths.len());
-    for (group, response) in groups.zip(connection.ask_all(requests.collect()).await?) {
+    for (group, response) in groups.zip(connection.send_all(requests.collect()).await?) {
         let Ok(Response::Results(Ops(results))) = response else {
             // The combined response may be too large, so fall back to individual reads.
             let single = group.iter().map(|path| Request::Read(read(path)));
-            responses.extend(connection.ask_all(single.collect()).await?);
+            responses.extend(connection.send_all(single.collect()).await?);
             continue;
         };
 
         if results.len() != group.len() {
-            return Err(unexpected());
+            return Err(unexpected_response());
         }
         responses.extend(results.into_iter().map(|result| match result {
             OpResult::Data(data) => Ok(Response::Data(data)),
@@ -50,12 +50,12 @@ pub(super) async fn write(
     connection: &Connection,
     requests: Vec<Request>,
 ) -> Result<Vec<Result<(), i32>>> {
-    let groups = groups(requests);
+    let groups = split_into_batches(requests);
     let sent = groups.iter().map(|group| match &group[..] {
         [single] => single.clone(),
-        group => Request::Multi(Ops(group.iter().flat_map(ops).cloned().collect())),
+        group => Request::Multi(Ops(group.iter().flat_map(write_ops).cloned().collect())),
     });
-    let responses = connection.ask_all(sent.collect()).await?;
+    let responses = connection.send_all(sent.collect()).await?;
 
     let mut results = Vec::new();
     for (group, response) in groups.into_iter().zip(responses) {
@@ -64,14 +64,14 @@ pub(super) async fn write(
             results.extend(group.iter().map(|_| result));
         } else {
             // One rejected write rolled back the whole batch, so retry them individually.
-            results.extend(connection.ask_all(group).await?.into_iter().map(outcome));
+            results.extend(connection.send_all(group).await?.into_iter().map(outcome));
         }
     }
     Ok(results)
 }
 
 /// Returns the write ops of `request`, or nothing if it cannot be part of a multi.
-fn ops(request: &Request) -> &[WriteOp] {
+fn write_ops(request: &Request) -> &[WriteOp] {
     match request {
         Request::Write(op) => slice::from_ref(op),
         Request::Multi(Ops(ops)) => ops,
@@ -80,12 +80,12 @@ fn ops(request: &Request) -> &[WriteOp] {
 }
 
 /// Splits `requests` into batches that each fit into one multi.
-fn groups(requests: Vec<Request>) -> Vec<Vec<Request>> {
+fn split_into_batches(requests: Vec<Request>) -> Vec<Vec<Request>> {
     let mut groups: Vec<Vec<Request>> = Vec::new();
     let mut count = 0;
     let mut bytes = 0;
     for request in requests {
-        let request_ops = ops(&request).len();
+        let request_ops = write_ops(&request).len();
         let request_bytes = size(&request);
         count += request_ops;
         bytes += request_bytes;
@@ -105,7 +105,7 @@ fn groups(requests: Vec<Request>) -> Vec<Vec<Request>> {
 /// Estimates the size of `request` within a multi, in bytes. A request that cannot be batched
 /// counts as a full batch, so it is sent alone.
 pub(super) fn size(request: &Request) -> usize {
-    match ops(request) {
+    match write_ops(request) {
         [] => WRITE_BYTES_MAX,
         ops => ops.iter().map(size_of_op).sum(),
     }
@@ -150,10 +150,10 @@ mod tests {
         let acl = Request::SetAcl(SetAcl { path: String::new(), acl: Vec::new(), version: -1 });
 
         let requests = vec![delete(1), delete(1), acl, delete(1), delete(300_000), delete(200_000)];
-        let sizes: Vec<usize> = groups(requests).iter().map(Vec::len).collect();
+        let sizes: Vec<usize> = split_into_batches(requests).iter().map(Vec::len).collect();
         assert_eq!(sizes, [2, 1, 2, 1]);
 
         let many = (0..=OPS_MAX).map(|_| delete(1)).collect();
-        assert_eq!(groups(many).len(), 2);
+        assert_eq!(split_into_batches(many).len(), 2);
     }
 }

@@ -17,7 +17,7 @@ use super::files::{self, Contents};
 use super::record::MirrorRecord;
 use super::side::{Connection, Session, Version};
 use super::tally::{Progress, Summary};
-use super::walk::{Depth, Learned, Visit, Walk, WalkRule};
+use super::walk::{Depth, TargetInfo, Visit, Walk, WalkOptions};
 use super::znode::ZnodeKind;
 use super::{MirrorError, MirrorRoot, Result, Side};
 
@@ -45,7 +45,7 @@ pub type Lifetimes = Box<dyn Fn(&str) -> Option<CreateMode> + Send + Sync>;
 
 /// Reads the create modes from the files of a ZooKeeper server, which may be running. An error
 /// names the file that is corrupt or missing.
-pub fn lifetimes(paths: &[PathBuf]) -> Result<Lifetimes, String> {
+pub fn read_lifetimes(paths: &[PathBuf]) -> Result<Lifetimes, String> {
     let (contents, _) = files::read(paths)?;
     Ok(Box::new(move |path| {
         Some(match contents.kind(path)? {
@@ -58,7 +58,7 @@ pub fn lifetimes(paths: &[PathBuf]) -> Result<Lifetimes, String> {
 
 /// What to do with znodes that already exist in the target before the first copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Existing {
+pub enum ConflictPolicy {
     /// Fail without copying anything.
     Refuse,
     /// Overwrite the znodes that also exist in the source, and keep the others.
@@ -87,7 +87,7 @@ pub struct Mirror {
     /// The root of the mirrored subtree on each side.
     pub place: MirrorRoot,
     /// What to do with znodes that already exist in the target.
-    pub existing: Existing,
+    pub existing: ConflictPolicy,
     /// Identifies the container and TTL znodes of the source, which servers do not reveal.
     pub lifetimes: Option<Lifetimes>,
     /// The interval between full comparisons while following the source.
@@ -104,16 +104,16 @@ pub struct Mirror {
 
 /// The state that a task keeps across reconnects.
 #[derive(Default)]
-struct Memory {
+struct TaskState {
     source: Session,
     target: Session,
     contents: Option<Arc<Contents>>,
-    learned: Learned,
+    learned: TargetInfo,
 
     /// A random id that identifies this mirror in the lock.
     id: u64,
     /// Whether both sides have been reached at least once.
-    is_reached: bool,
+    has_connected: bool,
     /// When the task started waiting for a connection or a lock.
     waits_since_ms: Option<u64>,
 }
@@ -121,7 +121,7 @@ struct Memory {
 impl Mirror {
     /// Runs `task`, reconnecting if a connection is lost.
     pub async fn run(&self, task: Task) -> Result<Summary> {
-        let mut state = Memory { id: rand::random(), ..Memory::default() };
+        let mut state = TaskState { id: rand::random(), ..TaskState::default() };
         let mut last_reported = String::new();
         loop {
             let reason = match self.attempt(task, &mut state).await {
@@ -132,7 +132,7 @@ impl Mirror {
             let now_ms = self.clock.now_ms();
             let since_ms = *state.waits_since_ms.get_or_insert(now_ms);
             let may_retry = task == Task::Follow || now_ms - since_ms < WAIT_MS_MAX;
-            if !state.is_reached || !may_retry {
+            if !state.has_connected || !may_retry {
                 return Err(MirrorError::Lost(reason));
             }
 
@@ -157,12 +157,12 @@ impl Mirror {
         }
     }
 
-    async fn attempt(&self, task: Task, state: &mut Memory) -> Result<Summary> {
-        let (source, target) = self.unless_stopped(self.open(state)).await?;
-        state.is_reached = true;
-        state.learned.has_only_plain |= target.version < Version::CONTAINERS;
+    async fn attempt(&self, task: Task, state: &mut TaskState) -> Result<Summary> {
+        let (source, target) = self.unless_stopped(self.connect(state)).await?;
+        state.has_connected = true;
+        state.learned.lacks_extended_types |= target.version < Version::CONTAINERS;
 
-        let result = self.unless_stopped(self.work(task, state, &source, &target)).await;
+        let result = self.unless_stopped(self.run_connected(task, state, &source, &target)).await;
 
         if !matches!(result, Err(MirrorError::Lost(_))) {
             // Release the lock, so that the next mirror does not have to wait for the session to
@@ -175,7 +175,7 @@ impl Mirror {
         result
     }
 
-    async fn open(&self, state: &mut Memory) -> Result<(Connection, Connection)> {
+    async fn connect(&self, state: &mut TaskState) -> Result<(Connection, Connection)> {
         let source = match &self.from {
             MirrorSource::Servers(side) => side.open(&mut state.source).await?,
             MirrorSource::Files(dirs) => {
@@ -183,7 +183,7 @@ impl Mirror {
                     Some(contents) => contents,
                     None => Arc::new(self.read_files(dirs).await?),
                 };
-                Connection::to_files(state.contents.insert(contents).clone())
+                Connection::from_files(state.contents.insert(contents).clone())
             }
         };
         Ok((source, self.to.open(&mut state.target).await?))
@@ -196,14 +196,14 @@ impl Mirror {
             .map_err(|err| MirrorError::Fatal(err.to_string()))?
             .map_err(MirrorError::Fatal)?;
 
-        self.check_lists(&contents)?;
+        self.check_acls(&contents)?;
         (self.tell)(&description);
         Ok(contents)
     }
 
     /// Checks that the files contain the ACL of every znode. A copy without its ACL would be open
     /// to everyone.
-    fn check_lists(&self, contents: &Contents) -> Result<()> {
+    fn check_acls(&self, contents: &Contents) -> Result<()> {
         let mut missing = contents.without_acl().filter(|path| self.place.relative(path).is_some());
         let Some(first) = missing.next() else { return Ok(()) };
 
@@ -216,15 +216,15 @@ impl Mirror {
         )))
     }
 
-    async fn work(
+    async fn run_connected(
         &self,
         task: Task,
-        state: &mut Memory,
+        state: &mut TaskState,
         source: &Connection,
         target: &Connection,
     ) -> Result<Summary> {
         let place = &self.place;
-        if task != Task::Follow && source.head_at(place.source("")).await?.is_none() {
+        if task != Task::Follow && source.read_metadata_at(place.source("")).await?.is_none() {
             return Err(MirrorError::Fatal(format!(
                 "the source has no {} that can be read",
                 place.path
@@ -247,15 +247,15 @@ impl Mirror {
         }
 
         let replaces = if task == Task::Verify {
-            self.existing != Existing::Merge
+            self.existing != ConflictPolicy::Merge
         } else {
-            self.existing == Existing::Replace && !state.learned.is_copied
+            self.existing == ConflictPolicy::Replace && !state.learned.is_copied
         };
-        let rule = WalkRule {
-            only_compares: task == Task::Verify,
+        let rule = WalkOptions {
+            is_dry_run: task == Task::Verify,
             with_ephemerals: is_followed,
             replaces,
-            is_complete: true,
+            is_full_pass: true,
             watches,
             is_between_roosts: source.is_roost && target.is_roost,
         };
@@ -269,7 +269,7 @@ impl Mirror {
 
         walk.run(vec![Visit::new(String::new(), Depth::All)], BTreeSet::new()).await?;
         if task == Task::Verify {
-            look_again(&mut walk).await?;
+            recheck_differences(&mut walk).await?;
         }
         Ok(walk.summary)
     }
@@ -289,12 +289,12 @@ impl Mirror {
                 return Err(MirrorError::Fatal(message.to_owned()));
             }
 
-            let mut learned = Learned::default();
-            let rule = WalkRule::default();
+            let mut learned = TargetInfo::default();
+            let rule = WalkOptions::default();
             // This walk never reads from the source, so pass the target for both sides.
             let sides = (&target, &target);
             let mut walk = Walk::new(self, sides, &mut record, &mut learned, rule);
-            walk.release().await?;
+            walk.delete_ephemeral_copies().await?;
 
             let summary = walk.summary;
             if summary.differences == 0 {
@@ -316,7 +316,7 @@ impl Mirror {
 }
 
 /// Rechecks the znodes that differ, because they may have changed during the comparison.
-async fn look_again(walk: &mut Walk<'_>) -> Result<()> {
+async fn recheck_differences(walk: &mut Walk<'_>) -> Result<()> {
     for _ in 0..COMPARISONS_MAX {
         let are_all_listed = walk.summary.examples.len() as u64 == walk.summary.differences;
         if walk.summary.differences == 0 || !are_all_listed {
@@ -340,7 +340,7 @@ async fn look_again(walk: &mut Walk<'_>) -> Result<()> {
 
 /// Checks that `path` can be mirrored. Fails for `/zookeeper` and its descendants, which belong to
 /// the servers.
-pub fn check_place(path: &ZnodePath) -> Result<(), String> {
+pub fn check_root_path(path: &ZnodePath) -> Result<(), String> {
     let is_reserved = path.as_str() == "/zookeeper" || path.as_str().starts_with("/zookeeper/");
     ensure!(!is_reserved, "{path} belongs to the servers and cannot be copied");
     Ok(())

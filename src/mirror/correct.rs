@@ -9,32 +9,33 @@ use roost_core::types::Code;
 use super::batch::{outcome, write};
 use super::known::Copies;
 use super::walk::Walk;
-use super::znode::{Head, ZnodeKind, counter, open};
-use super::{MirrorError, Result, reason};
+use super::znode::{ZnodeKind, ZnodeMetadata, open_acl, sequence_counter};
+use super::{MirrorError, Result, describe_code};
 
 /// The name of the temporary child that is created and deleted to advance its parent's counter. It
 /// is never visible, because both happen in one transaction.
-const CHILD: &str = ".roost-mirror";
+const TEMP_CHILD: &str = ".roost-mirror";
 /// The maximum number of temporary children per transaction.
-const RAISED_AT_ONCE: usize = 1_000;
+const INCREMENTS_PER_TXN_MAX: usize = 1_000;
 /// The maximum size of a transaction that advances a counter.
-const RAISED_BYTES_MAX: usize = 400_000;
+const INCREMENT_TXN_BYTES_MAX: usize = 400_000;
 /// The largest counter gap that is corrected. Closing it takes a few minutes.
-const RAISED_MAX: u32 = 20_000_000;
+const COUNTER_GAP_MAX: u32 = 20_000_000;
 /// Deleting up to this many copies is always allowed, however few remain.
-const DELETED_MIN: u64 = 10;
+const SAFE_DELETIONS_MAX: u64 = 10;
 /// The number of znodes whose counters are compared in one batch.
-const AT_ONCE_MAX: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 impl Walk<'_> {
     /// Deletes the copies at and below the paths in `gone`, whose originals no longer exist.
     pub(super) async fn remove(&mut self, gone: Vec<String>) -> Result<()> {
-        let gone = self.really_gone(gone).await?;
+        let gone = self.confirm_missing(gone).await?;
         let replaces = self.rule.replaces;
-        let copies =
-            self.below(gone, |known, relative| replaces || known.get(relative).is_some()).await?;
+        let copies = self
+            .find_in_target(gone, |known, relative| replaces || known.get(relative).is_some())
+            .await?;
 
-        if self.rule.only_compares {
+        if self.rule.is_dry_run {
             for (relative, _) in copies {
                 let path = self.place.target(&relative);
                 self.summary.add(&relative, path, "only the target has it".to_owned());
@@ -46,13 +47,13 @@ impl Walk<'_> {
         // cluster.
         let gone = self.deleted + copies.len() as u64;
         let total = self.deleted + self.record.known.len() as u64;
-        if self.rule.is_complete && !replaces && gone > DELETED_MIN && gone > total / 2 {
+        if self.rule.is_full_pass && !replaces && gone > SAFE_DELETIONS_MAX && gone > total / 2 {
             return Err(MirrorError::Fatal(format!(
                 "the source lacks {gone} of {total} znodes that were copied from it, so nothing more was deleted: check that it is the right cluster; if it is, repeat the command once without --follow and with --existing replace, which also deletes what only the target has"
             )));
         }
 
-        if self.rule.is_complete {
+        if self.rule.is_full_pass {
             self.deleted = gone;
         }
         self.delete(copies).await
@@ -60,38 +61,39 @@ impl Walk<'_> {
 
     /// Returns those paths in `gone` that really do not exist in the source. Child listings are not
     /// conclusive, because roost hides the directories of services from them.
-    async fn really_gone(&self, gone: Vec<String>) -> Result<Vec<String>> {
+    async fn confirm_missing(&self, gone: Vec<String>) -> Result<Vec<String>> {
         if gone.is_empty() || self.rule.is_between_roosts {
             return Ok(gone);
         }
 
         let heads = self
             .source
-            .heads(gone.iter().map(|relative| self.place.source(relative)).collect())
+            .read_metadata(gone.iter().map(|relative| self.place.source(relative)).collect())
             .await?;
         let gone = gone.into_iter().zip(heads).filter(|(_, head)| matches!(head, Ok(None)));
         Ok(gone.map(|(relative, _)| relative).collect())
     }
 
     /// Deletes the copies of ephemeral znodes.
-    pub(super) async fn release(&mut self) -> Result<()> {
+    pub(super) async fn delete_ephemeral_copies(&mut self) -> Result<()> {
         let root = vec![String::new()];
-        let copies = self.below(root, |known, relative| known.get(relative) == Some(true)).await?;
+        let copies =
+            self.find_in_target(root, |known, relative| known.get(relative) == Some(true)).await?;
         self.delete(copies).await
     }
 
     /// Returns the target's znodes at and below `roots` that match `predicate`, children before
     /// parents. Ephemeral znodes belong to live sessions and are never included.
-    async fn below(
+    async fn find_in_target(
         &mut self,
         roots: Vec<String>,
         predicate: impl Fn(&Copies, &str) -> bool,
-    ) -> Result<Vec<(String, Head)>> {
+    ) -> Result<Vec<(String, ZnodeMetadata)>> {
         let mut found = Vec::new();
         let mut level = roots;
         while !level.is_empty() {
             let paths = level.iter().map(|relative| self.place.target(relative)).collect();
-            let heads = self.target.heads(paths).await?;
+            let heads = self.target.read_metadata(paths).await?;
             let mut parents = Vec::new();
             for (relative, head) in level.into_iter().zip(heads) {
                 match head {
@@ -118,7 +120,7 @@ impl Walk<'_> {
                     level.extend(names.into_iter().map(|name| format!("{parent}/{name}")));
                 }
             }
-            level.retain(|relative| !self.place.is_left_out(relative));
+            level.retain(|relative| !self.place.is_excluded(relative));
         }
 
         found.reverse();
@@ -126,7 +128,7 @@ impl Walk<'_> {
     }
 
     /// Deletes `copies`, which must be ordered children before parents.
-    async fn delete(&mut self, copies: Vec<(String, Head)>) -> Result<()> {
+    async fn delete(&mut self, copies: Vec<(String, ZnodeMetadata)>) -> Result<()> {
         let requests = copies.iter().map(|(relative, head)| {
             let path = self.place.target(relative);
             match self.record.known.get(relative) {
@@ -141,7 +143,7 @@ impl Walk<'_> {
                 // The copy's ACL may merely forbid the temporary child, so try a plain delete.
                 let path = self.place.target(&relative);
                 let plain_delete = Request::Write(delete(path, head.stat.version));
-                result = self.target.ask(plain_delete).await?.map(drop);
+                result = self.target.send(plain_delete).await?.map(drop);
             }
 
             let failed_with = |expected: Code| result == Err(expected.number());
@@ -154,7 +156,7 @@ impl Walk<'_> {
             } else if let Err(code) = result
                 && !failed_with(Code::NotEmpty)
             {
-                let message = format!("the target refuses to delete it: {}", reason(code));
+                let message = format!("the target refuses to delete it: {}", describe_code(code));
                 self.summary.add(&relative, self.place.target(&relative), message);
             }
         }
@@ -165,29 +167,31 @@ impl Walk<'_> {
     /// source.
     pub(super) async fn align_counters(&mut self, parents: BTreeSet<String>) -> Result<()> {
         let parents: Vec<String> = parents.into_iter().collect();
-        for parents in parents.chunks(AT_ONCE_MAX) {
+        for parents in parents.chunks(BATCH_SIZE) {
             let sources = parents.iter().map(|relative| self.place.source(relative)).collect();
             let targets = parents.iter().map(|relative| self.place.target(relative)).collect();
-            let (sources, targets) =
-                tokio::try_join!(self.source.heads(sources), self.target.heads(targets))?;
+            let (sources, targets) = tokio::try_join!(
+                self.source.read_metadata(sources),
+                self.target.read_metadata(targets)
+            )?;
 
             for ((relative, source), target) in parents.iter().zip(sources).zip(targets) {
                 let (Ok(Some(source)), Ok(Some(target))) = (source, target) else {
                     continue;
                 };
-                let source_counter = counter(&source.stat);
-                let target_counter = counter(&target.stat);
+                let source_counter = sequence_counter(&source.stat);
+                let target_counter = sequence_counter(&target.stat);
                 if target.kind == ZnodeKind::Ephemeral || source_counter <= target_counter {
                     continue;
                 }
 
-                if self.rule.only_compares {
+                if self.rule.is_dry_run {
                     let message = format!(
                         "the next sequence number is {source_counter}, but {target_counter} in the target"
                     );
-                    self.differs(relative, message);
+                    self.report_difference(relative, message);
                 } else {
-                    self.raise(relative, target_counter, source_counter).await?;
+                    self.advance_counter(relative, target_counter, source_counter).await?;
                 }
             }
         }
@@ -196,26 +200,27 @@ impl Walk<'_> {
 
     /// Advances the sequence counter of a znode from `from` to `to`, by repeatedly creating and
     /// deleting a child.
-    async fn raise(&mut self, relative: &str, from: u32, to: u32) -> Result<()> {
-        if to - from > RAISED_MAX {
+    async fn advance_counter(&mut self, relative: &str, from: u32, to: u32) -> Result<()> {
+        if to - from > COUNTER_GAP_MAX {
             let message = format!(
                 "the next sequence number is {to}, but {from} in the target, which is too far behind to be corrected: numbers will be used again"
             );
-            self.differs(relative, message);
+            self.report_difference(relative, message);
             return Ok(());
         }
 
-        let path = format!("{}/{CHILD}", self.place.target(relative).trim_end_matches('/'));
-        let batch_size = (RAISED_BYTES_MAX / (2 * path.len() + 100)).clamp(1, RAISED_AT_ONCE);
+        let path = format!("{}/{TEMP_CHILD}", self.place.target(relative).trim_end_matches('/'));
+        let batch_size =
+            (INCREMENT_TXN_BYTES_MAX / (2 * path.len() + 100)).clamp(1, INCREMENTS_PER_TXN_MAX);
         for start in (from..to).step_by(batch_size) {
             let pairs = (start..to).take(batch_size).flat_map(|_| create_and_delete(&path));
-            let response = self.target.ask(Request::Multi(Ops(pairs.collect()))).await?;
+            let response = self.target.send(Request::Multi(Ops(pairs.collect()))).await?;
             if let Err(code) = outcome(response) {
                 let message = format!(
                     "the next sequence number is {to}, but {from} in the target, which refuses to raise it: {}",
-                    reason(code)
+                    describe_code(code)
                 );
-                self.differs(relative, message);
+                self.report_difference(relative, message);
                 break;
             }
         }
@@ -229,14 +234,14 @@ fn delete(path: String, version: i32) -> WriteOp {
 
 fn create_and_delete(path: &str) -> [WriteOp; 2] {
     let path = path.to_owned();
-    let create = Create { path: path.clone(), data: None, acl: vec![open()], flags: 0 };
+    let create = Create { path: path.clone(), data: None, acl: vec![open_acl()], flags: 0 };
     [WriteOp::Create(create), WriteOp::Delete(PathVersion { path, version: -1 })]
 }
 
 /// Returns the ops that delete the copy of an ephemeral znode. They fail if a provider has replaced
 /// the copy with its own znode, because that one is ephemeral and cannot have children.
 fn delete_copy(path: String) -> Vec<WriteOp> {
-    let mut ops = create_and_delete(&format!("{path}/{CHILD}")).to_vec();
+    let mut ops = create_and_delete(&format!("{path}/{TEMP_CHILD}")).to_vec();
     ops.push(delete(path, -1));
     ops
 }

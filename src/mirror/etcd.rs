@@ -15,16 +15,16 @@ use roost_core::registry::{EntryRole, Layouts, StoredEntry};
 use roost_core::types::{SessionId, ZnodePath, map_of};
 
 use super::registry::{
-    CopyChange, Instances, LEASE_S, MirroredInstance, MirroredName, Registry, RegistryAnswer,
+    CopyChange, InstanceKey, Instances, LEASE_S, MirroredInstance, Registry, RegistryFuture,
     mark_of,
 };
 
 const PROTOCOL: &str = "etcd";
 
 /// The lease id of all copies: the bytes of `roost` as a number. Servers generate different ids.
-const COPIES: &str = "491495846772";
+const COPY_LEASE: &str = "491495846772";
 
-/// The placeholder that keys use as the service part of their `MirroredName`.
+/// The placeholder that keys use as the service part of their `InstanceKey`.
 const KEY: &str = "key";
 
 /// An etcd cluster, with URLs such as `http://host:2379`.
@@ -33,27 +33,27 @@ pub(crate) struct Etcd(pub(crate) Servers);
 impl Etcd {
     /// Renews the lease of the copies, granting it if necessary, and reads all keys.
     async fn read_instances(&self) -> Result<Instances, Error> {
-        let lease = json!({ "ID": COPIES });
+        let lease = json!({ "ID": COPY_LEASE });
         let renewed = self.0.ask_etcd(&["lease", "keepalive"], lease).await?;
         if renewed["result"]["TTL"].is_null() {
-            let lease = json!({ "ID": COPIES, "TTL": LEASE_S });
+            let lease = json!({ "ID": COPY_LEASE, "TTL": LEASE_S });
             self.0.ask_etcd(&["lease", "grant"], lease).await?;
         }
 
         // A range from the zero byte to the zero byte selects all keys.
         let first = BASE64_STANDARD.encode([0]);
         let all = json!({ "key": first, "range_end": first });
-        Ok(instances(&self.0.ask_etcd(&["kv", "range"], all).await?))
+        Ok(parse_instances(&self.0.ask_etcd(&["kv", "range"], all).await?))
     }
 
     /// Writes a copy with a plain put. If that overwrites a key that a client has just written,
     /// restores the client's key.
     async fn put_unconditionally(&self, key: String, value: Value) -> Result<(), Error> {
-        let put = json!({ "key": key, "value": value, "lease": COPIES, "prev_kv": true });
+        let put = json!({ "key": key, "value": value, "lease": COPY_LEASE, "prev_kv": true });
         let response = self.0.ask_etcd(&["kv", "put"], put).await?;
 
         let replaced = &response["prev_kv"];
-        if replaced.is_object() && replaced["lease"] != COPIES {
+        if replaced.is_object() && replaced["lease"] != COPY_LEASE {
             let value = replaced["value"].as_str().unwrap_or_default();
             let lease = replaced["lease"].as_str().unwrap_or("0");
             let put = json!({ "key": key, "value": value, "lease": lease });
@@ -64,11 +64,11 @@ impl Etcd {
 }
 
 impl Registry for Etcd {
-    fn instances(&self) -> RegistryAnswer<'_, Instances> {
+    fn instances(&self) -> RegistryFuture<'_, Instances> {
         Box::pin(self.read_instances())
     }
 
-    fn change<'a>(&'a self, name: &'a MirroredName, change: CopyChange) -> RegistryAnswer<'a> {
+    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a> {
         let key = BASE64_STANDARD.encode(&name.1);
         let txn = match change {
             CopyChange::Register(copy) if needs_plain_put(&name.1, &copy) => {
@@ -76,9 +76,9 @@ impl Registry for Etcd {
             }
             CopyChange::Register(copy) => {
                 let put =
-                    json!([{ "request_put": { "key": key, "value": copy, "lease": COPIES } }]);
+                    json!([{ "request_put": { "key": key, "value": copy, "lease": COPY_LEASE } }]);
                 // A provider may have just written the key, so only create it or replace a copy.
-                let replace = json!({ "compare": [is_copy(&key)], "success": put });
+                let replace = json!({ "compare": [compare_is_copy(&key)], "success": put });
                 json!({
                     "compare": [{ "key": key, "target": "CREATE", "create_revision": 0 }],
                     "success": put,
@@ -89,7 +89,7 @@ impl Registry for Etcd {
             CopyChange::Renew => return Box::pin(async { Ok(()) }),
             CopyChange::Remove => {
                 let delete = json!([{ "request_delete_range": { "key": key } }]);
-                json!({ "compare": [is_copy(&key)], "success": delete })
+                json!({ "compare": [compare_is_copy(&key)], "success": delete })
             }
         };
         Box::pin(async move { self.0.ask_etcd(&["kv", "txn"], txn).await.map(drop) })
@@ -99,7 +99,7 @@ impl Registry for Etcd {
 /// Returns whether roost would mistake an instance for a lock if a conditional transaction created
 /// it. This applies to formats that contain only an address, such as go-zero's.
 fn needs_plain_put(key: &str, base64_value: &Value) -> bool {
-    let Ok(path) = ZnodePath::of_key(key.as_bytes()) else { return false };
+    let Ok(path) = ZnodePath::from_key(key.as_bytes()) else { return false };
     let Ok(value) = BASE64_STANDARD.decode(base64_value.as_str().unwrap_or_default()) else {
         return false;
     };
@@ -125,13 +125,13 @@ fn is_lock(key: &str, decimal_lease: &str) -> bool {
 }
 
 /// Returns the txn comparison that holds if `key` is a copy.
-fn is_copy(key: &str) -> Value {
-    json!({ "key": key, "target": "LEASE", "lease": COPIES })
+fn compare_is_copy(key: &str) -> Value {
+    json!({ "key": key, "target": "LEASE", "lease": COPY_LEASE })
 }
 
 /// Parses a range response, in which bytes are base64-encoded and zero or empty fields are omitted.
 /// Keys that are not UTF-8 are skipped.
-fn instances(response: &Value) -> Instances {
+fn parse_instances(response: &Value) -> Instances {
     let keys = response["kvs"].as_array().into_iter().flatten();
     let listed = keys.filter_map(|kv| {
         let text = |field: &str| kv[field].as_str().unwrap_or_default();
@@ -140,7 +140,7 @@ fn instances(response: &Value) -> Instances {
         let mark = mark_of(PROTOCOL, &value);
 
         let instance = match text("lease") {
-            COPIES => MirroredInstance { mark: Some(mark), copy: None },
+            COPY_LEASE => MirroredInstance { mark: Some(mark), copy: None },
             // Without a lease, nothing would delete the copy once the mirror has stopped.
             "" => MirroredInstance::default(),
             lease if is_lock(&key, lease) => MirroredInstance::default(),
@@ -154,7 +154,7 @@ fn instances(response: &Value) -> Instances {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mirror::registry::{Doubt, Plan};
+    use crate::mirror::registry::{Plan, RemovalGuard};
 
     fn read(keys: &[(&[u8], &str, Option<&str>)]) -> Instances {
         let kvs = keys.iter().map(|(key, value, lease)| {
@@ -168,7 +168,7 @@ mod tests {
             kv
         });
         let kvs: Vec<Value> = kvs.collect();
-        instances(&json!({ "header": {}, "kvs": kvs, "count": "1" }))
+        parse_instances(&json!({ "header": {}, "kvs": kvs, "count": "1" }))
     }
 
     #[test]
@@ -183,19 +183,19 @@ mod tests {
         assert_eq!(old.len(), 4);
 
         let new = read(&[
-            (b"shop/1", "10.0.0.1:80", Some(COPIES)),
-            (b"shop/2", "another", Some(COPIES)),
-            (b"shop/4", "", Some(COPIES)),
+            (b"shop/1", "10.0.0.1:80", Some(COPY_LEASE)),
+            (b"shop/2", "another", Some(COPY_LEASE)),
+            (b"shop/4", "", Some(COPY_LEASE)),
             (b"shop/5", "", Some("1")),
         ]);
 
         let name = |key: &str| (KEY.to_owned(), key.to_owned());
-        let plan = Plan::new(&old, &new, &mut Doubt::default(), 0);
+        let plan = Plan::new(&old, &new, &mut RemovalGuard::default(), 0);
         let value = Value::from(BASE64_STANDARD.encode("10.0.0.2:80"));
         assert_eq!(plan.register, [(name("shop/2"), value), (name("shop/3"), "".into())]);
         assert_eq!((plan.renew, plan.remove), (vec![name("shop/1")], vec![name("shop/4")]));
 
-        let back = Plan::new(&new, &old, &mut Doubt::default(), 0);
+        let back = Plan::new(&new, &old, &mut RemovalGuard::default(), 0);
         assert_eq!(back.register, [(name("shop/5"), "".into())]);
     }
 
@@ -207,7 +207,7 @@ mod tests {
             (b"shop/4711", "10.0.0.1:80", Some("4711")),
         ]);
 
-        let plan = Plan::new(&old, &read(&[]), &mut Doubt::default(), 0);
+        let plan = Plan::new(&old, &read(&[]), &mut RemovalGuard::default(), 0);
         let copied: Vec<&str> = plan.register.iter().map(|((_, key), _)| key.as_str()).collect();
         assert_eq!(copied, ["shop/4711"]);
     }
@@ -223,6 +223,6 @@ mod tests {
 
     #[test]
     fn a_server_without_keys_has_no_instances() {
-        assert!(instances(&json!({ "header": {} })).is_empty());
+        assert!(parse_instances(&json!({ "header": {} })).is_empty());
     }
 }

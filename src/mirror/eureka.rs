@@ -6,7 +6,7 @@ use roost_client::client::{Error, EurekaClient};
 use roost_net::clock::Clock;
 
 use super::registry::{
-    CopyChange, Instances, LEASE_S, MARK, MirroredInstance, MirroredName, Registry, RegistryAnswer,
+    CopyChange, InstanceKey, Instances, LEASE_S, MARK, MirroredInstance, Registry, RegistryFuture,
     mark_of,
 };
 
@@ -24,11 +24,11 @@ const VOLATILE: [&str; 7] = [
 ];
 
 impl Registry for EurekaClient {
-    fn instances(&self) -> RegistryAnswer<'_, Instances> {
-        Box::pin(async move { instances(&self.apps().await?).map_err(Error::BadAnswer) })
+    fn instances(&self) -> RegistryFuture<'_, Instances> {
+        Box::pin(async move { parse_instances(&self.apps().await?).map_err(Error::BadAnswer) })
     }
 
-    fn change<'a>(&'a self, (app, id): &'a MirroredName, change: CopyChange) -> RegistryAnswer<'a> {
+    fn change<'a>(&'a self, (app, id): &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a> {
         Box::pin(async move {
             match change {
                 CopyChange::Register(mut copy) => {
@@ -45,16 +45,16 @@ impl Registry for EurekaClient {
 }
 
 /// Parses the response to `GET apps`. Fails if it has a different shape.
-fn instances(response: &Value) -> Result<Instances, String> {
+fn parse_instances(response: &Value) -> Result<Instances, String> {
     let applications = response.get("applications").ok_or("the answer has no applications")?;
 
     let mut instances = Instances::new();
-    for app in several(applications.get("application")) {
-        for instance in several(app.get("instance")).filter_map(Value::as_object) {
+    for app in one_or_many(applications.get("application")) {
+        for instance in one_or_many(app.get("instance")).filter_map(Value::as_object) {
             let text = |name: &str| Some(instance.get(name)?.as_str()?.to_owned());
             let id = text("instanceId").or_else(|| text("hostName"));
             if let Some(name) = text("app").zip(id) {
-                instances.insert(name, listed(instance));
+                instances.insert(name, parse_instance(instance));
             }
         }
     }
@@ -62,7 +62,7 @@ fn instances(response: &Value) -> Result<Instances, String> {
 }
 
 /// Iterates over a JSON list. Older servers encode a one-element list as just the element.
-fn several(value: Option<&Value>) -> impl Iterator<Item = &Value> {
+fn one_or_many(value: Option<&Value>) -> impl Iterator<Item = &Value> {
     let list = match value {
         Some(Value::Array(values)) => values.as_slice(),
         Some(value) => std::slice::from_ref(value),
@@ -71,15 +71,15 @@ fn several(value: Option<&Value>) -> impl Iterator<Item = &Value> {
     list.iter()
 }
 
-fn listed(instance: &Map<String, Value>) -> MirroredInstance {
+fn parse_instance(instance: &Map<String, Value>) -> MirroredInstance {
     let mark = instance.get("metadata").and_then(|metadata| metadata.get(MARK)?.as_str());
     // Eureka rejects instances without an address.
     let has_address = instance.contains_key("ipAddr");
-    MirroredInstance::new(PROTOCOL, mark, || has_address.then(|| copy_of(instance)))
+    MirroredInstance::new(PROTOCOL, mark, || has_address.then(|| build_copy(instance)))
 }
 
 /// Builds the registration for a copy of an instance, and returns it with its mark.
-fn copy_of(original: &Map<String, Value>) -> (Value, String) {
+fn build_copy(original: &Map<String, Value>) -> (Value, String) {
     let mut copy = original.clone();
     copy.retain(|name, _| !VOLATILE.contains(&name.as_str()));
     let mut metadata = match copy.remove("metadata") {
@@ -108,35 +108,35 @@ mod tests {
     }
 
     /// Parses a response that contains only `instance`, encoded as older servers do.
-    fn only(instance: &Value) -> MirroredInstance {
+    fn parse_single(instance: &Value) -> MirroredInstance {
         let response = json!({"applications": {"application": {"instance": instance}}});
-        instances(&response).unwrap().remove(&("A".to_owned(), "a".to_owned())).unwrap()
+        parse_instances(&response).unwrap().remove(&("A".to_owned(), "a".to_owned())).unwrap()
     }
 
     #[test]
     fn copy_keeps_the_fields_that_consumers_read_and_has_a_lease() {
-        let (copy, mark) = only(&instance("x")).copy.unwrap();
+        let (copy, mark) = parse_single(&instance("x")).copy.unwrap();
         assert_eq!(copy["metadata"], json!({"zone": "x", "roost-mirror": mark}));
         assert_eq!((&copy["ipAddr"], &copy["status"]), (&json!("10.0.0.7"), &json!("UP")));
         assert_eq!(copy["leaseInfo"]["durationInSecs"], LEASE_S);
-        assert_eq!(only(&copy), MirroredInstance { mark: Some(mark.clone()), copy: None });
+        assert_eq!(parse_single(&copy), MirroredInstance { mark: Some(mark.clone()), copy: None });
 
         let mut from_consul = copy;
         from_consul["metadata"][MARK] = "consul-1".into();
-        assert_eq!(only(&from_consul), MirroredInstance::default());
+        assert_eq!(parse_single(&from_consul), MirroredInstance::default());
 
         let mut later = instance("x");
         later["lastUpdatedTimestamp"] = "2".into();
-        assert_eq!(only(&later).copy.unwrap().1, mark);
-        assert_ne!(only(&instance("y")).copy.unwrap().1, mark);
+        assert_eq!(parse_single(&later).copy.unwrap().1, mark);
+        assert_ne!(parse_single(&instance("y")).copy.unwrap().1, mark);
     }
 
     #[test]
     fn an_instance_without_an_address_is_not_copied() {
         let mut no_address = instance("x");
         no_address.as_object_mut().unwrap().remove("ipAddr");
-        assert_eq!(only(&no_address), MirroredInstance::default());
-        assert_eq!(instances(&json!({"applications": {}})).unwrap().len(), 0);
-        assert!(instances(&json!({})).is_err());
+        assert_eq!(parse_single(&no_address), MirroredInstance::default());
+        assert_eq!(parse_instances(&json!({"applications": {}})).unwrap().len(), 0);
+        assert!(parse_instances(&json!({})).is_err());
     }
 }

@@ -13,10 +13,10 @@ use super::known::Copies;
 use super::place::parent;
 use super::side::Responder;
 use super::walk::{Depth, Pass, Visit, Walk};
-use super::{MirrorError, MirrorRoot, Result, reason, unexpected};
+use super::{MirrorError, MirrorRoot, Result, describe_code, unexpected_response};
 
 /// How long to wait for an event before checking that both sides are still reachable.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The changes that have not been copied yet. Repeated changes to a znode are coalesced.
 #[derive(Debug, Default)]
@@ -53,32 +53,36 @@ impl Walk<'_> {
         let mirror = self.mirror;
         let source = self.source;
         let replaces = self.rule.replaces;
-        let Responder::Server(server) = &source.responder else { return Err(unexpected()) };
+        let Responder::Server(server) = &source.responder else {
+            return Err(unexpected_response());
+        };
         let recheck_ms = u64::try_from(mirror.recheck.as_millis()).unwrap_or(u64::MAX);
         let mut next_pass_ms = u64::MAX;
         let mut changes = Changes::default();
-        let mut pass = Some(Pass::over_all());
+        let mut pass = Some(Pass::full());
         let mut is_first = true;
 
         loop {
             // After a sync, the events for all earlier changes have arrived.
             let synced_at_ms = mirror.clock.now_ms();
             let sync = || Request::Sync("/".to_owned());
-            let (synced, _) = tokio::try_join!(source.ask(sync()), self.target.ask(sync()))?;
-            synced.map_err(|code| MirrorError::Lost(format!("the source: {}", reason(code))))?;
+            let (synced, _) = tokio::try_join!(source.send(sync()), self.target.send(sync()))?;
+            synced.map_err(|code| {
+                MirrorError::Lost(format!("the source: {}", describe_code(code)))
+            })?;
 
-            while let Some(event) = server.arrived_event().await {
+            while let Some(event) = server.try_event().await {
                 changes.add(self.place, &event, self.rule.watches);
             }
 
             // Copy the changes that have been reported.
             let Changes { mut visits, parents } = std::mem::take(&mut changes);
             if is_first {
-                keep_reached(&mut visits, &self.record.known);
+                retain_reached(&mut visits, &self.record.known);
             }
             if !visits.is_empty() {
                 mirror.progress.pending.store(visits.len() as u64, Ordering::Relaxed);
-                (self.rule.is_complete, self.rule.replaces) = (false, false);
+                (self.rule.is_full_pass, self.rule.replaces) = (false, false);
                 let visits =
                     visits.into_iter().map(|(relative, depth)| Visit::new(relative, depth));
                 self.run(visits.collect(), parents).await?;
@@ -87,9 +91,9 @@ impl Walk<'_> {
 
             // Continue the current full pass, or start the next one when it is due.
             if let Some(mut current) = pass.take() {
-                (self.rule.is_complete, self.rule.replaces) = (true, replaces && is_first);
+                (self.rule.is_full_pass, self.rule.replaces) = (true, replaces && is_first);
                 self.advance(&mut current).await?;
-                if current.open.is_empty() {
+                if current.pending.is_empty() {
                     self.complete(current).await?;
                     next_pass_ms = mirror.clock.now_ms().saturating_add(recheck_ms);
                     if is_first {
@@ -102,7 +106,7 @@ impl Walk<'_> {
             } else if mirror.clock.now_ms() >= next_pass_ms {
                 // ACL changes trigger no event, so only a periodic full pass finds them.
                 self.deleted = 0;
-                pass = Some(Pass::over_all());
+                pass = Some(Pass::full());
             }
 
             if !is_first {
@@ -114,9 +118,9 @@ impl Walk<'_> {
             }
 
             if pass.is_none()
-                && let Ok(event) = timeout(IDLE, server.event()).await
+                && let Ok(event) = timeout(IDLE_TIMEOUT, server.event()).await
             {
-                let event = event.map_err(|message| source.lost(&message))?;
+                let event = event.map_err(|message| source.connection_lost(&message))?;
                 changes.add(self.place, &event, self.rule.watches);
             }
         }
@@ -125,7 +129,7 @@ impl Walk<'_> {
 
 /// Drops the visits that the first pass will make anyway: those whose parent has neither been
 /// copied nor is among the remaining visits.
-fn keep_reached(visits: &mut BTreeMap<String, Depth>, known: &Copies) {
+fn retain_reached(visits: &mut BTreeMap<String, Depth>, known: &Copies) {
     let mut reached = BTreeSet::new();
     visits.retain(|relative, _| {
         let parent_path = parent(relative);
@@ -175,7 +179,7 @@ mod tests {
         let mut visits =
             all.map(|relative| (relative.to_owned(), Depth::Itself)).into_iter().collect();
 
-        keep_reached(&mut visits, &known);
+        retain_reached(&mut visits, &known);
         let kept: Vec<_> = visits.into_keys().collect();
         assert_eq!(kept, ["", "/a/b", "/a/b/c", "/f", "/f/g"]);
     }

@@ -25,12 +25,12 @@ pub(super) struct Copies {
     buckets: Vec<BTreeMap<u64, bool>>,
 
     /// For each bucket, whether it has changed since it was last stored.
-    changed: Vec<bool>,
+    dirty: Vec<bool>,
 }
 
 impl Default for Copies {
     fn default() -> Copies {
-        Copies { buckets: vec![BTreeMap::new(); BUCKETS], changed: vec![false; BUCKETS] }
+        Copies { buckets: vec![BTreeMap::new(); BUCKETS], dirty: vec![false; BUCKETS] }
     }
 }
 
@@ -52,14 +52,14 @@ impl Copies {
     pub(super) fn insert(&mut self, relative: &str, is_ephemeral: bool) {
         let (bucket, hash) = hash(relative);
         if self.buckets[bucket].insert(hash, is_ephemeral) != Some(is_ephemeral) {
-            self.changed[bucket] = true;
+            self.dirty[bucket] = true;
         }
     }
 
     pub(super) fn remove(&mut self, relative: &str) {
         let (bucket, hash) = hash(relative);
         if self.buckets[bucket].remove(&hash).is_some() {
-            self.changed[bucket] = true;
+            self.dirty[bucket] = true;
         }
     }
 
@@ -68,10 +68,10 @@ impl Copies {
     }
 
     /// Returns the index and encoding of every bucket that has changed since the last call.
-    pub(super) fn changed(&mut self) -> Vec<(usize, Vec<u8>)> {
+    pub(super) fn take_dirty(&mut self) -> Vec<(usize, Vec<u8>)> {
         let mut changed = Vec::new();
         for (index, bucket) in self.buckets.iter().enumerate() {
-            if std::mem::take(&mut self.changed[index]) {
+            if std::mem::take(&mut self.dirty[index]) {
                 let mut bytes = vec![FORMAT];
                 for (hash, is_ephemeral) in bucket {
                     bytes.extend((hash | u64::from(*is_ephemeral)).to_be_bytes());
@@ -83,9 +83,9 @@ impl Copies {
     }
 
     /// Marks `buckets` as dirty again, because storing them failed.
-    pub(super) fn not_stored(&mut self, buckets: impl IntoIterator<Item = usize>) {
+    pub(super) fn mark_dirty(&mut self, buckets: impl IntoIterator<Item = usize>) {
         for index in buckets {
-            self.changed[index] = true;
+            self.dirty[index] = true;
         }
     }
 
@@ -118,18 +118,18 @@ mod tests {
         known.remove("/a/7");
 
         let mut loaded = Copies::default();
-        for (index, bytes) in known.changed() {
+        for (index, bytes) in known.take_dirty() {
             loaded.load(index, &bytes).unwrap();
         }
-        assert!(known.changed().is_empty());
+        assert!(known.take_dirty().is_empty());
         assert_eq!((loaded.len(), loaded.get("/a/7"), loaded.get("/b")), (999, None, None));
         assert_eq!((loaded.get("/a/8"), loaded.get("/a/9")), (Some(true), Some(false)));
 
         // An unchanged entry causes no write.
         known.insert("/a/8", true);
-        assert!(known.changed().is_empty());
+        assert!(known.take_dirty().is_empty());
         known.insert("/a/8", false);
-        assert_eq!(known.changed().len(), 1);
+        assert_eq!(known.take_dirty().len(), 1);
 
         assert!(loaded.load(0, &[2]).is_err() && loaded.load(0, &[1, 2]).is_err());
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::services::{directories, is_service, stored_at, unveil};
-use super::tree::some_of;
+use super::services::{directories, is_service, resolve_stored_children, stored_path};
+use super::tree::read_selected;
 use super::walk::{Depth, Pair, Visit, Walk};
 use super::znode::ZnodeKind;
-use super::{Result, reason};
+use super::{Result, describe_code};
 
 /// A znode, with the names of its children in the source and in the target.
 type ListedChildren = (Pair, BTreeSet<String>, BTreeSet<String>);
@@ -31,7 +31,7 @@ impl Walk<'_> {
         });
 
         let mut gone = Vec::new();
-        for (pair, originals, copies) in self.lists(pairs).await? {
+        for (pair, originals, copies) in self.list_children(pairs).await? {
             let parent = &pair.visit.relative;
             let child_path = |name: &String| format!("{parent}/{name}");
             gone.extend(copies.difference(&originals).map(child_path));
@@ -45,13 +45,13 @@ impl Walk<'_> {
             }
         }
 
-        next.retain(|visit| !self.place.is_left_out(&visit.relative));
-        gone.retain(|relative| !self.place.is_left_out(relative));
+        next.retain(|visit| !self.place.is_excluded(&visit.relative));
+        gone.retain(|relative| !self.place.is_excluded(relative));
         Ok(gone)
     }
 
     /// Reads the child names of each pair from both sides.
-    async fn lists(&mut self, pairs: Vec<Pair>) -> Result<Vec<ListedChildren>> {
+    async fn list_children(&mut self, pairs: Vec<Pair>) -> Result<Vec<ListedChildren>> {
         let rule = self.rule;
         let place = self.place;
         let is_service = |path: &str| rule.is_between_roosts && is_service(path);
@@ -70,10 +70,13 @@ impl Walk<'_> {
             (target.stat.num_children > 0 || is_service(&path)).then_some(path)
         });
         let (sources, targets) = tokio::try_join!(
-            some_of(in_source.collect(), async |paths| {
+            read_selected(in_source.collect(), async |paths| {
                 self.source.children(paths, rule.watches).await
             }),
-            some_of(in_target.collect(), async |paths| self.target.children(paths, false).await)
+            read_selected(in_target.collect(), async |paths| self
+                .target
+                .children(paths, false)
+                .await)
         )?;
 
         let to_set = |names: Option<Vec<String>>| names.into_iter().flatten().collect();
@@ -82,8 +85,8 @@ impl Walk<'_> {
             match originals {
                 Ok(names) => lists.push((pair, to_set(names), to_set(copies.ok().flatten()))),
                 Err(code) => {
-                    let message = format!("the source refuses to list it: {}", reason(code));
-                    self.differs(&pair.visit.relative, message);
+                    let message = format!("the source refuses to list it: {}", describe_code(code));
+                    self.report_difference(&pair.visit.relative, message);
                 }
             }
         }
@@ -99,7 +102,10 @@ impl Walk<'_> {
         }
         originals.retain(|(path, _)| is_service(path));
         copies.retain(|(path, _)| is_service(path));
-        tokio::try_join!(unveil(self.source, originals), unveil(self.target, copies))?;
+        tokio::try_join!(
+            resolve_stored_children(self.source, originals),
+            resolve_stored_children(self.target, copies)
+        )?;
         Ok(lists)
     }
 
@@ -115,7 +121,7 @@ impl Walk<'_> {
         let new: BTreeSet<String> =
             services.filter(|relative| !self.services.contains(*relative)).cloned().collect();
 
-        if self.rule.with_ephemerals && !self.rule.only_compares {
+        if self.rule.with_ephemerals && !self.rule.is_dry_run {
             let services = new.iter().map(|relative| self.place.source(relative));
             self.source.watch(services.flat_map(|path| directories(&path))).await?;
         }
@@ -125,17 +131,21 @@ impl Walk<'_> {
 
     /// Removes from `group` the providers that roost only displays at that path. They are copied
     /// from the path where they are stored.
-    pub(super) async fn without_shown(&self, mut group: Vec<Visit>) -> Result<Vec<Visit>> {
+    pub(super) async fn skip_displayed_providers(
+        &self,
+        mut group: Vec<Visit>,
+    ) -> Result<Vec<Visit>> {
         if self.rule.is_between_roosts {
             let stored = group.iter().map(|visit| {
                 // Only visits from watch events can have a displayed path, because listings contain
                 // only stored paths.
                 let is_single = visit.depth == Depth::Itself;
-                stored_at(&self.place.source(&visit.relative)).filter(|_| is_single)
+                stored_path(&self.place.source(&visit.relative)).filter(|_| is_single)
             });
             let stored = stored.collect();
 
-            let found = some_of(stored, async |paths| self.source.heads(paths).await).await?;
+            let found =
+                read_selected(stored, async |paths| self.source.read_metadata(paths).await).await?;
             let mut found = found.into_iter();
             group.retain(|_| !matches!(found.next(), Some(Ok(Some(_)))));
         }

@@ -43,7 +43,9 @@ mod tree;
 mod walk;
 mod znode;
 
-pub use copy::{Existing, Lifetimes, Mirror, MirrorSource, Task, check_place, lifetimes};
+pub use copy::{
+    ConflictPolicy, Lifetimes, Mirror, MirrorSource, Task, check_root_path, read_lifetimes,
+};
 pub use files::is_snapshot;
 pub use place::MirrorRoot;
 pub use side::Side;
@@ -65,17 +67,17 @@ pub enum MirrorError {
 type Result<T, E = MirrorError> = std::result::Result<T, E>;
 
 /// Hints for permission errors from the target and from the source.
-const ASK_TARGET: &str =
+const TARGET_AUTH_HINT: &str =
     "set ROOST_TO_AUTH to a user who may change it; users of roost need the permission `operate`";
-const ASK_SOURCE: &str =
+const SOURCE_AUTH_HINT: &str =
     "set ROOST_FROM_AUTH to a user who may read it; users of roost need the permission `follow`";
 
 /// Describes a ZooKeeper error code.
-fn reason(code: i32) -> String {
+fn describe_code(code: i32) -> String {
     let known = Code::ALL.into_iter().find(|known| known.number() == code);
     known.map_or_else(|| format!("error {code}"), |code| code.to_string())
 }
 
-fn unexpected() -> MirrorError {
+fn unexpected_response() -> MirrorError {
     MirrorError::Fatal("the server answers something else than it was asked for".to_owned())
 }

@@ -8,14 +8,14 @@ use roost_client::client::{Error, Servers};
 use roost_core::types::map_of;
 
 use super::registry::{
-    AT_ONCE, CopyChange, Instances, LEASE_S, MARK, MirroredInstance, MirroredName, Registry,
-    RegistryAnswer, mark_of,
+    CONCURRENCY, CopyChange, InstanceKey, Instances, LEASE_S, MARK, MirroredInstance, Registry,
+    RegistryFuture, mark_of,
 };
 
 const PROTOCOL: &str = "nacos";
 
 /// The number of services per page.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 
 /// A Nacos cluster, with URLs such as `http://host:8848/nacos`. The mirror uses the default
 /// namespace.
@@ -39,13 +39,13 @@ impl Nacos {
     async fn read_instances(&self) -> Result<Instances, Error> {
         let mut names = Vec::new();
         for page in 1.. {
-            let fields = [("pageNo", page), ("pageSize", PAGE)];
+            let fields = [("pageNo", page), ("pageSize", PAGE_SIZE)];
             let fields = fields.map(|(name, value)| (name, value.to_string()));
             let fields = [&fields[..], &[("hasIpCount", "true".to_owned())]].concat();
             let response: NacosServicesPage =
                 self.0.read(&["v1", "ns", "catalog", "services"], &fields).await?;
 
-            let is_last = response.service_list.is_empty() || page * PAGE >= response.count;
+            let is_last = response.service_list.is_empty() || page * PAGE_SIZE >= response.count;
             let services = response.service_list.into_iter();
             names.extend(
                 services.map(|service| format!("{}@@{}", service.group_name, service.name)),
@@ -58,18 +58,18 @@ impl Nacos {
         let lists = stream::iter(names).map(async |name: String| {
             self.0.read(&["v1", "ns", "instance", "list"], &[("serviceName", name)]).await
         });
-        let lists: Vec<Value> = lists.buffer_unordered(AT_ONCE).try_collect().await?;
-        Ok(instances(&lists))
+        let lists: Vec<Value> = lists.buffer_unordered(CONCURRENCY).try_collect().await?;
+        Ok(parse_instances(&lists))
     }
 }
 
 impl Registry for Nacos {
-    fn instances(&self) -> RegistryAnswer<'_, Instances> {
+    fn instances(&self) -> RegistryFuture<'_, Instances> {
         Box::pin(self.read_instances())
     }
 
-    fn change<'a>(&'a self, name: &'a MirroredName, change: CopyChange) -> RegistryAnswer<'a> {
-        let mut fields = fields_of(name);
+    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a> {
+        let mut fields = instance_params(name);
         let (method, action): (&str, &[&str]) = match change {
             CopyChange::Register(copy) => {
                 let text = |field: &str| copy[field].as_str().unwrap_or_default().to_owned();
@@ -84,18 +84,18 @@ impl Registry for Nacos {
     }
 }
 
-fn instances(services: &[Value]) -> Instances {
+fn parse_instances(services: &[Value]) -> Instances {
     let hosts = services.iter().flat_map(|service| {
         let hosts = service.get("hosts").and_then(Value::as_array).into_iter().flatten();
         let name = service.get("name").and_then(Value::as_str).unwrap_or_default();
-        hosts.filter_map(move |host| listed(name, host.as_object()?))
+        hosts.filter_map(move |host| parse_host(name, host.as_object()?))
     });
     map_of(hosts)
 }
 
 /// Returns the query parameters that identify an instance, whose name has the form
 /// `port#ip#cluster`.
-fn fields_of((service, instance): &MirroredName) -> Vec<(&'static str, String)> {
+fn instance_params((service, instance): &InstanceKey) -> Vec<(&'static str, String)> {
     let mut parts = instance.splitn(3, '#').map(str::to_owned);
     let mut part = || parts.next().unwrap_or_default();
     let port = part();
@@ -104,7 +104,7 @@ fn fields_of((service, instance): &MirroredName) -> Vec<(&'static str, String)> 
     vec![("serviceName", service.clone()), ("ip", ip), ("port", port), ("clusterName", cluster)]
 }
 
-fn listed(service: &str, host: &Map<String, Value>) -> Option<(MirroredName, MirroredInstance)> {
+fn parse_host(service: &str, host: &Map<String, Value>) -> Option<(InstanceKey, MirroredInstance)> {
     let text = |name: &str| Some(host.get(name)?.as_str()?.to_owned());
     let ip = text("ip")?;
     let port = host.get("port")?.as_u64()?;
@@ -115,12 +115,12 @@ fn listed(service: &str, host: &Map<String, Value>) -> Option<(MirroredName, Mir
     let mark = metadata.get(MARK).and_then(Value::as_str);
     // roost rejects instances without a port.
     let is_copied = host.get("healthy") != Some(&Value::Bool(false)) && port != 0;
-    let copy = || is_copied.then(|| copy_of(host, metadata.clone()));
+    let copy = || is_copied.then(|| build_copy(host, metadata.clone()));
     Some((name, MirroredInstance::new(PROTOCOL, mark, copy)))
 }
 
 /// Builds the additional parameters for registering a copy, and returns them with its mark.
-fn copy_of(host: &Map<String, Value>, mut metadata: Map<String, Value>) -> (Value, String) {
+fn build_copy(host: &Map<String, Value>, mut metadata: Map<String, Value>) -> (Value, String) {
     metadata.retain(|key, _| !key.starts_with("preserved."));
     let weight = host.get("weight").cloned().unwrap_or_else(|| json!(1.0));
     let mark = mark_of(PROTOCOL, &json!([weight, metadata]));
@@ -138,8 +138,8 @@ fn copy_of(host: &Map<String, Value>, mut metadata: Map<String, Value>) -> (Valu
 mod tests {
     use super::*;
 
-    fn only(host: Value) -> (MirroredName, MirroredInstance) {
-        let all = instances(&[json!({"name": "G@@shop", "hosts": [host]})]);
+    fn parse_single(host: Value) -> (InstanceKey, MirroredInstance) {
+        let all = parse_instances(&[json!({"name": "G@@shop", "hosts": [host]})]);
         all.into_iter().next().unwrap()
     }
 
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn copy_keeps_the_fields_that_consumers_read_and_has_a_lease() {
         let original = json!({"zone": "a", "preserved.heart.beat.timeout": "3000"});
-        let (name, listed) = only(host(original));
+        let (name, listed) = parse_single(host(original));
         let (copy, mark) = listed.copy.unwrap();
         assert_eq!(copy["weight"], "2.0");
 
@@ -159,11 +159,12 @@ mod tests {
             "preserved.ip.delete.timeout": "90000"});
         assert_eq!(metadata, expected);
         assert_eq!(
-            only(host(metadata)),
+            parse_single(host(metadata)),
             (name.clone(), MirroredInstance { mark: Some(mark), copy: None })
         );
 
-        let fields = fields_of(&name).into_iter().map(|(name, value)| format!("{name}={value}"));
+        let fields =
+            instance_params(&name).into_iter().map(|(name, value)| format!("{name}={value}"));
         assert_eq!(
             fields.collect::<Vec<_>>().join("&"),
             "serviceName=G@@shop&ip=10.0.0.7&port=80&clusterName=HZ"
@@ -176,9 +177,9 @@ mod tests {
         unhealthy["healthy"] = false.into();
         let from_eureka = host(json!({"roost-mirror": "eureka-1"}));
         assert_eq!(
-            [only(unhealthy).1, only(from_eureka).1],
+            [parse_single(unhealthy).1, parse_single(from_eureka).1],
             [MirroredInstance::default(), MirroredInstance::default()]
         );
-        assert!(instances(&[json!({}), json!({"hosts": [{}]})]).is_empty());
+        assert!(parse_instances(&[json!({}), json!({"hosts": [{}]})]).is_empty());
     }
 }

@@ -3,7 +3,7 @@
 use roost_core::types::ZnodePath;
 
 /// The top-level znodes that belong to the servers, and are skipped when the root is mirrored.
-const OF_THE_SERVER: [&str; 2] = ["/zookeeper", "/roost"];
+const RESERVED_PATHS: [&str; 2] = ["/zookeeper", "/roost"];
 
 /// The root of the mirrored subtree on each side. The mirror identifies znodes by paths relative to
 /// it, which are empty for the root itself and otherwise start with a slash.
@@ -41,13 +41,13 @@ impl MirrorRoot {
             false => source.strip_prefix(self.path.as_str())?,
         };
         let is_below = relative.is_empty() || relative.starts_with('/');
-        (is_below && !self.is_left_out(relative)).then(|| relative.to_owned())
+        (is_below && !self.is_excluded(relative)).then(|| relative.to_owned())
     }
 
     /// Returns whether `relative` is at or below a path that is reserved for the servers on either
     /// side.
-    pub(super) fn is_left_out(&self, relative: &str) -> bool {
-        let is_reserved = OF_THE_SERVER.into_iter().any(|reserved| {
+    pub(super) fn is_excluded(&self, relative: &str) -> bool {
+        let is_reserved = RESERVED_PATHS.into_iter().any(|reserved| {
             relative
                 .strip_prefix(reserved)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

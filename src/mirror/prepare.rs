@@ -2,9 +2,9 @@
 
 use tokio::time::sleep;
 
-use super::copy::{Existing, Mirror, MirrorSource, RETRY_INTERVAL, Task, WAIT_MS_MAX};
+use super::copy::{ConflictPolicy, Mirror, MirrorSource, RETRY_INTERVAL, Task, WAIT_MS_MAX};
 use super::place::overlap;
-use super::record::{Landmark, MirrorRecord, Running, running};
+use super::record::{Landmark, MirrorRecord, Running, running_mirrors};
 use super::side::Connection;
 use super::{MirrorError, MirrorRoot, Result};
 
@@ -23,7 +23,7 @@ impl Mirror {
             return Ok(record);
         }
 
-        self.check_room(target).await?;
+        self.check_target_is_empty(target).await?;
         let record = MirrorRecord::create(target, self).await?;
         if let Err(err) = self.lock(task, id, source, target, &record).await {
             if matches!(err, MirrorError::Fatal(_)) {
@@ -37,16 +37,16 @@ impl Mirror {
 
     /// Checks that the target has no znodes where the copies will go, unless the user has chosen
     /// how to handle them.
-    async fn check_room(&self, target: &Connection) -> Result<()> {
-        if self.existing != Existing::Refuse {
+    async fn check_target_is_empty(&self, target: &Connection) -> Result<()> {
+        if self.existing != ConflictPolicy::Refuse {
             return Ok(());
         }
 
         let place = &self.place;
-        let root = target.head_at(place.target("")).await?;
-        let names = target.names(place.target("")).await?;
+        let root = target.read_metadata_at(place.target("")).await?;
+        let names = target.child_names(place.target("")).await?;
         let mut names = names.into_iter().map(|name| format!("/{name}"));
-        let first = names.find(|relative| !place.is_left_out(relative));
+        let first = names.find(|relative| !place.is_excluded(relative));
         let has_data = root.is_some_and(|head| head.stat.data_length > 0);
         let first = first.or((!place.as_path.is_root() && has_data).then(String::new));
 
@@ -70,7 +70,8 @@ impl Mirror {
         record: &MirrorRecord,
     ) -> Result<()> {
         let is_live_source = matches!(self.from, MirrorSource::Servers(_));
-        let landmark = if is_live_source { landmark(source, &self.place).await? } else { None };
+        let landmark =
+            if is_live_source { find_landmark(source, &self.place).await? } else { None };
         let own = Running { id, source: landmark };
 
         let since_ms = self.clock.now_ms();
@@ -94,7 +95,7 @@ impl Mirror {
         if !is_live_source {
             return Ok(());
         }
-        for (as_path, running) in running(source).await? {
+        for (as_path, running) in running_mirrors(source).await? {
             if !overlap(&as_path, &self.place.path) {
                 continue;
             }
@@ -105,7 +106,7 @@ impl Mirror {
                 ));
             }
             if let Some(landmark) = running.source
-                && is_there(target, &landmark).await?
+                && has_landmark(target, &landmark).await?
             {
                 return Err(MirrorError::Fatal(format!(
                     "another mirror copies from the target to {as_path} of the source, so both would copy in a circle: stop that one first"
@@ -118,15 +119,15 @@ impl Mirror {
 
 /// Returns a znode that identifies the source cluster. It is the root of the mirrored subtree, or
 /// its oldest child if that root is `/`, which looks the same in every cluster.
-async fn landmark(source: &Connection, place: &MirrorRoot) -> Result<Option<Landmark>> {
+async fn find_landmark(source: &Connection, place: &MirrorRoot) -> Result<Option<Landmark>> {
     let mut paths = vec![place.source("")];
     if place.path.is_root() {
-        let names = source.names(place.source("")).await?;
+        let names = source.child_names(place.source("")).await?;
         let relatives = names.into_iter().map(|name| format!("/{name}"));
-        paths = relatives.filter(|relative| !place.is_left_out(relative)).take(1_000).collect();
+        paths = relatives.filter(|relative| !place.is_excluded(relative)).take(1_000).collect();
     }
 
-    let found = paths.iter().cloned().zip(source.heads(paths.clone()).await?);
+    let found = paths.iter().cloned().zip(source.read_metadata(paths.clone()).await?);
     let landmarks = found.filter_map(|(path, found)| {
         let stat = found.ok()??.stat;
         Some(Landmark { path, czxid: stat.czxid.0, ctime_ms: stat.ctime_ms })
@@ -135,8 +136,8 @@ async fn landmark(source: &Connection, place: &MirrorRoot) -> Result<Option<Land
 }
 
 /// Returns whether the cluster behind `connection` is the one that `landmark` identifies.
-async fn is_there(connection: &Connection, landmark: &Landmark) -> Result<bool> {
-    let found = connection.head_at(landmark.path.clone()).await?.map(|head| head.stat);
+async fn has_landmark(connection: &Connection, landmark: &Landmark) -> Result<bool> {
+    let found = connection.read_metadata_at(landmark.path.clone()).await?.map(|head| head.stat);
     let found = found.map(|stat| (stat.czxid.0, stat.ctime_ms));
     Ok(found == Some((landmark.czxid, landmark.ctime_ms)))
 }

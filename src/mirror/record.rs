@@ -15,8 +15,10 @@ use roost_core::types::{Acl, AclId, Code, Data, Perms, ZnodePath};
 
 use super::known::{BUCKETS, Copies};
 use super::side::Connection;
-use super::znode::open;
-use super::{ASK_TARGET, Mirror, MirrorError, MirrorSource, Result, reason, unexpected};
+use super::znode::open_acl;
+use super::{
+    Mirror, MirrorError, MirrorSource, Result, TARGET_AUTH_HINT, describe_code, unexpected_response,
+};
 
 const RECORDS: &str = "/zookeeper/roost-mirror";
 const RUNNING: &str = "running";
@@ -47,12 +49,12 @@ pub(super) struct MirrorRecord {
 }
 
 /// Returns the name of the record for the target path `as_path`.
-fn name(as_path: &ZnodePath) -> String {
+fn record_name(as_path: &ZnodePath) -> String {
     as_path.as_str().replace('%', "%25").replace('/', "%2F")
 }
 
 /// The inverse of `record_name`.
-fn path_of(name: &str) -> Option<ZnodePath> {
+fn parse_record_name(name: &str) -> Option<ZnodePath> {
     ZnodePath::parse(&name.replace("%2F", "/").replace("%25", "%")).ok()
 }
 
@@ -62,17 +64,17 @@ impl MirrorRecord {
         let mut record = MirrorRecord::new(mirror);
         let names = match target.children(vec![record.path.clone()], false).await?.pop() {
             Some(Ok(Some(names))) => names,
-            Some(Err(code)) => return Err(record.refused(code)),
+            Some(Err(code)) => return Err(record.access_error(code)),
             _ => return Ok(None),
         };
 
         let buckets: Vec<usize> = names.iter().filter_map(|name| name.parse().ok()).collect();
-        let paths = buckets.iter().map(|index| record.bucket(*index)).collect();
+        let paths = buckets.iter().map(|index| record.bucket_path(*index)).collect();
         for (index, found) in buckets.into_iter().zip(target.data(paths, false).await?) {
             match found {
                 Ok(Some(bytes)) => {
                     let loaded = record.known.load(index, bytes.as_deref().unwrap_or_default());
-                    let path = record.bucket(index);
+                    let path = record.bucket_path(index);
                     loaded.map_err(|message| {
                         MirrorError::Fatal(format!(
                             "{path} of the target: {message}: delete {} there to begin again",
@@ -81,7 +83,7 @@ impl MirrorRecord {
                     })?;
                     record.stored[index] = true;
                 }
-                Err(code) => return Err(record.refused(code)),
+                Err(code) => return Err(record.access_error(code)),
                 Ok(None) => {}
             }
         }
@@ -93,9 +95,9 @@ impl MirrorRecord {
         // If the mirror has credentials, protect the record, because it decides what the mirror
         // deletes.
         let creator_only = Acl { perms: Perms::ALL, id: AclId::new("auth", "") };
-        let acl = if mirror.to.credentials.is_empty() { open() } else { creator_only };
+        let acl = if mirror.to.credentials.is_empty() { open_acl() } else { creator_only };
         MirrorRecord {
-            path: format!("{RECORDS}/{}", name(&mirror.place.as_path)),
+            path: format!("{RECORDS}/{}", record_name(&mirror.place.as_path)),
             acl: vec![acl],
             known: Copies::default(),
             stored: vec![false; BUCKETS],
@@ -114,30 +116,30 @@ impl MirrorRecord {
             json!({"from": from, "path": place.path.as_str(), "as": place.as_path.as_str()});
         let description = Data::new(description.to_string().as_bytes());
 
-        let create_parent = create(RECORDS.to_owned(), None, vec![open()], 0);
+        let create_parent = create(RECORDS.to_owned(), None, vec![open_acl()], 0);
         let create_record = create(record.path.clone(), Some(description), record.acl.clone(), 0);
-        for response in target.ask_all(vec![create_parent, create_record]).await? {
+        for response in target.send_all(vec![create_parent, create_record]).await? {
             record.check(response, Code::NodeExists)?;
         }
         Ok(record)
     }
 
-    fn bucket(&self, index: usize) -> String {
+    fn bucket_path(&self, index: usize) -> String {
         format!("{}/{index}", self.path)
     }
 
-    fn refused(&self, code: i32) -> MirrorError {
+    fn access_error(&self, code: i32) -> MirrorError {
         let path = &self.path;
-        let message = reason(code);
+        let message = describe_code(code);
         MirrorError::Fatal(format!(
-            "the target does not let the mirror keep its record at {path}: {message}: {ASK_TARGET}"
+            "the target does not let the mirror keep its record at {path}: {message}: {TARGET_AUTH_HINT}"
         ))
     }
 
     /// Fails if `response` is an error other than `accepted`.
     fn check<T>(&self, response: Result<T, i32>, accepted: Code) -> Result<()> {
         match response {
-            Err(code) if code != accepted.number() => Err(self.refused(code)),
+            Err(code) if code != accepted.number() => Err(self.access_error(code)),
             _ => Ok(()),
         }
     }
@@ -145,13 +147,13 @@ impl MirrorRecord {
     /// Writes all changed buckets to the target.
     pub(super) async fn store(&mut self, target: &Connection) -> Result<()> {
         loop {
-            let changed = self.known.changed();
+            let changed = self.known.take_dirty();
             if changed.is_empty() {
                 return Ok(());
             }
 
             let requests = changed.iter().map(|(index, bytes)| {
-                let path = self.bucket(*index);
+                let path = self.bucket_path(*index);
                 let data = Some(Data::new(bytes));
                 if self.stored[*index] {
                     Request::Write(WriteOp::SetData(SetData { path, data, version: -1 }))
@@ -159,9 +161,9 @@ impl MirrorRecord {
                     create(path, data, self.acl.clone(), 0)
                 }
             });
-            let responses = target.ask_all(requests.collect()).await;
+            let responses = target.send_all(requests.collect()).await;
             if responses.is_err() {
-                self.known.not_stored(changed.iter().map(|(index, _)| *index));
+                self.known.mark_dirty(changed.iter().map(|(index, _)| *index));
             }
 
             for ((index, _), response) in changed.into_iter().zip(responses?) {
@@ -169,7 +171,7 @@ impl MirrorRecord {
                 if response.as_ref().err() == Some(&Code::NodeExists.number()) {
                     // After a lost connection, it is unknown which bucket znodes exist. This one
                     // does, so the next round overwrites it.
-                    self.known.not_stored([index]);
+                    self.known.mark_dirty([index]);
                 }
                 self.check(response, Code::NodeExists)?;
             }
@@ -181,49 +183,50 @@ impl MirrorRecord {
         let path = format!("{}/{RUNNING}", self.path);
         let contents =
             serde_json::to_vec(running).map_err(|err| MirrorError::Fatal(err.to_string()))?;
-        let response =
-            target.ask(create(path.clone(), Some(Data::new(&contents)), vec![open()], 1)).await?;
+        let response = target
+            .send(create(path.clone(), Some(Data::new(&contents)), vec![open_acl()], 1))
+            .await?;
         if response.is_ok() {
             return Ok(true);
         }
 
         self.check(response, Code::NodeExists)?;
         // The lock may still be this mirror's own, from before a lost connection.
-        Ok(running_at(target, path).await?.is_some_and(|holder| holder.id == running.id))
+        Ok(read_lock(target, path).await?.is_some_and(|holder| holder.id == running.id))
     }
 
     pub(super) async fn is_locked(&self, target: &Connection) -> Result<bool> {
-        Ok(target.head_at(format!("{}/{RUNNING}", self.path)).await?.is_some())
+        Ok(target.read_metadata_at(format!("{}/{RUNNING}", self.path)).await?.is_some())
     }
 
     pub(super) async fn remove(self, target: &Connection) -> Result<()> {
-        let names = target.names(self.path.clone()).await?;
+        let names = target.child_names(self.path.clone()).await?;
         let paths = names.into_iter().map(|name| format!("{}/{name}", self.path));
         let paths = paths.chain([self.path.clone()]);
         let delete = |path| Request::Write(WriteOp::Delete(PathVersion { path, version: -1 }));
-        for response in target.ask_all(paths.map(delete).collect()).await? {
+        for response in target.send_all(paths.map(delete).collect()).await? {
             self.check(response, Code::NoNode)?;
         }
 
         // Also delete the parent. This fails harmlessly if there are other records.
-        target.ask(delete(RECORDS.to_owned())).await?.map(drop).or(Ok(()))
+        target.send(delete(RECORDS.to_owned())).await?.map(drop).or(Ok(()))
     }
 }
 
 /// Returns the mirrors that are writing to the cluster behind `connection`, each with its target
 /// path.
-pub(super) async fn running(connection: &Connection) -> Result<Vec<(ZnodePath, Running)>> {
+pub(super) async fn running_mirrors(connection: &Connection) -> Result<Vec<(ZnodePath, Running)>> {
     let mut mirrors = Vec::new();
     // Records that this client may not read are skipped.
-    for name in connection.names(RECORDS.to_owned()).await? {
-        let found = running_at(connection, format!("{RECORDS}/{name}/{RUNNING}")).await?;
-        mirrors.extend(path_of(&name).zip(found));
+    for name in connection.child_names(RECORDS.to_owned()).await? {
+        let found = read_lock(connection, format!("{RECORDS}/{name}/{RUNNING}")).await?;
+        mirrors.extend(parse_record_name(&name).zip(found));
     }
     Ok(mirrors)
 }
 
-async fn running_at(connection: &Connection, path: String) -> Result<Option<Running>> {
-    let found = connection.data(vec![path], false).await?.pop().ok_or_else(unexpected)?;
+async fn read_lock(connection: &Connection, path: String) -> Result<Option<Running>> {
+    let found = connection.data(vec![path], false).await?.pop().ok_or_else(unexpected_response)?;
     let Ok(Some(Some(bytes))) = found else { return Ok(None) };
     Ok(serde_json::from_slice(&bytes).ok())
 }
@@ -236,15 +239,15 @@ fn create(path: String, data: Option<Data>, acl: Vec<Acl>, flags: i32) -> Reques
 mod tests {
     use roost_core::types::ZnodePath;
 
-    use super::{name, path_of};
+    use super::{parse_record_name, record_name};
 
     #[test]
     fn record_name_round_trips() {
         for path in ["/", "/a/b", "/a%2Fb/%25"] {
             let path = ZnodePath::parse(path).unwrap();
-            let name = name(&path);
+            let name = record_name(&path);
             assert!(!name.contains('/'));
-            assert_eq!(path_of(&name), Some(path));
+            assert_eq!(parse_record_name(&name), Some(path));
         }
     }
 }

@@ -18,10 +18,10 @@ pub const MARK: &str = "roost-mirror";
 pub const LEASE_S: u64 = 90;
 /// How long copies are kept if most originals disappear at once. A restarted server has an empty
 /// list until its clients have registered again.
-const DOUBT_MS: u64 = 120_000;
+const MASS_REMOVAL_DELAY_MS: u64 = 120_000;
 
 /// The key of an instance: its service, and an id that is the same in both registries.
-pub type MirroredName = (String, String);
+pub type InstanceKey = (String, String);
 
 /// An instance in a registry, as the mirror sees it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -34,13 +34,13 @@ pub struct MirroredInstance {
 }
 
 /// All instances of a registry.
-pub type Instances = BTreeMap<MirroredName, MirroredInstance>;
+pub type Instances = BTreeMap<InstanceKey, MirroredInstance>;
 
 /// The maximum number of concurrent requests to a registry.
-pub(crate) const AT_ONCE: usize = 16;
+pub(crate) const CONCURRENCY: usize = 16;
 
 /// The future of a request to a registry.
-pub(crate) type RegistryAnswer<'a, T = ()> = LocalBoxFuture<'a, Result<T, Error>>;
+pub(crate) type RegistryFuture<'a, T = ()> = LocalBoxFuture<'a, Result<T, Error>>;
 
 /// A change that the mirror makes to a copy.
 pub(crate) enum CopyChange {
@@ -59,24 +59,24 @@ pub(crate) trait Registry {
         false
     }
 
-    fn instances(&self) -> RegistryAnswer<'_, Instances>;
-    fn change<'a>(&'a self, name: &'a MirroredName, change: CopyChange) -> RegistryAnswer<'a>;
+    fn instances(&self) -> RegistryFuture<'_, Instances>;
+    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a>;
 }
 
 /// The changes needed to bring the target up to date.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// The copies that are new or have changed.
-    pub register: Vec<(MirroredName, Value)>,
+    pub register: Vec<(InstanceKey, Value)>,
     /// The copies that only need a heartbeat.
-    pub renew: Vec<MirroredName>,
+    pub renew: Vec<InstanceKey>,
     /// The copies whose originals are gone.
-    pub remove: Vec<MirroredName>,
+    pub remove: Vec<InstanceKey>,
 }
 
 /// Delays mass removals by tracking how long most originals have been missing.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Doubt(Option<u64>);
+pub struct RemovalGuard(Option<u64>);
 
 /// Returns the mark for copies of `registration`: the mirror's protocol and a hash of the
 /// registration.
@@ -104,7 +104,7 @@ impl MirroredInstance {
 
 impl Plan {
     /// Computes the changes that make `to` reflect `from`. `now_ms` is a monotonic time.
-    pub fn new(from: &Instances, to: &Instances, guard: &mut Doubt, now_ms: u64) -> Plan {
+    pub fn new(from: &Instances, to: &Instances, guard: &mut RemovalGuard, now_ms: u64) -> Plan {
         let mut plan = Plan::default();
 
         // Never copy a copy, or two mirrors would keep it alive forever.
@@ -120,11 +120,11 @@ impl Plan {
         }
 
         let copies = to.iter().filter(|(_, instance)| instance.mark.is_some());
-        let has_original = |name: &MirroredName| {
+        let has_original = |name: &InstanceKey| {
             from.get(name)
                 .is_some_and(|original| original.mark.is_none() && original.copy.is_some())
         };
-        let (kept, gone): (Vec<&MirroredName>, Vec<&MirroredName>) =
+        let (kept, gone): (Vec<&InstanceKey>, Vec<&InstanceKey>) =
             copies.map(|(name, _)| name).partition(|name| has_original(name));
 
         // If most originals are gone, keep their copies for a while.
@@ -133,7 +133,7 @@ impl Plan {
         guard.0 = since_ms;
         let gone = gone.into_iter().cloned();
         match since_ms {
-            Some(since_ms) if now_ms < since_ms + DOUBT_MS => plan.renew.extend(gone),
+            Some(since_ms) if now_ms < since_ms + MASS_REMOVAL_DELAY_MS => plan.renew.extend(gone),
             _ => plan.remove.extend(gone),
         }
         plan
@@ -144,26 +144,26 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn name(id: &str) -> MirroredName {
+    fn name(id: &str) -> InstanceKey {
         ("shop".to_owned(), id.to_owned())
     }
 
-    fn original(id: &str, zone: &str) -> (MirroredName, MirroredInstance) {
+    fn original(id: &str, zone: &str) -> (InstanceKey, MirroredInstance) {
         let copy = Value::from(zone);
         let mark = mark_of("eureka", &copy);
         (name(id), MirroredInstance { mark: None, copy: Some((copy, mark)) })
     }
 
-    fn copy(id: &str, zone: &str) -> (MirroredName, MirroredInstance) {
+    fn copy(id: &str, zone: &str) -> (InstanceKey, MirroredInstance) {
         let mark = mark_of("eureka", &zone.into());
         (name(id), MirroredInstance::new("eureka", Some(&mark), || None))
     }
 
     #[test]
     fn a_copy_is_registered_renewed_changed_and_removed_with_its_original() {
-        let mut guard = Doubt::default();
+        let mut guard = RemovalGuard::default();
         let copies = Instances::from([copy("a", "x"), copy("b", "x")]);
-        let mut plan = |from: &[(MirroredName, MirroredInstance)], to: &Instances| {
+        let mut plan = |from: &[(InstanceKey, MirroredInstance)], to: &Instances| {
             Plan::new(&from.iter().cloned().collect(), to, &mut guard, 0)
         };
 
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn migrated_provider_is_left_alone_and_copied_back() {
-        let mut guard = Doubt::default();
+        let mut guard = RemovalGuard::default();
         let new = Instances::from([original("a", "x")]);
         let old = Instances::from([copy("a", "x")]);
         assert_eq!(Plan::new(&new, &new, &mut guard, 0), Plan::default(), "it is in both");
@@ -203,7 +203,7 @@ mod tests {
         }
 
         let from = Instances::from([original("a", "x"), original("c", "x")]);
-        let plan = Plan::new(&from, &to, &mut Doubt::default(), 0);
+        let plan = Plan::new(&from, &to, &mut RemovalGuard::default(), 0);
         let expected = Plan { register: vec![], renew: vec![name("a")], remove: vec![name("b")] };
         assert_eq!(plan, expected);
 
@@ -213,16 +213,16 @@ mod tests {
 
     #[test]
     fn if_most_originals_vanish_at_once_their_copies_stay_for_a_while() {
-        let mut guard = Doubt::default();
+        let mut guard = RemovalGuard::default();
         let from = Instances::new();
         let to = Instances::from([copy("a", "x"), copy("b", "x")]);
         let both = [name("a"), name("b")];
-        for now_ms in [1_000, DOUBT_MS] {
+        for now_ms in [1_000, MASS_REMOVAL_DELAY_MS] {
             let plan = Plan::new(&from, &to, &mut guard, now_ms);
             assert_eq!(plan.renew, both, "{now_ms}");
             assert!(plan.remove.is_empty(), "{now_ms}");
         }
 
-        assert_eq!(Plan::new(&from, &to, &mut guard, 1_000 + DOUBT_MS).remove, both);
+        assert_eq!(Plan::new(&from, &to, &mut guard, 1_000 + MASS_REMOVAL_DELAY_MS).remove, both);
     }
 }

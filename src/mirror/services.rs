@@ -23,7 +23,7 @@ pub(super) fn is_service(path: &str) -> bool {
 }
 
 /// Returns the path at which a provider is stored, if `path` could be its displayed path.
-pub(super) fn stored_at(path: &str) -> Option<String> {
+pub(super) fn stored_path(path: &str) -> Option<String> {
     let (service, name) = path.rsplit_once('/')?;
     let is_displayed = is_service(service) && !DIRECTORIES.contains(&name);
     is_displayed.then(|| format!("{service}/{}/{name}", DIRECTORIES[0]))
@@ -36,13 +36,13 @@ pub(super) fn directories(service: &str) -> [String; 3] {
 }
 
 /// Replaces the displayed child names of each service with the stored ones.
-pub(super) async fn unveil(
+pub(super) async fn resolve_stored_children(
     connection: &Connection,
     services: Vec<(String, &mut BTreeSet<String>)>,
 ) -> Result<()> {
     let directory_paths = services.iter().flat_map(|(path, _)| directories(path)).collect();
     let providers = services.iter().map(|(path, _)| format!("{path}/{}", DIRECTORIES[0])).collect();
-    let mut heads = connection.heads(directory_paths).await?.into_iter();
+    let mut heads = connection.read_metadata(directory_paths).await?.into_iter();
     let providers = connection.children(providers, false).await?;
 
     for ((_, names), providers) in services.into_iter().zip(providers) {
@@ -72,8 +72,8 @@ mod tests {
             assert!(!is_service(path), "{path}");
         }
 
-        assert_eq!(stored_at("/services/web/x").as_deref(), Some("/services/web/providers/x"));
-        assert_eq!(stored_at("/services/web/consumers"), None);
-        assert_eq!(stored_at("/services/web/providers/x"), None);
+        assert_eq!(stored_path("/services/web/x").as_deref(), Some("/services/web/providers/x"));
+        assert_eq!(stored_path("/services/web/consumers"), None);
+        assert_eq!(stored_path("/services/web/providers/x"), None);
     }
 }

@@ -14,19 +14,19 @@ use roost_core::types::Data;
 use roost_net::tls::{Connector, Duplex, TlsFiles};
 
 use super::files::Contents;
-use super::{MirrorError, Result, reason};
+use super::{MirrorError, Result, describe_code};
 
 /// The session timeout that a mirror requests. After a crash, the next mirror has to wait this long
 /// for the lock.
 const SESSION_TIMEOUT_MS: i32 = 10_000;
 /// The timeout for connecting to one server and completing the handshake.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The error message for a server that does not respond, for example because it speaks another
 /// protocol.
-const SILENT: &str =
+const TIMEOUT_MESSAGE: &str =
     "no answer in time: check that this is the port for ZooKeeper clients (`zk.listen` of roost)";
 /// The maximum size of the response to `srvr`.
-const GREETING_BYTES_MAX: u64 = 64 << 10;
+const SERVER_INFO_BYTES_MAX: u64 = 64 << 10;
 
 /// The connection settings for one of a mirror's clusters.
 #[derive(Clone, Debug)]
@@ -75,8 +75,8 @@ impl Side {
     pub(super) async fn open(&self, session: &mut Session) -> Result<Connection> {
         let mut reasons = Vec::new();
         for address in &self.addresses {
-            let attempt = timeout(PATIENCE, self.open_at(address, session)).await;
-            match attempt.unwrap_or_else(|_| Err(MirrorError::Lost(SILENT.to_owned()))) {
+            let attempt = timeout(CONNECT_TIMEOUT, self.open_at(address, session)).await;
+            match attempt.unwrap_or_else(|_| Err(MirrorError::Lost(TIMEOUT_MESSAGE.to_owned()))) {
                 Err(MirrorError::Lost(message)) => reasons.push(format!("{address}: {message}")),
                 result => return result,
             }
@@ -96,17 +96,17 @@ impl Side {
     }
 
     async fn open_at(&self, address: &str, session: &mut Session) -> Result<Connection> {
-        let server_info = self.greeting(address).await?;
+        let server_info = self.server_info(address).await?;
         // Only roost responds to `srvr` by demanding authentication.
         let first_line = server_info.lines().next().unwrap_or_default();
         let is_roost = first_line.contains("roost") || first_line.contains("requires a login");
 
         let hello = match session {
-            Some(session) => session.again(0),
+            Some(session) => session.resume_request(0),
             None => ConnectRequest::new(SESSION_TIMEOUT_MS),
         };
         let opened = zk_client::Connection::open(self.connect(address).await?, &hello).await;
-        let mut connection = opened.map_err(not_opened)?;
+        let mut connection = opened.map_err(handshake_error)?;
         // If the session has expired, forget it so that the next attempt opens a new one.
         *session = Some(connection.session.clone()).filter(|session| !session.is_expired());
         if session.is_none() {
@@ -117,7 +117,7 @@ impl Side {
             let scheme = "digest".to_owned();
             let auth = Some(Data::new(credentials.as_bytes()));
             let auth = Request::Auth(Auth { kind: 0, scheme, auth });
-            let (_, response) = connection.ask(&auth).await.map_err(not_opened)?;
+            let (_, response) = connection.ask(&auth).await.map_err(handshake_error)?;
             if response.is_err() {
                 let message =
                     format!("{} {address}: the server refuses the credentials", self.role);
@@ -133,20 +133,20 @@ impl Side {
         };
 
         // This server may be behind the one that was used before.
-        let synced = connection.ask(Request::Sync("/".to_owned())).await?;
-        synced.map_err(|code| MirrorError::Lost(reason(code)))?;
+        let synced = connection.send(Request::Sync("/".to_owned())).await?;
+        synced.map_err(|code| MirrorError::Lost(describe_code(code)))?;
         Ok(connection)
     }
 
     /// Returns the server's response to `srvr`, which may be empty because the command can be
     /// disabled.
-    async fn greeting(&self, address: &str) -> Result<String> {
+    async fn server_info(&self, address: &str) -> Result<String> {
         let mut stream = self.connect(address).await?;
         let mut text = Vec::new();
         let exchange = async {
             stream.write_all(b"srvr").await?;
             stream.flush().await?;
-            stream.take(GREETING_BYTES_MAX).read_to_end(&mut text).await
+            stream.take(SERVER_INFO_BYTES_MAX).read_to_end(&mut text).await
         };
 
         // Some servers close a TLS connection without `close_notify`, which shows up as an error.
@@ -155,7 +155,7 @@ impl Side {
     }
 }
 
-fn not_opened(error: io::Error) -> MirrorError {
+fn handshake_error(error: io::Error) -> MirrorError {
     MirrorError::Lost(match error.kind() {
         ErrorKind::UnexpectedEof => "the server closed the connection instead of opening a session: it may still be starting, or require TLS (--from-tls, --to-tls)".to_owned(),
         ErrorKind::InvalidData => "this is no server of ZooKeeper's protocol".to_owned(),
@@ -184,38 +184,40 @@ pub(super) struct Connection {
 impl Connection {
     /// Returns a connection that serves reads from `contents`, as the server that wrote the files
     /// would have.
-    pub(super) fn to_files(contents: Arc<Contents>) -> Connection {
+    pub(super) fn from_files(contents: Arc<Contents>) -> Connection {
         let name = "the files".to_owned();
         let responder = Responder::Files(contents);
         Connection { name, version: Version(3, 4, 0), is_roost: false, responder }
     }
 
     /// Pipelines `requests` in order and returns their responses.
-    pub(super) async fn ask_all(&self, requests: Vec<Request>) -> Result<Vec<ZkResult>> {
+    pub(super) async fn send_all(&self, requests: Vec<Request>) -> Result<Vec<ZkResult>> {
         match &self.responder {
             Responder::Server(shared) => {
-                let replies =
-                    shared.ask_all(requests).await.map_err(|message| self.lost(&message))?;
+                let replies = shared
+                    .ask_all(requests)
+                    .await
+                    .map_err(|message| self.connection_lost(&message))?;
                 Ok(replies.into_iter().map(|(_, response)| response).collect())
             }
             Responder::Files(contents) => {
-                Ok(requests.iter().map(|request| contents.answer(request)).collect())
+                Ok(requests.iter().map(|request| contents.handle_read(request)).collect())
             }
         }
     }
 
-    pub(super) async fn ask(&self, request: Request) -> Result<ZkResult> {
-        let response = self.ask_all(vec![request]).await?.pop();
+    pub(super) async fn send(&self, request: Request) -> Result<ZkResult> {
+        let response = self.send_all(vec![request]).await?.pop();
         Ok(response.expect("each request has a reply"))
     }
 
     /// Closes the session, which deletes its ephemeral znodes.
     pub(super) async fn close(self) {
         // If this fails, the session expires by itself.
-        let _ = timeout(Duration::from_secs(2), self.ask(Request::CloseSession)).await;
+        let _ = timeout(Duration::from_secs(2), self.send(Request::CloseSession)).await;
     }
 
-    pub(super) fn lost(&self, message: &str) -> MirrorError {
+    pub(super) fn connection_lost(&self, message: &str) -> MirrorError {
         MirrorError::Lost(format!("{}: {message}", self.name))
     }
 }

@@ -4,48 +4,51 @@ use roost_core::jute::{AddWatch, PathWatch, ReadOp, Request, Response};
 use roost_core::types::{Code, Data};
 
 use super::batch::read_data;
-use super::services::stored_at;
+use super::services::stored_path;
 use super::side::{Connection, Version, ZkResult};
-use super::znode::{Head, ZnodeKind};
-use super::{MirrorError, Result, reason, unexpected};
+use super::znode::{ZnodeKind, ZnodeMetadata};
+use super::{MirrorError, Result, describe_code, unexpected_response};
 
 /// The result of reading one path: the value, `None` if the znode does not exist, or an error code.
-pub(super) type AtPath<T> = Result<Option<T>, i32>;
+pub(super) type ReadResult<T> = Result<Option<T>, i32>;
 
 impl Connection {
     /// Reads the ACL and stat of each znode in `paths`.
-    pub(super) async fn heads(&self, paths: Vec<String>) -> Result<Vec<AtPath<Head>>> {
-        let responses = self.ask_all(paths.iter().cloned().map(Request::GetAcl).collect()).await?;
-        let found = responses.into_iter().map(|response| found(response, head));
-        let mut found: Vec<AtPath<Head>> = found.collect::<Result<_, _>>()?;
+    pub(super) async fn read_metadata(
+        &self,
+        paths: Vec<String>,
+    ) -> Result<Vec<ReadResult<ZnodeMetadata>>> {
+        let responses = self.send_all(paths.iter().cloned().map(Request::GetAcl).collect()).await?;
+        let found = responses.into_iter().map(|response| to_read_result(response, parse_metadata));
+        let mut found: Vec<ReadResult<ZnodeMetadata>> = found.collect::<Result<_, _>>()?;
         if !self.is_roost {
             return Ok(found);
         }
 
         // A provider that roost displays in Curator's format only has an ACL at its stored path.
         let missing = paths.iter().zip(&mut found).filter(|(_, result)| matches!(result, Ok(None)));
-        let displayed = missing.filter_map(|(path, found)| Some((path, stored_at(path)?, found)));
+        let displayed = missing.filter_map(|(path, found)| Some((path, stored_path(path)?, found)));
         let displayed: Vec<_> = displayed.collect();
         let requests = displayed.iter().flat_map(|(path, stored, _)| {
             let exists = PathWatch { path: (*path).clone(), watch: false };
             [Request::GetAcl(stored.clone()), Request::Exists(exists)]
         });
 
-        let mut responses = self.ask_all(requests.collect()).await?.into_iter();
+        let mut responses = self.send_all(requests.collect()).await?.into_iter();
         for (_, _, found) in displayed {
             if let (Some(Ok(stored)), Some(Ok(Response::Stat(stat)))) =
                 (responses.next(), responses.next())
-                && let Some(head) = head(stored)
+                && let Some(head) = parse_metadata(stored)
             {
-                *found = Ok(Some(Head { stat, ..head }));
+                *found = Ok(Some(ZnodeMetadata { stat, ..head }));
             }
         }
         Ok(found)
     }
 
     /// Returns the ACL and stat of one znode, if they can be read.
-    pub(super) async fn head_at(&self, path: String) -> Result<Option<Head>> {
-        Ok(self.heads(vec![path]).await?.pop().and_then(Result::ok).flatten())
+    pub(super) async fn read_metadata_at(&self, path: String) -> Result<Option<ZnodeMetadata>> {
+        Ok(self.read_metadata(vec![path]).await?.pop().and_then(Result::ok).flatten())
     }
 
     /// Reads the data of each znode in `paths`. `watch` also sets a data watch on each.
@@ -53,17 +56,17 @@ impl Connection {
         &self,
         paths: Vec<String>,
         watch: bool,
-    ) -> Result<Vec<AtPath<Option<Data>>>> {
+    ) -> Result<Vec<ReadResult<Option<Data>>>> {
         let read = |path| Request::Read(ReadOp::GetData(PathWatch { path, watch }));
         let responses = if self.version >= Version::MULTI_READ && !watch {
             read_data(self, paths).await?
         } else {
-            self.ask_all(paths.into_iter().map(read).collect()).await?
+            self.send_all(paths.into_iter().map(read).collect()).await?
         };
 
         let data =
             |response| if let Response::Data(found) = response { Some(found.data) } else { None };
-        responses.into_iter().map(|result| found(result, data)).collect()
+        responses.into_iter().map(|result| to_read_result(result, data)).collect()
     }
 
     /// Reads the child names of each znode in `paths`. `watch` also sets a child watch on each.
@@ -71,16 +74,16 @@ impl Connection {
         &self,
         paths: Vec<String>,
         watch: bool,
-    ) -> Result<Vec<AtPath<Vec<String>>>> {
+    ) -> Result<Vec<ReadResult<Vec<String>>>> {
         let read = |path| Request::Read(ReadOp::GetChildren(PathWatch { path, watch }));
-        let responses = self.ask_all(paths.into_iter().map(read).collect()).await?;
+        let responses = self.send_all(paths.into_iter().map(read).collect()).await?;
         let names =
             |response| if let Response::Names(names) = response { Some(names) } else { None };
-        responses.into_iter().map(|result| found(result, names)).collect()
+        responses.into_iter().map(|result| to_read_result(result, names)).collect()
     }
 
     /// Returns the child names of one znode, or nothing if they cannot be read.
-    pub(super) async fn names(&self, path: String) -> Result<Vec<String>> {
+    pub(super) async fn child_names(&self, path: String) -> Result<Vec<String>> {
         let found = self.children(vec![path], false).await?.pop();
         Ok(found.and_then(Result::ok).flatten().unwrap_or_default())
     }
@@ -88,11 +91,11 @@ impl Connection {
     /// Sets a persistent recursive watch on each of `paths`.
     pub(super) async fn watch(&self, paths: impl IntoIterator<Item = String>) -> Result<()> {
         let watches = paths.into_iter().map(|path| Request::AddWatch(AddWatch { path, mode: 1 }));
-        let responses = self.ask_all(watches.collect()).await?;
+        let responses = self.send_all(watches.collect()).await?;
         if let Some(code) = responses.into_iter().find_map(Result::err) {
             return Err(MirrorError::Fatal(format!(
                 "the source refuses a watch: {}",
-                reason(code)
+                describe_code(code)
             )));
         }
         Ok(())
@@ -101,26 +104,29 @@ impl Connection {
 
 /// Calls `read` with the paths that are `Some`, and returns one result per entry of `paths`. The
 /// other entries are reported as missing.
-pub(super) async fn some_of<T>(
+pub(super) async fn read_selected<T>(
     paths: Vec<Option<String>>,
-    read: impl AsyncFnOnce(Vec<String>) -> Result<Vec<AtPath<T>>>,
-) -> Result<Vec<AtPath<T>>> {
+    read: impl AsyncFnOnce(Vec<String>) -> Result<Vec<ReadResult<T>>>,
+) -> Result<Vec<ReadResult<T>>> {
     let mut found = read(paths.iter().flatten().cloned().collect()).await?.into_iter();
     let found = paths.iter().map(|path| path.as_ref().and_then(|_| found.next()));
     Ok(found.map(|result| result.unwrap_or(Ok(None))).collect())
 }
 
-pub(super) fn head(response: Response) -> Option<Head> {
+pub(super) fn parse_metadata(response: Response) -> Option<ZnodeMetadata> {
     let Response::Acl(found) = response else { return None };
-    let kind = ZnodeKind::of_owner(found.stat.ephemeral_owner.0);
-    Some(Head { acl: found.acl, kind, stat: found.stat })
+    let kind = ZnodeKind::from_owner(found.stat.ephemeral_owner.0);
+    Some(ZnodeMetadata { acl: found.acl, kind, stat: found.stat })
 }
 
 /// Converts a response with `read`, mapping `NoNode` to `None`. Fails if the response has an
 /// unexpected type.
-fn found<T>(result: ZkResult, read: impl FnOnce(Response) -> Option<T>) -> Result<AtPath<T>> {
+fn to_read_result<T>(
+    result: ZkResult,
+    read: impl FnOnce(Response) -> Option<T>,
+) -> Result<ReadResult<T>> {
     match result {
-        Ok(response) => read(response).map(|found| Ok(Some(found))).ok_or_else(unexpected),
+        Ok(response) => read(response).map(|found| Ok(Some(found))).ok_or_else(unexpected_response),
         Err(code) if code == Code::NoNode.number() => Ok(Ok(None)),
         Err(code) => Ok(Err(code)),
     }

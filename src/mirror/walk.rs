@@ -14,12 +14,14 @@ use super::place::parent;
 use super::record::MirrorRecord;
 use super::side::Connection;
 use super::tally::Summary;
-use super::tree::some_of;
-use super::znode::{Head, TargetAcl, ZnodeKind, create, has_rules, open, rules};
-use super::{ASK_SOURCE, ASK_TARGET, Mirror, MirrorRoot, Result, reason};
+use super::tree::read_selected;
+use super::znode::{
+    TargetAcl, ZnodeKind, ZnodeMetadata, acl_matches, copyable_acl, create, open_acl,
+};
+use super::{Mirror, MirrorRoot, Result, SOURCE_AUTH_HINT, TARGET_AUTH_HINT, describe_code};
 
 /// The maximum number of znodes compared in one batch.
-const AT_ONCE_MAX: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 /// The maximum amount of data read from each side at a time. A larger znode is compared on its own.
 const DATA_BYTES_MAX: u64 = 8 << 20;
 /// The largest request that every server accepts. A server closes the connection if it receives a
@@ -27,10 +29,10 @@ const DATA_BYTES_MAX: u64 = 8 << 20;
 const SAFE_BYTES_MAX: usize = 1_000_000;
 /// The record is stored after this many batches, so that an interrupted mirror still knows most of
 /// its copies.
-const GROUPS_PER_STORE: usize = 100;
+const BATCHES_PER_CHECKPOINT: usize = 100;
 /// If a batch creates at most this many copies, they are recorded before they are written. Larger
 /// batches are recorded afterwards.
-const NOTED_FIRST_MAX: usize = 100;
+const RECORD_AHEAD_MAX: usize = 100;
 /// How many times a znode is revisited because it changed concurrently.
 const ATTEMPTS_MAX: u8 = 5;
 
@@ -60,7 +62,7 @@ impl Visit {
         Visit { relative, may_exist: true, depth, attempt: 0 }
     }
 
-    fn again(&self) -> Visit {
+    fn retry(&self) -> Visit {
         Visit { may_exist: true, attempt: self.attempt + 1, ..self.clone() }
     }
 }
@@ -69,43 +71,43 @@ impl Visit {
 #[derive(Debug, Default)]
 pub(super) struct Pass {
     /// The stack of znodes that remain to be visited.
-    pub(super) open: Vec<Visit>,
+    pub(super) pending: Vec<Visit>,
     /// The znodes whose sequence counters are compared at the end.
     parents: BTreeSet<String>,
-    groups: usize,
+    batches: usize,
 }
 
 impl Pass {
-    pub(super) fn over_all() -> Pass {
-        Pass { open: vec![Visit::new(String::new(), Depth::All)], ..Pass::default() }
+    pub(super) fn full() -> Pass {
+        Pass { pending: vec![Visit::new(String::new(), Depth::All)], ..Pass::default() }
     }
 }
 
 /// What a mirror has learned about the target. It is kept across reconnects.
 #[derive(Debug, Default)]
-pub(super) struct Learned {
+pub(super) struct TargetInfo {
     /// Whether the first full pass has completed, so that the target contains only copies.
     pub(super) is_copied: bool,
     /// The ACL schemes that the target rejects.
     pub(super) unknown_schemes: Vec<String>,
     /// Whether the target rejects container and TTL znodes.
-    pub(super) has_only_plain: bool,
+    pub(super) lacks_extended_types: bool,
     /// The paths whose data is too large for the target.
     pub(super) too_large: BTreeSet<String>,
 }
 
 /// Options that control how a walk handles differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct WalkRule {
+pub(super) struct WalkOptions {
     /// Only report differences, without correcting them.
-    pub(super) only_compares: bool,
+    pub(super) is_dry_run: bool,
     /// Copy ephemeral znodes too.
     pub(super) with_ephemerals: bool,
     /// Also delete, or report, target znodes that are not copies.
     pub(super) replaces: bool,
     /// The walk covers the whole tree. If most copies then appear to be gone, the source is
     /// probably the wrong cluster.
-    pub(super) is_complete: bool,
+    pub(super) is_full_pass: bool,
     /// Set a one-shot watch on every visited znode in the source.
     pub(super) watches: bool,
     /// Both sides are roost, so services are copied in their stored form.
@@ -119,8 +121,8 @@ pub(super) struct Walk<'a> {
     pub(super) source: &'a Connection,
     pub(super) target: &'a Connection,
     pub(super) record: &'a mut MirrorRecord,
-    pub(super) learned: &'a mut Learned,
-    pub(super) rule: WalkRule,
+    pub(super) learned: &'a mut TargetInfo,
+    pub(super) rule: WalkOptions,
     pub(super) summary: Summary,
     /// The number of copies that the current full pass has deleted.
     pub(super) deleted: u64,
@@ -131,8 +133,8 @@ pub(super) struct Walk<'a> {
 /// A znode in the source, and its counterpart in the target if there is one.
 pub(super) struct Pair {
     pub(super) visit: Visit,
-    pub(super) source: Head,
-    pub(super) target: Option<Head>,
+    pub(super) source: ZnodeMetadata,
+    pub(super) target: Option<ZnodeMetadata>,
 }
 
 impl<'a> Walk<'a> {
@@ -141,8 +143,8 @@ impl<'a> Walk<'a> {
         mirror: &'a Mirror,
         (source, target): (&'a Connection, &'a Connection),
         record: &'a mut MirrorRecord,
-        learned: &'a mut Learned,
-        rule: WalkRule,
+        learned: &'a mut TargetInfo,
+        rule: WalkOptions,
     ) -> Walk<'a> {
         Walk {
             mirror,
@@ -166,9 +168,9 @@ impl<'a> Walk<'a> {
         parents: BTreeSet<String>,
     ) -> Result<()> {
         let mut pass = Pass { parents, ..Pass::default() };
-        for start in starts.chunks(AT_ONCE_MAX) {
-            pass.open = start.to_vec();
-            while !pass.open.is_empty() {
+        for start in starts.chunks(BATCH_SIZE) {
+            pass.pending = start.to_vec();
+            while !pass.pending.is_empty() {
                 self.advance(&mut pass).await?;
             }
         }
@@ -177,11 +179,11 @@ impl<'a> Walk<'a> {
 
     /// Visits the next batch of `pass`. The mirror can do other work between batches.
     pub(super) async fn advance(&mut self, pass: &mut Pass) -> Result<()> {
-        let batch = pass.open.split_off(pass.open.len().saturating_sub(AT_ONCE_MAX));
-        pass.open.extend(self.visit(batch, &mut pass.parents).await?);
+        let batch = pass.pending.split_off(pass.pending.len().saturating_sub(BATCH_SIZE));
+        pass.pending.extend(self.visit(batch, &mut pass.parents).await?);
 
-        pass.groups += 1;
-        if pass.groups.is_multiple_of(GROUPS_PER_STORE) && !self.rule.only_compares {
+        pass.batches += 1;
+        if pass.batches.is_multiple_of(BATCHES_PER_CHECKPOINT) && !self.rule.is_dry_run {
             self.record.store(self.target).await?;
         }
         Ok(())
@@ -190,7 +192,7 @@ impl<'a> Walk<'a> {
     /// Finishes a pass that has no visits left.
     pub(super) async fn complete(&mut self, pass: Pass) -> Result<()> {
         self.align_counters(pass.parents).await?;
-        if self.rule.only_compares { Ok(()) } else { self.record.store(self.target).await }
+        if self.rule.is_dry_run { Ok(()) } else { self.record.store(self.target).await }
     }
 
     /// Reconciles one batch of znodes, and returns the visits that follow from it.
@@ -199,15 +201,15 @@ impl<'a> Walk<'a> {
         batch: Vec<Visit>,
         parents: &mut BTreeSet<String>,
     ) -> Result<Vec<Visit>> {
-        let batch = self.without_shown(batch).await?;
+        let batch = self.skip_displayed_providers(batch).await?;
         let in_source = batch.iter().map(|visit| self.place.source(&visit.relative)).collect();
         let in_target = batch
             .iter()
             .map(|visit| visit.may_exist.then(|| self.place.target(&visit.relative)))
             .collect();
         let (sources, targets) = tokio::try_join!(
-            self.source.heads(in_source),
-            some_of(in_target, async |paths| self.target.heads(paths).await)
+            self.source.read_metadata(in_source),
+            read_selected(in_target, async |paths| self.target.read_metadata(paths).await)
         )?;
 
         let mut pairs = Vec::new();
@@ -215,11 +217,13 @@ impl<'a> Walk<'a> {
         for ((visit, source), target) in batch.into_iter().zip(sources).zip(targets) {
             match (source, target) {
                 (Ok(None), _) => gone.push(visit.relative),
-                (Err(code), _) => self.unreadable(&visit.relative, code),
+                (Err(code), _) => self.report_unreadable(&visit.relative, code),
                 (Ok(Some(_)), Err(code)) => {
-                    let message =
-                        format!("the target refuses to show it: {}: {ASK_TARGET}", reason(code));
-                    self.differs(&visit.relative, message);
+                    let message = format!(
+                        "the target refuses to show it: {}: {TARGET_AUTH_HINT}",
+                        describe_code(code)
+                    );
+                    self.report_difference(&visit.relative, message);
                 }
                 (Ok(Some(source)), Ok(target)) => pairs.push(Pair { visit, source, target }),
             }
@@ -236,13 +240,13 @@ impl<'a> Walk<'a> {
         for pair in pairs {
             let data_length = u64::from(pair.source.stat.data_length);
             if bytes + data_length > DATA_BYTES_MAX && !chunk.is_empty() {
-                settled.extend(self.settle(std::mem::take(&mut chunk), &mut next).await?);
+                settled.extend(self.reconcile(std::mem::take(&mut chunk), &mut next).await?);
                 bytes = 0;
             }
             bytes += data_length;
             chunk.push(pair);
         }
-        settled.extend(self.settle(chunk, &mut next).await?);
+        settled.extend(self.reconcile(chunk, &mut next).await?);
 
         gone.extend(self.descend(settled, &mut next, parents).await?);
         self.remove(gone).await?;
@@ -250,19 +254,20 @@ impl<'a> Walk<'a> {
     }
 
     /// Records a difference that remains at `relative`.
-    pub(super) fn differs(&mut self, relative: &str, message: String) {
+    pub(super) fn report_difference(&mut self, relative: &str, message: String) {
         self.summary.add(relative, self.place.source(relative), message);
     }
 
-    fn unreadable(&mut self, relative: &str, code: i32) {
-        let message = format!("the source refuses to show it: {}: {ASK_SOURCE}", reason(code));
-        self.differs(relative, message);
+    fn report_unreadable(&mut self, relative: &str, code: i32) {
+        let message =
+            format!("the source refuses to show it: {}: {SOURCE_AUTH_HINT}", describe_code(code));
+        self.report_difference(relative, message);
     }
 
     /// Compares the data and ACLs of `pairs` and corrects the target. Returns the pairs whose
     /// children can be visited, and adds any retries to `next`.
-    async fn settle(&mut self, pairs: Vec<Pair>, next: &mut Vec<Visit>) -> Result<Vec<Pair>> {
-        let pairs: Vec<Pair> = pairs.into_iter().filter(|pair| self.is_copied(pair)).collect();
+    async fn reconcile(&mut self, pairs: Vec<Pair>, next: &mut Vec<Visit>) -> Result<Vec<Pair>> {
+        let pairs: Vec<Pair> = pairs.into_iter().filter(|pair| self.should_copy(pair)).collect();
 
         // Only read a copy's data if it has the same length as the original's.
         let paths = pairs.iter().map(|pair| self.place.source(&pair.visit.relative)).collect();
@@ -273,7 +278,7 @@ impl<'a> Walk<'a> {
         });
         let (originals, copies) = tokio::try_join!(
             self.source.data(paths, self.rule.watches),
-            some_of(comparable.collect(), async |paths| self.target.data(paths, false).await)
+            read_selected(comparable.collect(), async |paths| self.target.data(paths, false).await)
         )?;
 
         let mut planned = Vec::new();
@@ -282,26 +287,26 @@ impl<'a> Walk<'a> {
             let original = match original {
                 Ok(Some(original)) => original,
                 Ok(None) if pair.visit.attempt < ATTEMPTS_MAX => {
-                    next.push(pair.visit.again());
+                    next.push(pair.visit.retry());
                     continue;
                 }
                 Ok(None) => {
                     let message = "the source says that it exists, but does not show it".to_owned();
-                    self.differs(&pair.visit.relative, message);
+                    self.report_difference(&pair.visit.relative, message);
                     continue;
                 }
                 Err(code) => {
-                    self.unreadable(&pair.visit.relative, code);
+                    self.report_unreadable(&pair.visit.relative, code);
                     continue;
                 }
             };
 
             let is_equal = matches!(copy, Ok(Some(copy)) if copy == original);
-            let requests = self.requests(&pair, original, is_equal);
+            let requests = self.plan_writes(&pair, original, is_equal);
             planned.push((pair, requests));
         }
 
-        if self.rule.only_compares {
+        if self.rule.is_dry_run {
             return Ok(planned.into_iter().map(|(pair, _)| pair).collect());
         }
 
@@ -312,7 +317,7 @@ impl<'a> Walk<'a> {
         let mut has_new = false;
         for (pair, _) in &planned {
             let is_ephemeral = pair.source.kind == ZnodeKind::Ephemeral;
-            if is_ephemeral || pair.target.is_none() && created <= NOTED_FIRST_MAX {
+            if is_ephemeral || pair.target.is_none() && created <= RECORD_AHEAD_MAX {
                 self.record.known.insert(&pair.visit.relative, is_ephemeral);
                 has_new = true;
             }
@@ -322,7 +327,7 @@ impl<'a> Walk<'a> {
         }
 
         if planned.iter().any(|(pair, _)| pair.visit.relative.is_empty() && pair.target.is_none()) {
-            self.create_above().await?;
+            self.create_ancestors().await?;
         }
 
         // Batch all writes except oversized ones, which may make the target close the connection.
@@ -340,7 +345,7 @@ impl<'a> Walk<'a> {
                 results.by_ref().take(requests.len()).fold(Ok(()), Result::and)
             };
             if let Err(code) = result {
-                match self.refused(&pair, code) {
+                match self.handle_rejection(&pair, code) {
                     Some(retry) => next.push(retry),
                     // The copy exists, so its children can still be copied.
                     None if pair.target.is_some() => settled.push(pair),
@@ -363,20 +368,20 @@ impl<'a> Walk<'a> {
 
     /// Creates any missing ancestors of the target root, including those deleted since the first
     /// copy.
-    async fn create_above(&self) -> Result<()> {
+    async fn create_ancestors(&self) -> Result<()> {
         let mut ancestors: Vec<&str> = self.place.as_path.self_and_ancestors().skip(1).collect();
         ancestors.reverse();
         let ancestors = ancestors.into_iter().filter(|path| *path != "/");
         let ancestors = ancestors
-            .map(|path| create(path.to_owned(), None, vec![open()], ZnodeKind::Persistent));
+            .map(|path| create(path.to_owned(), None, vec![open_acl()], ZnodeKind::Persistent));
 
         // Ignore the results. Most ancestors already exist, and if one cannot be created, creating
         // the root reports the error.
-        self.target.ask_all(ancestors.collect()).await.map(drop)
+        self.target.send_all(ancestors.collect()).await.map(drop)
     }
 
     /// Returns whether `pair` should be copied. If not, records why.
-    fn is_copied(&mut self, pair: &Pair) -> bool {
+    fn should_copy(&mut self, pair: &Pair) -> bool {
         let relative = &pair.visit.relative;
         if pair.target.as_ref().is_some_and(|target| target.kind == ZnodeKind::Ephemeral) {
             // A provider has registered at this path, replacing the copy.
@@ -391,7 +396,7 @@ impl<'a> Walk<'a> {
 
         if self.learned.too_large.contains(relative) {
             let message = "the target does not accept so much data: raise `zk.frame_bytes_max` (roost) or `jute.maxbuffer` (ZooKeeper)";
-            self.differs(relative, message.to_owned());
+            self.report_difference(relative, message.to_owned());
             return false;
         }
         !is_skipped
@@ -399,29 +404,32 @@ impl<'a> Walk<'a> {
 
     /// Returns the requests that make the copy match the original, and records any differences that
     /// will remain.
-    fn requests(&mut self, pair: &Pair, original: Option<Data>, is_equal: bool) -> Vec<Request> {
+    fn plan_writes(&mut self, pair: &Pair, original: Option<Data>, is_equal: bool) -> Vec<Request> {
         let Pair { visit, source, target } = pair;
-        let wanted = rules(&source.acl, &self.learned.unknown_schemes);
-        self.note_rules(&visit.relative, &wanted);
+        let wanted = copyable_acl(&source.acl, &self.learned.unknown_schemes);
+        self.report_dropped_acl_entries(&visit.relative, &wanted);
 
         let path = self.place.target(&visit.relative);
         let Some(target) = target else {
-            if self.rule.only_compares {
-                self.differs(&visit.relative, "the target does not have it".to_owned());
+            if self.rule.is_dry_run {
+                self.report_difference(&visit.relative, "the target does not have it".to_owned());
                 return Vec::new();
             }
-            let kind = if self.learned.has_only_plain {
+            let kind = if self.learned.lacks_extended_types {
                 ZnodeKind::Persistent
             } else {
-                self.kind(source.kind, &visit.relative)
+                self.resolve_kind(source.kind, &visit.relative)
             };
             return vec![create(path, original, wanted.acl, kind)];
         };
 
         let mut requests = Vec::new();
-        if !has_rules(&target.acl, &wanted) {
-            if self.rule.only_compares {
-                self.differs(&visit.relative, "the access control lists differ".to_owned());
+        if !acl_matches(&target.acl, &wanted) {
+            if self.rule.is_dry_run {
+                self.report_difference(
+                    &visit.relative,
+                    "the access control lists differ".to_owned(),
+                );
             }
             // Set the ACL first, so that the new data is never readable under the old ACL.
             let path = path.clone();
@@ -430,8 +438,8 @@ impl<'a> Walk<'a> {
         }
 
         if !is_equal {
-            if self.rule.only_compares {
-                self.differs(&visit.relative, "the data differ".to_owned());
+            if self.rule.is_dry_run {
+                self.report_difference(&visit.relative, "the data differ".to_owned());
             }
             let version = target.stat.version;
             let set = SetData { path, data: original, version };
@@ -442,7 +450,7 @@ impl<'a> Walk<'a> {
 
     /// Returns the kind of znode to create for a copy. Servers report container and TTL znodes as
     /// persistent, so this consults the mirror's `lifetimes`.
-    fn kind(&self, reported: ZnodeKind, relative: &str) -> ZnodeKind {
+    fn resolve_kind(&self, reported: ZnodeKind, relative: &str) -> ZnodeKind {
         let lifetimes =
             self.mirror.lifetimes.as_ref().filter(|_| reported == ZnodeKind::Persistent);
         match lifetimes.and_then(|lifetimes| lifetimes(&self.place.source(relative))) {
@@ -453,16 +461,16 @@ impl<'a> Walk<'a> {
     }
 
     /// Reports ACL entries that cannot be copied.
-    fn note_rules(&mut self, relative: &str, wanted: &TargetAcl) {
+    fn report_dropped_acl_entries(&mut self, relative: &str, wanted: &TargetAcl) {
         if wanted.is_hidden {
             let message = "the source hides passwords in its access control list, which therefore lacks these rules in the target: set ROOST_FROM_AUTH to a user who may administer it";
-            self.differs(relative, message.to_owned());
+            self.report_difference(relative, message.to_owned());
         }
         if let Some(scheme) = &wanted.unknown_scheme {
             let message = format!(
                 "the target does not know the scheme {scheme} of its access control list, which therefore lacks these rules there"
             );
-            self.differs(relative, message);
+            self.report_difference(relative, message);
         }
     }
 
@@ -474,7 +482,7 @@ impl<'a> Walk<'a> {
         relative: &str,
         requests: Vec<Request>,
     ) -> Result<Result<(), i32>> {
-        let responses = self.target.ask_all(requests).await;
+        let responses = self.target.send_all(requests).await;
         if responses.is_err() {
             self.learned.too_large.insert(relative.to_owned());
         }
@@ -483,9 +491,9 @@ impl<'a> Walk<'a> {
 
     /// Handles a rejected write. Returns a visit to retry, or records a permanent difference and
     /// returns `None`.
-    fn refused(&mut self, pair: &Pair, code: i32) -> Option<Visit> {
+    fn handle_rejection(&mut self, pair: &Pair, code: i32) -> Option<Visit> {
         let relative = &pair.visit.relative;
-        let retry = pair.visit.again();
+        let retry = pair.visit.retry();
         if pair.target.is_none() {
             // The copy was not created, so a znode that appears at this path later is not a copy.
             self.record.known.remove(relative);
@@ -509,10 +517,10 @@ impl<'a> Walk<'a> {
         }
 
         if failed_with(Code::Unimplemented) && !is_last_attempt {
-            let is_new = !std::mem::replace(&mut self.learned.has_only_plain, true);
+            let is_new = !std::mem::replace(&mut self.learned.lacks_extended_types, true);
             if is_new {
                 let message = "the target has no containers and TTLs, so this and similar znodes stay there until they are deleted: ZooKeeper needs `extendedTypesEnabled=true`";
-                self.differs(relative, message.to_owned());
+                self.report_difference(relative, message.to_owned());
             }
             return Some(retry);
         }
@@ -533,11 +541,11 @@ impl<'a> Walk<'a> {
             return Some(retry);
         }
 
-        let mut message = format!("the target refuses it: {}", reason(code));
+        let mut message = format!("the target refuses it: {}", describe_code(code));
         if failed_with(Code::NoAuth) {
-            message += &format!(": {ASK_TARGET}");
+            message += &format!(": {TARGET_AUTH_HINT}");
         }
-        self.differs(relative, message);
+        self.report_difference(relative, message);
         None
     }
 }

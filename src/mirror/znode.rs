@@ -26,7 +26,7 @@ const TTL_BITS: u64 = 0xff_ffff_ffff;
 impl ZnodeKind {
     /// Decodes the owner field of a stat or a data file. Since 3.6, servers only report sessions in
     /// stats.
-    pub(super) fn of_owner(owner: u64) -> ZnodeKind {
+    pub(super) fn from_owner(owner: u64) -> ZnodeKind {
         match owner {
             0 => ZnodeKind::Persistent,
             CONTAINER => ZnodeKind::Container,
@@ -48,7 +48,7 @@ impl ZnodeKind {
 
 /// A znode's metadata: everything except its data and children.
 #[derive(Clone, Debug)]
-pub(super) struct Head {
+pub(super) struct ZnodeMetadata {
     pub(super) acl: Vec<Acl>,
     pub(super) kind: ZnodeKind,
     pub(super) stat: Stat,
@@ -56,12 +56,12 @@ pub(super) struct Head {
 
 /// Returns how many children a znode has ever had, which is its next sequence number. `cversion`
 /// counts both creations and deletions.
-pub(super) fn counter(stat: &Stat) -> u32 {
+pub(super) fn sequence_counter(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children) / 2
 }
 
 /// Returns the ACL entry that allows everyone everything, which is equivalent to having no ACL.
-pub(super) fn open() -> Acl {
+pub(super) fn open_acl() -> Acl {
     Acl::everyone(Perms::ALL)
 }
 
@@ -78,14 +78,14 @@ pub(super) struct TargetAcl {
 
 /// Returns the entries of `acl` that can be copied. Entries only grant permissions, so dropping
 /// some never gives anyone more access.
-pub(super) fn rules(acl: &[Acl], unknown_schemes: &[String]) -> TargetAcl {
+pub(super) fn copyable_acl(acl: &[Acl], unknown_schemes: &[String]) -> TargetAcl {
     let is_hidden = |acl: &&Acl| acl.id.scheme == "digest" && acl.id.id.ends_with(":x");
     let is_unknown = |acl: &&Acl| unknown_schemes.contains(&acl.id.scheme);
     let mut kept: Vec<Acl> =
         acl.iter().filter(|acl| !is_hidden(acl) && !is_unknown(acl)).cloned().collect();
 
     if acl.is_empty() {
-        kept.push(open());
+        kept.push(open_acl());
     } else if kept.is_empty() {
         // An empty ACL would allow everyone everything.
         kept.push(Acl::everyone(Perms(0)));
@@ -101,8 +101,8 @@ pub(super) fn rules(acl: &[Acl], unknown_schemes: &[String]) -> TargetAcl {
 }
 
 /// Returns whether `acl` is equivalent to `wanted`.
-pub(super) fn has_rules(acl: &[Acl], wanted: &TargetAcl) -> bool {
-    rules(acl, &[]).acl == wanted.acl
+pub(super) fn acl_matches(acl: &[Acl], wanted: &TargetAcl) -> bool {
+    copyable_acl(acl, &[]).acl == wanted.acl
 }
 
 /// Builds the request that creates a copy. An ephemeral znode is copied as a persistent one, which
@@ -134,7 +134,7 @@ mod tests {
         // built-in child does not count.
         for (cversion, num_children, count) in [(4, 2, 3), (0, 0, 0), (-1, 1, 0), (5, 5, 5)] {
             let stat = Stat { cversion, num_children, ..Stat::default() };
-            assert_eq!(counter(&stat), count);
+            assert_eq!(sequence_counter(&stat), count);
         }
     }
 
@@ -142,19 +142,19 @@ mod tests {
     fn dropping_acl_entries_never_grants_access() {
         let bob = rule("digest", "bob:hash=");
         let all = [rule("sasl", "ann"), bob.clone(), rule("digest", "carl:x")];
-        let kept = rules(&all, &["sasl".to_owned()]);
+        let kept = copyable_acl(&all, &["sasl".to_owned()]);
         assert_eq!((&kept.acl, kept.is_hidden), (&vec![bob], true));
         assert_eq!(kept.unknown_scheme.as_deref(), Some("sasl"));
 
-        let none = rules(&all[2..], &[]);
+        let none = copyable_acl(&all[2..], &[]);
         assert_eq!((none.acl[0].perms, none.acl.len()), (Perms(0), 1));
-        assert!(has_rules(&[], &rules(&[open()], &[])));
+        assert!(acl_matches(&[], &copyable_acl(&[open_acl()], &[])));
     }
 
     #[test]
     fn owner_encodes_containers_and_ttls() {
-        assert_eq!(ZnodeKind::of_owner(0x8000_0000_0000_0000), ZnodeKind::Container);
-        assert_eq!(ZnodeKind::of_owner(0xff00_0000_0000_2710), ZnodeKind::Ttl(10_000));
-        assert_eq!(ZnodeKind::of_owner(0x0100_0000_0000_0001), ZnodeKind::Ephemeral);
+        assert_eq!(ZnodeKind::from_owner(0x8000_0000_0000_0000), ZnodeKind::Container);
+        assert_eq!(ZnodeKind::from_owner(0xff00_0000_0000_2710), ZnodeKind::Ttl(10_000));
+        assert_eq!(ZnodeKind::from_owner(0x0100_0000_0000_0001), ZnodeKind::Ephemeral);
     }
 }

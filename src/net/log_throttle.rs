@@ -7,29 +7,39 @@ const INTERVAL_MS: u64 = 10_000;
 
 /// A rate limiter for the log lines about one kind of event.
 #[derive(Debug, Default)]
-pub struct LogThrottle(Mutex<Pause>);
+pub struct LogThrottle(Mutex<ThrottleState>);
 
 #[derive(Debug, Default)]
-struct Pause {
+struct ThrottleState {
     /// The earliest time at which the next line may be logged.
     next_ms: u64,
 
     /// The number of events since the last line.
-    unsaid: u64,
+    unlogged: u64,
 }
 
 impl LogThrottle {
     /// Records an event. If a log line is due, returns the number of events since the last line,
     /// including this one.
-    pub fn note(&self, now_ms: u64) -> Option<u64> {
+    pub fn record(&self, now_ms: u64) -> Option<u64> {
         let mut state = self.0.lock();
-        state.unsaid += 1;
+        state.unlogged += 1;
         if now_ms < state.next_ms {
             return None;
         }
 
         state.next_ms = now_ms + INTERVAL_MS;
-        Some(std::mem::take(&mut state.unsaid))
+        Some(std::mem::take(&mut state.unlogged))
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl LogThrottle {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
+    pub fn note(&self, now_ms: u64) -> Option<u64> {
+        self.record(now_ms)
     }
 }
 
@@ -40,8 +50,8 @@ mod tests {
     #[test]
     fn first_event_is_logged_immediately_and_next_line_counts_suppressed_events() {
         let throttle = LogThrottle::default();
-        assert_eq!(throttle.note(5), Some(1));
-        assert!((6..1_006).all(|now_ms| throttle.note(now_ms).is_none()));
-        assert_eq!(throttle.note(5 + INTERVAL_MS), Some(1_001));
+        assert_eq!(throttle.record(5), Some(1));
+        assert!((6..1_006).all(|now_ms| throttle.record(now_ms).is_none()));
+        assert_eq!(throttle.record(5 + INTERVAL_MS), Some(1_001));
     }
 }

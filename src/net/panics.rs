@@ -24,7 +24,7 @@ pub fn for_one_client<T>(work: impl Future<Output = T>) -> impl Future<Output = 
 
 /// Installs a panic hook that prints the cause and exits the process, except for panics inside
 /// [`for_one_client`].
-pub fn end_the_process() {
+pub fn exit_on_panic() {
     let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         if ONE_CLIENT.try_with(|()| ()).is_ok() {
@@ -34,7 +34,7 @@ pub fn end_the_process() {
         let place = panic.location().map(|location| format!(" at {location}")).unwrap_or_default();
         let thread = thread::current();
         let name = thread.name().unwrap_or("without a name");
-        let reason = message(panic.payload());
+        let reason = panic_message(panic.payload());
         eprintln!("roost: the node cannot go on: thread {name} panicked{place}: {reason}");
 
         let trace = Backtrace::capture();
@@ -49,8 +49,13 @@ pub fn end_the_process() {
 }
 
 /// Extracts the panic message from `payload`, as a single line.
-fn message(payload: &dyn Any) -> String {
+fn panic_message(payload: &dyn Any) -> String {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     text.unwrap_or("it says nothing").replace('\n', " ")
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::exit_on_panic as end_the_process;

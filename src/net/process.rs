@@ -17,14 +17,14 @@ use nix::sys::statvfs::statvfs;
 /// outbound peer connections, probes and operators.
 const RESERVED_MAX: u64 = 1_024;
 /// With a low descriptor limit, the reserve is the limit divided by this value.
-const RESERVED_PART: u64 = 8;
+const RESERVED_DIVISOR: u64 = 8;
 
 /// The smallest memory budget, in bytes. It is large enough for the largest request.
-const MEMORY_PART_MIN: usize = 16 << 20;
+const MEMORY_BUDGET_MIN: usize = 16 << 20;
 
 /// The kind of party that uses a connection. It determines access to the reserved descriptors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum ConnectionClass {
     /// A client, which can fail over to another node.
     Client,
     /// An operator who administers this node.
@@ -33,15 +33,15 @@ pub enum Holder {
     Peer,
 }
 
-impl Holder {
+impl ConnectionClass {
     /// Returns how many of `limit` descriptors this class may use. Only storage can use all of
     /// them.
     fn share(self, limit: u64) -> u64 {
-        let reserved = RESERVED_MAX.min(limit / RESERVED_PART);
+        let reserved = RESERVED_MAX.min(limit / RESERVED_DIVISOR);
         let withheld = match self {
-            Holder::Client => reserved,
-            Holder::Operator => reserved * 3 / 4,
-            Holder::Peer => reserved / 4,
+            ConnectionClass::Client => reserved,
+            ConnectionClass::Operator => reserved * 3 / 4,
+            ConnectionClass::Peer => reserved / 4,
         };
         limit - withheld
     }
@@ -72,7 +72,7 @@ pub fn descriptors_max() -> Option<u64> {
 
 /// Returns the number of open descriptors at which new connections of the class `holder` are
 /// rejected.
-pub fn descriptors_for(holder: Holder) -> Option<u64> {
+pub fn descriptors_for(holder: ConnectionClass) -> Option<u64> {
     descriptors_max().map(|limit| holder.share(limit))
 }
 
@@ -88,12 +88,12 @@ pub fn descriptors() -> Option<u64> {
 
 /// Returns the resident memory of this process, in bytes.
 pub fn resident_bytes() -> Option<u64> {
-    bytes_in("/proc/self/status", "VmRSS:")
+    read_proc_bytes("/proc/self/status", "VmRSS:")
 }
 
 /// Reads the `kB` value from the line that starts with `key` in the file at `path`, and returns it
 /// in bytes.
-fn bytes_in(path: &str, key: &str) -> Option<u64> {
+fn read_proc_bytes(path: &str, key: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     let kib: u64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
@@ -103,7 +103,7 @@ fn bytes_in(path: &str, key: &str) -> Option<u64> {
 /// Returns the memory available to this process, in bytes: the minimum of the machine's memory, the
 /// cgroup limits and the process's resource limits.
 pub fn memory_bytes_max() -> Option<u64> {
-    let machine = bytes_in("/proc/meminfo", "MemTotal:")?;
+    let machine = read_proc_bytes("/proc/meminfo", "MemTotal:")?;
 
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = limit_files(&groups).into_iter().filter_map(|file| fs::read_to_string(file).ok());
@@ -132,9 +132,9 @@ fn limit_files(groups: &str) -> Vec<String> {
 
 /// Returns a memory budget for one kind of client data, in bytes. The budget is `max`, capped at an
 /// eighth of the memory available to this process. The cap is never less than 16 MiB.
-pub fn memory_part(max: usize) -> usize {
+pub fn memory_budget(max: usize) -> usize {
     let eighth = memory_bytes_max().and_then(|total| usize::try_from(total / 8).ok());
-    max.min(eighth.unwrap_or(max).max(MEMORY_PART_MIN))
+    max.min(eighth.unwrap_or(max).max(MEMORY_BUDGET_MIN))
 }
 
 /// Returns the available and total bytes of the file system that contains `dir`. As in `df`, both
@@ -147,6 +147,13 @@ pub fn disk_bytes(dir: &Path) -> Option<(u64, u64)> {
     Some((free, u64::try_from(used).ok()?.saturating_add(free)))
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::ConnectionClass as Holder;
+#[doc(hidden)]
+pub use self::memory_budget as memory_part;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,11 +162,12 @@ mod tests {
     fn last_descriptors_are_reserved_for_operators_peers_and_storage() {
         for limit in [64, 256, 1_024, 2_000, 20_000, 1 << 30] {
             let [client, operator, peer] =
-                [Holder::Client, Holder::Operator, Holder::Peer].map(|holder| holder.share(limit));
+                [ConnectionClass::Client, ConnectionClass::Operator, ConnectionClass::Peer]
+                    .map(|holder| holder.share(limit));
             assert!(client < operator && operator < peer && peer < limit, "{limit}");
             assert!(client >= limit * 7 / 8, "{limit}: clients get most of them");
         }
-        assert_eq!(Holder::Client.share(20_000), 18_976);
+        assert_eq!(ConnectionClass::Client.share(20_000), 18_976);
     }
 
     #[test]
@@ -179,11 +187,11 @@ mod tests {
         let before = descriptors().unwrap();
         let files: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();
         assert!(descriptors().unwrap() > 50, "{before} before");
-        assert!(files.iter().all(|file| Holder::Client.may_keep(file)));
+        assert!(files.iter().all(|file| ConnectionClass::Client.may_keep(file)));
 
         assert!(resident_bytes().unwrap() > 1 << 20);
         assert!(memory_bytes_max().unwrap() > resident_bytes().unwrap());
-        assert_eq!((memory_part(7), memory_part(usize::MAX) < usize::MAX), (7, true));
+        assert_eq!((memory_budget(7), memory_budget(usize::MAX) < usize::MAX), (7, true));
 
         let (free, size) = disk_bytes(Path::new(".")).unwrap();
         assert!(free <= size && size > 1 << 20, "{free} of {size}");

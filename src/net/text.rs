@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Strips the byte order mark, if any, and converts UTF-16 to UTF-8. Returns `None` if the mark
 /// indicates UTF-16 but the text is not valid UTF-16.
-pub fn without_mark(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
+pub fn strip_bom(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let decode_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Some(Cow::Borrowed(rest)),
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -22,7 +22,7 @@ pub fn without_mark(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
 /// Decodes file contents or user input. Fails if `bytes` is neither UTF-8 nor UTF-16 with a byte
 /// order mark.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = without_mark(bytes).and_then(|text| String::from_utf8(text.into_owned()).ok());
+    let text = strip_bom(bytes).and_then(|text| String::from_utf8(text.into_owned()).ok());
     text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is neither UTF-8 nor UTF-16"))
 }
 
@@ -30,6 +30,11 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?)
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::strip_bom as without_mark;
 
 #[cfg(test)]
 mod tests {

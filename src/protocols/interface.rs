@@ -31,7 +31,7 @@ use roost_net::tls::{Listener, TlsMode};
 
 /// Static information about a protocol.
 #[derive(Clone, Copy, Debug)]
-pub struct About {
+pub struct ProtocolInfo {
     /// The name used for the protocol's folder, its configuration section, and its listener in
     /// logs.
     pub name: &'static str,
@@ -52,7 +52,7 @@ pub struct About {
     pub addresses: fn(scheme: &str, nodes: &[SocketAddr]) -> String,
 }
 
-impl About {
+impl ProtocolInfo {
     /// Returns each socket with the address to bind, given the configured `listen` address.
     pub fn sockets_at(&self, listen: SocketAddr) -> impl Iterator<Item = (Socket, SocketAddr)> {
         self.sockets.iter().map(move |socket| {
@@ -77,9 +77,9 @@ pub enum Socket {
 
 /// A protocol together with its configuration.
 #[derive(Clone, Copy, Debug)]
-pub struct Configured<'a> {
+pub struct ConfiguredProtocol<'a> {
     /// Static information about the protocol.
-    pub about: &'static About,
+    pub about: &'static ProtocolInfo,
     /// The listen address, or `None` if the protocol is disabled.
     pub listen: Option<SocketAddr>,
     /// Whether clients connect with TLS.
@@ -123,11 +123,11 @@ pub trait Interface: fmt::Debug + Send + Sync {
     }
 
     /// Starts serving clients.
-    fn open(&self, opening: Opening) -> OpenInterface;
+    fn open(&self, opening: ProtocolContext) -> OpenInterface;
 }
 
 /// Everything that a protocol needs to start serving.
-pub struct Opening {
+pub struct ProtocolContext {
     /// The local node.
     pub node: Node,
     /// The bound sockets.
@@ -136,12 +136,12 @@ pub struct Opening {
     /// queries.
     pub stop: CancellationToken,
     /// Settings from other configuration sections.
-    pub common: Common,
+    pub common: CommonSettings,
 }
 
 /// Node settings that protocols report to their clients.
 #[derive(Clone, Debug, Default)]
-pub struct Common {
+pub struct CommonSettings {
     /// The cluster's datacenter name, as Consul clients see it.
     pub datacenter: String,
     /// The directory that holds the log and snapshots.
@@ -194,9 +194,9 @@ pub trait Commands: Send + Sync {
 /// The bound sockets of a protocol.
 #[derive(Debug, Default)]
 pub struct Sockets {
-    /// The TCP listeners, in the order of [`About::sockets`].
+    /// The TCP listeners, in the order of [`About::tcp_connector`].
     pub tcp: VecDeque<Listener>,
-    /// The UDP sockets, in the order of [`About::sockets`].
+    /// The UDP sockets, in the order of [`About::tcp_connector`].
     pub udp: VecDeque<UdpSocket>,
 }
 
@@ -213,12 +213,27 @@ impl Sockets {
 }
 
 /// Builds a URL with `path` for each of `nodes`, and joins the URLs with `separator`.
-pub fn urls(scheme: &str, nodes: &[SocketAddr], path: &str, separator: &str) -> String {
+pub fn join_urls(scheme: &str, nodes: &[SocketAddr], path: &str, separator: &str) -> String {
     let urls = nodes.iter().map(|node| format!("{scheme}://{node}{path}"));
     urls.collect::<Vec<_>>().join(separator)
 }
 
 /// Formats `nodes` as a comma-separated list.
-pub fn joined(nodes: &[SocketAddr]) -> String {
+pub fn join_addresses(nodes: &[SocketAddr]) -> String {
     nodes.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::CommonSettings as Common;
+#[doc(hidden)]
+pub use self::ConfiguredProtocol as Configured;
+#[doc(hidden)]
+pub use self::ProtocolContext as Opening;
+#[doc(hidden)]
+pub use self::ProtocolInfo as About;
+#[doc(hidden)]
+pub use self::join_addresses as joined;
+#[doc(hidden)]
+pub use self::join_urls as urls;

@@ -18,6 +18,11 @@ pub fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Returns the description of a metric, or an empty string if it has none. A test checks that every
 /// metric is described.
-pub fn meaning(name: &str) -> &'static str {
+pub fn description(name: &str) -> &'static str {
     all().find(|(known, _)| *known == name).map_or("", |(_, text)| text)
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::description as meaning;

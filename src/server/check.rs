@@ -18,7 +18,7 @@ use roost_protocols::interface::Socket;
 
 use super::filter;
 use super::options::tls_files;
-use super::{MEMBER, hosts_of};
+use super::{MEMBER_FILE, advertised_hosts};
 
 /// Checks the configuration file at `path`, and the files and ports that it refers to. Returns a
 /// one-line summary, or one line per problem.
@@ -31,11 +31,11 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
     record(filter::parse(&config.log.filter).map(drop).map_err(|err| format!("log.filter: {err}")));
 
     if let Some(files) = tls_files(&config) {
-        let member = file_access::read(&config.node.data_dir.join(MEMBER)).ok();
+        let member = file_access::read(&config.node.data_dir.join(MEMBER_FILE)).ok();
         let member: Option<Member> =
             member.and_then(|text| serde_json::from_slice(text.as_bytes()).ok());
         let is_for_nodes = config.peer.tls != TlsMode::Off;
-        let hosts = member.map_or_else(Vec::new, |member| hosts_of(&member, is_for_nodes));
+        let hosts = member.map_or_else(Vec::new, |member| advertised_hosts(&member, is_for_nodes));
         record(tls::check(files, hosts, is_for_nodes));
     }
 
@@ -147,7 +147,7 @@ mod tests {
         let issued = root.issue(Subject::Node(&["roost-1".to_owned()]), 1, now_s).unwrap();
 
         let [file, certificate, key, member] =
-            ["node.toml", "crt", "key", MEMBER].map(|name| dir.path().join(name));
+            ["node.toml", "crt", "key", MEMBER_FILE].map(|name| dir.path().join(name));
         std::fs::write(&certificate, issued.certificate).unwrap();
         std::fs::write(&key, issued.key).unwrap();
         let text = format!(

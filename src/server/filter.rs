@@ -10,7 +10,7 @@ use roost_protocols::config::LogConfig;
 
 /// Builds the filter from `RUST_LOG` if that is set and valid, and otherwise from `config`. Fails
 /// if the configured filter is invalid.
-pub(super) fn of(config: &LogConfig) -> Result<Targets, String> {
+pub(super) fn from_config(config: &LogConfig) -> Result<Targets, String> {
     match std::env::var("RUST_LOG").as_deref().map(parse) {
         Ok(Ok(filter)) => return Ok(filter),
         Ok(Err(err)) => eprintln!(
@@ -21,7 +21,7 @@ pub(super) fn of(config: &LogConfig) -> Result<Targets, String> {
 
     let text = &config.filter;
     let filter = parse(text).map_err(|err| format!("log.filter: {err}"))?;
-    if !shows_roost(text) {
+    if !enables_roost(text) {
         eprintln!(
             "roost: log.filter is {text:?}, so this node logs nothing: to change that, begin it with a level such as info"
         );
@@ -47,7 +47,7 @@ pub(super) fn parse(text: &str) -> Result<Targets, String> {
 }
 
 /// Converts `filter` into a layer filter that matches on public module names.
-pub(super) fn logged(filter: Targets) -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
+pub(super) fn to_layer_filter(filter: Targets) -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
     let level = filter.iter().map(|(_, level)| level).chain(filter.default_level()).max();
     let is_logged = move |message: &Metadata<'_>| {
         filter.would_enable(&public_name(message.target()), message.level())
@@ -65,7 +65,7 @@ fn public_name(target: &str) -> Cow<'_, str> {
 
 /// Returns whether `filter` lets any of roost's messages through. A mistyped level is parsed as a
 /// module name, so it matches nothing.
-fn shows_roost(filter: &str) -> bool {
+fn enables_roost(filter: &str) -> bool {
     filter.split(',').map(str::trim).any(|directive| {
         let is_level =
             directive.parse::<LevelFilter>().is_ok_and(|level| level != LevelFilter::OFF);
@@ -79,20 +79,20 @@ mod tests {
 
     use super::*;
 
-    fn lets_through(filter: &str, target: &str, level: Level) -> bool {
+    fn is_enabled(filter: &str, target: &str, level: Level) -> bool {
         parse(filter).unwrap().would_enable(&public_name(target), &level)
     }
 
     #[test]
     fn module_names_match_across_crates() {
         for filter in ["info, roost::raft=debug", "info,roost_cluster::raft=debug"] {
-            assert!(lets_through(filter, "roost_cluster::raft::failover", Level::DEBUG));
-            assert!(!lets_through(filter, "roost_cluster::node", Level::DEBUG));
-            assert!(lets_through(filter, "openraft::core", Level::INFO));
+            assert!(is_enabled(filter, "roost_cluster::raft::failover", Level::DEBUG));
+            assert!(!is_enabled(filter, "roost_cluster::node", Level::DEBUG));
+            assert!(is_enabled(filter, "openraft::core", Level::INFO));
         }
-        assert!(lets_through("roost=debug", "roost_protocols::http", Level::DEBUG));
-        assert!(!lets_through("warn,sled=off", "sled::pagecache", Level::ERROR));
-        assert!(lets_through("info,[call]=trace", "roost::server", Level::INFO));
+        assert!(is_enabled("roost=debug", "roost_protocols::http", Level::DEBUG));
+        assert!(!is_enabled("warn,sled=off", "sled::pagecache", Level::ERROR));
+        assert!(is_enabled("info,[call]=trace", "roost::server", Level::INFO));
 
         for invalid in ["roost::raft=loud", "=", "roost::raft="] {
             assert!(parse(invalid).is_err(), "{invalid}");

@@ -12,9 +12,11 @@ use roost_net::threads::spawn;
 use roost_net::tls::{Listener, Port, Tls};
 use roost_protocols::config::Config;
 use roost_protocols::http::HttpExtras;
-use roost_protocols::interface::{Common, Configured, Opening, Socket, Sockets};
+use roost_protocols::interface::{
+    CommonSettings, ConfiguredProtocol, ProtocolContext, Socket, Sockets,
+};
 
-use super::Serving;
+use super::ServerTask;
 
 /// Binds the sockets of every protocol that `config` enables. `hosts` are the host names that
 /// browsers may use to reach them.
@@ -22,7 +24,7 @@ pub(super) async fn bind<'a>(
     config: &'a Config,
     tls: &Option<Arc<Tls>>,
     hosts: &Arc<[String]>,
-) -> Result<Vec<(Configured<'a>, Sockets)>, String> {
+) -> Result<Vec<(ConfiguredProtocol<'a>, Sockets)>, String> {
     let mut bound = Vec::new();
     for interface in config.interfaces() {
         let Some(address) = interface.listen else { continue };
@@ -52,17 +54,21 @@ pub(super) async fn bind<'a>(
 
 /// Starts serving the `bound` protocols, and adds their metrics and commands to the HTTP API's
 /// `extras`.
-pub(super) fn open(
-    bound: Vec<(Configured<'_>, Sockets)>,
+pub(super) fn start_serving(
+    bound: Vec<(ConfiguredProtocol<'_>, Sockets)>,
     node: &Node,
-    common: &Common,
+    common: &CommonSettings,
     stop: &CancellationToken,
     extras: &mut HttpExtras,
-) -> Vec<Serving> {
+) -> Vec<ServerTask> {
     let mut tasks = Vec::with_capacity(bound.len());
     for (interface, sockets) in bound {
-        let opening =
-            Opening { node: node.clone(), sockets, stop: stop.clone(), common: common.clone() };
+        let opening = ProtocolContext {
+            node: node.clone(),
+            sockets,
+            stop: stop.clone(),
+            common: common.clone(),
+        };
         let opened = interface.section.open(opening);
 
         extras.gauges.push(opened.gauges);

@@ -39,7 +39,7 @@ use roost_protocols::http::{self, HttpExtras};
 use roost_protocols::manual::Manual;
 
 use listeners::listen;
-use options::{options, tls_files};
+use options::{node_options, tls_files};
 
 pub use check::{check, is_running};
 pub use supervisor::is_notifying;
@@ -51,15 +51,15 @@ const CREDENTIALS: [(Purpose, &str); 3] = [
     (Purpose::Metrics, METRICS_CREDENTIAL),
 ];
 /// The file in the data directory that holds the node's advertised addresses.
-const MEMBER: &str = "member";
+const MEMBER_FILE: &str = "member";
 /// How long in-flight HTTP requests may take to finish during shutdown.
-const STOP_PATIENCE: Duration = Duration::from_millis(HTTP_DRAIN_MS_MAX + 1_000);
+const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(HTTP_DRAIN_MS_MAX + 1_000);
 /// The timeout for the whole shutdown after a fatal error.
-const FAILED_PATIENCE: Duration = Duration::from_secs(2);
+const FATAL_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the node checks whether its advertised addresses have changed.
 const HOSTS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the client threads signal that they are responsive.
-const HEARING_INTERVAL: Duration = Duration::from_millis(100);
+const CLIENT_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of threads for consensus, the state machine and peer connections. Small
 /// machines get only one, because two would often wake each other, which makes an isolated write
 /// about 10% slower.
@@ -83,18 +83,21 @@ pub async fn run(
         Config::load(config).map_err(|why| StartError { why, is_final: is_readable })?;
     adapt(&mut config);
 
-    let filter = filter::of(&config.log).map_err(StartError::finally)?;
+    let filter = filter::from_config(&config.log).map_err(StartError::permanent)?;
     let is_terminal = std::io::stderr().is_terminal();
     let log_layer =
         tracing_subscriber::fmt::layer().with_ansi(is_terminal).with_writer(std::io::stderr);
     // A subscriber is only installed already in tests, so ignore the error.
-    let _ = tracing_subscriber::registry().with(log_layer).with(filter::logged(filter)).try_init();
+    let _ = tracing_subscriber::registry()
+        .with(log_layer)
+        .with(filter::to_layer_filter(filter))
+        .try_init();
 
-    panics::end_the_process();
+    panics::exit_on_panic();
     if let Err(error) = process::raise_descriptors_max() {
         tracing::warn!(%error, "cannot raise the soft limit of open files");
     }
-    let messenger = webhook::messenger(&config.incidents.webhook).map_err(StartError::finally)?;
+    let messenger = webhook::messenger(&config.incidents.webhook).map_err(StartError::permanent)?;
 
     // Bind all client ports before starting the node.
     let tls = tls_files(&config).map(Tls::start).transpose()?;
@@ -111,11 +114,11 @@ pub async fn run(
     let threads = Threads::start("node", (cores / 2).clamp(1, NODE_THREADS_MAX))?;
     let listen_net = net.clone();
     let address = peer_addr.clone();
-    let acceptor = on(&threads, async move { listen_net.listen(&address).await })
+    let acceptor = run_on(&threads, async move { listen_net.listen(&address).await })
         .await
         .map_err(|err| format!("peer.listen: cannot listen on {peer_addr}: {err}"))?;
 
-    let mut options = options(&config, net, acceptor);
+    let mut options = node_options(&config, net, acceptor);
     let is_for_nodes = config.peer.tls != TlsMode::Off;
 
     // The node reports the HTTP server's metrics to other nodes, but the server needs the node
@@ -132,20 +135,20 @@ pub async fn run(
         }));
     }
 
-    warn_of_weaknesses(&options);
-    parts::warn_of_original();
-    let node = on(&threads, Node::start(options)).await?;
-    node.accompany(show_that_clients_are_heard(node.clone()));
+    warn_if_insecure(&options);
+    parts::warn_if_unpatched();
+    let node = run_on(&threads, Node::start(options)).await?;
+    node.spawn(tick_client_threads(node.clone()));
     let open_files_max = process::descriptors_max();
     tracing::info!(node = node.id(), http = %config.http.listen, peer = %peer_addr, open_files_max, "the node has started");
 
     write_credentials(&node, &config.node.data_dir);
-    node.accompany(report_if_open(node.clone()));
-    node.accompany(node.clone().look_for_problems());
-    let member_file = config.node.data_dir.join(MEMBER);
-    node.accompany(follow_addresses(node.clone(), tls.clone(), is_for_nodes, member_file));
+    node.spawn(warn_if_unauthenticated(node.clone()));
+    node.spawn(node.clone().run_periodic_checkups());
+    let member_file = config.node.data_dir.join(MEMBER_FILE);
+    node.spawn(watch_addresses(node.clone(), tls.clone(), is_for_nodes, member_file));
     if let Some(tls) = &tls {
-        tls.report_refusals(node.access().handshake_refusals());
+        tls.report_refusals(node.access().handshake_rejection_recorder());
     }
 
     // Start serving clients.
@@ -153,31 +156,32 @@ pub async fn run(
     let mut extras = HttpExtras {
         origins: config.http.origins.clone(),
         addresses: config.addresses(),
-        manual: Some(manual.beside_console("../ui/")),
+        manual: Some(manual.with_console_link("../ui/")),
         ..HttpExtras::default()
     };
     if let Some(tls) = tls.clone() {
         extras.gauges.push(Box::new(move || tls.gauges()));
     }
-    let mut servers = listeners::open(bound, &node, &config.common(), &closing, &mut extras);
+    let mut servers =
+        listeners::start_serving(bound, &node, &config.common(), &closing, &mut extras);
 
     let port = Port::new(tls.clone(), "http", config.http.tls);
     let listener = Listener { socket: http_listener, port, hosts };
     let server = http::HttpServer::new(node.clone(), Arc::new(extras), closing.clone());
     let _ = http_server.set(server.clone());
-    node.accompany(server.clone().report_incidents(messenger));
+    node.spawn(server.clone().report_incidents(messenger));
     let mut serving = tokio::spawn(server.serve(listener));
 
     // Report readiness even if the node has no cluster yet, because it must be running in order to
     // be initialized.
     supervisor::notify("READY=1");
     let outcome = tokio::select! {
-        reason = signals::told_to_stop(stop_on_stdin_eof, tls) => {
+        reason = signals::wait_for_shutdown(stop_on_stdin_eof, tls) => {
             tracing::info!(reason, "stopping");
             Ok(())
         }
-        why = failed(&node, &serving, &servers) => {
-            Err(StartError { why: format!("the node cannot go on: {why}"), is_final: node.cluster().is_out() })
+        why = wait_for_failure(&node, &serving, &servers) => {
+            Err(StartError { why: format!("the node cannot go on: {why}"), is_final: node.cluster().is_excluded() })
         }
     };
 
@@ -188,26 +192,26 @@ pub async fn run(
         node.cluster().hand_over().await;
 
         closing.cancel();
-        if tokio::time::timeout(STOP_PATIENCE, wait(&mut serving)).await.is_err() {
+        if tokio::time::timeout(HTTP_SHUTDOWN_TIMEOUT, join(&mut serving)).await.is_err() {
             tracing::warn!("stopped before all HTTP requests had finished");
         }
         for (_, serving) in &mut servers {
-            wait(serving).await;
+            join(serving).await;
         }
 
-        node.sessions().report_last().await;
+        node.sessions().flush_heartbeats().await;
         node.stop().await;
     };
     match &outcome {
         Ok(()) => shutdown.await,
         // The shutdown might wait for the very component that has failed.
-        Err(_) => drop(tokio::time::timeout(FAILED_PATIENCE, shutdown).await),
+        Err(_) => drop(tokio::time::timeout(FATAL_SHUTDOWN_TIMEOUT, shutdown).await),
     }
     outcome
 }
 
 /// Runs `task` on `threads` and returns its output.
-async fn on<T: Send + 'static>(
+async fn run_on<T: Send + 'static>(
     threads: &Threads,
     task: impl Future<Output = T> + Send + 'static,
 ) -> T {
@@ -216,19 +220,19 @@ async fn on<T: Send + 'static>(
 }
 
 /// Periodically tells the node that the threads that serve clients are responsive.
-async fn show_that_clients_are_heard(node: Node) {
+async fn tick_client_threads(node: Node) {
     loop {
-        node.monitoring().note_time_for_clients();
-        tokio::time::sleep(HEARING_INTERVAL).await;
+        node.monitoring().record_client_tick();
+        tokio::time::sleep(CLIENT_TICK_INTERVAL).await;
     }
 }
 
 /// The name of a protocol, and the task that serves it.
-type Serving = (&'static str, JoinHandle<()>);
+type ServerTask = (&'static str, JoinHandle<()>);
 
 /// Returns the URL at which local clients can reach the node with this `config`, and the TLS files
 /// that they need.
-pub fn endpoint_of(config: Config) -> Option<(String, TlsFiles)> {
+pub fn local_endpoint(config: Config) -> Option<(String, TlsFiles)> {
     let Config { http, tls, .. } = config;
     let port = http.listen.port();
     if http.tls != TlsMode::Required {
@@ -251,7 +255,7 @@ pub fn endpoint_of(config: Config) -> Option<(String, TlsFiles)> {
 
 /// Waits for `task` unless it has already finished. A join error means a panic, which exits the
 /// process.
-async fn wait<T>(task: &mut JoinHandle<T>) {
+async fn join<T>(task: &mut JoinHandle<T>) {
     if !task.is_finished() {
         drop(task.await);
     }
@@ -259,7 +263,7 @@ async fn wait<T>(task: &mut JoinHandle<T>) {
 
 /// Warns about insecure settings, which must not stop an existing cluster from running. Also
 /// tightens the permissions of files that older versions left readable by others.
-fn warn_of_weaknesses(options: &NodeOptions) {
+fn warn_if_insecure(options: &NodeOptions) {
     if let Some(weakness) = options.secret.weakness() {
         tracing::warn!(
             "cluster.{weakness}, so anybody who can reach the peer port can join: replace it by the output of \
@@ -267,7 +271,7 @@ fn warn_of_weaknesses(options: &NodeOptions) {
         );
     }
 
-    if options.super_digest.as_ref().is_some_and(SuperDigest::is_of_an_example) {
+    if options.super_digest.as_ref().is_some_and(SuperDigest::has_example_password) {
         tracing::warn!(
             "access.super_digest has a password of an example, so anybody can become the superuser: choose another one on all nodes"
         );
@@ -282,7 +286,7 @@ fn warn_of_weaknesses(options: &NodeOptions) {
 
 /// Watches this node's advertised addresses. On every change, passes them to TLS and writes them to
 /// `file` for [`check`].
-async fn follow_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool, file: PathBuf) {
+async fn watch_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool, file: PathBuf) {
     let mut last_seen = None;
     loop {
         let mut members =
@@ -290,7 +294,7 @@ async fn follow_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool,
         let own = members.find(|member| member.node == node.id());
         if let Some(member) = own.filter(|member| last_seen.as_ref() != Some(member)) {
             if let Some(tls) = &tls {
-                tls.set_hosts(hosts_of(&member, is_for_nodes));
+                tls.set_hosts(advertised_hosts(&member, is_for_nodes));
             }
             let text = serde_json::to_string(&member).expect("its fields are plain");
             if let Err(err) = file_access::write(&file, &text) {
@@ -305,7 +309,7 @@ async fn follow_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool,
 
 /// Returns the host names by which clients reach `member`. With `is_for_nodes`, also includes the
 /// one that other nodes use.
-fn hosts_of(member: &Member, is_for_nodes: bool) -> Vec<String> {
+fn advertised_hosts(member: &Member, is_for_nodes: bool) -> Vec<String> {
     let peer = is_for_nodes.then_some(&member.peer_addr);
     let addresses = [Some(&member.http_addr), member.zk_addr.as_ref(), peer].into_iter().flatten();
     let mut hosts: Vec<String> =
@@ -317,7 +321,7 @@ fn hosts_of(member: &Member, is_for_nodes: bool) -> Vec<String> {
 
 /// Waits until the node has the current state, then warns if the cluster does not require
 /// authentication.
-async fn report_if_open(node: Node) {
+async fn warn_if_unauthenticated(node: Node) {
     while node.readiness().is_err() || node.access().founder().is_some() {
         tokio::time::sleep(HEALTH_INTERVAL).await;
     }
@@ -345,14 +349,14 @@ fn restrict_data(dir: &Path, audit: Option<&AuditFile>) -> io::Result<()> {
     let files = [dir.join("raft"), dir.join("snap")].into_iter().chain(audits.iter().cloned());
     let outcome = files.map(|path| file_access::restrict(&path)).fold(Ok(()), io::Result::and);
     outcome.and(file_access::restrict_own(dir, |name| {
-        ["raft", "snap", "acknowledged", MEMBER].contains(&name)
+        ["raft", "snap", "acknowledged", MEMBER_FILE].contains(&name)
             || CREDENTIALS.iter().any(|(_, credential)| *credential == name)
             || audits.contains(&dir.join(name))
     }))
 }
 
 /// Waits until the node hits a fatal error, and returns the reason.
-async fn failed<T>(node: &Node, http: &JoinHandle<T>, servers: &[Serving]) -> String {
+async fn wait_for_failure<T>(node: &Node, http: &JoinHandle<T>, servers: &[ServerTask]) -> String {
     loop {
         tokio::time::sleep(HEALTH_INTERVAL).await;
 
@@ -372,3 +376,8 @@ async fn failed<T>(node: &Node, http: &JoinHandle<T>, servers: &[Serving]) -> St
         }
     }
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::local_endpoint as endpoint_of;

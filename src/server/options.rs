@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::RngCore;
 
-use roost_cluster::node::{AuditFile, NodeOptions, Surroundings};
+use roost_cluster::node::{AuditFile, NodeOptions, ProcessInfo};
 use roost_cluster::peer::{Acceptor, Net, Secret};
 use roost_cluster::raft;
 use roost_net::clock::Clock;
@@ -18,19 +18,19 @@ use super::settings;
 
 /// Returns the node's TLS settings, or `None` if no certificate is configured.
 pub(super) fn tls_files(config: &Config) -> Option<Files> {
-    let shared = secret(&config.cluster).code("TLS tickets");
+    let shared = secret(&config.cluster).derive_token("TLS tickets");
     let config = &config.tls;
     let TlsConfig { certificate, key, client_certificate_required, .. } = config.clone();
     (!certificate.as_os_str().is_empty()).then(|| Files {
         certificate,
         key,
-        ca: authorities(config),
+        ca: ca_file(config),
         client_certificate_required,
         shared,
     })
 }
 
-fn authorities(config: &TlsConfig) -> Option<PathBuf> {
+fn ca_file(config: &TlsConfig) -> Option<PathBuf> {
     Some(config.ca.clone()).filter(|ca| !ca.as_os_str().is_empty())
 }
 
@@ -44,10 +44,10 @@ fn secret(config: &ClusterConfig) -> Secret {
 
 fn prober(config: &Config) -> Option<NetProber> {
     let ProbeConfig { clients, networks } = config.probe.clone();
-    NetProber::new(networks, clients, authorities(&config.tls))
+    NetProber::new(networks, clients, ca_file(&config.tls))
 }
 
-pub(super) fn options(
+pub(super) fn node_options(
     config: &Config,
     net: Arc<dyn Net>,
     acceptor: Box<dyn Acceptor>,
@@ -90,10 +90,7 @@ pub(super) fn options(
             bytes_max: config.audit.bytes_max,
             kept: config.audit.files_kept,
         }),
-        surroundings: Surroundings {
-            settings: settings::shared(config),
-            ..Surroundings::default()
-        },
+        surroundings: ProcessInfo { settings: settings::shared(config), ..ProcessInfo::default() },
         window_ms: None,
         tree: Default::default(),
         ignores_health: false,

@@ -14,7 +14,7 @@ impl<T> Original for base2histogram::Histogram<T> {}
 const HISTOGRAMS_ARE_SMALL: bool = base2histogram::Histogram::<()>::IS_SMALL;
 
 /// Warns about the extra memory if the original crate is in use.
-pub(super) fn warn_of_original() {
+pub(super) fn warn_if_unpatched() {
     if !HISTOGRAMS_ARE_SMALL {
         tracing::warn!(
             "this program was built without roost's replacement of the crate base2histogram, so the node needs 26 MB more memory: \

@@ -6,7 +6,7 @@ use roost_core::identity::SuperDigest;
 use roost_core::types::map_of;
 use roost_core::values;
 use roost_protocols::config::Config;
-use roost_protocols::interface::About;
+use roost_protocols::interface::ProtocolInfo;
 
 /// Returns the shared settings by configuration key. Secrets are redacted or replaced by a
 /// fingerprint.
@@ -25,7 +25,7 @@ pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
         ("znodes.check_interval_ms", znodes.check_interval_ms.to_string()),
         ("znodes.container_empty_ms", znodes.container_empty_ms.to_string()),
         ("probe.clients", config.probe.clients.to_string()),
-        ("probe.networks", values::listed(&config.probe.networks)),
+        ("probe.networks", values::format_networks(&config.probe.networks)),
         // The URL may contain a secret.
         (
             "incidents.webhook",
@@ -44,7 +44,7 @@ pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
 
     let settings = settings.into_iter().map(|(key, value)| (key.to_owned(), value));
     let protocol_settings = config.interfaces().into_iter().flat_map(|interface| {
-        let About { name, has_tls, .. } = *interface.about;
+        let ProtocolInfo { name, has_tls, .. } = *interface.about;
         let listen = interface.listen.map_or("unset", |_| "set").to_owned();
         let tls = has_tls.then(|| ("tls", mode(interface.tls)));
         let own = [("listen", listen)].into_iter().chain(tls).chain(interface.section.settings());

@@ -10,7 +10,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use roost_net::tls::Tls;
 
 /// Waits for a request to shut down, and returns its cause.
-pub(super) async fn told_to_stop(stop_on_stdin_eof: bool, tls: Option<Arc<Tls>>) -> &'static str {
+pub(super) async fn wait_for_shutdown(
+    stop_on_stdin_eof: bool,
+    tls: Option<Arc<Tls>>,
+) -> &'static str {
     let terminated = async {
         match signal(SignalKind::terminate()) {
             Ok(mut signals) => drop(signals.recv().await),
@@ -31,14 +34,14 @@ pub(super) async fn told_to_stop(stop_on_stdin_eof: bool, tls: Option<Arc<Tls>>)
         _ = tokio::signal::ctrl_c() => "interrupted",
         () = terminated => "terminated",
         () = stdin_closed => "standard input was closed",
-        () = hung_up(tls) => "the terminal was closed",
+        () = handle_sighup(tls) => "the terminal was closed",
     }
 }
 
 /// Handles SIGHUP. If the node has a terminal, the signal means that the terminal was closed, and
 /// this returns. Otherwise, it confirms that all clients trust the CA of the node's new
 /// certificate.
-async fn hung_up(tls: Option<Arc<Tls>>) {
+async fn handle_sighup(tls: Option<Arc<Tls>>) {
     let has_terminal = stdin().is_terminal();
     let Ok(mut signals) = signal(SignalKind::hangup()) else { return pending().await };
 

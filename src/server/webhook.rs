@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use roost_client::client::{Servers, TlsFiles};
-use roost_protocols::http::Messenger;
+use roost_protocols::http::WebhookSender;
 
 /// The timeout for one webhook request. Until it completes, only notifications that were started
 /// together with it are sent.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the function that posts notifications to `url`, or discards them if `url` is empty.
 /// Fails if `url` is invalid.
-pub(super) fn messenger(url: &str) -> Result<Messenger, String> {
+pub(super) fn messenger(url: &str) -> Result<WebhookSender, String> {
     let hook = match url {
         "" => None,
         url => Some(
@@ -24,7 +24,7 @@ pub(super) fn messenger(url: &str) -> Result<Messenger, String> {
         let hook = hook.clone();
         Box::pin(async move {
             let Some(hook) = hook else { return Ok(()) };
-            match tokio::time::timeout(PATIENCE, hook.post(message)).await {
+            match tokio::time::timeout(WEBHOOK_TIMEOUT, hook.post(message)).await {
                 Ok(result) => result.map_err(|err| err.to_string()),
                 Err(_) => Err("it does not answer".to_owned()),
             }

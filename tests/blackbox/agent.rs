@@ -8,9 +8,9 @@ use roost::client::Client;
 use roost::client::model::Registration;
 use tokio::net::TcpListener;
 
-use crate::harness::{Cluster, Process, eventually, log_in, roost};
+use crate::harness::{Cluster, Process, create_log, eventually, roost};
 
-async fn providers(client: &Client, service: &str) -> usize {
+async fn provider_count(client: &Client, service: &str) -> usize {
     client.service(service).await.map_or(0, |service| service.providers.len())
 }
 
@@ -43,25 +43,27 @@ async fn a_command_is_registered_only_while_its_check_passes() {
     ];
 
     let mut process =
-        Process::roost(&args, &cluster.endpoints(), &log_in(cluster.dir.path(), "run"));
-    process.says("the check fails").await;
-    assert_eq!(providers(&in_namespace, "web").await, 0, "nobody listens yet");
+        Process::roost(&args, &cluster.endpoints(), &create_log(cluster.dir.path(), "run"));
+    process.wait_for_output("the check fails").await;
+    assert_eq!(provider_count(&in_namespace, "web").await, 0, "nobody listens yet");
 
     for round in 1..=2 {
         let listener = TcpListener::bind(&addr).await.unwrap();
         eventually("the provider", async || {
-            (providers(&in_namespace, "web").await == 1).then_some(())
+            (provider_count(&in_namespace, "web").await == 1).then_some(())
         })
         .await;
-        assert_eq!(providers(&client, "web").await, 0, "it is of its namespace alone");
+        assert_eq!(provider_count(&client, "web").await, 0, "it is of its namespace alone");
         drop(listener);
-        eventually("its end", async || (providers(&in_namespace, "web").await == 0).then_some(()))
-            .await;
-        assert!(process.ended().is_none(), "the command itself goes on, round {round}");
+        eventually("its end", async || {
+            (provider_count(&in_namespace, "web").await == 0).then_some(())
+        })
+        .await;
+        assert!(process.try_wait().is_none(), "the command itself goes on, round {round}");
     }
 
     process.signal(Signal::SIGTERM);
-    assert_eq!(process.exit().await.code(), Some(128 + 15));
+    assert_eq!(process.wait_for_exit().await.code(), Some(128 + 15));
     assert!(client.sessions().await.unwrap().sessions.is_empty());
 
     let invalid = roost(
@@ -87,16 +89,17 @@ async fn a_command_is_deregistered_before_it_gets_sigterm() {
         may_exit.display()
     );
     let args = ["run", "--service", "web", "--addr", "a:1", "--", "sh", "-c", &server];
-    let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "run"));
-    eventually("the provider", async || (providers(&client, "web").await == 1).then_some(())).await;
+    let mut process = Process::roost(&args, &cluster.endpoints(), &create_log(dir, "run"));
+    eventually("the provider", async || (provider_count(&client, "web").await == 1).then_some(()))
+        .await;
 
     process.signal(Signal::SIGTERM);
     eventually("the signal", async || got_signal.exists().then_some(())).await;
-    assert_eq!(providers(&client, "web").await, 0);
-    assert!(process.ended().is_none());
+    assert_eq!(provider_count(&client, "web").await, 0);
+    assert!(process.try_wait().is_none());
 
     fs::write(may_exit, "").unwrap();
-    assert_eq!(process.exit().await.code(), Some(0));
+    assert_eq!(process.wait_for_exit().await.code(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,7 +142,7 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
         &path(&dir.join("cache")),
     ];
 
-    let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(&dir, "render"));
+    let mut process = Process::roost(&args, &cluster.endpoints(), &create_log(&dir, "render"));
     eventually("the file", async || {
         fs::read_to_string(&output).ok().filter(|text| text == "10.0.0.1:1\n")
     })
@@ -159,7 +162,7 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
     .await;
 
     process.signal(Signal::SIGINT);
-    assert!(process.exit().await.success());
+    assert!(process.wait_for_exit().await.success());
     let executed = fs::read_to_string(&count).unwrap().lines().count();
     assert!((2..=3).contains(&executed), "{executed} executions, the first one included");
 
@@ -180,7 +183,7 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
     ];
 
     let result = roost(&cluster.endpoints(), &once).await;
-    result.fails_in_one_line(3, &["no registry has listed all services"]);
+    result.assert_one_line_error(3, &["no registry has listed all services"]);
     once.extend(["--cache", args[13]]);
     assert_eq!(roost(&cluster.endpoints(), &once).await.code, 0);
     assert_eq!(fs::read_to_string(&output).unwrap(), "10.0.0.1:100\n");
@@ -205,12 +208,12 @@ async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
     let template = template.display().to_string();
     let file = output.display().to_string();
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms", "--exec", &reload];
-    let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
+    let mut process = Process::roost(&args, &cluster.endpoints(), &create_log(dir, "render"));
     eventually("the second execution", async || (executions() == 2).then_some(())).await;
     assert_eq!(fs::read_to_string(&output).unwrap(), "10.0.0.1:80\n");
 
     process.signal(Signal::SIGINT);
-    assert!(process.exit().await.success());
+    assert!(process.wait_for_exit().await.success());
     assert_eq!(executions(), 2);
 }
 
@@ -230,7 +233,7 @@ async fn a_template_with_all_services_picks_up_new_ones() {
     let template = template.display().to_string();
     let file = output.display().to_string();
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms"];
-    let _process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
+    let _process = Process::roost(&args, &cluster.endpoints(), &create_log(dir, "render"));
     let wait_for_output = async |expected: &str| {
         let text = || fs::read_to_string(&output).ok();
         eventually(expected, async || text().filter(|text| text == expected)).await;

@@ -18,23 +18,23 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::harness::{Cluster, Node, Ports, Process, eventually, log_in};
+use crate::harness::{Cluster, Node, Ports, Process, create_log, eventually};
 
 /// The environment variable that configures a provider process: its protocol, its port, its timeout
 /// in seconds, and the listeners' addresses.
-const TASK: &str = "ROOST_TEST_PROVIDER";
+const PROVIDER_ENV: &str = "ROOST_TEST_PROVIDER";
 /// The test that acts as a provider process if that variable is set. The test binary is reused
 /// because it already speaks all the protocols.
-const AS_PROVIDER: &str =
+const PROVIDER_TEST: &str =
     "alive::killed_programs_leave_all_lists_whatever_they_registered_with_and_return_at_once";
-const PATIENCE: Duration = Duration::from_secs(60);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// A session timeout that is longer than anything in these tests may take.
-const LONG_S: u64 = 300;
+const LONG_TIMEOUT_S: u64 = 300;
 /// The parent znode of the service's providers.
 const LIST: &str = "/services/web/providers";
 
 /// Runs as a provider process until it is killed.
-async fn provide(task: &str) {
+async fn run_provider(task: &str) {
     let [protocol, port, timeout_s, http, zk, eureka, consul] =
         &task.split(' ').collect::<Vec<_>>()[..]
     else {
@@ -56,7 +56,7 @@ async fn provide(task: &str) {
             let ttl = Duration::from_secs(timeout_s);
             let options = RegistrarOptions { ttl, ..RegistrarOptions::default() };
             let started = registrar.insert(Registrar::start(&[registry], vec![service], &options));
-            started.registered(PATIENCE).await.unwrap();
+            started.registered(REGISTER_TIMEOUT).await.unwrap();
         }
         "zookeeper" => {
             let hello = ConnectRequest::new(i32::try_from(timeout_s * 1_000).unwrap());
@@ -107,33 +107,42 @@ async fn provide(task: &str) {
     }
 }
 
-struct Program {
+struct ProviderProcess {
     process: Process,
     port: u16,
 }
 
 /// The listener addresses of the single node: HTTP, ZooKeeper, Eureka, Consul and DNS.
-struct Interfaces([String; 5]);
+struct Listeners([String; 5]);
 
-impl Interfaces {
+impl Listeners {
     /// Starts a provider process, and returns once it has registered and the registry has probed
     /// its port.
-    async fn start(&self, cluster: &Cluster, protocol: &str, port: u16, timeout_s: u64) -> Program {
+    async fn start(
+        &self,
+        cluster: &Cluster,
+        protocol: &str,
+        port: u16,
+        timeout_s: u64,
+    ) -> ProviderProcess {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", AS_PROVIDER, "--nocapture"]);
-        let Interfaces([http, zk, eureka, consul, _]) = self;
-        command.env(TASK, format!("{protocol} {port} {timeout_s} {http} {zk} {eureka} {consul}"));
+        command.args(["--exact", PROVIDER_TEST, "--nocapture"]);
+        let Listeners([http, zk, eureka, consul, _]) = self;
+        command.env(
+            PROVIDER_ENV,
+            format!("{protocol} {port} {timeout_s} {http} {zk} {eureka} {consul}"),
+        );
 
-        let log = log_in(cluster.dir.path(), &format!("{protocol}-{port}"));
+        let log = create_log(cluster.dir.path(), &format!("{protocol}-{port}"));
         let mut process = Process::spawn(command, &log);
-        process.says("registered").await;
-        process.says("asked").await;
-        Program { process, port }
+        process.wait_for_output("registered").await;
+        process.wait_for_output("asked").await;
+        ProviderProcess { process, port }
     }
 
     /// Returns how many instances each API lists: HTTP, ZooKeeper, Eureka, Consul and DNS.
-    async fn seen(&self) -> Option<[usize; 5]> {
-        let Interfaces([http, zk, eureka, consul, dns]) = self;
+    async fn instance_counts(&self) -> Option<[usize; 5]> {
+        let Listeners([http, zk, eureka, consul, dns]) = self;
         let get = async |url: String| {
             let request = reqwest::Client::new().get(url).header("accept", "application/json");
             let response = request.send().await.ok()?;
@@ -149,18 +158,18 @@ impl Interfaces {
 
         Some([
             count(&native["providers"]),
-            children(zk).await?,
+            zk_count(zk).await?,
             count(app),
             count(&passing),
-            answers(dns).await?,
+            dns_count(dns).await?,
         ])
     }
 
     /// Waits until every API lists exactly `instances` instances.
-    async fn shows(&self, instances: usize) {
+    async fn wait_for_instances(&self, instances: usize) {
         let mut last = None;
         eventually(&format!("{instances} instances in all lists"), async || {
-            let seen = self.seen().await;
+            let seen = self.instance_counts().await;
             if last != Some(seen) {
                 println!("{seen:?}");
                 last = Some(seen);
@@ -172,7 +181,7 @@ impl Interfaces {
 }
 
 /// Returns the number of providers that a ZooKeeper consumer sees.
-async fn children(zk: &str) -> Option<usize> {
+async fn zk_count(zk: &str) -> Option<usize> {
     let mut connection = Connection::connect(zk, &ConnectRequest::new(5_000)).await.ok()?;
     let list = ReadOp::GetChildren(PathWatch { path: LIST.to_owned(), watch: false });
     match connection.ask(&Request::Read(list)).await.ok()?.1.ok()? {
@@ -182,7 +191,7 @@ async fn children(zk: &str) -> Option<usize> {
 }
 
 /// Returns the number of records in the DNS response for the service.
-async fn answers(dns: &str) -> Option<usize> {
+async fn dns_count(dns: &str) -> Option<usize> {
     let socket = UdpSocket::bind("127.0.0.1:0").await.ok()?;
 
     // A header with an id and one question, the name as length-prefixed labels, and then type SRV
@@ -202,7 +211,7 @@ async fn answers(dns: &str) -> Option<usize> {
 }
 
 /// Starts a node that has all listeners and may probe providers on this machine.
-async fn registry() -> (Cluster, Interfaces) {
+async fn start_registry() -> (Cluster, Listeners) {
     const SECTIONS: [&str; 4] = ["zk", "eureka", "consul", "dns"];
     let with_all = |node: &mut Node, ports: &Ports| {
         let listen =
@@ -211,10 +220,10 @@ async fn registry() -> (Cluster, Interfaces) {
             + "[probe]\nnetworks = [\"127.0.0.0/8\"]\n";
     };
 
-    let cluster = Cluster::planned(1..=1, with_all).await;
+    let cluster = Cluster::start_with(1..=1, with_all).await;
     let others = [2, 3, 4, 5].map(|port| format!("127.0.0.1:{}", cluster.ports.get(port)));
     let [zk, eureka, consul, dns] = others;
-    let servers = Interfaces([cluster.nodes[0].endpoint(), zk, eureka, consul, dns]);
+    let servers = Listeners([cluster.nodes[0].endpoint(), zk, eureka, consul, dns]);
     (cluster, servers)
 }
 
@@ -230,24 +239,25 @@ async fn call(port: u16) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_programs_leave_all_lists_whatever_they_registered_with_and_return_at_once() {
-    if let Ok(task) = std::env::var(TASK) {
-        return provide(&task).await;
+    if let Ok(task) = std::env::var(PROVIDER_ENV) {
+        return run_provider(&task).await;
     }
 
-    let (cluster, servers) = registry().await;
+    let (cluster, servers) = start_registry().await;
     for protocol in ["sdk", "zookeeper", "eureka", "consul"] {
         println!("{protocol}");
         let mut providers = Vec::new();
         for port in [8, 9, 10] {
-            providers
-                .push(servers.start(&cluster, protocol, cluster.ports.get(port), LONG_S).await);
+            providers.push(
+                servers.start(&cluster, protocol, cluster.ports.get(port), LONG_TIMEOUT_S).await,
+            );
         }
-        servers.shows(3).await;
+        servers.wait_for_instances(3).await;
 
         // Kill the providers one by one, until none is left.
         for remaining in (0..3).rev() {
             providers[remaining].process.kill9();
-            servers.shows(remaining).await;
+            servers.wait_for_instances(remaining).await;
             for running in &providers[..remaining] {
                 assert!(call(running.port).await, "a living one stays");
             }
@@ -255,21 +265,21 @@ async fn killed_programs_leave_all_lists_whatever_they_registered_with_and_retur
 
         // Restart them one by one, at the same addresses.
         for (index, running) in providers.iter_mut().enumerate() {
-            *running = servers.start(&cluster, protocol, running.port, LONG_S).await;
-            servers.shows(index + 1).await;
+            *running = servers.start(&cluster, protocol, running.port, LONG_TIMEOUT_S).await;
+            servers.wait_for_instances(index + 1).await;
         }
 
         let client = cluster.client_from(0);
         for provider in client.service("web").await.unwrap().providers {
             client.deregister("web", &provider.id, true).await.unwrap();
         }
-        servers.shows(0).await;
+        servers.wait_for_instances(0).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_provider_expires_at_its_timeout_and_returns_when_it_resumes() {
-    let (cluster, servers) = registry().await;
+    let (cluster, servers) = start_registry().await;
     let names = ["web".to_owned()];
     let registry = Registry::new("registry", &cluster.endpoints_from(0)).unwrap();
     let options = SubscriptionOptions::default();
@@ -277,7 +287,7 @@ async fn a_paused_provider_expires_at_its_timeout_and_returns_when_it_resumes() 
     let instance_count =
         |stream: &Subscription| stream.providers("web").map_or(0, |found| found.instances.len());
 
-    let steady = servers.start(&cluster, "sdk", cluster.ports.get(8), LONG_S).await;
+    let steady = servers.start(&cluster, "sdk", cluster.ports.get(8), LONG_TIMEOUT_S).await;
     let paused = servers.start(&cluster, "sdk", cluster.ports.get(9), 3).await;
     eventually("both in the stream", async || (instance_count(&stream) == 2).then_some(())).await;
 

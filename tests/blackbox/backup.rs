@@ -18,7 +18,7 @@ use crate::harness::{Cluster, ROOST, eventually, roost};
 /// Configures the superuser with the credentials `super:test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 
-fn restored(file: &Path) -> (Head, Tree) {
+fn read_backup(file: &Path) -> (Head, Tree) {
     let mut restorer = Restorer::default();
     restorer.push(&fs::read(file).unwrap()).unwrap();
     restorer.finish().unwrap()
@@ -44,12 +44,12 @@ fn broken_node(prefix: Vec<u8>) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_complete_and_private_or_not_written_at_all() {
-    let mut cluster = Cluster::planned(1..=1, |node, _| node.more = SUPER.to_owned()).await;
+    let mut cluster = Cluster::start_with(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);
     let data = (0..100_000).map(|_| rand::random()).collect();
     client.create(&Create { path: "/a".into(), data, ..Create::default() }).await.unwrap();
     client.open_session(600_000).await.unwrap();
-    let state = cluster.agree().await;
+    let state = cluster.wait_for_agreement().await;
 
     let endpoint = cluster.endpoints();
     let dir = cluster.dir.path().join("backups");
@@ -60,7 +60,7 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
 
     let result = save("one").await;
     assert!(result.code == 0 && result.out.contains("1 sessions at zxid"), "{result:?}");
-    let (head, tree) = restored(&dir.join("one"));
+    let (head, tree) = read_backup(&dir.join("one"));
     assert_eq!((head.zxid, tree.digest().to_string()), (state.zxid, state.digest.clone()));
     assert_eq!(fs::metadata(path_of("one")).unwrap().permissions().mode() & 0o777, 0o600);
 
@@ -70,20 +70,20 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
 
     // A backup may replace an older backup, but never any other file.
     client.set("/a", b"x".to_vec(), None).await.unwrap();
-    let state = cluster.agree().await;
+    let state = cluster.wait_for_agreement().await;
     assert_eq!(save("one").await.code, 0);
-    assert_eq!(restored(&dir.join("one")).0.zxid, state.zxid);
+    assert_eq!(read_backup(&dir.join("one")).0.zxid, state.zxid);
     fs::write(path_of("letter"), "Dear Ann").unwrap();
-    save("letter").await.fails_in_one_line(1, &["letter exists and is not a backup"]);
-    save("none/one").await.fails_in_one_line(1, &["none", "No such file or directory"]);
+    save("letter").await.assert_one_line_error(1, &["letter exists and is not a backup"]);
+    save("none/one").await.assert_one_line_error(1, &["none", "No such file or directory"]);
 
     // A failed backup leaves the old file unchanged.
     let rejected = roost(&endpoint, &["backup", &path_of("two")]).await;
-    rejected.fails_in_one_line(1, &["no_auth", "--auth"]);
+    rejected.assert_one_line_error(1, &["no_auth", "--auth"]);
     let whole = fs::read(path_of("one")).unwrap();
     let broken = broken_node(whole[..whole.len() / 2].to_vec());
     let broken = roost(&broken, &["--auth=super:test", "backup", &path_of("one")]).await;
-    broken.fails_in_one_line(1, &["broke the backup off", "nothing was written"]);
+    broken.assert_one_line_error(1, &["broke the backup off", "nothing was written"]);
 
     // The same holds if the file cannot be written completely.
     client.set("/a", (0..100_000).map(|_| rand::random()).collect(), None).await.unwrap();
@@ -109,18 +109,18 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
         ("none", ["cannot read", "No such file"]),
     ] {
         let result = roost("", &["backup", "verify", &path_of(name)]).await;
-        result.fails_in_one_line(1, &texts);
+        result.assert_one_line_error(1, &texts);
     }
 
     // An offline backup of a stopped node has the same state.
-    let state = cluster.agree().await;
+    let state = cluster.wait_for_agreement().await;
     let data_dir = cluster.nodes[0].data_dir().display().to_string();
     let offline = ["backup", "--offline", &data_dir, &path_of("stopped")];
-    roost("", &offline).await.fails_in_one_line(1, &["in use by another process"]);
+    roost("", &offline).await.assert_one_line_error(1, &["in use by another process"]);
     cluster.nodes[0].stop().await;
     let result = roost("", &offline).await;
     assert!(result.code == 0 && result.out.contains("last log entry: term"), "{result:?}");
-    let (head, tree) = restored(&dir.join("stopped"));
+    let (head, tree) = read_backup(&dir.join("stopped"));
     assert_eq!((head.zxid, tree.digest().to_string()), (state.zxid, state.digest));
 
     // A backup can be written to stdout. Here that write fails.
@@ -157,7 +157,7 @@ async fn an_offline_backup_after_quorum_loss_includes_uncommitted_entries() {
     let name = file.display().to_string();
     let result = roost("", &["backup", "--offline", &data_dir, &name]).await;
     assert!(result.code == 0 && result.out.contains("may not be committed"), "{result:?}");
-    let (head, tree) = restored(&file);
+    let (head, tree) = read_backup(&file);
     assert!(tree.get("/last").is_some() && head.log.unwrap().uncommitted > 0, "{head:?}");
     assert_eq!(head.voters.len(), 3);
 
@@ -166,7 +166,7 @@ async fn an_offline_backup_after_quorum_loss_includes_uncommitted_entries() {
     }
     for node in &mut cluster.nodes {
         node.spawn();
-        node.up().await;
+        node.wait_until_up().await;
     }
     let result = roost(&cluster.endpoints(), &["restore", &name]).await;
     assert_eq!(result.code, 0, "{result:?}");
@@ -187,7 +187,7 @@ async fn age(args: &[&str], input: &Path) -> Option<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_backup_is_restored_only_with_its_key() {
-    let mut cluster = Cluster::planned(1..=1, |node, _| node.more = SUPER.to_owned()).await;
+    let mut cluster = Cluster::start_with(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);
     // Enough data for more than one encrypted chunk.
     let data = (0..100_000).map(|_| rand::random()).collect();
@@ -205,7 +205,7 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
         recipients.push(created.out.trim().to_owned());
     }
     let duplicate = roost("", &["backup", "key", &path_of("key")]).await;
-    duplicate.fails_in_one_line(1, &["cannot create", "exists"]);
+    duplicate.assert_one_line_error(1, &["cannot create", "exists"]);
     fs::write(path_of("recipients"), format!("# for all\n{}\n", recipients[0])).unwrap();
 
     let save = async |to: &str| {
@@ -217,7 +217,7 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
     // The second backup replaces the first.
     save(&path_of("recipients")).await;
 
-    let state = cluster.agree().await;
+    let state = cluster.wait_for_agreement().await;
     let verify = async |key: &str| {
         roost("", &["--json", "backup", "verify", &path_of("one"), "--identity", &path_of(key)])
             .await
@@ -225,24 +225,24 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
     let verified = verify("key").await;
     let value: Value = serde_json::from_str(&verified.out).unwrap();
     assert_eq!((verified.code, &value["zxid"]), (0, &(state.zxid - 1).into()), "{verified:?}");
-    verify("other").await.fails_in_one_line(1, &["encrypted for other keys"]);
-    verify("recipients").await.fails_in_one_line(1, &["line 2", "which only encrypts"]);
+    verify("other").await.assert_one_line_error(1, &["encrypted for other keys"]);
+    verify("recipients").await.assert_one_line_error(1, &["line 2", "which only encrypts"]);
     let keyless = roost("", &["backup", "verify", &path_of("one")]).await;
-    keyless.fails_in_one_line(1, &["is encrypted", "--identity"]);
+    keyless.assert_one_line_error(1, &["is encrypted", "--identity"]);
 
     // `age` itself can decrypt the file, and roost can restore a file that `age` has encrypted.
     let mut file = path_of("one");
     match age(&["-d", "-i", &path_of("key")], Path::new(&file)).await {
         Some(plain) => {
             fs::write(path_of("plain"), plain).unwrap();
-            restored(Path::new(&path_of("plain")));
+            read_backup(Path::new(&path_of("plain")));
             let encrypted =
                 age(&["-r", &recipients[0]], Path::new(&path_of("plain"))).await.unwrap();
             file = path_of("of-age");
             fs::write(&file, encrypted).unwrap();
             let args = ["--auth=super:test", "backup", &file, "--encrypt-to", &recipients[0]];
             let rejected = roost(&endpoint, &args).await;
-            rejected.fails_in_one_line(1, &["of-age exists", "another program"]);
+            rejected.assert_one_line_error(1, &["of-age exists", "another program"]);
         }
         None => eprintln!("skipped: age is not installed, so only roost reads the file"),
     }
@@ -257,9 +257,9 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
 
     fs::remove_dir_all(data_dir).unwrap();
     cluster.nodes[0].spawn();
-    cluster.nodes[0].up().await;
+    cluster.nodes[0].wait_until_up().await;
     let rejected = roost(&endpoint, &["restore", &file]).await;
-    rejected.fails_in_one_line(1, &["is encrypted", "nothing was restored"]);
+    rejected.assert_one_line_error(1, &["is encrypted", "nothing was restored"]);
     let result = roost(&endpoint, &["restore", &file, "--identity", &path_of("key")]).await;
     assert_eq!(result.code, 0, "{result:?}");
     assert!(client.get("/a", Default::default()).await.is_ok());

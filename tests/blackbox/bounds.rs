@@ -20,33 +20,33 @@ const MEMORY_MAX: u64 = 600 << 20;
 const INSTANCES: usize = 4_000;
 const INSTANCE_BYTES: usize = 1_500;
 /// The number of clients that never read. Together, their responses would exceed the memory limit.
-const SILENT: usize = 120;
+const STALLED_CLIENTS: usize = 120;
 /// The number of such clients when they all get the same response.
-const SILENT_WITH_ONE: usize = 12;
+const STALLED_CLIENTS_SHARED: usize = 12;
 /// The listeners other than HTTP, with their port indices, which come after the node's own.
-const INTERFACES: [(&str, u16); 5] =
+const LISTENERS: [(&str, u16); 5] =
     [("eureka", 2), ("consul", 3), ("nacos", 4), ("zk", 5), ("etcd", 6)];
 /// The source address of well-behaved clients.
-const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+const BYSTANDER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
 fn client() -> Client {
-    client_at(ELSEWHERE)
+    client_at(BYSTANDER_IP)
 }
 
 fn client_at(address: IpAddr) -> Client {
     Client::builder().no_proxy().local_address(address).build().unwrap()
 }
 
-struct Bed {
+struct Fixture {
     cluster: Cluster,
     /// A well-behaved client, which looks up the small service.
-    beside: Client,
+    bystander: Client,
 }
 
-impl Bed {
-    async fn new(open_files: Option<u64>) -> Bed {
-        let cluster = Cluster::planned(1..=1, |node, ports| {
-            let listen = INTERFACES.iter().map(|(name, port)| {
+impl Fixture {
+    async fn new(open_files: Option<u64>) -> Fixture {
+        let cluster = Cluster::start_with(1..=1, |node, ports| {
+            let listen = LISTENERS.iter().map(|(name, port)| {
                 format!("[{name}]\nlisten = \"127.0.0.1:{}\"\n", ports.get(*port))
             });
             node.more = listen.collect();
@@ -54,7 +54,7 @@ impl Bed {
             node.memory = Some(MEMORY_MAX);
         })
         .await;
-        Bed { cluster, beside: client() }
+        Fixture { cluster, bystander: client() }
     }
 
     fn node(&self) -> &Node {
@@ -62,7 +62,7 @@ impl Bed {
     }
 
     fn port(&self, listener: &str) -> SocketAddr {
-        let index = INTERFACES.iter().find(|(name, _)| *name == listener).unwrap().1;
+        let index = LISTENERS.iter().find(|(name, _)| *name == listener).unwrap().1;
         SocketAddr::from(([127, 0, 0, 1], self.cluster.ports.get(index)))
     }
 
@@ -98,7 +98,7 @@ impl Bed {
     /// Looks up the small service, and checks that the node's peak memory is within the limit.
     async fn look_up(&self) {
         let url = self.node().url("/v1/services/small?consistency=stale");
-        let found: Value = self.beside.get(url).send().await.unwrap().json().await.unwrap();
+        let found: Value = self.bystander.get(url).send().await.unwrap().json().await.unwrap();
         assert_eq!(found["providers"].as_array().map(Vec::len), Some(1), "{found}");
 
         let pid = self.node().process.as_ref().unwrap().pid();
@@ -109,7 +109,7 @@ impl Bed {
     }
 
     async fn metric(&self, name: &str) -> f64 {
-        let page = self.beside.get(self.node().url("/metrics")).send().await.unwrap();
+        let page = self.bystander.get(self.node().url("/metrics")).send().await.unwrap();
         let page = page.text().await.unwrap();
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("{name} in {page}")).parse().unwrap()
@@ -118,7 +118,7 @@ impl Bed {
 
 /// Sends `request`, reads only the first `prefix_len` bytes of the response, and returns the
 /// connection and those bytes.
-async fn ask_silently(
+async fn request_and_stall(
     server: SocketAddr,
     request: &[u8],
     prefix_len: usize,
@@ -134,15 +134,19 @@ async fn ask_silently(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_use_limited_memory_and_identical_ones_share_it() {
-    let fixture = Bed::new(None).await;
+    let fixture = Fixture::new(None).await;
     fixture.fill().await;
 
     let http = SocketAddr::from(([127, 0, 0, 1], fixture.node().http));
     let nacos = "/nacos/v1/ns/instance/list?serviceName=big&clusters=DEFAULT,";
     for (server, path, count) in [
-        (http, "/v1/services/big?consistency=stale", SILENT_WITH_ONE),
-        (fixture.port("consul"), "/v1/health/service/big?filter=Service.Port!=1", SILENT_WITH_ONE),
-        (fixture.port("nacos"), nacos, SILENT),
+        (http, "/v1/services/big?consistency=stale", STALLED_CLIENTS_SHARED),
+        (
+            fixture.port("consul"),
+            "/v1/health/service/big?filter=Service.Port!=1",
+            STALLED_CLIENTS_SHARED,
+        ),
+        (fixture.port("nacos"), nacos, STALLED_CLIENTS),
     ] {
         let mut stalled = Vec::new();
         let mut rejected = 0;
@@ -150,7 +154,7 @@ async fn unread_responses_use_limited_memory_and_identical_ones_share_it() {
             // Nacos echoes the cluster names, so each of these requests gets a different response.
             let path = if path == nacos { format!("{path}{number}") } else { path.to_owned() };
             let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
-            let (stream, status) = ask_silently(server, request.as_bytes(), 12).await;
+            let (stream, status) = request_and_stall(server, request.as_bytes(), 12).await;
             match &status[..] {
                 b"HTTP/1.1 200" => stalled.push(stream),
                 b"HTTP/1.1 429" | b"HTTP/1.1 503" => rejected += 1,
@@ -186,12 +190,12 @@ async fn concurrent_large_responses_use_limited_memory() {
     const VALUE: usize = 1_000_000;
     const VALUES: usize = 20;
 
-    let fixture = Bed::new(None).await;
+    let fixture = Fixture::new(None).await;
     fixture.fill().await;
 
     let etcd = format!("http://{}/v3/kv", fixture.port("etcd"));
     let call = async |method: &str, body: Value| {
-        let request = fixture.beside.post(format!("{etcd}/{method}")).body(body.to_string());
+        let request = fixture.bystander.post(format!("{etcd}/{method}")).body(body.to_string());
         request.send().await.unwrap().status()
     };
     for number in 0..VALUES {
@@ -230,7 +234,7 @@ async fn concurrent_large_responses_use_limited_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zookeeper_clients_that_read_nothing_use_limited_memory() {
     const BYTES: usize = 1_000_000;
-    let fixture = Bed::new(None).await;
+    let fixture = Fixture::new(None).await;
     fixture.fill().await;
     let client = fixture.node().client();
     client.set("/services/big", vec![b'x'; BYTES], None).await.unwrap();
@@ -247,15 +251,15 @@ async fn zookeeper_clients_that_read_nothing_use_limited_memory() {
     }
 
     let mut stalled = Vec::new();
-    for number in 0..2 * SILENT {
-        stalled.push(ask_silently(fixture.port("zk"), &hello, 4).await);
+    for number in 0..2 * STALLED_CLIENTS {
+        stalled.push(request_and_stall(fixture.port("zk"), &hello, 4).await);
         if number % 10 == 0 {
             fixture.look_up().await;
         }
     }
 
     let beside = TcpSocket::new_v4().unwrap();
-    beside.bind(SocketAddr::new(ELSEWHERE, 0)).unwrap();
+    beside.bind(SocketAddr::new(BYSTANDER_IP, 0)).unwrap();
     let beside = beside.connect(fixture.port("zk")).await.unwrap();
     let mut beside =
         Connection::open(Box::new(beside), &ConnectRequest::new(60_000)).await.unwrap();
@@ -266,11 +270,11 @@ async fn zookeeper_clients_that_read_nothing_use_limited_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_service_name_appears_once_in_the_response() {
-    let fixture = Bed::new(None).await;
+    let fixture = Fixture::new(None).await;
     fixture.fill().await;
     let response_len = async |services: &str| {
         let url = fixture.node().url(&format!("/v1/sd/prometheus?service={services}"));
-        fixture.beside.get(url).send().await.unwrap().bytes().await.unwrap().len()
+        fixture.bystander.get(url).send().await.unwrap().bytes().await.unwrap().len()
     };
 
     let once = response_len("big").await;
@@ -282,7 +286,7 @@ async fn a_repeated_service_name_appears_once_in_the_response() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_response_does_not_echo_a_long_value() {
-    let fixture = Bed::new(None).await;
+    let fixture = Fixture::new(None).await;
     let http = fixture.node().endpoint();
     let long = "x".repeat(200_000);
     let [eureka, consul, nacos] = ["eureka", "consul", "nacos"].map(|name| fixture.port(name));
@@ -309,7 +313,7 @@ async fn an_error_response_does_not_echo_a_long_value() {
             format!("serviceName=a&ip=10.0.0.1&port={long}"),
         ),
     ] {
-        let request = fixture.beside.request(method.parse().unwrap(), &url).body(body);
+        let request = fixture.bystander.request(method.parse().unwrap(), &url).body(body);
         let request = request.header(
             "content-type",
             if url.contains("nacos") {
@@ -330,7 +334,7 @@ async fn an_error_response_does_not_echo_a_long_value() {
 async fn one_address_cannot_take_all_file_descriptors() {
     const OPEN_FILES: u64 = 1_000;
     roost::process::raise_descriptors_max().unwrap();
-    let mut fixture = Bed::new(Some(OPEN_FILES)).await;
+    let mut fixture = Fixture::new(Some(OPEN_FILES)).await;
     fixture.fill().await;
 
     let ports = ["eureka", "consul", "nacos", "zk"].map(|name| fixture.port(name));
@@ -341,7 +345,7 @@ async fn one_address_cannot_take_all_file_descriptors() {
 
     // The bystander opens a new connection for each request.
     for _ in 0..50 {
-        fixture.beside = client();
+        fixture.bystander = client();
         fixture.look_up().await;
     }
 

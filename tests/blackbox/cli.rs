@@ -8,20 +8,20 @@ use roost::client::model::{Mode, MultiOp, Payload};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Cluster, Node, Ports, Process, ROOST, Shell, eventually, log_in};
+use crate::harness::{Cluster, Node, Ports, Process, ROOST, Shell, create_log, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
     let mut cluster = Cluster::start(3).await;
     let shell = Shell { endpoints: cluster.endpoints() };
 
-    znodes(&shell).await;
-    access(&shell).await;
-    sessions(&shell).await;
-    services(&shell).await;
-    many(&cluster, &shell).await;
-    watches(&cluster, &shell).await;
-    lines(&cluster).await;
+    check_znodes(&shell).await;
+    check_access(&shell).await;
+    check_sessions(&shell).await;
+    check_services(&shell).await;
+    check_large_tree(&cluster, &shell).await;
+    check_watches(&cluster, &shell).await;
+    check_shell(&cluster).await;
 
     let status = shell.json("status").await;
     assert_eq!(status["cluster"]["members"].as_array().unwrap().len(), 3);
@@ -50,7 +50,7 @@ async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
     assert!(table.lines().nth(2 + down).unwrap().ends_with(" unreachable"), "{table}");
 }
 
-async fn access(shell: &Shell) {
+async fn check_access(shell: &Shell) {
     let ann = "--auth ann:p:w";
     shell.ok(&format!("{ann} create --acl auth::cdrwa /hers secret")).await;
     shell.fails(1, "get /hers", &["no_auth"]).await;
@@ -78,7 +78,7 @@ async fn access(shell: &Shell) {
     shell.ok(&format!("{ann} rm -r /mixed")).await;
 }
 
-async fn znodes(shell: &Shell) {
+async fn check_znodes(shell: &Shell) {
     assert_eq!(shell.ok("create /app hello").await, "Created /app\n");
     assert_eq!(shell.ok("get /app").await, "hello\n");
     assert_eq!(shell.ok("set /app world").await, "");
@@ -125,7 +125,7 @@ async fn znodes(shell: &Shell) {
     nobody.fails(3, "get /x", &["unreachable", "127.0.0.1:1"]).await;
 }
 
-async fn sessions(shell: &Shell) {
+async fn check_sessions(shell: &Shell) {
     let opened = shell.json("session open --timeout-ms 60000").await;
     let session = opened["session"].as_str().unwrap();
     let token = opened["token"].as_str().unwrap();
@@ -149,7 +149,7 @@ async fn sessions(shell: &Shell) {
     shell.fails(1, &format!("session renew {token}"), &["session_expired"]).await;
 }
 
-async fn services(shell: &Shell) {
+async fn check_services(shell: &Shell) {
     let token = shell.ok("session open --timeout-ms 60000").await;
     let token = token.trim();
     let register = format!("service register web --addr 10.0.0.1:80 --weight 5 --session {token}");
@@ -187,7 +187,7 @@ async fn services(shell: &Shell) {
 }
 
 /// Checks that a large tree is deleted in only a few transactions.
-async fn many(cluster: &Cluster, shell: &Shell) {
+async fn check_large_tree(cluster: &Cluster, shell: &Shell) {
     let client = cluster.client_from(0);
     let create = |path: String| MultiOp::Create {
         path,
@@ -207,29 +207,29 @@ async fn many(cluster: &Cluster, shell: &Shell) {
     assert!(zxid < before + 100, "{before} to {zxid}");
 }
 
-async fn watches(cluster: &Cluster, shell: &Shell) {
+async fn check_watches(cluster: &Cluster, shell: &Shell) {
     shell.ok("create /watched").await;
     shell.ok("create /watched/old 1").await;
 
-    let log = log_in(cluster.dir.path(), "watch.log");
+    let log = create_log(cluster.dir.path(), "watch.log");
     let mut watch = Process::roost(&["watch", "/watched"], &cluster.endpoints(), &log);
-    watch.says("+ /watched \n+ /watched/old 1\n").await;
+    watch.wait_for_output("+ /watched \n+ /watched/old 1\n").await;
 
     // An ephemeral znode that the command creates lives until the command is interrupted.
-    let log = log_in(cluster.dir.path(), "create.log");
+    let log = create_log(cluster.dir.path(), "create.log");
     let args = ["create", "-e", "/watched/new", "2"];
     let mut create = Process::roost(&args, &cluster.endpoints(), &log);
-    watch.says("+ /watched/new 2\n").await;
+    watch.wait_for_output("+ /watched/new 2\n").await;
     shell.ok("set /watched/old 3").await;
-    watch.says("~ /watched/old 3\n").await;
+    watch.wait_for_output("~ /watched/old 3\n").await;
 
-    create.says("Created /watched/new").await;
+    create.wait_for_output("Created /watched/new").await;
     create.signal(Signal::SIGINT);
-    assert_eq!(create.exit().await.code(), Some(0));
-    watch.says("- /watched/new\n").await;
+    assert_eq!(create.wait_for_exit().await.code(), Some(0));
+    watch.wait_for_output("- /watched/new\n").await;
 
     watch.signal(Signal::SIGINT);
-    assert_eq!(watch.exit().await.code(), Some(0));
+    assert_eq!(watch.wait_for_exit().await.code(), Some(0));
     assert_eq!(
         watch.output(),
         "+ /watched \n+ /watched/old 1\n+ /watched/new 2\n~ /watched/old 3\n- /watched/new\n"
@@ -238,7 +238,7 @@ async fn watches(cluster: &Cluster, shell: &Shell) {
 
 /// Checks `roost shell`: an error does not exit it, and its ephemeral znodes are deleted when it
 /// exits.
-async fn lines(cluster: &Cluster) {
+async fn check_shell(cluster: &Cluster) {
     let typed = "create -e /typed 'two words'\nget /typed\nget /nothing\nfly\n--json get /typed\nget '\nquit\nls /\n";
     let state = cluster.dir.path().join("state");
     let mut command = tokio::process::Command::new(ROOST);
@@ -279,14 +279,14 @@ async fn a_node_joins_becomes_a_voter_and_leaves() {
 
     let mut second = Node::new(2, cluster.dir.path(), &cluster.ports);
     second.spawn();
-    second.up().await;
+    second.wait_until_up().await;
     let peer = second.peer;
     let http = second.endpoint();
     let join = format!("join --node 2 --peer 127.0.0.1:{peer} --http {http}");
     assert_eq!(shell.ok(&join).await, "node 2 is a voter\n");
     cluster.nodes.push(second);
-    cluster.all_ready().await;
-    cluster.agree().await;
+    cluster.wait_until_all_ready().await;
+    cluster.wait_for_agreement().await;
 
     shell.fails(1, "promote --node 9", &["add it as a learner first"]).await;
     assert_eq!(shell.ok("promote --node 2").await, "node 2 is a voter\n");
@@ -298,11 +298,11 @@ async fn a_node_joins_becomes_a_voter_and_leaves() {
 
     // The removed node exits on its own, and its id cannot be reused.
     let mut second = cluster.nodes.pop().unwrap();
-    assert_eq!(second.process().exit().await.code(), Some(1));
-    second.process().says("node 2 was removed from the cluster").await;
+    assert_eq!(second.process().wait_for_exit().await.code(), Some(1));
+    second.process().wait_for_output("node 2 was removed from the cluster").await;
     std::fs::remove_dir_all(second.data_dir()).unwrap();
     second.spawn();
-    second.up().await;
+    second.wait_until_up().await;
     shell.fails(1, &join, &["node id 2 was used in this cluster before"]).await;
 }
 
@@ -312,7 +312,7 @@ async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
     let shell = Shell { endpoints: cluster.endpoints() };
     let mut second = Node::new(2, cluster.dir.path(), &cluster.ports);
     second.spawn();
-    second.up().await;
+    second.wait_until_up().await;
 
     let first = cluster.nodes[0].endpoint();
     let peer = format!("127.0.0.1:{}", second.peer);
@@ -343,13 +343,13 @@ async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
     second.http = new_http;
     second.peer = new_peer;
     second.spawn();
-    second.up().await;
+    second.wait_until_up().await;
     let http = second.endpoint();
     let line = format!("address --node 2 --peer 127.0.0.1:{new_peer} --http {http}");
     assert_eq!(shell.ok(&line).await, "node 2 has new addresses\n");
 
     cluster.nodes.push(second);
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     assert_eq!(shell.ok("promote --node 2").await, "node 2 is a voter\n");
     let status = shell.json("status").await;
     assert_eq!(status["cluster"]["members"][1]["http_addr"], http.as_str(), "{status}");
@@ -362,7 +362,7 @@ async fn a_node_without_a_cluster_says_so() {
     let ports = Ports::reserve();
     let mut node = Node::new(1, dir.path(), &ports);
     node.spawn();
-    node.up().await;
+    node.wait_until_up().await;
 
     let shell = Shell { endpoints: node.endpoint() };
     shell.fails(1, "create /x y", &["not_initialized", "roost init"]).await;

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, Node, ROOST, eventually, roost};
 use crate::released::program;
-use crate::upgrade::{cluster_of, run};
+use crate::upgrade::{run, start_cluster_with};
 
 /// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
@@ -41,7 +41,7 @@ async fn copy_running(node: &mut Node, to: &Path) {
 
 /// Prepares a process in the directory `name` that has the id of the node at `index`, but its own
 /// ports.
-fn planned(cluster: &Cluster, index: usize, name: &str) -> Node {
+fn plan_copy(cluster: &Cluster, index: usize, name: &str) -> Node {
     let original = &cluster.nodes[index];
     let mut copy = Node::new(original.id, cluster.dir.path(), &cluster.ports);
     copy.dir = cluster.dir.path().join(name);
@@ -51,8 +51,8 @@ fn planned(cluster: &Cluster, index: usize, name: &str) -> Node {
 }
 
 /// Waits until a process exits with an error, and returns its last line of output.
-async fn refused(node: &mut Node) -> String {
-    let status = node.process().exit().await;
+async fn wait_for_failure(node: &mut Node) -> String {
+    let status = node.process().wait_for_exit().await;
     let output = node.process().output();
     assert_eq!(status.code(), Some(1), "{output}");
 
@@ -69,7 +69,7 @@ async fn write(cluster: &Cluster, path: &str) {
 }
 
 /// Returns the sum of `metric` over all running nodes.
-async fn sum(cluster: &Cluster, metric: &str) -> f64 {
+async fn sum_metric(cluster: &Cluster, metric: &str) -> f64 {
     let mut sum = 0.0;
     for node in cluster.nodes.iter().filter(|node| node.process.is_some()) {
         let text = reqwest::get(node.url("/metrics")).await.unwrap().text().await.unwrap();
@@ -89,33 +89,33 @@ async fn a_copy_of_a_running_node_exits_and_the_cluster_survives_its_leader() {
     let id = cluster.nodes[copied].id;
     let peer = cluster.nodes[copied].peer;
 
-    let mut old = planned(&cluster, copied, "old");
+    let mut old = plan_copy(&cluster, copied, "old");
     copy_running(&mut cluster.nodes[copied], &old.data_dir()).await;
     write(&cluster, "/later").await;
-    let mut clone = planned(&cluster, copied, "clone");
+    let mut clone = plan_copy(&cluster, copied, "clone");
     copy_running(&mut cluster.nodes[copied], &clone.data_dir()).await;
 
     clone.spawn();
     cluster.nodes[leader].kill9();
     let already_runs = format!("node {id} already runs at 127.0.0.1:{peer}");
-    let reason = refused(&mut clone).await;
+    let reason = wait_for_failure(&mut clone).await;
     assert!(reason.contains(&already_runs), "{reason}");
     write(&cluster, "/after").await;
 
     // A later start fails the same way, without contacting any other node.
     clone.spawn();
-    let reason = refused(&mut clone).await;
+    let reason = wait_for_failure(&mut clone).await;
     assert!(reason.contains(&already_runs), "{reason}");
 
     // An older copy must not advise the operator to remove the node.
     old.spawn();
-    let reason = refused(&mut old).await;
+    let reason = wait_for_failure(&mut old).await;
     assert!(reason.contains(&already_runs) && !reason.contains("roost leave"), "{reason}");
 
     cluster.nodes[leader].spawn();
-    cluster.all_ready().await;
-    cluster.agree().await;
-    assert!(sum(&cluster, "roost_copies_refused").await >= 2.0);
+    cluster.wait_until_all_ready().await;
+    cluster.wait_for_agreement().await;
+    assert!(sum_metric(&cluster, "roost_copies_refused").await >= 2.0);
 
     let result = roost(&cluster.endpoints(), &["--json", "doctor"]).await;
     let checkup: Value = serde_json::from_str(&result.out).unwrap_or_else(|_| panic!("{result:?}"));
@@ -135,14 +135,14 @@ async fn a_node_that_was_replaced_by_its_copy_does_not_return() {
 
     // Run one of the two directories at the node's addresses. Then try to bring back the other.
     cluster.nodes[1].spawn();
-    cluster.nodes[1].ready().await;
+    cluster.nodes[1].wait_until_ready().await;
     cluster.nodes[1].stop().await;
     std::fs::remove_dir_all(&original).unwrap();
     std::fs::rename(&moved, &original).unwrap();
 
     for _ in 0..2 {
         cluster.nodes[1].spawn();
-        let reason = refused(&mut cluster.nodes[1]).await;
+        let reason = wait_for_failure(&mut cluster.nodes[1]).await;
         assert!(reason.contains("copy") && reason.contains("127.0.0.1"), "{reason}");
     }
     write(&cluster, "/after").await;
@@ -151,18 +151,18 @@ async fn a_node_that_was_replaced_by_its_copy_does_not_return() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn during_an_upgrade_a_copy_finds_its_original_although_older_nodes_do_not_track_starts() {
     let Some(released) = program("4e27f13") else { return };
-    let mut cluster = cluster_of(&released).await;
+    let mut cluster = start_cluster_with(&released).await;
     write(&cluster, "/before").await;
     cluster.nodes[0].stop().await;
     run(&mut cluster, 0, Path::new(ROOST));
-    cluster.nodes[0].ready().await;
+    cluster.nodes[0].wait_until_ready().await;
 
     // Copy the upgraded node, and then a node that runs the released version.
     for index in 0..2 {
-        let mut clone = planned(&cluster, index, &format!("clone-{index}"));
+        let mut clone = plan_copy(&cluster, index, &format!("clone-{index}"));
         copy_running(&mut cluster.nodes[index], &clone.data_dir()).await;
         clone.spawn();
-        let reason = refused(&mut clone).await;
+        let reason = wait_for_failure(&mut clone).await;
         let peer = cluster.nodes[index].peer;
         assert!(reason.contains(&format!("already runs at 127.0.0.1:{peer}")), "{reason}");
     }

@@ -13,7 +13,7 @@ use roost::client::model::Create;
 use roost::client::{Client, ReadOptions};
 
 use crate::harness::{Cluster, eventually, from_env, seed};
-use crate::ledger::{Ledger, Living};
+use crate::ledger::{Ledger, LiveState};
 use crate::load::{Load, Worker};
 
 const WORKERS: usize = 6;
@@ -46,7 +46,7 @@ async fn a_crash_loop_loses_no_acknowledged_write_and_orphans_no_ephemeral() {
 
         // Pause the workers while the state is checked.
         let _exclusive = load.gate.write().await;
-        let state = cluster.agree().await;
+        let state = cluster.wait_for_agreement().await;
         check(&cluster.client_from(random.random_range(0..3)), &ledgers).await;
         println!("round {round}: {kills} kills, {} acknowledged, {state:?}", load.acked());
     }
@@ -87,7 +87,7 @@ async fn crash(cluster: &mut Cluster, load: &Load, random: &mut StdRng) -> u64 {
         }
     }
 
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     await_acks(load, 20).await;
     kills
 }
@@ -101,7 +101,7 @@ async fn await_acks(load: &Load, count: u64) {
 /// Compares the cluster's state with the responses that the clients have received. Nothing may
 /// write concurrently.
 async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
-    let live = live(client).await;
+    let live = read_live_state(client).await;
     for (name, owner) in &live.ephemerals {
         assert!(live.sessions_before.contains(owner), "{name} has no session {owner}");
     }
@@ -127,7 +127,7 @@ async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
             assert!(sequential.contains(path), "{path} was acknowledged and is lost");
         }
         unknown += ledger.unknown;
-        assert!(ledger.wrong.is_empty(), "w{index}: {:#?}", ledger.wrong);
+        assert!(ledger.violations.is_empty(), "w{index}: {:#?}", ledger.violations);
     }
 
     // Each sequential znode that no client knows about must come from a request with an unknown
@@ -137,7 +137,7 @@ async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
 }
 
 /// Lists the ephemeral znodes, and the sessions both before and after that read.
-async fn living(client: &Client) -> Living {
+async fn read_live_state(client: &Client) -> LiveState {
     let sessions = async || {
         let sessions = client.sessions().await.unwrap().sessions;
         sessions.into_iter().map(|session| session.session).collect::<BTreeSet<_>>()
@@ -152,5 +152,5 @@ async fn living(client: &Client) -> Living {
         .into_iter()
         .map(|child| (child.name, owner(child.stat)))
         .collect();
-    Living { sessions_before, ephemerals, sessions_after: sessions().await }
+    LiveState { sessions_before, ephemerals, sessions_after: sessions().await }
 }

@@ -21,9 +21,9 @@ const OPEN_FILES: u64 = 384;
 const CLIENTS: usize = 750;
 const SESSION_MS: i32 = 120_000;
 
-async fn cluster() -> Cluster {
+async fn start_cluster() -> Cluster {
     roost::process::raise_descriptors_max().unwrap();
-    Cluster::planned(1..=3, |node, ports| {
+    Cluster::start_with(1..=3, |node, ports| {
         let zk = ports.get(5 + u16::try_from(node.id).unwrap());
         node.more = format!(
             "[zk]\nlisten = \"127.0.0.1:{zk}\"\nconnections_per_address_max = 0\n\
@@ -35,52 +35,53 @@ async fn cluster() -> Cluster {
 }
 
 /// Returns the ZooKeeper address of the node at `index`.
-fn server(cluster: &Cluster, index: u16) -> SocketAddr {
+fn zk_addr(cluster: &Cluster, index: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], cluster.ports.get(6 + index)))
 }
 
 /// Connects with the handshake `hello`. Returns `None` if the server closes the connection without
 /// responding.
-async fn greet(server: SocketAddr, hello: &ConnectRequest) -> Option<Connection> {
+async fn try_connect(server: SocketAddr, hello: &ConnectRequest) -> Option<Connection> {
     let client = Connection::connect(server, hello).await.ok()?;
     assert!(!client.session.is_expired(), "the session of a living client has expired");
     Some(client)
 }
 
 /// Tries the servers in turn until one accepts the client, like ZooKeeper's client library does.
-async fn come(servers: [SocketAddr; 3], first: usize, hello: ConnectRequest) -> Connection {
+async fn connect_any(servers: [SocketAddr; 3], first: usize, hello: ConnectRequest) -> Connection {
     let mut next = first;
     eventually("a server that takes this client", async || {
         let server = servers[next % servers.len()];
         next += 1;
         // A ZooKeeper client divides its session timeout among the three servers.
         let limit = Duration::from_millis(SESSION_MS as u64 / 3);
-        tokio::time::timeout(limit, greet(server, &hello)).await.ok().flatten()
+        tokio::time::timeout(limit, try_connect(server, &hello)).await.ok().flatten()
     })
     .await
 }
 
-async fn all(servers: [SocketAddr; 3], hellos: Vec<ConnectRequest>) -> Vec<Connection> {
-    let connecting = hellos.into_iter().enumerate().map(|(n, hello)| come(servers, n, hello));
+async fn connect_all(servers: [SocketAddr; 3], hellos: Vec<ConnectRequest>) -> Vec<Connection> {
+    let connecting =
+        hellos.into_iter().enumerate().map(|(n, hello)| connect_any(servers, n, hello));
     futures::future::join_all(connecting).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_clients_than_two_nodes_can_serve_reconnect_simultaneously_and_keep_their_sessions() {
-    let mut cluster = cluster().await;
-    let servers = [0, 1, 2].map(|index| server(&cluster, index));
-    let clients = all(servers, vec![ConnectRequest::new(SESSION_MS); CLIENTS]).await;
+    let mut cluster = start_cluster().await;
+    let servers = [0, 1, 2].map(|index| zk_addr(&cluster, index));
+    let clients = connect_all(servers, vec![ConnectRequest::new(SESSION_MS); CLIENTS]).await;
 
     let sessions = |clients: &[Connection]| -> Vec<SessionId> {
         clients.iter().map(|client| client.session.session).collect()
     };
     let before = sessions(&clients);
 
-    let hellos = clients.iter().map(|client| client.session.again(0)).collect();
+    let hellos = clients.iter().map(|client| client.session.resume_request(0)).collect();
     drop(clients);
-    let clients = all(servers, hellos).await;
+    let clients = connect_all(servers, hellos).await;
     assert_eq!(sessions(&clients), before);
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
 }
 
 /// Returns the value of the metric `name` on `node`.
@@ -92,13 +93,13 @@ async fn metric(node: &Node, name: &str) -> Option<f64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
-    let mut cluster = cluster().await;
+    let mut cluster = start_cluster().await;
     let full = &cluster.nodes[0];
-    let server = server(&cluster, 0);
+    let server = zk_addr(&cluster, 0);
 
     let mut clients = Vec::new();
     let hello = ConnectRequest::new(SESSION_MS);
-    while let Some(client) = greet(server, &hello).await {
+    while let Some(client) = try_connect(server, &hello).await {
         clients.push(client);
         assert!(clients.len() < OPEN_FILES as usize, "some have to be kept");
     }
@@ -116,7 +117,7 @@ async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     // more client.
     eventually("clients of HTTP are refused, too", async || {
         let status = reqwest::get(full.url("/v1/znodes/")).await.unwrap().status();
-        clients.extend(greet(server, &hello).await);
+        clients.extend(try_connect(server, &hello).await);
         (status == 429).then_some(())
     })
     .await;
@@ -144,25 +145,25 @@ async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
         (metric(&cluster.nodes[0], "roost_raft_snapshot_index").await > Some(0.0)).then_some(())
     })
     .await;
-    cluster.nodes[0].process().says("too few file descriptors are left").await;
+    cluster.nodes[0].process().wait_for_output("too few file descriptors are left").await;
 
     clients.clear();
-    eventually("room for a client", async || greet(server, &hello).await).await;
+    eventually("room for a client", async || try_connect(server, &hello).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_input_on_the_zookeeper_port_is_logged() {
-    let mut cluster = cluster().await;
-    let server = server(&cluster, 0);
+    let mut cluster = start_cluster().await;
+    let server = zk_addr(&cluster, 0);
 
     let mut browser = TcpStream::connect(server).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    cluster.nodes[0].process().says("uses another protocol").await;
+    cluster.nodes[0].process().wait_for_output("uses another protocol").await;
 
-    let mut large = greet(server, &ConnectRequest::new(SESSION_MS)).await.unwrap();
+    let mut large = try_connect(server, &ConnectRequest::new(SESSION_MS)).await.unwrap();
     large.push_raw(&9_000_000_i32.to_be_bytes());
     large.flush().await;
-    cluster.nodes[0].process().says("zk.frame_bytes_max").await;
+    cluster.nodes[0].process().wait_for_output("zk.frame_bytes_max").await;
 
     let log = cluster.nodes[0].process().output();
     assert!(log.contains("HTTP") && log.contains("9000000"), "{log}");
@@ -179,7 +180,7 @@ async fn a_node_reports_that_it_has_stalled() {
         // This sleep is the stall under test, not a wait for something to happen.
         sleep(Duration::from_millis(1_500)).await;
         node.process().signal(Signal::SIGCONT);
-        node.up().await;
+        node.wait_until_up().await;
     }
 
     let client = node.client();
@@ -188,5 +189,5 @@ async fn a_node_reports_that_it_has_stalled() {
         (status.stalled_percent? > 0).then_some(())
     })
     .await;
-    node.process().says("this process stood still").await;
+    node.process().wait_for_output("this process stood still").await;
 }

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use roost::client::Client;
 use roost::client::model::Create;
 
-use crate::harness::{Ports, Process, ROOST, eventually, is_running, log_in, roost, send};
+use crate::harness::{Ports, Process, ROOST, create_log, eventually, is_running, roost, send};
 use crate::secrets::assert_private;
 
 const NODES: u16 = 3;
@@ -24,7 +24,7 @@ struct Dev {
 impl Dev {
     /// Starts `roost dev`, and returns once it reports that it is ready.
     async fn start(ports: &Ports, dir: &Path, args: &[&str]) -> Dev {
-        let log = log_in(dir, "dev.log");
+        let log = create_log(dir, "dev.log");
         let base = ports.get(0).to_string();
         let mut command = Command::new(ROOST);
         command.args(["--json", "dev", "--base-port", &base]).args(args);
@@ -33,7 +33,7 @@ impl Dev {
         fs::create_dir_all(dir.join("tmp")).unwrap();
 
         let mut process = Process::spawn(command, &log);
-        process.says("\"ready_ms\":").await;
+        process.wait_for_output("\"ready_ms\":").await;
 
         let endpoints: Vec<String> =
             (0..NODES).map(|index| format!("127.0.0.1:{}", ports.get(index))).collect();
@@ -45,7 +45,7 @@ impl Dev {
     }
 
     /// Returns each member's ZooKeeper port, as the cluster knows it.
-    async fn servers(&self) -> Vec<Option<u16>> {
+    async fn zk_ports(&self) -> Vec<Option<u16>> {
         let members = self.client.cluster().await.unwrap().members;
         let port = |address: String| address.rsplit(':').next().unwrap().parse().unwrap();
         members.into_iter().map(|status| status.member.zk_addr.map(port)).collect()
@@ -72,7 +72,7 @@ impl Dev {
         assert_eq!(children.len(), self.client.cluster().await.unwrap().members.len());
 
         self.process.signal(signal);
-        let status = self.process.exit().await;
+        let status = self.process.wait_for_exit().await;
         assert_eq!(status.code(), Some(0), "{}", self.process.output());
         assert!(!children.keys().any(|pid| is_running(*pid)), "{children:?}");
     }
@@ -97,7 +97,7 @@ async fn an_ephemeral_dev_cluster_exits_with_status_0_and_leaves_nothing() {
     // A second cluster cannot use the same ports, and its error says how to choose others.
     let base = ports.get(0).to_string();
     let second = roost("", &["dev", "--ephemeral", "--base-port", &base]).await;
-    second.fails_in_one_line(1, &["port", "--base-port"]);
+    second.assert_one_line_error(1, &["port", "--base-port"]);
     dev.client.get("/x", Default::default()).await.expect("the first is unharmed");
 
     dev.interrupt(Signal::SIGINT).await;
@@ -122,7 +122,7 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
     let output = dev.process.output();
     assert!(output.contains(&format!("{consul} (consul), {zk} (zk)")), "{output}");
-    assert_eq!(dev.servers().await, [Some(ports.get(10)), None, Some(ports.get(12))]);
+    assert_eq!(dev.zk_ports().await, [Some(ports.get(10)), None, Some(ports.get(12))]);
     let znode = dev.client.get("/kept", Default::default()).await.unwrap();
     assert_eq!(znode.payload.0.as_deref(), Some(&b"1"[..]));
 
@@ -150,7 +150,7 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     let kept = dir.path().join("data/dev").display().to_string();
     let base = ports.get(0).to_string();
     let args = ["dev", "--dir", &kept, "--base-port", &base, "--nodes", "2"];
-    roost("", &args).await.fails_in_one_line(2, &["--nodes"]);
+    roost("", &args).await.assert_one_line_error(2, &["--nodes"]);
 
     // A node that is removed stays stopped.
     let removed = u64::from(NODES);
@@ -174,7 +174,7 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     .await;
 
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
-    assert_eq!(dev.servers().await, [10, 11].map(|offset| Some(ports.get(offset))));
+    assert_eq!(dev.zk_ports().await, [10, 11].map(|offset| Some(ports.get(offset))));
     let znode = dev.client.get("/kept", Default::default()).await.unwrap();
     assert_eq!(znode.payload.0.as_deref(), Some(&b"2"[..]));
     // The removed node is started too, and exits when it learns that it was removed.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, LASTING, Process, eventually, log_in, roost};
+use crate::harness::{Cluster, Process, UNTIL_PARENT_EXITS, create_log, eventually, roost};
 
 /// Returns the findings with the given `code`, as `roost doctor --json` prints them.
 async fn findings(endpoints: &str, code: &str) -> Vec<Value> {
@@ -22,7 +22,7 @@ async fn problems_are_reported_with_their_nodes_and_services() {
             node.more = "[sessions]\ntick_ms = 100\n".to_owned();
         }
     };
-    let mut cluster = Cluster::planned(1..=3, configure).await;
+    let mut cluster = Cluster::start_with(1..=3, configure).await;
     let endpoints = cluster.endpoints();
 
     let settings = findings(&endpoints, "settings").await;
@@ -33,8 +33,8 @@ async fn problems_are_reported_with_their_nodes_and_services() {
     // One provider is killed, while the other deregisters cleanly.
     let start_provider = |name: &'static str, addr: &'static str| {
         let args = ["run", "--service", name, "--timeout-ms", "1000", "--addr", addr];
-        let args = [&args[..], &["--"], &LASTING].concat();
-        let log = log_in(cluster.dir.path(), &format!("{name}.log"));
+        let args = [&args[..], &["--"], &UNTIL_PARENT_EXITS].concat();
+        let log = create_log(cluster.dir.path(), &format!("{name}.log"));
         Process::roost(&args, &cluster.endpoints(), &log)
     };
     let mut killed = start_provider("killed", "127.0.0.1:9001");
@@ -48,7 +48,7 @@ async fn problems_are_reported_with_their_nodes_and_services() {
     }
 
     ended.signal(nix::sys::signal::Signal::SIGTERM);
-    ended.exit().await;
+    ended.wait_for_exit().await;
     killed.kill9();
     let lost = eventually("the loss", async || {
         findings(&endpoints, "no_providers").await.into_iter().next()

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::harness::{Cluster, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PROVIDERS: usize = 3;
 const CONSUMERS: usize = 4;
 
@@ -24,7 +24,7 @@ const CONSUMERS: usize = 4;
 struct Provider {
     registrar: Registrar,
     serving: JoinHandle<()>,
-    answered: Arc<AtomicU64>,
+    served: Arc<AtomicU64>,
 }
 
 impl Provider {
@@ -47,8 +47,8 @@ impl Provider {
         let service = ServiceProvider { name: "web".to_owned(), registration };
         let registry = std::slice::from_ref(registry);
         let registrar = Registrar::start(registry, vec![service], &RegistrarOptions::default());
-        registrar.registered(PATIENCE).await.unwrap();
-        Provider { registrar, serving, answered: served }
+        registrar.registered(TIMEOUT).await.unwrap();
+        Provider { registrar, serving, served }
     }
 }
 
@@ -67,7 +67,7 @@ async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
         // Each consumer subscribes through a different node.
         let registry = Registry::new("a", &cluster.endpoints_from(index % 3)).unwrap();
         let options = SubscriptionOptions {
-            discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
+            discovery: Discovery::Eager { wait: TIMEOUT, fail_fast: true },
             ..SubscriptionOptions::default()
         };
         let subscription =
@@ -76,7 +76,7 @@ async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
         let done = done.clone();
         consumers.push(tokio::spawn(async move {
             let pool = ServicePool::new(&subscription, "web", PoolOptions::default());
-            let pool = pool.with_attempts(1).with_timeout(PATIENCE);
+            let pool = pool.with_attempts(1).with_timeout(TIMEOUT);
             let mut calls = 0u64;
             let mut failed = Vec::new();
             while !done.load(Ordering::Relaxed) {
@@ -97,11 +97,11 @@ async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
 
     // The grace period is much longer than a call, so calls that have already picked a provider
     // finish in time.
-    let options = ShutdownOptions { drain: PATIENCE, grace: Duration::from_secs(2) };
+    let options = ShutdownOptions { drain: TIMEOUT, grace: Duration::from_secs(2) };
     for _ in 0..PROVIDERS {
         let fresh = Provider::start(&registry).await;
         eventually("the new one is called", async || {
-            (fresh.answered.load(Ordering::Relaxed) > 0).then_some(())
+            (fresh.served.load(Ordering::Relaxed) > 0).then_some(())
         })
         .await;
 

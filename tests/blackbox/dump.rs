@@ -29,12 +29,12 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
         client.get("/gone", Default::default()).await.is_err().then_some(())
     })
     .await;
-    let agreed = cluster.agree().await;
+    let agreed = cluster.wait_for_agreement().await;
 
     // The directory of a running node is left alone.
     let dir = cluster.nodes[0].data_dir().display().to_string();
     let rejected = roost("", &["dump", &dir]).await;
-    rejected.fails_in_one_line(1, &["in use by another process", &dir]);
+    rejected.assert_one_line_error(1, &["in use by another process", &dir]);
 
     for node in &mut cluster.nodes {
         node.stop().await;
@@ -80,11 +80,11 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
     }
 
     let dir = cluster.nodes[0].data_dir().display().to_string();
-    ends_quietly_when_nobody_reads(&["dump", &dir]);
+    assert_quiet_on_closed_pipe(&["dump", &dir]);
     assert!(older.exists());
 
     let nothing = cluster.dir.path().join("nothing").display().to_string();
-    roost("", &["dump", &nothing]).await.fails_in_one_line(1, &["not the data directory"]);
+    roost("", &["dump", &nothing]).await.assert_one_line_error(1, &["not the data directory"]);
     let was_created = cluster.dir.path().join("nothing").exists();
     assert!(!was_created, "looking at it must not make it");
 
@@ -92,13 +92,13 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
     for node in &mut cluster.nodes {
         node.spawn();
     }
-    cluster.all_ready().await;
-    assert!(cluster.agree().await.zxid >= agreed.zxid);
+    cluster.wait_until_all_ready().await;
+    assert!(cluster.wait_for_agreement().await.zxid >= agreed.zxid);
     client.session(&session.session).await.unwrap();
 }
 
 /// Checks that the command exits quietly if its reader goes away, as in `roost dump … | head`.
-fn ends_quietly_when_nobody_reads(args: &[&str]) {
+fn assert_quiet_on_closed_pipe(args: &[&str]) {
     let (reader, writer) = std::io::pipe().unwrap();
     let mut command = Command::new(ROOST);
     command.args(args).stdin(Stdio::null()).stdout(writer).stderr(Stdio::piped());

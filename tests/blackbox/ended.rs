@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use crate::harness::{Cluster, Node, Ports, eventually, roost};
 
 /// The listeners, by configuration section. Each gets its own service.
-const INTERFACES: [&str; 5] = ["consul", "etcd", "eureka", "nacos", "zk"];
+const LISTENERS: [&str; 5] = ["consul", "etcd", "eureka", "nacos", "zk"];
 
 fn port(ports: &Ports, listener: &str) -> u16 {
-    let index = INTERFACES.iter().position(|name| *name == listener).unwrap();
+    let index = LISTENERS.iter().position(|name| *name == listener).unwrap();
     ports.get(10 + u16::try_from(index).unwrap())
 }
 
@@ -29,7 +29,7 @@ async fn send(method: &str, url: String, body: Value) {
 }
 
 /// Registers an instance through each protocol, and then deregisters all of them.
-async fn register_and_end(ports: &Ports) {
+async fn register_and_deregister(ports: &Ports) {
     let url_of = |listener| format!("http://127.0.0.1:{}", port(ports, listener));
     let consul = url_of("consul");
     let etcd = url_of("etcd");
@@ -74,7 +74,7 @@ async fn register_and_end(ports: &Ports) {
 }
 
 /// Subscribes to all services for as long as the task runs.
-async fn follow(client: Client) {
+async fn subscribe_to_all(client: Client) {
     let all = |path: &str| WatchFilter { kind: WatchKind::Subtree, path: path.to_owned() };
     let mut watch = client.watch(&[all("/services"), all("/etcd")], None);
     loop {
@@ -100,14 +100,14 @@ async fn without_traffic(cluster: &Cluster) -> Vec<String> {
 async fn deregistering_a_subscribed_service_raises_an_alarm_in_every_protocol() {
     let with_all = |node: &mut Node, ports: &Ports| {
         let listen = |name| format!("[{name}]\nlisten = \"127.0.0.1:{}\"\n", port(ports, name));
-        node.more = INTERFACES.into_iter().map(listen).collect();
+        node.more = LISTENERS.into_iter().map(listen).collect();
     };
-    let cluster = Cluster::planned(1..=1, with_all).await;
+    let cluster = Cluster::start_with(1..=1, with_all).await;
 
-    let subscriber = tokio::spawn(follow(cluster.client_from(0)));
-    register_and_end(&cluster.ports).await;
+    let subscriber = tokio::spawn(subscribe_to_all(cluster.client_from(0)));
+    register_and_deregister(&cluster.ports).await;
 
-    let expected = INTERFACES.map(|listener| format!("by-{listener}"));
+    let expected = LISTENERS.map(|listener| format!("by-{listener}"));
     let mut last = Vec::new();
     eventually("all services are named", async || {
         let found = without_traffic(&cluster).await;

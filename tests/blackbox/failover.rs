@@ -24,7 +24,7 @@ struct Counter {
     /// The version of the client's znode, which is also its value.
     count: u64,
     /// The paths of the sequential znodes that the client has created.
-    given: Vec<String>,
+    created: Vec<String>,
     acked: Arc<AtomicU64>,
 }
 
@@ -44,7 +44,7 @@ impl Counter {
         let response = request.body((self.count + 1).to_string()).send().await.unwrap();
         self.count += 1;
         let etag = response.headers()["etag"].to_str().unwrap().to_owned();
-        expect(response, StatusCode::OK).await;
+        expect_status(response, StatusCode::OK).await;
         assert_eq!(etag, format!("\"{}\"", self.count), "{}", self.name);
 
         // Sending a create twice with the same idempotency key creates one znode.
@@ -52,22 +52,23 @@ impl Counter {
         let url = format!("{node}/v1/znodes/failover/seq/{}-?sequential=true", self.name);
         let send = async || {
             let request = self.http.post(&url).header("Idempotency-Key", &key);
-            let body = expect(request.send().await.unwrap(), StatusCode::CREATED).await;
+            let body = expect_status(request.send().await.unwrap(), StatusCode::CREATED).await;
             body["path"].as_str().unwrap().to_owned()
         };
         let first = send().await;
         let second = send().await;
         assert_eq!(first, second);
-        self.given.push(first);
+        self.created.push(first);
 
         // Without a key, only the node itself resends the write, and must not apply it twice.
         let url = format!("{node}/v1/znodes/failover/seq/{}-bare-?sequential=true", self.name);
-        let body = expect(self.http.post(&url).send().await.unwrap(), StatusCode::CREATED).await;
-        self.given.push(body["path"].as_str().unwrap().to_owned());
+        let body =
+            expect_status(self.http.post(&url).send().await.unwrap(), StatusCode::CREATED).await;
+        self.created.push(body["path"].as_str().unwrap().to_owned());
     }
 }
 
-async fn expect(response: Response, status: StatusCode) -> Value {
+async fn expect_status(response: Response, status: StatusCode) -> Value {
     let found = response.status();
     let url = response.url().clone();
     let text = response.text().await.unwrap();
@@ -90,7 +91,7 @@ async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_wri
         let path = format!("/failover/{name}");
         setup.create(&Create { path, ..Create::default() }).await.unwrap();
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        counters.push(Counter { http, name, count: 0, given: vec![], acked: Default::default() });
+        counters.push(Counter { http, name, count: 0, created: vec![], acked: Default::default() });
     }
 
     let mut done = 0;
@@ -100,7 +101,7 @@ async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_wri
         counters = after;
         done += u64::from(killed);
         cluster.nodes[leader].spawn();
-        cluster.nodes[leader].ready().await;
+        cluster.nodes[leader].wait_until_ready().await;
     }
 
     verify(&cluster, &counters).await;
@@ -134,10 +135,10 @@ async fn fail_over(
         tasks.push(tokio::spawn(counter.run(node.url(""), stop.clone())));
     }
 
-    progress(&acked, &tasks).await;
+    wait_for_progress(&acked, &tasks).await;
     let before = cluster.nodes[victim].client().cluster().await.unwrap();
     cluster.nodes[victim].kill9();
-    progress(&acked, &tasks).await;
+    wait_for_progress(&acked, &tasks).await;
 
     stop.store(true, Ordering::Relaxed);
     let mut counters = Vec::new();
@@ -148,7 +149,7 @@ async fn fail_over(
 }
 
 /// Waits until each client has completed `STEPS` more steps.
-async fn progress(acked: &[Arc<AtomicU64>], tasks: &[JoinHandle<Counter>]) {
+async fn wait_for_progress(acked: &[Arc<AtomicU64>], tasks: &[JoinHandle<Counter>]) {
     let current = |acked: &AtomicU64| acked.load(Ordering::Relaxed);
     let goals: Vec<u64> = acked.iter().map(|acked| current(acked) + STEPS).collect();
     eventually("progress of every client", async || {
@@ -161,7 +162,7 @@ async fn progress(acked: &[Arc<AtomicU64>], tasks: &[JoinHandle<Counter>]) {
 }
 
 async fn verify(cluster: &Cluster, counters: &[Counter]) {
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
     let client = cluster.client_from(0);
 
     for counter in counters {
@@ -171,8 +172,8 @@ async fn verify(cluster: &Cluster, counters: &[Counter]) {
     }
 
     let created: BTreeSet<_> =
-        counters.iter().flat_map(|counter| &counter.given).cloned().collect();
-    let count: usize = counters.iter().map(|counter| counter.given.len()).sum();
+        counters.iter().flat_map(|counter| &counter.created).cloned().collect();
+    let count: usize = counters.iter().map(|counter| counter.created.len()).sum();
     assert_eq!(created.len(), count, "a path was given twice");
 
     let found = client.children("/failover/seq", false, false, ReadOptions::Linearizable).await;

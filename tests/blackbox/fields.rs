@@ -8,7 +8,7 @@ use crate::harness::{Cluster, Node, Ports, eventually};
 
 /// Each API with its query, and the fields that its protocol lacks. A new field must either show up
 /// in an API or be listed here.
-const INTERFACES: [(&str, &str, &[&str]); 4] = [
+const APIS: [(&str, &str, &[&str]); 4] = [
     ("http", "/v1/services/web", &[]),
     ("eureka", "/eureka/apps/WEB", &["weight", "group", "metadata_revision", "removed_after_ms"]),
     ("consul", "/v1/health/service/web", &["group", "metadata_revision", "removed_after_ms"]),
@@ -20,7 +20,7 @@ const INTERFACES: [(&str, &str, &[&str]); 4] = [
 ];
 
 /// Returns the ways in which an API may represent the value of `field`.
-fn written(field: &str, value: &Value) -> Vec<String> {
+fn representations(field: &str, value: &Value) -> Vec<String> {
     let texts: &[&str] = match field {
         "weight" => &["\"weight\":700", "\"Passing\":7,", "\"weight\":7.0"],
         "status" => &["starting", "STARTING", "\"healthy\":false"],
@@ -33,13 +33,13 @@ fn written(field: &str, value: &Value) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_api_shows_every_field_that_its_protocol_has() {
     let with_all = |node: &mut Node, ports: &Ports| {
-        let others = INTERFACES.iter().zip(1..).skip(1);
+        let others = APIS.iter().zip(1..).skip(1);
         let listen = others.map(|((name, ..), port)| {
             format!("[{name}]\nlisten = \"127.0.0.1:{}\"\n", ports.get(port))
         });
         node.more = listen.collect();
     };
-    let cluster = Cluster::planned(1..=1, with_all).await;
+    let cluster = Cluster::start_with(1..=1, with_all).await;
     let http = cluster.nodes[0].endpoint();
     let client = Client::new();
 
@@ -69,7 +69,7 @@ async fn each_api_shows_every_field_that_its_protocol_has() {
     assert_eq!(registered.status(), 201, "{}", registered.text().await.unwrap());
 
     let fields = serde_json::to_value(&registration).unwrap();
-    for ((name, url, lacking), port) in INTERFACES.into_iter().zip(1..) {
+    for ((name, url, lacking), port) in APIS.into_iter().zip(1..) {
         let addr = match name {
             "http" => http.clone(),
             _ => format!("127.0.0.1:{}", cluster.ports.get(port)),
@@ -83,7 +83,7 @@ async fn each_api_shows_every_field_that_its_protocol_has() {
         let body = body.await;
 
         for (field, value) in fields.as_object().unwrap() {
-            let is_shown = written(field, value).iter().any(|text| body.contains(text));
+            let is_shown = representations(field, value).iter().any(|text| body.contains(text));
             let is_lacking = lacking.contains(&field.as_str());
             assert_eq!(is_shown, !is_lacking, "{name} and the field {field}: {body}");
         }

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 /// How long a test waits for anything that must eventually happen, before it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SECRET: &str = "a secret of the tests";
 
@@ -27,11 +27,11 @@ const SECRET: &str = "a secret of the tests";
 pub(crate) const ROOST: &str = env!("CARGO_BIN_EXE_roost");
 
 /// A command for `roost run` that keeps running until its parent exits, for whatever reason.
-pub(crate) const LASTING: [&str; 3] = ["sh", "-c", "exec tail --pid=$PPID -f /dev/null"];
+pub(crate) const UNTIL_PARENT_EXITS: [&str; 3] = ["sh", "-c", "exec tail --pid=$PPID -f /dev/null"];
 
 /// Polls `probe` until it returns a value. Panics with `what` on timeout.
 pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = probe().await {
             return value;
@@ -128,14 +128,14 @@ impl Process {
     }
 
     /// Returns the exit status if the process has exited.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
     /// Waits for the process to exit on its own.
-    pub(crate) async fn exit(&mut self) -> ExitStatus {
+    pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
         let what = format!("the end of process {}", self.pid());
-        eventually(&what, async || self.ended()).await
+        eventually(&what, async || self.try_wait()).await
     }
 
     pub(crate) fn output(&self) -> String {
@@ -143,10 +143,10 @@ impl Process {
     }
 
     /// Waits until the output contains `text`. Panics if the process exits first.
-    pub(crate) async fn says(&mut self, text: &str) {
+    pub(crate) async fn wait_for_output(&mut self, text: &str) {
         eventually(&format!("{text:?} in {}", self.log.display()), async || {
             let is_found = self.output().contains(text);
-            assert!(is_found || self.ended().is_none(), "it ended: {}", self.output());
+            assert!(is_found || self.try_wait().is_none(), "it ended: {}", self.output());
             is_found.then_some(())
         })
         .await;
@@ -181,17 +181,17 @@ pub(crate) fn is_running(pid: u32) -> bool {
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// Asserts that the command exited with `code`, printed nothing to stdout, and printed a single
     /// error line that contains all `texts`.
     #[track_caller]
-    pub(crate) fn fails_in_one_line(&self, code: i32, texts: &[&str]) {
+    pub(crate) fn assert_one_line_error(&self, code: i32, texts: &[&str]) {
         let lines = self.err.lines().count();
         assert!(self.code == code && lines == 1 && self.out.is_empty(), "{self:?}");
         assert!(self.err.starts_with("roost: ") || self.err.starts_with('{'), "{self:?}");
@@ -202,21 +202,29 @@ impl Ran {
 }
 
 /// Runs `roost` with `args` to completion.
-pub(crate) async fn roost(endpoints: &str, args: &[&str]) -> Ran {
+pub(crate) async fn roost(endpoints: &str, args: &[&str]) -> CommandOutput {
     roost_with(endpoints, &[], args).await
 }
 
 /// Like `roost`, with additional environment variables.
-pub(crate) async fn roost_with(endpoints: &str, env: &[(&str, &str)], args: &[&str]) -> Ran {
+pub(crate) async fn roost_with(
+    endpoints: &str,
+    env: &[(&str, &str)],
+    args: &[&str],
+) -> CommandOutput {
     let mut command = tokio::process::Command::new(ROOST);
     command.args(args).env("ROOST_ENDPOINTS", endpoints).env_remove("RUST_LOG");
     command.envs(env.iter().copied());
     command.stdin(Stdio::null()).kill_on_drop(true);
 
-    let output = tokio::time::timeout(PATIENCE, command.output());
+    let output = tokio::time::timeout(WAIT_TIMEOUT, command.output());
     let output = output.await.unwrap_or_else(|_| panic!("{args:?} did not end")).unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    Ran { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
+    CommandOutput {
+        code: output.status.code().unwrap(),
+        out: text(output.stdout),
+        err: text(output.stderr),
+    }
 }
 
 /// Runs `roost` command lines. Words are separated by spaces, and a word in single quotes can
@@ -226,7 +234,7 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    pub(crate) async fn run(&self, line: &str) -> Ran {
+    pub(crate) async fn run(&self, line: &str) -> CommandOutput {
         let words = shlex::split(line).expect("quotes in pairs");
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         roost(&self.endpoints, &words).await
@@ -251,7 +259,7 @@ impl Shell {
     pub(crate) async fn fails(&self, code: i32, line: &str, texts: &[&str]) {
         let output = self.run(line).await;
         println!("{line}");
-        output.fails_in_one_line(code, texts);
+        output.assert_one_line_error(code, texts);
     }
 }
 
@@ -341,7 +349,7 @@ impl Node {
     }
 
     /// Runs the node with `config` to completion, for tests that expect it not to start.
-    pub(crate) async fn refuses(&self, config: &str) -> Ran {
+    pub(crate) async fn run_expecting_failure(&self, config: &str) -> CommandOutput {
         let config = self.write_config(config);
         roost("", &["serve", "--config", &config]).await
     }
@@ -358,7 +366,7 @@ impl Node {
     /// Stops the node gracefully with SIGTERM, and asserts that it exits successfully.
     pub(crate) async fn stop(&mut self) {
         self.process().signal(Signal::SIGTERM);
-        let status = self.process().exit().await;
+        let status = self.process().wait_for_exit().await;
         assert!(status.success(), "{status}: {}", self.process().output());
         self.process = None;
     }
@@ -376,10 +384,10 @@ impl Node {
     }
 
     /// Waits until the node responds to requests.
-    pub(crate) async fn up(&mut self) {
+    pub(crate) async fn wait_until_up(&mut self) {
         let probe = self.client().impatient();
         eventually("a node that answers", async || {
-            let ended = self.process().ended();
+            let ended = self.process().try_wait();
             assert!(ended.is_none(), "node {} ended: {ended:?}", self.id);
             probe.digest().await.ok()
         })
@@ -387,10 +395,10 @@ impl Node {
     }
 
     /// Waits until the node is ready to serve clients.
-    pub(crate) async fn ready(&mut self) {
+    pub(crate) async fn wait_until_ready(&mut self) {
         let probe = self.client().impatient();
         eventually("a node that is ready", async || {
-            let ended = self.process().ended();
+            let ended = self.process().try_wait();
             assert!(ended.is_none(), "node {} ended: {ended:?}", self.id);
             probe.ready().await.ok()
         })
@@ -408,16 +416,16 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a new cluster of `count` voters, and waits until all are ready.
     pub(crate) async fn start(count: u64) -> Cluster {
-        Cluster::of(1..=count).await
+        Cluster::start_with_ids(1..=count).await
     }
 
     /// Starts a new cluster of voters with the given `ids`.
-    pub(crate) async fn of(ids: RangeInclusive<u64>) -> Cluster {
-        Cluster::planned(ids, |_, _| {}).await
+    pub(crate) async fn start_with_ids(ids: RangeInclusive<u64>) -> Cluster {
+        Cluster::start_with(ids, |_, _| {}).await
     }
 
     /// Like `start_with_ids`, but calls `change` on each node before it starts.
-    pub(crate) async fn planned(
+    pub(crate) async fn start_with(
         ids: RangeInclusive<u64>,
         change: impl Fn(&mut Node, &Ports),
     ) -> Cluster {
@@ -429,7 +437,7 @@ impl Cluster {
         }
 
         let mut cluster = Cluster { nodes, dir, ports };
-        cluster.found().await;
+        cluster.bootstrap().await;
 
         // The leader raises the feature level on its own. Wait for that write, so that it cannot
         // land between two states that a test compares.
@@ -443,12 +451,12 @@ impl Cluster {
 
     /// Starts the nodes, initializes a new cluster with them as voters, and waits until all are
     /// ready.
-    pub(crate) async fn found(&mut self) {
+    pub(crate) async fn bootstrap(&mut self) {
         for node in &mut self.nodes {
             node.spawn();
         }
         for node in &mut self.nodes {
-            node.up().await;
+            node.wait_until_up().await;
         }
 
         let members: Vec<String> = self
@@ -461,12 +469,12 @@ impl Cluster {
         let output = roost(&self.nodes[0].endpoint(), &args).await;
         assert_eq!(output.code, 0, "{output:?}");
 
-        self.all_ready().await;
+        self.wait_until_all_ready().await;
     }
 
-    pub(crate) async fn all_ready(&mut self) {
+    pub(crate) async fn wait_until_all_ready(&mut self) {
         for node in &mut self.nodes {
-            node.ready().await;
+            node.wait_until_ready().await;
         }
     }
 
@@ -504,7 +512,7 @@ impl Cluster {
 
     /// Waits until all nodes are at the same zxid, asserts that their digests are equal, and
     /// returns that state.
-    pub(crate) async fn agree(&self) -> DigestAnswer {
+    pub(crate) async fn wait_for_agreement(&self) -> DigestAnswer {
         eventually("all nodes at one zxid", async || {
             let mut states = Vec::new();
             for node in &self.nodes {
@@ -525,7 +533,7 @@ impl Cluster {
 }
 
 /// Creates an empty log file in `dir` for a process's output, and returns its path.
-pub(crate) fn log_in(dir: &Path, name: &str) -> PathBuf {
+pub(crate) fn create_log(dir: &Path, name: &str) -> PathBuf {
     let path = dir.join(name);
     File::create(&path).unwrap();
     path

@@ -12,15 +12,15 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, seed};
 
-struct Interface {
+struct HttpApi {
     http: Client,
     url: String,
 }
 
-impl Interface {
+impl HttpApi {
     /// Sends a request, and asserts that the node rejects it with `status`, `code` and a message
     /// that contains `expected`.
-    async fn refuses(
+    async fn assert_rejected(
         &self,
         request: (&str, &str, Vec<u8>),
         status: u16,
@@ -31,10 +31,10 @@ impl Interface {
         let method: Method = method.parse().unwrap();
         let request = self.http.request(method.clone(), format!("{}{path}", self.url)).body(body);
         let response = request.send().await.unwrap();
-        self.expect(response, status, code, expected, &format!("{method} {path}")).await;
+        self.assert_error(response, status, code, expected, &format!("{method} {path}")).await;
     }
 
-    async fn expect(
+    async fn assert_error(
         &self,
         response: reqwest::Response,
         status: u16,
@@ -61,7 +61,7 @@ async fn bad_requests_get_clear_errors_and_change_nothing() {
     client.create(&Create { path: "/kept".into(), ..Create::default() }).await.unwrap();
     let before = contents(&client).await;
     let http = Client::builder().no_proxy().build().unwrap();
-    let server = Interface { http, url: cluster.nodes[0].url("") };
+    let server = HttpApi { http, url: cluster.nodes[0].url("") };
 
     let text = |text: &str| text.as_bytes().to_vec();
     for (method, path, body, status, code, expected) in [
@@ -102,17 +102,17 @@ async fn bad_requests_get_clear_errors_and_change_nothing() {
         ("DELETE", "/v1/znodes/", "", 400, "bad_arguments", ""),
         ("DELETE", "/v1/znodes/none", "", 404, "no_node", ""),
     ] {
-        server.refuses((method, path, text(body)), status, code, expected).await;
+        server.assert_rejected((method, path, text(body)), status, code, expected).await;
     }
 
     let too_large = vec![b'x'; 1_048_001];
-    server.refuses(("PUT", "/v1/znodes/kept", too_large), 413, "too_large", "").await;
+    server.assert_rejected(("PUT", "/v1/znodes/kept", too_large), 413, "too_large", "").await;
     let too_large = vec![b' '; (12 << 20) + 1];
-    server.refuses(("POST", "/v1/multi", too_large), 413, "too_large", "").await;
+    server.assert_rejected(("POST", "/v1/multi", too_large), 413, "too_large", "").await;
     let too_long = format!("/v1/znodes/{}/a", "x".repeat(5_000));
-    server.refuses(("POST", &too_long, vec![]), 400, "bad_arguments", "").await;
+    server.assert_rejected(("POST", &too_long, vec![]), 400, "bad_arguments", "").await;
 
-    headers(&cluster, &server).await;
+    check_invalid_headers(&cluster, &server).await;
     assert_eq!(contents(&client).await, before, "something was changed");
     client.create(&Create { path: "/more".into(), ..Create::default() }).await.unwrap();
 }
@@ -124,7 +124,7 @@ async fn contents(client: &roost::client::Client) -> (Stat, Vec<Child>) {
 }
 
 /// Checks that invalid headers and invalid session tokens are rejected.
-async fn headers(cluster: &Cluster, server: &Interface) {
+async fn check_invalid_headers(cluster: &Cluster, server: &HttpApi) {
     let url = format!("{}/v1/znodes/kept", server.url);
     for (name, value, status, code) in [
         ("Roost-Session", "nonsense", 401, "auth_failed"),
@@ -140,7 +140,7 @@ async fn headers(cluster: &Cluster, server: &Interface) {
     ] {
         let request = server.http.put(&url).header(name, value).body("x");
         let what = format!("{name}: {value}");
-        server.expect(request.send().await.unwrap(), status, code, "", &what).await;
+        server.assert_error(request.send().await.unwrap(), status, code, "", &what).await;
     }
 
     // Try a live session with a wrong password, and then a closed session.
@@ -148,11 +148,15 @@ async fn headers(cluster: &Cluster, server: &Interface) {
     let session = client.open_session(60_000).await.unwrap();
     let forged = format!("{}.{}", session.session, "0".repeat(32));
     let request = server.http.put(&url).header("Roost-Session", forged).body("x");
-    server.expect(request.send().await.unwrap(), 401, "auth_failed", "", "a forged token").await;
+    server
+        .assert_error(request.send().await.unwrap(), 401, "auth_failed", "", "a forged token")
+        .await;
 
     client.close_session(&session.token).await.unwrap();
     let request = server.http.put(&url).header("Roost-Session", &session.token).body("x");
-    server.expect(request.send().await.unwrap(), 410, "session_expired", "", "an old token").await;
+    server
+        .assert_error(request.send().await.unwrap(), 410, "session_expired", "", "an old token")
+        .await;
     assert_eq!(client.get("/kept", Default::default()).await.unwrap().stat.version, 0);
 }
 
@@ -177,20 +181,20 @@ async fn garbage_on_either_port_closes_the_connection_and_causes_no_damage() {
             3 => bytes = b"POST /v1/multi HTTP/1.1\r\nContent-Length: x\r\n\r\n".to_vec(),
             _ => {}
         }
-        tokio::task::spawn_blocking(move || cut_off(port, &bytes)).await.unwrap();
+        tokio::task::spawn_blocking(move || send_until_closed(port, &bytes)).await.unwrap();
     }
 
     for node in &mut cluster.nodes {
-        assert!(node.process().ended().is_none());
+        assert!(node.process().try_wait().is_none());
         assert!(!node.process().output().contains("panicked"));
     }
 
     client.set("/kept", b"x".to_vec(), Some(0)).await.unwrap();
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
 }
 
 /// Sends `bytes` and waits for the server to close the connection.
-fn cut_off(port: u16, bytes: &[u8]) {
+fn send_until_closed(port: u16, bytes: &[u8]) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
 

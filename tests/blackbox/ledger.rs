@@ -69,13 +69,13 @@ pub(crate) struct Ledger {
     /// The client's sessions, keyed by ID.
     pub(crate) leases: BTreeMap<String, Lease>,
     /// Descriptions of the responses that a correct cluster would not have given.
-    pub(crate) wrong: Vec<String>,
+    pub(crate) violations: Vec<String>,
     /// The number of requests that failed with an unknown outcome.
     pub(crate) unknown: u64,
 }
 
 /// The cluster's ephemeral znodes, with its sessions as read both before and after them.
-pub(crate) struct Living {
+pub(crate) struct LiveState {
     pub(crate) sessions_before: BTreeSet<String>,
     /// The owning session of each ephemeral znode, keyed by name.
     pub(crate) ephemerals: BTreeMap<String, String>,
@@ -94,31 +94,31 @@ impl Ledger {
             let value = child.payload.0.as_deref().map(String::from_utf8_lossy);
             let value = value.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
             if let Err(reason) = chain.check(stat.version, value) {
-                self.wrong.push(format!("{}: {reason}", child.name));
+                self.violations.push(format!("{}: {reason}", child.name));
             }
         }
 
         let is_missing = |name: &&String| !found.contains(name.as_str());
         let acked = self.chains.iter().filter(|(_, chain)| chain.known.is_some());
         let missing = acked.map(|(name, _)| name).chain(&self.created).filter(is_missing);
-        self.wrong.extend(missing.map(|name| format!("{name} was acknowledged and is lost")));
+        self.violations.extend(missing.map(|name| format!("{name} was acknowledged and is lost")));
 
         let undone = self.deleted.iter().filter(|name| found.contains(name.as_str()));
-        self.wrong.extend(undone.map(|name| format!("{name} was deleted and is there")));
+        self.violations.extend(undone.map(|name| format!("{name} was deleted and is there")));
     }
 
     /// Checks the cluster's ephemeral znodes against the responses that this client has received
     /// about its own.
-    pub(crate) fn check_leases(&mut self, live: &Living) {
+    pub(crate) fn check_leases(&mut self, live: &LiveState) {
         for (session, lease) in &self.leases {
             for name in &lease.ephemerals {
                 let owner = live.ephemerals.get(name);
                 if lease.has_ended && owner.is_some() {
-                    self.wrong.push(format!("{name} has outlived its session {session}"));
+                    self.violations.push(format!("{name} has outlived its session {session}"));
                 }
                 // A session that still exists afterwards must have existed throughout.
                 if live.sessions_after.contains(session) && owner != Some(session) {
-                    self.wrong.push(format!("{name} of the living session {session} is lost"));
+                    self.violations.push(format!("{name} of the living session {session} is lost"));
                 }
             }
         }

@@ -94,13 +94,13 @@ impl Worker {
             4 => self.create().await,
             5 => self.delete().await,
             6 | 7 => self.append().await,
-            8 => self.bind().await,
+            8 => self.create_ephemeral().await,
             _ => self.renew_or_close().await,
         }
     }
 
     /// Records that a request was acknowledged, or that its outcome is unknown.
-    fn note<T>(&self, outcome: Result<T, Error>) -> Option<T> {
+    fn record<T>(&self, outcome: Result<T, Error>) -> Option<T> {
         match outcome {
             Ok(response) => {
                 self.load.acked.fetch_add(1, Ordering::Relaxed);
@@ -112,7 +112,7 @@ impl Worker {
                 // Workers only send valid requests, so any client error other than 429 is a
                 // violation.
                 if error.status().is_some_and(|status| status < 500 && status != 429) {
-                    ledger.wrong.push(format!("{}: {error}", self.name));
+                    ledger.violations.push(format!("{}: {error}", self.name));
                 }
                 None
             }
@@ -156,7 +156,7 @@ impl Worker {
         if uncertain && outcome.as_ref().is_err_and(overtaken) {
             return;
         }
-        if let Some(stat) = self.note(outcome) {
+        if let Some(stat) = self.record(outcome) {
             self.learn(&name, stat.version, value);
         }
     }
@@ -165,7 +165,7 @@ impl Worker {
         let mut ledger = self.ledger.lock();
         if let Err(reason) = ledger.chains.entry(name.to_owned()).or_default().learn(version, value)
         {
-            ledger.wrong.push(format!("{}/{name}: {reason}", self.name));
+            ledger.violations.push(format!("{}/{name}: {reason}", self.name));
         }
     }
 
@@ -173,7 +173,7 @@ impl Worker {
         let name = format!("c{}", self.counter);
         let path = format!("/crash/{}/{name}", self.name);
         let outcome = self.client.create(&Create { path, ..Create::default() }).await;
-        if self.note(outcome).is_some() {
+        if self.record(outcome).is_some() {
             self.ledger.lock().created.insert(name);
         }
     }
@@ -182,7 +182,7 @@ impl Worker {
         // Forget the name first, because a deletion without a response has an unknown outcome.
         let Some(name) = self.ledger.lock().created.pop_first() else { return };
         let outcome = self.client.delete(&format!("/crash/{}/{name}", self.name), None).await;
-        if self.note(outcome).is_some() {
+        if self.record(outcome).is_some() {
             self.ledger.lock().deleted.insert(name);
         }
     }
@@ -190,16 +190,16 @@ impl Worker {
     async fn append(&mut self) {
         let create = Create { path: "/crash/seq/n-".into(), sequential: true, ..Create::default() };
         let outcome = self.client.create(&create).await;
-        if let Some(created) = self.note(outcome) {
+        if let Some(created) = self.record(outcome) {
             self.ledger.lock().sequential.push(created.path);
         }
     }
 
     /// Adds an ephemeral znode to the worker's session, or opens a session if there is none.
-    async fn bind(&mut self) {
+    async fn create_ephemeral(&mut self) {
         let Some(session) = self.session.clone() else {
             let outcome = self.client.open_session(SESSION_TIMEOUT_MS).await;
-            if let Some(opened) = self.note(outcome) {
+            if let Some(opened) = self.record(outcome) {
                 let lease =
                     Lease { token: opened.token, ephemerals: Default::default(), has_ended: false };
                 self.ledger.lock().leases.insert(opened.session.clone(), lease);
@@ -217,8 +217,8 @@ impl Worker {
         if self.has_expired(&session, &outcome) {
             return;
         }
-        if self.note(outcome).is_some() {
-            self.lease(&session, |lease| lease.ephemerals.extend([name]));
+        if self.record(outcome).is_some() {
+            self.update_lease(&session, |lease| lease.ephemerals.extend([name]));
         }
     }
 
@@ -229,15 +229,15 @@ impl Worker {
         if self.random.random_range(0..4) > 0 {
             let outcome = self.client.renew_session(&token).await;
             if !self.has_expired(&session, &outcome) {
-                self.note(outcome);
+                self.record(outcome);
             }
             return;
         }
 
         self.session = None;
         let outcome = self.client.close_session(&token).await;
-        if !self.has_expired(&session, &outcome) && self.note(outcome).is_some() {
-            self.lease(&session, |lease| lease.has_ended = true);
+        if !self.has_expired(&session, &outcome) && self.record(outcome).is_some() {
+            self.update_lease(&session, |lease| lease.has_ended = true);
         }
     }
 
@@ -245,13 +245,13 @@ impl Worker {
     fn has_expired<T>(&mut self, session: &str, outcome: &Result<T, Error>) -> bool {
         let has_expired = outcome.as_ref().err().is_some_and(|error| error.is("session_expired"));
         if has_expired {
-            self.lease(session, |lease| lease.has_ended = true);
+            self.update_lease(session, |lease| lease.has_ended = true);
             self.session = None;
         }
         has_expired
     }
 
-    fn lease(&self, session: &str, change: impl FnOnce(&mut Lease)) {
+    fn update_lease(&self, session: &str, change: impl FnOnce(&mut Lease)) {
         change(self.ledger.lock().leases.get_mut(session).expect("a session of this worker"));
     }
 }

@@ -139,7 +139,7 @@ async fn released() -> Outcome {
 
 /// Strips whitespace and comment markers from `text`, so that code can be compared regardless of
 /// formatting.
-fn bare(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let lines = text.lines().map(|line| line.trim_start_matches(['/', '!', ' ']));
     lines.flat_map(str::chars).filter(|c| !c.is_whitespace()).collect()
 }
@@ -148,15 +148,18 @@ fn bare(text: &str) -> String {
 fn the_code_of_the_manual_compiles() {
     let manual =
         concat!(include_str!("../../docs/SDK.md"), include_str!("../../docs/INTEGRATION.md"));
-    let compiled = bare(include_str!("manual.rs"));
-    let compiled = compiled + &bare(include_str!("../../examples/grpc/src/lib.rs"));
+    let compiled = normalize(include_str!("manual.rs"));
+    let compiled = compiled + &normalize(include_str!("../../examples/grpc/src/lib.rs"));
 
     let blocks: Vec<&str> = manual.split("```rust\n").skip(1).collect();
     assert!(blocks.len() > 4);
     for block in blocks {
         let code = block.split("```").next().unwrap();
         for part in code.split("\n\n") {
-            assert!(compiled.contains(&bare(part)), "tests/blackbox/manual.rs lacks this:\n{part}");
+            assert!(
+                compiled.contains(&normalize(part)),
+                "tests/blackbox/manual.rs lacks this:\n{part}"
+            );
         }
     }
 }

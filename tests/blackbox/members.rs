@@ -22,15 +22,17 @@ use roost::zk_client::Connection;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Cluster, Node, Ports, Process, Shell, eventually, from_env, log_in, seed};
+use crate::harness::{
+    Cluster, Node, Ports, Process, Shell, create_log, eventually, from_env, seed,
+};
 
 /// The number of slots for nodes. Each slot has its own ports, which the next node in that slot
 /// reuses.
-const PLACES: u64 = 5;
+const SLOTS: u64 = 5;
 /// The offset of a node's ZooKeeper port from its HTTP port.
-const SERVERS_ABOVE: u16 = 50;
+const ZK_PORT_OFFSET: u16 = 50;
 /// The number of writes through each protocol that must succeed after each command.
-const STEPS: u64 = 3;
+const WRITES_PER_CHECK: u64 = 3;
 /// How long a client waits for a write before it tries another node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -48,11 +50,11 @@ impl Load {
     }
 
     /// Waits until further writes have succeeded through both protocols.
-    async fn goes_on(&self, after: &str) {
+    async fn wait_for_progress(&self, after: &str) {
         let (http, zk) = self.acked();
         eventually(&format!("writes through both interfaces after {after:?}"), async || {
             let now = self.acked();
-            (now.0 >= http + STEPS && now.1 >= zk + STEPS).then_some(())
+            (now.0 >= http + WRITES_PER_CHECK && now.1 >= zk + WRITES_PER_CHECK).then_some(())
         })
         .await;
     }
@@ -110,17 +112,17 @@ struct Drill {
 
 /// Configures node `id` in `slot`, with a ZooKeeper listener. It reuses the ports of the slot's
 /// previous node.
-fn planned(id: u64, slot: u64, cluster: &Cluster) -> Node {
+fn configure_node(id: u64, slot: u64, cluster: &Cluster) -> Node {
     let mut node = Node::new(slot, cluster.dir.path(), &cluster.ports);
     node.id = id;
     node.dir = cluster.dir.path().join(format!("node-{id}"));
-    node.more = format!("[zk]\nlisten = \"127.0.0.1:{}\"\n", server(&node));
+    node.more = format!("[zk]\nlisten = \"127.0.0.1:{}\"\n", zk_port(&node));
     node
 }
 
 /// Returns the node's ZooKeeper port.
-fn server(node: &Node) -> u16 {
-    node.http + SERVERS_ABOVE
+fn zk_port(node: &Node) -> u16 {
+    node.http + ZK_PORT_OFFSET
 }
 
 impl Drill {
@@ -128,11 +130,11 @@ impl Drill {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster { nodes: Vec::new(), dir, ports: Ports::reserve() };
         let nodes_by_slot: Vec<Node> =
-            (1..=PLACES).map(|slot| planned(slot, slot, &cluster)).collect();
+            (1..=SLOTS).map(|slot| configure_node(slot, slot, &cluster)).collect();
         let endpoints: Vec<String> = nodes_by_slot.iter().map(Node::endpoint).collect();
-        let servers = nodes_by_slot.iter().map(server).collect();
+        let servers = nodes_by_slot.iter().map(zk_port).collect();
         cluster.nodes.extend(nodes_by_slot.into_iter().take(3));
-        cluster.found().await;
+        cluster.bootstrap().await;
 
         let client = Client::new(endpoints.clone()).unwrap();
         for path in ["/drill/http", "/drill/zk"] {
@@ -147,8 +149,8 @@ impl Drill {
         ];
 
         let shell = Shell { endpoints: endpoints.join(",") };
-        let free = (4..=PLACES).collect();
-        Drill { cluster, shell, load, writers, free, next_id: PLACES + 1 }
+        let free = (4..=SLOTS).collect();
+        Drill { cluster, shell, load, writers, free, next_id: SLOTS + 1 }
     }
 
     /// Runs a command that must succeed, and checks that writes continue.
@@ -164,14 +166,14 @@ impl Drill {
         let output = output.await;
 
         assert!(output.code == 0 && output.err.is_empty(), "{line}: {output:?}");
-        self.load.goes_on(line).await;
+        self.load.wait_for_progress(line).await;
     }
 
     /// Runs a command that must be rejected before it changes anything, with a message that
     /// contains all `texts`.
-    async fn refused(&self, line: &str, texts: &[&str]) {
+    async fn rejected(&self, line: &str, texts: &[&str]) {
         self.shell.fails(1, line, texts).await;
-        self.load.goes_on(line).await;
+        self.load.wait_for_progress(line).await;
     }
 
     /// Returns the indexes of the leader and of the two other members.
@@ -185,12 +187,12 @@ impl Drill {
     }
 
     /// Starts an empty node with a new ID.
-    async fn newcomer(&mut self) -> Node {
+    async fn start_new_node(&mut self) -> Node {
         let slot = self.free.pop().expect("there is a free place");
-        let mut node = planned(self.next_id, slot, &self.cluster);
+        let mut node = configure_node(self.next_id, slot, &self.cluster);
         self.next_id += 1;
         node.spawn();
-        node.up().await;
+        node.wait_until_up().await;
         node
     }
 
@@ -209,14 +211,14 @@ impl Drill {
 
         let has_same_port =
             |slot: &u64| Node::new(*slot, &node.dir, &self.cluster.ports).http == node.http;
-        self.free.extend((1..=PLACES).find(has_same_port));
+        self.free.extend((1..=SLOTS).find(has_same_port));
     }
 
     /// Replaces the member at `index` with a new node.
-    async fn replaced(&mut self, index: usize) {
+    async fn replace_member(&mut self, index: usize) {
         self.leave(index).await;
-        let node = self.newcomer().await;
-        self.ok(&join(&node)).await;
+        let node = self.start_new_node().await;
+        self.ok(&join_command(&node)).await;
         self.cluster.nodes.push(node);
     }
 
@@ -227,12 +229,12 @@ impl Drill {
 
         // Commands that name an unknown or unreachable node are rejected.
         for verb in ["leave --node", "promote --node", "transfer --to"] {
-            self.refused(&format!("{verb} 200"), &["node 200"]).await;
+            self.rejected(&format!("{verb} 200"), &["node 200"]).await;
         }
-        let not_running = planned(201, self.free[0], &self.cluster);
-        self.refused(&join(&not_running), &["node 201"]).await;
+        let not_running = configure_node(201, self.free[0], &self.cluster);
+        self.rejected(&join_command(&not_running), &["node 201"]).await;
         let moved = Node { id: next, ..not_running };
-        self.refused(&join(&moved), &["member already"]).await;
+        self.rejected(&join_command(&moved), &["member already"]).await;
 
         // Commands that change nothing succeed.
         self.ok(&format!("transfer --to {leader}")).await;
@@ -242,25 +244,25 @@ impl Drill {
         }
 
         // Add a learner, promote it, and remove it again.
-        let node = self.newcomer().await;
+        let node = self.start_new_node().await;
         let id = node.id;
-        let join = join(&node);
+        let join = join_command(&node);
         self.ok(&format!("{join} --learner")).await;
-        self.refused(&format!("transfer --to {id}"), &["not a voter", "leads"]).await;
+        self.rejected(&format!("transfer --to {id}"), &["not a voter", "leads"]).await;
         for _ in 0..2 {
             self.ok(&join).await;
         }
         self.cluster.nodes.push(node);
         self.leave(3).await;
-        self.refused(&format!("leave --node {id}"), &["not a member"]).await;
+        self.rejected(&format!("leave --node {id}"), &["not a member"]).await;
 
         // The leader can leave, too.
         let leader = self.cluster.leader().await;
-        self.replaced(leader).await;
+        self.replace_member(leader).await;
     }
 
     /// One node is unreachable, because its process is either dead or stopped.
-    async fn while_one_is_away(&mut self, is_dead: bool) {
+    async fn while_one_is_unreachable(&mut self, is_dead: bool) {
         let (leader, other, away) = self.roles().await;
         if is_dead {
             self.cluster.nodes[away].kill9()
@@ -278,9 +280,9 @@ impl Drill {
         let gone = self.id(away);
         let not_answering = format!("node {gone} does not answer");
         for node in [leader, other] {
-            self.refused(&format!("leave --node {node}"), &["would stop", &not_answering]).await;
+            self.rejected(&format!("leave --node {node}"), &["would stop", &not_answering]).await;
         }
-        self.refused(&format!("transfer --to {gone}"), &[&not_answering, "still leads"]).await;
+        self.rejected(&format!("transfer --to {gone}"), &[&not_answering, "still leads"]).await;
 
         let status = self.shell.ok("status").await;
         assert!(status.starts_with("accepts writes"), "{status}");
@@ -288,19 +290,19 @@ impl Drill {
 
         self.shell.endpoints = all_endpoints;
         if is_dead {
-            self.replaced(away).await;
+            self.replace_member(away).await;
         } else {
             self.cluster.nodes[away].process().signal(Signal::SIGCONT);
-            self.cluster.nodes[away].ready().await;
+            self.cluster.nodes[away].wait_until_ready().await;
             self.ok(&format!("transfer --to {gone}")).await;
         }
     }
 
     /// Kills the command that requested a change, and then the leader.
-    async fn broken_off(&mut self) {
-        let node = self.newcomer().await;
-        let join = join(&node);
-        let log = log_in(self.cluster.dir.path(), "join");
+    async fn after_an_interrupted_change(&mut self) {
+        let node = self.start_new_node().await;
+        let join = join_command(&node);
+        let log = create_log(self.cluster.dir.path(), "join");
         let words: Vec<&str> = join.split(' ').collect();
         let mut command = Process::roost(&words, &self.shell.endpoints, &log);
 
@@ -314,10 +316,10 @@ impl Drill {
         command.kill9();
         let leader = self.cluster.leader().await;
         self.cluster.nodes[leader].kill9();
-        self.load.goes_on("the leader's death in a change").await;
+        self.load.wait_for_progress("the leader's death in a change").await;
 
         self.cluster.nodes[leader].spawn();
-        self.cluster.nodes[leader].ready().await;
+        self.cluster.nodes[leader].wait_until_ready().await;
         self.ok(&join).await;
         self.cluster.nodes.push(node);
         self.leave(0).await;
@@ -325,7 +327,7 @@ impl Drill {
 
     /// Two of three nodes are dead. No change is possible, and each command must report that
     /// promptly.
-    async fn without_a_majority(&mut self) {
+    async fn without_a_quorum(&mut self) {
         let (survivor, first, second) = self.roles().await;
         self.cluster.nodes[first].kill9();
         self.cluster.nodes[second].kill9();
@@ -339,9 +341,11 @@ impl Drill {
         .await;
         assert_eq!(alone.ok("--stale get /drill/http").await, "x\n");
 
-        let node = self.newcomer().await;
+        let node = self.start_new_node().await;
         let dead = self.id(first);
-        for line in [&*join(&node), &format!("leave --node {dead}"), "transfer --to 200", "get /"] {
+        for line in
+            [&*join_command(&node), &format!("leave --node {dead}"), "transfer --to 200", "get /"]
+        {
             // A command that blocks for minutes, as a join without a timeout may, fails the test.
             let output = alone.run(&format!("--timeout 2s {line}")).await;
             assert!(output.code != 0 && output.err.lines().count() == 1, "{line}: {output:?}");
@@ -350,18 +354,18 @@ impl Drill {
         for index in [first, second] {
             self.cluster.nodes[index].spawn();
         }
-        self.cluster.all_ready().await;
-        self.ok(&join(&node)).await;
+        self.cluster.wait_until_all_ready().await;
+        self.ok(&join_command(&node)).await;
         self.cluster.nodes.push(node);
         self.leave(3).await;
     }
 }
 
-fn join(node: &Node) -> String {
+fn join_command(node: &Node) -> String {
     let id = node.id;
     let peer = node.peer;
     let http = node.endpoint();
-    let zk = server(node);
+    let zk = zk_port(node);
     format!("join --node {id} --peer 127.0.0.1:{peer} --http {http} --zk 127.0.0.1:{zk}")
 }
 
@@ -378,10 +382,10 @@ async fn membership_commands_never_stop_writes_in_any_cluster_state() {
         for state in states {
             match state {
                 0 => drill.while_all_run().await,
-                1 => drill.while_one_is_away(true).await,
-                2 => drill.while_one_is_away(false).await,
-                3 => drill.broken_off().await,
-                _ => drill.without_a_majority().await,
+                1 => drill.while_one_is_unreachable(true).await,
+                2 => drill.while_one_is_unreachable(false).await,
+                3 => drill.after_an_interrupted_change().await,
+                _ => drill.without_a_quorum().await,
             }
         }
     }
@@ -390,6 +394,6 @@ async fn membership_commands_never_stop_writes_in_any_cluster_state() {
     for writer in drill.writers {
         writer.await.unwrap();
     }
-    drill.cluster.agree().await;
+    drill.cluster.wait_for_agreement().await;
     println!("{:?} writes", drill.load.acked());
 }

@@ -10,32 +10,33 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::{
-    Cluster, Node, PATIENCE, Ports, Process, ROOST, Ran, eventually, log_in, roost,
+    Cluster, CommandOutput, Node, Ports, Process, ROOST, WAIT_TIMEOUT, create_log, eventually,
+    roost,
 };
 use crate::zookeeper_server::{ZooKeeperServer, is_installed};
 
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 
 /// Starts a single roost node with a ZooKeeper listener.
-async fn cluster() -> Cluster {
+async fn start_cluster() -> Cluster {
     let plan = |node: &mut Node, ports: &Ports| {
         node.more = format!("[zk]\nlisten = \"127.0.0.1:{}\"\n{SUPER}", ports.get(2));
     };
-    Cluster::planned(1..=1, plan).await
+    Cluster::start_with(1..=1, plan).await
 }
 
-fn zk(cluster: &Cluster) -> String {
+fn zk_addr(cluster: &Cluster) -> String {
     format!("127.0.0.1:{}", cluster.ports.get(2))
 }
 
 /// Runs `roost mirror` with the space-separated arguments in `line`.
-async fn mirror(line: &str) -> Ran {
+async fn mirror(line: &str) -> CommandOutput {
     let words: Vec<&str> = ["mirror"].into_iter().chain(line.split(' ')).collect();
     roost("", &words).await
 }
 
 /// Runs `roost mirror`, asserts that it succeeds, and returns its output.
-async fn mirrors(line: &str) -> String {
+async fn mirror_ok(line: &str) -> String {
     let result = mirror(line).await;
     assert_eq!(result.code, 0, "{line}: {result:?}");
     result.out
@@ -47,32 +48,32 @@ async fn create(client: &Client, path: &str, mode: Mode) {
     client.create(&create).await.unwrap();
 }
 
-async fn has(client: &Client, path: &str) -> bool {
+async fn exists(client: &Client, path: &str) -> bool {
     client.get(path, ReadOptions::Linearizable).await.is_ok()
 }
 
 /// Waits until `path` exists, or until it is gone if `should_exist` is false.
-async fn until(client: &Client, path: &str, should_exist: bool) {
+async fn wait_for_existence(client: &Client, path: &str, should_exist: bool) {
     let description = format!("{path} is there: {should_exist}");
-    eventually(&description, async || (has(client, path).await == should_exist).then_some(()))
+    eventually(&description, async || (exists(client, path).await == should_exist).then_some(()))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mirror_keeps_the_target_in_sync() {
-    let source = cluster().await;
-    let mut target = cluster().await;
-    let sides = format!("--from {} --to {}", zk(&source), zk(&target));
+    let source = start_cluster().await;
+    let mut target = start_cluster().await;
+    let sides = format!("--from {} --to {}", zk_addr(&source), zk_addr(&target));
     let from = source.client_from(0);
     let to = target.client_from(0);
     create(&from, "/app/old", Mode::Persistent).await;
 
-    let log = log_in(target.dir.path(), "mirror");
+    let log = create_log(target.dir.path(), "mirror");
     let line = format!("mirror {sides} --follow");
     let start = || Process::roost(&line.split(' ').collect::<Vec<_>>(), "", &log);
     let mut mirror_process = start();
-    until(&to, "/app/old", true).await;
-    mirror_process.says("current").await;
+    wait_for_existence(&to, "/app/old", true).await;
+    mirror_process.wait_for_output("current").await;
 
     // Ephemeral znodes and data changes are mirrored.
     let session = from.open_session(600_000).await.unwrap();
@@ -80,8 +81,8 @@ async fn a_mirror_keeps_the_target_in_sync() {
     create(&provider, "/app/provider", Mode::Ephemeral).await;
     create(&provider, "/app/moves", Mode::Ephemeral).await;
     from.set("/app/old", b"new".to_vec(), None).await.unwrap();
-    until(&to, "/app/provider", true).await;
-    until(&to, "/app/moves", true).await;
+    wait_for_existence(&to, "/app/provider", true).await;
+    wait_for_existence(&to, "/app/moves", true).await;
     eventually("the new data", async || {
         let copy = to.get("/app/old", ReadOptions::Linearizable).await.ok()?;
         (copy.payload.0.as_deref() == Some(b"new")).then_some(())
@@ -96,22 +97,22 @@ async fn a_mirror_keeps_the_target_in_sync() {
     // The mirror catches up with changes that it missed while it was stopped, or while the target
     // restarted.
     mirror_process.signal(Signal::SIGINT);
-    assert!(mirror_process.exit().await.success());
-    assert!(has(&to, "/app/provider").await, "consumers keep their providers");
+    assert!(mirror_process.wait_for_exit().await.success());
+    assert!(exists(&to, "/app/provider").await, "consumers keep their providers");
     create(&to, "/of-the-target", Mode::Persistent).await;
     from.close_session(&session.token).await.unwrap();
     from.delete("/app/old", None).await.unwrap();
 
     let mut mirror_process = start();
-    until(&to, "/app/old", false).await;
-    until(&to, "/app/provider", false).await;
-    assert!(has(&to, "/app/moves").await && has(&to, "/of-the-target").await);
+    wait_for_existence(&to, "/app/old", false).await;
+    wait_for_existence(&to, "/app/provider", false).await;
+    assert!(exists(&to, "/app/moves").await && exists(&to, "/of-the-target").await);
 
     target.nodes[0].stop().await;
     create(&from, "/app/later", Mode::Persistent).await;
     target.nodes[0].spawn();
-    target.all_ready().await;
-    until(&to, "/app/later", true).await;
+    target.wait_until_all_ready().await;
+    wait_for_existence(&to, "/app/later", true).await;
 
     let result = mirror(&format!("{sides} --verify")).await;
     assert!(
@@ -119,25 +120,26 @@ async fn a_mirror_keeps_the_target_in_sync() {
         "{result:?}"
     );
     to.delete("/of-the-target", None).await.unwrap();
-    assert!(mirrors(&format!("{sides} --verify")).await.contains("are equal"));
+    assert!(mirror_ok(&format!("{sides} --verify")).await.contains("are equal"));
 
     // Two mirrors in a cycle would copy each other's changes forever.
-    let reverse = format!("--from {} --to {} --follow --existing merge", zk(&target), zk(&source));
-    mirror(&reverse).await.fails_in_one_line(1, &["in a circle"]);
+    let reverse =
+        format!("--from {} --to {} --follow --existing merge", zk_addr(&target), zk_addr(&source));
+    mirror(&reverse).await.assert_one_line_error(1, &["in a circle"]);
 
     mirror_process.signal(Signal::SIGINT);
-    assert!(mirror_process.exit().await.success());
-    mirrors(&format!("--finish --to {}", zk(&target))).await;
+    assert!(mirror_process.wait_for_exit().await.success());
+    mirror_ok(&format!("--finish --to {}", zk_addr(&target))).await;
     let system_dir = to.get("/zookeeper", ReadOptions::Linearizable).await.unwrap();
     assert_eq!(system_dir.stat.num_children, 2, "{system_dir:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_impossible_copy_is_rejected_and_changes_nothing() {
-    let source = cluster().await;
-    let target = cluster().await;
-    let a = zk(&source);
-    let b = zk(&target);
+    let source = start_cluster().await;
+    let target = start_cluster().await;
+    let a = zk_addr(&source);
+    let b = zk_addr(&target);
     let from = source.client_from(0);
     let to = target.client_from(0);
     create(&from, "/a/b", Mode::Persistent).await;
@@ -147,7 +149,7 @@ async fn an_impossible_copy_is_rejected_and_changes_nothing() {
         let result = mirror(&line).await;
         println!("{line}");
         let code = if texts[0] == "unreachable" { 3 } else { 1 };
-        result.fails_in_one_line(code, texts);
+        result.assert_one_line_error(code, texts);
     };
     let state = async |client: &Client| {
         let mut all = Vec::new();
@@ -188,34 +190,34 @@ async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     // request, but is counted like any other.
     let large = Create { path: "/a/large".into(), data: vec![1; 1_040_000], ..Create::default() };
     from.create(&large).await.unwrap();
-    let merged = mirrors(&format!("--from {a} --to {b} --existing merge")).await;
+    let merged = mirror_ok(&format!("--from {a} --to {b} --existing merge")).await;
     assert!(merged.contains("2 created, 0 changed"), "{merged}");
-    assert!(has(&to, "/a/b").await && has(&to, "/a/c").await);
+    assert!(exists(&to, "/a/b").await && exists(&to, "/a/c").await);
     let verify = format!("--from {a} --to {b} --verify");
     let result = mirror(&verify).await;
     assert!(result.code == 1 && result.out == "/a/c: only the target has it\n", "{result:?}");
-    assert!(mirrors(&format!("{verify} --existing merge")).await.contains("are equal"));
+    assert!(mirror_ok(&format!("{verify} --existing merge")).await.contains("are equal"));
 
     // A copy whose original was deleted still counts as a difference.
     from.delete("/a/b", None).await.unwrap();
     let result = mirror(&format!("{verify} --existing merge")).await;
     assert!(result.code == 1 && result.out == "/a/b: only the target has it\n", "{result:?}");
     create(&from, "/a/b", Mode::Persistent).await;
-    mirrors(&format!("--from {a} --to {b} --existing replace")).await;
-    assert!(has(&to, "/a/b").await && !has(&to, "/a/c").await);
+    mirror_ok(&format!("--from {a} --to {b} --existing replace")).await;
+    assert!(exists(&to, "/a/b").await && !exists(&to, "/a/c").await);
 
     // If the copy is deleted along with its parents, the next run recreates it.
     let deep = format!("--from {a} --to {b} --path /a --as /deep/er/copy");
-    mirrors(&deep).await;
+    mirror_ok(&deep).await;
     for path in ["/deep/er/copy/large", "/deep/er/copy/b", "/deep/er/copy", "/deep/er", "/deep"] {
         to.delete(path, None).await.unwrap();
     }
-    mirrors(&deep).await;
-    assert!(has(&to, "/deep/er/copy/b").await);
+    mirror_ok(&deep).await;
+    assert!(exists(&to, "/deep/er/copy/b").await);
 }
 
 /// Starts a proxy to `server` that claims to be an old ZooKeeper version. Returns its address.
-async fn old_version_of(server: String) -> String {
+async fn start_old_version_proxy(server: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
 
@@ -240,23 +242,23 @@ async fn old_version_of(server: String) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_source_without_recursive_watches_is_mirrored() {
-    let cluster = cluster().await;
+    let cluster = start_cluster().await;
     let client = cluster.client_from(0);
-    let old = old_version_of(zk(&cluster)).await;
+    let old = start_old_version_proxy(zk_addr(&cluster)).await;
     create(&client, "/a/x", Mode::Persistent).await;
-    let log = log_in(cluster.dir.path(), "mirror");
-    let line = format!("mirror --from {old} --to {} --path /a --as /b --follow", zk(&cluster));
+    let log = create_log(cluster.dir.path(), "mirror");
+    let line = format!("mirror --from {old} --to {} --path /a --as /b --follow", zk_addr(&cluster));
     let mut mirror_process = Process::roost(&line.split(' ').collect::<Vec<_>>(), "", &log);
-    mirror_process.says("current").await;
+    mirror_process.wait_for_output("current").await;
 
     // Make each change twice, because an old server's watches fire only once.
     for _ in 0..2 {
         create(&client, "/a/x/y/z", Mode::Persistent).await;
-        until(&client, "/b/x/y/z", true).await;
+        wait_for_existence(&client, "/b/x/y/z", true).await;
         for path in ["/a/x/y/z", "/a/x/y", "/a/x"] {
             client.delete(path, None).await.unwrap();
         }
-        until(&client, "/b/x", false).await;
+        wait_for_existence(&client, "/b/x", false).await;
     }
 
     for data in ["1", "2"] {
@@ -281,9 +283,9 @@ async fn credentials_for_another_registry_can_come_from_the_environment() {
         let url = format!("http://{userinfo}{address}");
         command.args(["mirror", "--consul", &url, "--to", "127.0.0.1:1"]);
         command.env("ROOST_FROM_AUTH", variable);
-        let process = Process::spawn(command, &log_in(dir.path(), "mirror"));
+        let process = Process::spawn(command, &create_log(dir.path(), "mirror"));
 
-        let accepted = tokio::time::timeout(PATIENCE, consul.accept()).await;
+        let accepted = tokio::time::timeout(WAIT_TIMEOUT, consul.accept()).await;
         let (mut client, _) = accepted.expect("the mirror connects").unwrap();
         let mut request = vec![0; 4_096];
         let count = client.read(&mut request).await.unwrap();
@@ -296,7 +298,7 @@ async fn credentials_for_another_registry_can_come_from_the_environment() {
 #[tokio::test]
 async fn a_mirror_between_a_server_and_itself_is_rejected() {
     let result = mirror("--eureka http://127.0.0.1:1/eureka/ --to 127.0.0.1:2,127.0.0.1:1").await;
-    result.fails_in_one_line(2, &["127.0.0.1:1 is on both sides", "--to"]);
+    result.assert_one_line_error(2, &["127.0.0.1:1 is on both sides", "--to"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -305,8 +307,8 @@ async fn a_tree_moves_to_zookeeper_and_back() {
         return;
     }
 
-    let cluster = cluster().await;
-    let address = zk(&cluster);
+    let cluster = start_cluster().await;
+    let address = zk_addr(&cluster);
     let client = cluster.client_from(0);
     let dir = cluster.dir.path().join("zookeeper");
     let mut zookeeper = ZooKeeperServer::start(&dir, cluster.ports.get(10));
@@ -347,13 +349,13 @@ async fn a_tree_moves_to_zookeeper_and_back() {
         (result.code == 0).then_some(())
     })
     .await;
-    assert!(mirrors(&format!("{to_zookeeper} --verify")).await.contains("are equal"));
+    assert!(mirror_ok(&format!("{to_zookeeper} --verify")).await.contains("are equal"));
 
     // Copy the tree back from the files of the killed ZooKeeper server.
     zookeeper.process.kill9();
     let data = dir.join("data").display().to_string();
     let back = format!("--to {address} --path /t --as /back --to-auth super:test");
-    mirrors(&format!("--from-files {data} {back}")).await;
+    mirror_ok(&format!("--from-files {data} {back}")).await;
 
     let superuser = client.with_credentials("super", "test");
     let copy = superuser.acl("/back/secret", ReadOptions::Linearizable).await.unwrap();
@@ -365,10 +367,10 @@ async fn a_tree_moves_to_zookeeper_and_back() {
         let parent = format!("/back/{parent}");
         client.delete(&format!("{parent}/child"), None).await.unwrap();
         if !is_kept {
-            until(&client, &parent, false).await;
+            wait_for_existence(&client, &parent, false).await;
         }
     }
-    assert!(has(&client, "/back/container").await);
+    assert!(exists(&client, "/back/container").await);
 
     // Then copy from the running server, which also brings back what was deleted in the meantime.
     zookeeper.restart();
@@ -377,7 +379,7 @@ async fn a_tree_moves_to_zookeeper_and_back() {
         (mirror(&format!("{from} {back}")).await.code == 0).then_some(())
     })
     .await;
-    assert!(has(&client, "/back/ttl/child").await);
+    assert!(exists(&client, "/back/ttl/child").await);
 
     // The error for a damaged file includes its path.
     zookeeper.process.kill9();
@@ -389,5 +391,5 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     bytes[100] ^= 1;
     fs::write(&logs[0], bytes).unwrap();
     let damaged = mirror(&format!("--from-files {data} {back}")).await;
-    damaged.fails_in_one_line(1, &[&logs[0].display().to_string(), "damaged"]);
+    damaged.assert_one_line_error(1, &[&logs[0].display().to_string(), "damaged"]);
 }

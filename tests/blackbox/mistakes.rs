@@ -16,7 +16,8 @@ use roost::sdk::{Registrar, RegistrarOptions, Registry, ServiceProvider};
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, LASTING, Node, Ports, Process, Ran, Shell, eventually, log_in, roost, roost_with,
+    Cluster, CommandOutput, Node, Ports, Process, Shell, UNTIL_PARENT_EXITS, create_log,
+    eventually, roost, roost_with,
 };
 use crate::tls::certificates;
 use crate::zookeeper::ZooKeeper;
@@ -24,7 +25,7 @@ use crate::zookeeper::ZooKeeper;
 /// The clients' session timeout, which is longer than any mistake here takes to repair.
 const TTL: Duration = Duration::from_secs(20);
 /// The heartbeat interval of the unauthenticated client.
-const BEAT: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const LEGACY: &str = "/services/legacy/providers/zookeeper";
 
 fn zk_port(id: u64, ports: &Ports) -> u16 {
@@ -32,7 +33,7 @@ fn zk_port(id: u64, ports: &Ports) -> u16 {
 }
 
 /// Installs the certificate and key called `name` from the directory `certs` on a node.
-fn install(node_dir: &Path, certs: &str, name: &str) {
+fn install_certificate(node_dir: &Path, certs: &str, name: &str) {
     for kind in ["crt", "key"] {
         let new = node_dir.join(format!("new.{kind}"));
         fs::copy(format!("{certs}/{name}.{kind}"), &new).unwrap();
@@ -40,9 +41,9 @@ fn install(node_dir: &Path, certs: &str, name: &str) {
     }
 }
 
-fn secured(node: &mut Node, ports: &Ports, certs: &str) {
+fn configure_secured(node: &mut Node, ports: &Ports, certs: &str) {
     fs::create_dir_all(&node.dir).unwrap();
-    install(&node.dir, certs, "127.0.0.1");
+    install_certificate(&node.dir, certs, "127.0.0.1");
     let dir = node.dir.display();
     let port = zk_port(node.id, ports);
     node.more = format!(
@@ -57,7 +58,7 @@ struct Operator {
 }
 
 impl Operator {
-    async fn run(&self, line: &str) -> Ran {
+    async fn run(&self, line: &str) -> CommandOutput {
         let words = shlex::split(line).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let env: Vec<(&str, &str)> =
@@ -80,12 +81,12 @@ impl Operator {
         findings.iter().find(|finding| finding["code"] == code).cloned()
     }
 
-    async fn finds(&self, code: &str) -> Value {
+    async fn wait_for_finding(&self, code: &str) -> Value {
         eventually(code, async || self.finding(code).await).await
     }
 }
 
-fn says(finding: &Value, texts: &[&str]) {
+fn assert_mentions(finding: &Value, texts: &[&str]) {
     let json = finding.to_string();
     for text in texts {
         assert!(json.contains(text), "{text:?} is missing: {json}");
@@ -116,7 +117,7 @@ pub(crate) fn watch_losses(client: Client) -> Arc<Mutex<Vec<String>>> {
 type Expected = Vec<(&'static str, u16)>;
 
 /// Waits until all providers are listed.
-async fn all_there(client: &Client, expected: &Expected) {
+async fn wait_for_providers(client: &Client, expected: &Expected) {
     eventually("the providers", async || {
         for (name, port) in expected {
             let service = client.service(name).await.ok()?;
@@ -131,7 +132,7 @@ async fn all_there(client: &Client, expected: &Expected) {
 
 /// Returns the commands that start providers in other languages, with their services and ports.
 /// Languages that are not installed are skipped.
-fn other_languages() -> Vec<(&'static str, u16, Command)> {
+fn foreign_providers() -> Vec<(&'static str, u16, Command)> {
     let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
     let ttl_s = TTL.as_secs();
 
@@ -161,7 +162,8 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let (_dir, certs) = certificates().await;
     let plain = Shell { endpoints: String::new() };
     plain.ok(&format!("cert node --dir {certs} elsewhere.example")).await;
-    let mut cluster = Cluster::planned(1..=3, |node, ports| secured(node, ports, &certs)).await;
+    let mut cluster =
+        Cluster::start_with(1..=3, |node, ports| configure_secured(node, ports, &certs)).await;
     let endpoints = cluster.endpoints();
     let open = Shell { endpoints: endpoints.clone() };
     let [admin_file, apps_file] =
@@ -182,14 +184,14 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
 
     let ttl_ms = TTL.as_millis().to_string();
     let run = ["run", "--auth-file", &apps_file, "--service", "api", "--addr", "10.0.0.2:9002"];
-    let run = [&run[..], &["--timeout-ms", &ttl_ms, "--"], &LASTING].concat();
-    let _run = Process::roost(&run, &endpoints, &log_in(cluster.dir.path(), "run.log"));
+    let run = [&run[..], &["--timeout-ms", &ttl_ms, "--"], &UNTIL_PARENT_EXITS].concat();
+    let _run = Process::roost(&run, &endpoints, &create_log(cluster.dir.path(), "run.log"));
 
     let mut expected: Expected = vec![("web", 9001), ("api", 9002)];
     let mut others = Vec::new();
-    for (name, port, mut provider_command) in other_languages() {
+    for (name, port, mut provider_command) in foreign_providers() {
         provider_command.env("ROOST_ENDPOINTS", &endpoints).env("ROOST_AUTH_FILE", &apps_file);
-        others.push(Process::spawn(provider_command, &log_in(cluster.dir.path(), name)));
+        others.push(Process::spawn(provider_command, &create_log(cluster.dir.path(), name)));
         expected.push((name, port));
     }
 
@@ -201,7 +203,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     legacy.may_expire = true;
     tokio::spawn(async move {
         // ZooKeeper clients send periodic heartbeats.
-        let mut heartbeats = tokio::time::interval(BEAT);
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         loop {
             heartbeats.tick().await;
             legacy.version(LEGACY).await;
@@ -209,7 +211,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     });
 
     let client = cluster.client_from(0).with_login_file(admin_file.as_ref()).unwrap();
-    all_there(&client, &expected).await;
+    wait_for_providers(&client, &expected).await;
     let lost = watch_losses(client.clone());
 
     let as_user =
@@ -241,7 +243,10 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     assert!(result.code == 1 && result.err.contains("(apps)"), "{result:?}");
     assert!(result.err.contains("--keep-old") && result.err.contains("--force"), "{result:?}");
     let renewed = admin.ok("access user apps --new-password --force").await;
-    says(&owner.finds("refused_clients").await, &["127.0.0.1", "the password of", "apps"]);
+    assert_mentions(
+        &owner.wait_for_finding("refused_clients").await,
+        &["127.0.0.1", "the password of", "apps"],
+    );
     fs::write(&apps_file, renewed).unwrap();
 
     // On the machine that has the data, backing up the secured cluster needs no credentials.
@@ -268,18 +273,21 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
 
     // Mistake: installing a certificate for the wrong name. The node keeps using the one that its
     // clients accept.
-    install(&cluster.nodes[0].dir, &certs, "elsewhere.example");
-    says(&owner.finds("certificate_files").await, &["node 1", "lacks the name 127.0.0.1"]);
+    install_certificate(&cluster.nodes[0].dir, &certs, "elsewhere.example");
+    assert_mentions(
+        &owner.wait_for_finding("certificate_files").await,
+        &["node 1", "lacks the name 127.0.0.1"],
+    );
     let config = cluster.nodes[0].dir.join("node.toml").display().to_string();
     let result = roost("", &["serve", "--check", "--config", &config]).await;
-    result.fails_in_one_line(1, &["tls.certificate", "lacks 127.0.0.1"]);
+    result.assert_one_line_error(1, &["tls.certificate", "lacks 127.0.0.1"]);
 
     let secure = format!("https://{}", cluster.nodes[0].endpoint());
     let ca = format!("{certs}/ca.crt");
     let result = roost(&secure, &["--ca", &ca, "--auth-file", &admin_file, "ls", "/"]).await;
     assert_eq!(result.code, 0, "{result:?}");
 
-    install(&cluster.nodes[0].dir, &certs, "127.0.0.1");
+    install_certificate(&cluster.nodes[0].dir, &certs, "127.0.0.1");
     let is_solved = async || owner.finding("certificate_files").await.is_none().then_some(());
     eventually("the right certificate is accepted", is_solved).await;
 
@@ -293,10 +301,16 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let other_ca = format!("{other}/ca.crt");
     let read = ["--ca", &other_ca, "--auth-file", &admin_file, "ls", "/"];
     assert_eq!(roost(&secure, &read).await.code, 3, "its client does not know the node's");
-    says(&owner.finds("refused_clients").await, &["does not know the authority"]);
+    assert_mentions(
+        &owner.wait_for_finding("refused_clients").await,
+        &["does not know the authority"],
+    );
 
-    install(&cluster.nodes[0].dir, &other, "127.0.0.1");
-    says(&owner.finds("certificate_files").await, &["another authority", "SIGHUP"]);
+    install_certificate(&cluster.nodes[0].dir, &other, "127.0.0.1");
+    assert_mentions(
+        &owner.wait_for_finding("certificate_files").await,
+        &["another authority", "SIGHUP"],
+    );
     cluster.nodes[0].process().signal(Signal::SIGHUP);
     eventually("the new authority", async || (roost(&secure, &read).await.code == 0).then_some(()))
         .await;
@@ -307,7 +321,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let file = cluster.dir.path().join("wrong.toml").display().to_string();
     fs::write(&file, wrong).unwrap();
     let check = async |file: &str| roost("", &["serve", "--check", "--config", file]).await;
-    check(&file).await.fails_in_one_line(1, &["http.listen", "is not an address to listen on"]);
+    check(&file).await.assert_one_line_error(1, &["http.listen", "is not an address to listen on"]);
     fs::write(&file, node.config()).unwrap();
     let result = check(&file).await;
     assert!(result.code == 0 && result.out.contains("node 1 can restart with this"), "{result:?}");
@@ -317,12 +331,12 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     for node in &mut cluster.nodes[1..] {
         node.process().signal(Signal::SIGSTOP);
     }
-    cluster.nodes[0].process().says("this node has no leader").await;
+    cluster.nodes[0].process().wait_for_output("this node has no leader").await;
     for node in &mut cluster.nodes[1..] {
         node.process().signal(Signal::SIGCONT);
     }
-    cluster.all_ready().await;
-    all_there(&client, &expected).await;
+    cluster.wait_until_all_ready().await;
+    wait_for_providers(&client, &expected).await;
     assert_eq!(*lost.lock(), [""; 0], "living providers have disappeared");
 
     // Two disks are lost. The empty nodes point to the node that still has the data, before an
@@ -333,7 +347,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
         node.spawn();
     }
     for node in &mut cluster.nodes[..2] {
-        node.up().await;
+        node.wait_until_up().await;
     }
 
     let empty = Shell { endpoints: cluster.nodes[0].endpoint() };
@@ -355,8 +369,8 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     assert_eq!(result.code, 0, "{result:?}");
     fs::remove_dir_all(data_dir).unwrap();
     survivor.spawn();
-    survivor.up().await;
+    survivor.wait_until_up().await;
     let result = roost(&endpoints, &["restore", &saved]).await;
     assert_eq!(result.code, 0, "{result:?}");
-    all_there(&client, &expected).await;
+    wait_for_providers(&client, &expected).await;
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use roost::config::INTERFACES;
 
 use crate::harness::{
-    Cluster, LASTING, Node, Ports, Process, Shell, eventually, log_in, roost_with,
+    Cluster, Node, Ports, Process, Shell, UNTIL_PARENT_EXITS, create_log, eventually, roost_with,
 };
 use crate::tls::{certificates, sections};
 
@@ -16,7 +16,7 @@ const MANUAL: &str = include_str!("../../docs/MONITORING.md");
 
 /// Creates the Prometheus user with the commands from the manual, authenticated as `admin`. Returns
 /// its token.
-async fn prometheus(endpoints: &str, admin: &str) -> String {
+async fn create_prometheus_user(endpoints: &str, admin: &str) -> String {
     let mut token = String::new();
     let commands = MANUAL.lines().filter_map(|line| line.strip_prefix("    roost access "));
     for command in commands {
@@ -31,7 +31,7 @@ async fn prometheus(endpoints: &str, admin: &str) -> String {
 
 /// Returns the metrics of a node with all listeners, as the Prometheus user sees them after a
 /// service has lost its provider.
-async fn metrics() -> String {
+async fn scrape_metrics() -> String {
     let (_dir, certs) = certificates().await;
     let with_all = |node: &mut Node, _: &Ports| {
         let open = INTERFACES
@@ -39,12 +39,12 @@ async fn metrics() -> String {
             .map(|listener| format!("[{}]\nlisten = \"127.0.0.1:0\"\n", listener.name));
         node.more = sections(&certs, &open.collect::<String>());
     };
-    let cluster = Cluster::planned(1..=1, with_all).await;
+    let cluster = Cluster::start_with(1..=1, with_all).await;
     let endpoints = cluster.endpoints();
 
     let run = ["run", "--service", "web", "--timeout-ms", "1000", "--addr", "127.0.0.1:9001", "--"];
-    let log = log_in(cluster.dir.path(), "web.log");
-    let mut provider = Process::roost(&[&run[..], &LASTING].concat(), &endpoints, &log);
+    let log = create_log(cluster.dir.path(), "web.log");
+    let mut provider = Process::roost(&[&run[..], &UNTIL_PARENT_EXITS].concat(), &endpoints, &log);
     let client = cluster.client_from(1);
     eventually("the provider", async || {
         client.service("web").await.ok().filter(|service| !service.providers.is_empty())
@@ -55,7 +55,7 @@ async fn metrics() -> String {
     let open = Shell { endpoints: endpoints.clone() };
     let admin = open.ok("access user admin").await.trim().to_owned();
     open.ok("access grant administer '/**' --to user:admin").await;
-    let token = prometheus(&endpoints, &admin).await;
+    let token = create_prometheus_user(&endpoints, &admin).await;
     let required = ["access", "require", "--force"];
     let result = roost_with(&endpoints, &[("ROOST_AUTH", &admin)], &required).await;
     assert_eq!(result.code, 0, "{result:?}");
@@ -71,7 +71,7 @@ async fn metrics() -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_is_documented() {
-    let metrics = metrics().await;
+    let metrics = scrape_metrics().await;
     let helps = metrics.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '));
     let present: BTreeSet<&str> = helps.map(|(name, _)| name).collect();
     let listed: BTreeSet<&str> = roost::metrics::all().map(|(name, _)| name).collect();
@@ -82,7 +82,7 @@ async fn every_metric_is_documented() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_and_dashboard_use_metrics_that_a_node_has() {
-    let metrics = metrics().await;
+    let metrics = scrape_metrics().await;
     // Some metrics have only a type and no value on a new node.
     let name = |line: &'_ str| match line.strip_prefix("# TYPE ") {
         Some(rest) => rest.split(' ').next().map(str::to_owned),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::{Cluster, Shell, eventually};
 
 /// How many providers stop sending heartbeats, and how many of them removal protection holds.
-const FRAIL: (u16, usize) = (5, 2);
+const UNRESPONSIVE: (u16, usize) = (5, 2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn manual_overrides_drains_and_deregistrations_are_audited_with_their_reasons() {
@@ -15,7 +15,7 @@ async fn manual_overrides_drains_and_deregistrations_are_audited_with_their_reas
     let shell = Shell { endpoints: cluster.endpoints() };
 
     // These sessions time out while the other commands are being tested.
-    for port in 1..=FRAIL.0 {
+    for port in 1..=UNRESPONSIVE.0 {
         let client = cluster.client_from(0);
         let session = client.open_session(1_000).await.unwrap();
         let registration =
@@ -29,29 +29,29 @@ async fn manual_overrides_drains_and_deregistrations_are_audited_with_their_reas
         shell.ok(line.trim()).await;
     }
 
-    overridden(&shell).await;
-    drained(&shell).await;
-    taken_out(&shell, token.trim()).await;
-    held(&shell).await;
-    audited(&shell).await;
+    check_override(&shell).await;
+    check_drain(&shell).await;
+    check_deregister(&shell, token.trim()).await;
+    check_protection(&shell).await;
+    check_audit(&shell).await;
 }
 
-async fn provider(shell: &Shell, host: &str) -> Option<Value> {
+async fn find_provider(shell: &Shell, host: &str) -> Option<Value> {
     let service = shell.json("service get web").await;
     let providers = service["providers"].as_array().unwrap();
     providers.iter().find(|provider| provider["host"] == host).cloned()
 }
 
-async fn overridden(shell: &Shell) {
-    let before = provider(shell, "10.0.0.5").await.unwrap();
+async fn check_override(shell: &Shell) {
+    let before = find_provider(shell, "10.0.0.5").await.unwrap();
     let set = "override set slow --service web --ip 10.0.0.5 --weight 7 --label disk=slow";
     assert_eq!(shell.ok(&format!("{set} --reason 'its disk is slow' --ttl 1d")).await, "");
     eventually("the override", async || {
-        let after = provider(shell, "10.0.0.5").await?;
+        let after = find_provider(shell, "10.0.0.5").await?;
         (after["weight"] == 7 && after["metadata"]["disk"] == "slow").then_some(())
     })
     .await;
-    assert_eq!(provider(shell, "10.0.0.6").await.unwrap()["weight"], before["weight"]);
+    assert_eq!(find_provider(shell, "10.0.0.6").await.unwrap()["weight"], before["weight"]);
 
     let table = shell.ok("override ls").await;
     assert!(table.lines().count() == 2 && table.contains("its disk is slow"), "{table}");
@@ -61,7 +61,7 @@ async fn overridden(shell: &Shell) {
 
     assert_eq!(shell.ok("override rm slow").await, "");
     eventually("its end", async || {
-        let after = provider(shell, "10.0.0.5").await?;
+        let after = find_provider(shell, "10.0.0.5").await?;
         let is_as_before = |field: &str| after[field] == before[field];
         (is_as_before("weight") && is_as_before("metadata")).then_some(())
     })
@@ -70,20 +70,20 @@ async fn overridden(shell: &Shell) {
     shell.fails(4, "override rm slow", &["no_node", "overrides/slow"]).await;
     let nothing = "override set x --service web --reason r";
     shell.fails(1, nothing, &["bad_arguments", "status"]).await;
-    is_no_usage(shell, "override set x --weight 0 --reason r").await;
+    assert_usage_error(shell, "override set x --weight 0 --reason r").await;
 }
 
-async fn matches_nothing(shell: &Shell, line: &str) {
+async fn assert_matches_nothing(shell: &Shell, line: &str) {
     let result = shell.run(line).await;
     assert!(result.code == 0 && result.out.is_empty(), "{line}: {result:?}");
     assert!(result.err.contains("no instance matches"), "{line}: {result:?}");
 }
 
-async fn drained(shell: &Shell) {
+async fn check_drain(shell: &Shell) {
     let drain = "drain --service web 10.0.0.6:80 --deadline 1h --reason 'a restart'";
     assert_eq!(shell.ok(drain).await, "0 consumers notified, 0 not yet\n");
     eventually("that it is draining", async || {
-        (provider(shell, "10.0.0.6").await?["status"] == "draining").then_some(())
+        (find_provider(shell, "10.0.0.6").await?["status"] == "draining").then_some(())
     })
     .await;
 
@@ -91,10 +91,10 @@ async fn drained(shell: &Shell) {
     let again = shell.json(&format!("drain {path} --no-wait --deadline 1d")).await;
     assert_eq!((&again["path"], &again["notified"]), (&json!(path), &json!(0)));
     shell.fails(4, "drain --service web 10.0.0.7:80", &["no_node", "10.0.0.7:80"]).await;
-    is_no_usage(shell, &format!("drain {path} --deadline 2d")).await;
+    assert_usage_error(shell, &format!("drain {path} --deadline 2d")).await;
 
     // End the drain, then drain a whole host and end that too.
-    let status = async || provider(shell, "10.0.0.6").await.unwrap()["status"].clone();
+    let status = async || find_provider(shell, "10.0.0.6").await.unwrap()["status"].clone();
     let ended = format!("{path} gets traffic again\n");
     assert_eq!(shell.ok("drain --service web 10.0.0.6:80 --end").await, ended);
     eventually("its traffic", async || (status().await == "up").then_some(())).await;
@@ -105,13 +105,13 @@ async fn drained(shell: &Shell) {
     eventually("that it is draining", async || (status().await == "draining").then_some(())).await;
     assert_eq!(shell.ok("drain --selector zone=b --end --reason 'it is back'").await, ended);
 
-    matches_nothing(shell, "drain --ip 10.0.0.99").await;
-    is_no_usage(shell, "drain --service web").await;
+    assert_matches_nothing(shell, "drain --ip 10.0.0.99").await;
+    assert_usage_error(shell, "drain --service web").await;
     shell.fails(2, "drain 10.0.0.6:80 --end", &["--service"]).await;
-    is_no_usage(shell, "drain --ip 10.0.0.6 --end --no-wait").await;
+    assert_usage_error(shell, "drain --ip 10.0.0.6 --end --no-wait").await;
 }
 
-async fn taken_out(shell: &Shell, token: &str) {
+async fn check_deregister(shell: &Shell, token: &str) {
     let path = "/services/web/providers/10.0.0.5:80";
     let line = "deregister --ip 10.0.0.5 --block 2h --reason 'the host burns'";
     let expected_output = |verbs: [&str; 2]| {
@@ -120,17 +120,17 @@ async fn taken_out(shell: &Shell, token: &str) {
 
     let dry = shell.ok(&format!("{line} --dry-run")).await;
     assert_eq!(dry, expected_output(["would remove", "would block by"]));
-    assert!(provider(shell, "10.0.0.5").await.is_some());
+    assert!(find_provider(shell, "10.0.0.5").await.is_some());
 
     assert_eq!(shell.ok(line).await, expected_output(["removed", "blocked by"]));
-    assert!(provider(shell, "10.0.0.5").await.is_none());
+    assert!(find_provider(shell, "10.0.0.5").await.is_none());
     let register = format!("service register web --addr 10.0.0.5:80 --session {token}");
     shell.fails(1, &register, &["no_auth"]).await;
 
     let by_label = "deregister --selector zone=b --service web --reason 'the zone is closed'";
     let done = shell.json(by_label).await;
     assert_eq!(done["removed"], json!(["/services/web/providers/10.0.0.6:80"]), "{done}");
-    matches_nothing(shell, &format!("{by_label} --dry-run")).await;
+    assert_matches_nothing(shell, &format!("{by_label} --dry-run")).await;
 
     let opened = shell.json("session open --timeout-ms 600000").await;
     let session = opened["session"].as_str().unwrap();
@@ -143,16 +143,16 @@ async fn taken_out(shell: &Shell, token: &str) {
     assert_eq!(shell.ok(&format!("deregister --session {session}")).await, removed(2));
     shell.fails(1, &format!("session show {session}"), &["session_expired"]).await;
 
-    is_no_usage(shell, "deregister --reason r").await;
-    is_no_usage(shell, "deregister --ip 10.0.0.5 --selector a=b").await;
+    assert_usage_error(shell, "deregister --reason r").await;
+    assert_usage_error(shell, "deregister --ip 10.0.0.5 --selector a=b").await;
 }
 
 /// Some of the unresponsive sessions have expired. The others are held until an operator confirms
 /// that their providers are gone.
-async fn held(shell: &Shell) {
+async fn check_protection(shell: &Shell) {
     let ls = eventually("the held sessions", async || {
         let ls = shell.json("protection ls").await;
-        (ls["suspects"].as_array().unwrap().len() == FRAIL.1).then_some(ls)
+        (ls["suspects"].as_array().unwrap().len() == UNRESPONSIVE.1).then_some(ls)
     })
     .await;
 
@@ -163,9 +163,9 @@ async fn held(shell: &Shell) {
         assert!(table.contains(expected), "{expected:?} is not in: {table}");
     }
 
-    is_no_usage(shell, "protection confirm --reason r").await;
-    is_no_usage(shell, &format!("protection confirm {} --all --reason r", session(0))).await;
-    is_no_usage(shell, "protection confirm --all").await;
+    assert_usage_error(shell, "protection confirm --reason r").await;
+    assert_usage_error(shell, &format!("protection confirm {} --all --reason r", session(0))).await;
+    assert_usage_error(shell, "protection confirm --all").await;
     let unknown = "protection confirm 0x0100000000000099 --reason r";
     shell.fails(4, unknown, &["no_node"]).await;
 
@@ -181,7 +181,7 @@ async fn held(shell: &Shell) {
     assert!(!sessions.contains(session(0)) && !sessions.contains(session(1)), "{sessions}");
 }
 
-async fn audited(shell: &Shell) {
+async fn check_audit(shell: &Shell) {
     let table = shell.ok("audit").await;
     assert!(table.starts_with("SEQ"), "{table}");
     for (op, path, reason) in [
@@ -214,7 +214,7 @@ async fn audited(shell: &Shell) {
 }
 
 /// Asserts that `line` is rejected as a usage error, without any output.
-async fn is_no_usage(shell: &Shell, line: &str) {
+async fn assert_usage_error(shell: &Shell, line: &str) {
     let result = shell.run(line).await;
     assert!(
         result.code == 2 && result.out.is_empty() && result.err.contains("error: "),

@@ -11,7 +11,7 @@ const CASE: &str = "ROOST_TEST_PANIC";
 #[test]
 fn child_that_panics() {
     let Ok(case) = std::env::var(CASE) else { return };
-    panics::end_the_process();
+    panics::exit_on_panic();
     let runtime = tokio::runtime::Builder::new_multi_thread().build().unwrap();
 
     match case.as_str() {

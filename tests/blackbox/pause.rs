@@ -29,7 +29,7 @@ async fn open(client: &Client, path: &str, timeout_ms: u64) -> OpenedSession {
 }
 
 /// Renews a session six times per timeout until it is aborted. The task returns the first error.
-fn keep(client: Client, token: String) -> JoinHandle<roost::client::Error> {
+fn keep_alive(client: Client, token: String) -> JoinHandle<roost::client::Error> {
     tokio::spawn(async move {
         loop {
             if let Err(error) = client.renew_session(&token).await {
@@ -52,7 +52,7 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
     for index in 0..10 {
         let client = elsewhere[index % 2].clone();
         let session = open(&client, &format!("/elsewhere-{index}"), TIMEOUT_MS).await;
-        keepers.push(keep(client, session.token));
+        keepers.push(keep_alive(client, session.token));
     }
 
     let mut held = Vec::new();
@@ -97,7 +97,7 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
         let path = format!("/held-{index}");
         elsewhere[0].get(&path, Default::default()).await.expect("no session may expire");
     }
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,7 +110,7 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
         let session = open(&client, &format!("/e{index}"), TIMEOUT_MS).await;
         // Keep renewing, because on a busy machine opening the other sessions can take longer than
         // the timeout.
-        keepers.push(keep(client.clone(), session.token.clone()));
+        keepers.push(keep_alive(client.clone(), session.token.clone()));
         sessions.push((session, client));
     }
 
@@ -141,10 +141,10 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
     for renewal in renewals {
         renewal.await.unwrap().expect("no session may expire");
     }
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     for index in 0..9 {
         let client = cluster.client_from(index % 3);
         client.get(&format!("/e{index}"), Default::default()).await.expect("no session may expire");
     }
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
 }

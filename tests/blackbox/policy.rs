@@ -4,25 +4,27 @@ use std::fs;
 
 use crate::harness::{Cluster, Shell};
 
-const TERMS: &str = r#"'{"pattern":"/services/web/providers/*","grace_ms":500}'"#;
+const POLICY_JSON: &str = r#"'{"pattern":"/services/web/providers/*","grace_ms":500}'"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_are_set_tested_read_and_removed_from_the_command_line() {
     let cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };
 
-    set_and_removed(&cluster, &shell).await;
-    tried(&shell).await;
-    refused(&shell).await;
+    check_set_and_remove(&cluster, &shell).await;
+    check_test_command(&shell).await;
+    check_invalid_policies(&shell).await;
 
     let listed = shell.json("policy ls").await;
     let all = listed["policies"].as_array().unwrap();
     assert!(all.iter().all(|policy| policy["built_in"] == true), "something is left: {listed}");
 }
 
-async fn set_and_removed(cluster: &Cluster, shell: &Shell) {
+async fn check_set_and_remove(cluster: &Cluster, shell: &Shell) {
     assert_eq!(
-        shell.ok(&format!("policy set disconnect web {TERMS} --reason 'it restarts often'")).await,
+        shell
+            .ok(&format!("policy set disconnect web {POLICY_JSON} --reason 'it restarts often'"))
+            .await,
         ""
     );
 
@@ -45,7 +47,7 @@ async fn set_and_removed(cluster: &Cluster, shell: &Shell) {
 
     // A policy with a TTL replaces it, and both commands that display it show its expiry time.
     let file = cluster.dir.path().join("policy.json");
-    fs::write(&file, TERMS.trim_matches('\'')).unwrap();
+    fs::write(&file, POLICY_JSON.trim_matches('\'')).unwrap();
     let from_file =
         format!("policy set disconnect web @{} --reason brief --ttl 2h", file.display());
     assert!(shell.json(&from_file).await["zxid"].is_u64());
@@ -66,8 +68,9 @@ async fn set_and_removed(cluster: &Cluster, shell: &Shell) {
     shell.fails(1, "policy rm removal default-services", &["refused", "built-in"]).await;
 }
 
-async fn tried(shell: &Shell) {
-    let tested = shell.json(&format!("policy test disconnect {TERMS} --reason 'to see'")).await;
+async fn check_test_command(shell: &Shell) {
+    let tested =
+        shell.json(&format!("policy test disconnect {POLICY_JSON} --reason 'to see'")).await;
     assert_eq!((&tested["matches"], &tested["denied"]), (&0.into(), &serde_json::Value::Null));
 
     let rule = r#"'{"pattern":"/services/**","allow":[{"who":["10.0.0.0/8"]}]}'"#;
@@ -90,7 +93,7 @@ async fn tried(shell: &Shell) {
 
 /// Checks that `policy test` and `policy set` reject an invalid policy in the same way, and that
 /// nothing is set.
-async fn refused(shell: &Shell) {
+async fn check_invalid_policies(shell: &Shell) {
     for (code, kind, arguments, texts) in [
         (
             1,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use roost::config::Config;
-use roost::server::endpoint_of;
+use roost::server::local_endpoint;
 use roost::tls::names_in;
 
 use crate::harness::{Ports, Process, ROOST, eventually};
@@ -107,7 +107,7 @@ async fn a_prepared_cluster_is_never_open() {
 
     // The administrator's password is replaced, and then all disks are lost.
     let config = Config::load(&dir.join("127.0.0.1/node.toml")).unwrap();
-    let own = endpoint_of(config).unwrap();
+    let own = local_endpoint(config).unwrap();
     assert_eq!(own.0, format!("https://127.0.0.1:{}", ports.get(0)));
     let as_root =
         format!("{no_credentials} export ROOST_DATA_DIR='{}';", data_of(names[0]).display());

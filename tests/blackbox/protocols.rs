@@ -18,7 +18,7 @@ pub(crate) struct TestNode {
 
 impl TestNode {
     pub(crate) async fn start() -> TestNode {
-        let cluster = Cluster::planned(1..=1, |node, ports| {
+        let cluster = Cluster::start_with(1..=1, |node, ports| {
             for (protocol, index) in [("zk", ZK_PORT_INDEX), ("etcd", ETCD_PORT_INDEX)] {
                 node.more +=
                     &format!("[{protocol}]\nlisten = \"127.0.0.1:{}\"\n", ports.get(index));

@@ -15,7 +15,7 @@ fn header(response: &Response, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consistent_blocking_query_fails_without_a_quorum() {
-    let mut cluster = Cluster::planned(1..=3, |node, ports| {
+    let mut cluster = Cluster::start_with(1..=3, |node, ports| {
         if node.id == 1 {
             node.more = format!("[consul]\nlisten = \"127.0.0.1:{}\"\n", ports.get(10));
         }

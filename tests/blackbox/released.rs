@@ -76,7 +76,12 @@ fn unpack(release: &str, node: &Node) {
 }
 
 /// Fetches `/v1/RESOURCE/PATH` as the superuser.
-async fn shown(http: &reqwest::Client, node: &Node, resource: &str, path: &str) -> Value {
+async fn get_as_superuser(
+    http: &reqwest::Client,
+    node: &Node,
+    resource: &str,
+    path: &str,
+) -> Value {
     let mut url = Url::parse(&node.url("")).unwrap();
     url.path_segments_mut().unwrap().extend(["v1", resource]).extend(path.split('/').skip(1));
     let request = http.get(url).basic_auth("super", Some("test"));
@@ -86,7 +91,7 @@ async fn shown(http: &reqwest::Client, node: &Node, resource: &str, path: &str) 
 }
 
 /// Asserts that a node's persistent znodes match what the released version reported for them.
-async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
+async fn assert_znodes_match(release: &str, node: &Node, except: &[&str]) {
     let recorded = fs::read_to_string(file(&format!("{release}.tree.json"))).unwrap();
     let recorded: BTreeMap<String, Value> = serde_json::from_str(&recorded).unwrap();
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
@@ -97,8 +102,8 @@ async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
             continue;
         }
 
-        let znode = shown(&http, node, "znodes", path).await;
-        let acl = &shown(&http, node, "acl", path).await["acl"];
+        let znode = get_as_superuser(&http, node, "znodes", path).await;
+        let acl = &get_as_superuser(&http, node, "acl", path).await["acl"];
         let data = &znode["data"];
         let encoding = &znode["encoding"];
         let stat = &znode["stat"];
@@ -119,7 +124,7 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
         assert!(dumped.out.contains(state), "{release} has another state here: {}", dumped.err);
 
         start(&mut node, Path::new(ROOST), SUPER);
-        node.ready().await;
+        node.wait_until_ready().await;
 
         let token = fs::read_to_string(node.data_dir().join(".token")).unwrap();
         let client = node.client();
@@ -128,9 +133,9 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
 
         // Use the superuser, because the data directories of later versions define a user.
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        let session = shown(&http, &node, "sessions", &format!("/{session}")).await;
+        let session = get_as_superuser(&http, &node, "sessions", &format!("/{session}")).await;
         assert_eq!(session["ephemerals"].as_array().unwrap().len(), 3, "{release}: {session}");
-        has_the_znodes_of(release, &node, &[]).await;
+        assert_znodes_match(release, &node, &[]).await;
 
         // The only member runs this binary, so the feature level must rise to the maximum.
         let level = eventually("the feature level", async || {
@@ -150,7 +155,7 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
         let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
         start(&mut node, Path::new(ROOST), SUPER);
-        node.up().await;
+        node.wait_until_up().await;
 
         let member = format!("--member=1=127.0.0.1:{},{}", node.peer, node.endpoint());
         let backup = file(&format!("{release}.backup{}", if encrypted { ".age" } else { "" }));
@@ -162,7 +167,7 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 
         let output = roost(&node.endpoint(), &args).await;
         assert!(output.code == 0 && output.out.contains("accepts writes"), "{output:?}");
-        has_the_znodes_of(release, &node, &NOT_RESTORED).await;
+        assert_znodes_match(release, &node, &NOT_RESTORED).await;
     }
 }
 
@@ -182,7 +187,7 @@ async fn each_protocol_serves_a_released_data_directory_as_before() {
 
         unpack(release, &node);
         start(&mut node, Path::new(ROOST), SUPER);
-        node.ready().await;
+        node.wait_until_ready().await;
 
         let recorded = fs::read_to_string(file(&format!("{release}.services.json"))).unwrap();
         for expected in serde_json::from_str::<Vec<Value>>(&recorded).unwrap() {
@@ -199,7 +204,7 @@ async fn each_protocol_serves_a_released_data_directory_as_before() {
 }
 
 /// Fetches JSON from a protocol's listener as the superuser.
-async fn answer(port: u16, path: &str) -> Value {
+async fn get_json(port: u16, path: &str) -> Value {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let request = http.get(format!("http://127.0.0.1:{port}{path}"));
     let request = request.header("Accept", "application/json").basic_auth("super", Some("test"));
@@ -211,7 +216,7 @@ async fn answer(port: u16, path: &str) -> Value {
 async fn in_eureka(port: u16, expected: &Value) -> Value {
     let service = text(expected, "service");
     let id = text(expected, "id").replace('#', "%23");
-    let instance = &answer(port, &format!("/eureka/apps/{service}/{id}")).await["instance"];
+    let instance = &get_json(port, &format!("/eureka/apps/{service}/{id}")).await["instance"];
     json!({
         "protocol": "eureka", "service": instance["app"], "id": instance["instanceId"],
         "status": instance["status"], "address": instance["ipAddr"],
@@ -222,7 +227,7 @@ async fn in_eureka(port: u16, expected: &Value) -> Value {
 async fn in_consul(port: u16, expected: &Value) -> Value {
     let service = text(expected, "service");
     let id = text(expected, "id");
-    let all = answer(port, &format!("/v1/health/service/{service}")).await;
+    let all = get_json(port, &format!("/v1/health/service/{service}")).await;
     let has_id = |entry: &&Value| entry["Service"]["ID"] == id;
     let found = all.as_array().unwrap().iter().find(has_id);
     let found = found.unwrap_or_else(|| panic!("{id} is not in {all}"));
@@ -243,7 +248,7 @@ async fn in_consul(port: u16, expected: &Value) -> Value {
 
 async fn in_nacos(port: u16, expected: &Value) -> Value {
     let service = text(expected, "service");
-    let list = answer(port, &format!("/nacos/v1/ns/instance/list?serviceName={service}")).await;
+    let list = get_json(port, &format!("/nacos/v1/ns/instance/list?serviceName={service}")).await;
     let [instance] = &list["hosts"].as_array().unwrap()[..] else { panic!("{list}") };
     json!({
         "protocol": "nacos", "service": list["name"], "address": instance["ip"],
@@ -257,7 +262,7 @@ async fn in_nacos_configuration(port: u16, expected: &Value) -> Value {
     let [namespace, group, entry] =
         ["namespace", "group", "entry"].map(|field| text(expected, field));
     let query = format!("dataId={entry}&group={group}&tenant={namespace}");
-    let content = &answer(port, &format!("/nacos/v2/cs/config?{query}")).await["data"];
+    let content = &get_json(port, &format!("/nacos/v2/cs/config?{query}")).await["data"];
     json!({
         "protocol": "nacos configuration", "namespace": namespace, "group": group, "entry": entry,
         "content": content,

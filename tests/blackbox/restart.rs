@@ -6,16 +6,17 @@ use nix::sys::signal::Signal;
 use roost::client::model::Registration;
 use roost::sdk::{Registry, Subscription, SubscriptionOptions};
 
-use crate::harness::{Cluster, LASTING, Process, eventually, log_in};
+use crate::harness::{Cluster, Process, UNTIL_PARENT_EXITS, create_log, eventually};
 
 /// Starts `roost run` with a command that lives as long as it does, and waits until it is
 /// registered.
-async fn registered(cluster: &Cluster, name: &str, port: u16, timeout_ms: &str) -> Process {
+async fn start_provider(cluster: &Cluster, name: &str, port: u16, timeout_ms: &str) -> Process {
     let addr = format!("127.0.0.1:{port}");
     let args = ["run", "--service", "web", "--addr", &addr, "--timeout-ms", timeout_ms, "--"];
-    let log = log_in(cluster.dir.path(), name);
-    let mut provider = Process::roost(&[&args[..], &LASTING].concat(), &cluster.endpoints(), &log);
-    provider.says(&format!("registered {addr}")).await;
+    let log = create_log(cluster.dir.path(), name);
+    let mut provider =
+        Process::roost(&[&args[..], &UNTIL_PARENT_EXITS].concat(), &cluster.endpoints(), &log);
+    provider.wait_for_output(&format!("registered {addr}")).await;
     provider
 }
 
@@ -25,7 +26,7 @@ async fn a_lone_provider_that_crashes_repeatedly_is_registered_after_each_restar
     // Removal protection holds the second unresponsive registration for minutes, which must not
     // block the restart.
     for round in 1..=4 {
-        registered(&cluster, &format!("round-{round}"), 9001, "1000").await.kill9();
+        start_provider(&cluster, &format!("round-{round}"), 9001, "1000").await.kill9();
     }
 }
 
@@ -38,7 +39,7 @@ async fn consumers_forget_the_last_provider_when_it_leaves() {
     fs::write(&template, "{% for p in service('web') %}{{ p.addr }} {% endfor %}").unwrap();
     let paths = [&template, &output].map(|path| path.display().to_string());
     let args = ["render", &paths[0], "-o", &paths[1], "--wait-min", "10ms"];
-    let _render = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
+    let _render = Process::roost(&args, &cluster.endpoints(), &create_log(dir, "render"));
 
     let registry = Registry::new("a", &cluster.endpoints_from(0)).unwrap();
     let options = SubscriptionOptions::default();
@@ -61,10 +62,10 @@ async fn consumers_forget_the_last_provider_when_it_leaves() {
         .await;
     };
 
-    let mut provider = registered(&cluster, "keeper", 9001, "60000").await;
+    let mut provider = start_provider(&cluster, "keeper", 9001, "60000").await;
     wait_until_seen("127.0.0.1:9001 ").await;
     provider.signal(Signal::SIGTERM);
-    provider.exit().await;
+    provider.wait_for_exit().await;
     wait_until_seen("").await;
 
     let client = cluster.client_from(0);

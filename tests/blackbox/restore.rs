@@ -19,7 +19,7 @@ const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJ
 /// A session timeout that is longer than any of these tests, so that no session expires.
 const TIMEOUT_MS: u32 = 300_000;
 /// The interval between heartbeats.
-const BEAT: Duration = Duration::from_millis(50);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 const PAY: &str = "com.shop.Pay";
 
 fn with_zookeeper(node: &mut Node, port: u16) {
@@ -30,7 +30,7 @@ fn with_zookeeper(node: &mut Node, port: u16) {
 /// ports.
 async fn cluster_of(count: u64) -> (Cluster, Vec<u16>) {
     let port = |id: u64, ports: &crate::harness::Ports| ports.get(10 + u16::try_from(id).unwrap());
-    let cluster = Cluster::planned(1..=count, |node, ports| {
+    let cluster = Cluster::start_with(1..=count, |node, ports| {
         with_zookeeper(node, port(node.id, ports));
     });
     let cluster = cluster.await;
@@ -56,7 +56,7 @@ async fn replace_nodes(cluster: &mut Cluster) {
         node.spawn();
     }
     for node in &mut cluster.nodes {
-        node.up().await;
+        node.wait_until_up().await;
     }
 }
 
@@ -67,7 +67,7 @@ fn provide_http(client: Client, port: u16) -> watch::Receiver<String> {
     tokio::spawn(async move {
         let registration =
             Registration { host: "10.0.0.2".into(), port, ..Registration::default() };
-        let mut ticks = interval(BEAT);
+        let mut ticks = interval(HEARTBEAT_INTERVAL);
         loop {
             let Ok(opened) = client.open_session(u64::from(TIMEOUT_MS)).await else { continue };
             let session_client = client.with_session(&opened.token);
@@ -99,7 +99,7 @@ async fn provide_zookeeper(servers: Vec<u16>, port: u16) -> watch::Receiver<Sess
     let path = format!("/dubbo/{PAY}/providers/{url}");
 
     tokio::spawn(async move {
-        let mut ticks = interval(BEAT);
+        let mut ticks = interval(HEARTBEAT_INTERVAL);
         loop {
             if client.session() != *session_sender.borrow() {
                 client.create(&path, true).await;
@@ -120,7 +120,7 @@ fn provide_sdk(cluster: &Cluster, port: u16) -> Registrar {
 }
 
 /// Returns the ports of each service's providers.
-async fn listed(client: &Client) -> Option<BTreeMap<String, BTreeSet<u16>>> {
+async fn provider_ports(client: &Client) -> Option<BTreeMap<String, BTreeSet<u16>>> {
     let mut all = BTreeMap::new();
     for name in ["web", "api", PAY] {
         let providers = client.service(name).await.ok()?.providers;
@@ -157,8 +157,10 @@ async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     };
     let wait_for_ports = async |ports: &[u16]| {
         let expected = expected_ports(ports);
-        eventually("all providers", async || (listed(&client).await? == expected).then_some(()))
-            .await;
+        eventually("all providers", async || {
+            (provider_ports(&client).await? == expected).then_some(())
+        })
+        .await;
     };
     wait_for_ports(&[1]).await;
 
@@ -178,8 +180,8 @@ async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     assert!(output.err.contains("Later writes are lost"), "{output:?}");
 
     wait_for_ports(&[1, 2]).await;
-    cluster.all_ready().await;
-    assert!(cluster.agree().await.zxid > before + 1_000_000_000);
+    cluster.wait_until_all_ready().await;
+    assert!(cluster.wait_for_agreement().await.zxid > before + 1_000_000_000);
     assert!(late.2.borrow().to_owned() != sessions.1, "its session is not in the backup");
 
     // The watch recovers with a snapshot from the restored cluster.
@@ -233,11 +235,11 @@ async fn a_zookeeper_client_keeps_its_session_only_if_it_has_seen_nothing_newer(
     assert_eq!((current.session(), owner("/kept").await), (kept, Some(kept.to_string())));
 
     // The restored cluster is an ordinary one, which survives a restart.
-    let before = cluster.agree().await;
+    let before = cluster.wait_for_agreement().await;
     cluster.nodes[0].stop().await;
     cluster.nodes[0].spawn();
-    cluster.all_ready().await;
-    assert_eq!(cluster.agree().await.digest, before.digest);
+    cluster.wait_until_all_ready().await;
+    assert_eq!(cluster.wait_for_agreement().await.digest, before.digest);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,7 +258,7 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     assert!(saved.code == 0 && saved.out.contains("without secrets"), "{saved:?}");
 
     let rejected = roost(&endpoint, &["restore", &file]).await;
-    rejected.fails_in_one_line(1, &["which has data", "new nodes with empty data directories"]);
+    rejected.assert_one_line_error(1, &["which has data", "new nodes with empty data directories"]);
 
     let intact = fs::read(&file).unwrap();
     let mut damaged = intact.clone();

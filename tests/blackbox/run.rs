@@ -7,12 +7,12 @@ use nix::sys::signal::Signal;
 use roost::client::Client;
 use roost::client::model::Provider;
 
-use crate::harness::{Cluster, Process, eventually, is_running, log_in, roost, send};
+use crate::harness::{Cluster, Process, create_log, eventually, is_running, roost, send};
 
 /// A process that is not a child of the test. It is killed on drop.
-struct Stranger(u32);
+struct OrphanProcess(u32);
 
-impl Drop for Stranger {
+impl Drop for OrphanProcess {
     fn drop(&mut self) {
         if is_running(self.0) {
             send(self.0, Signal::SIGKILL);
@@ -32,7 +32,7 @@ fn run_with(cluster: &Cluster, name: &str, args: &[&str], script: &str) -> Proce
     let mut all = vec!["run", "--service", "web"];
     all.extend(args);
     all.extend(["--", "sh", "-c", &script]);
-    Process::roost(&all, &cluster.endpoints(), &log_in(dir, &format!("{name}.log")))
+    Process::roost(&all, &cluster.endpoints(), &create_log(dir, &format!("{name}.log")))
 }
 
 fn pid_file(dir: &Path, name: &str) -> String {
@@ -55,7 +55,7 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     let cluster = Cluster::start(3).await;
     let client = cluster.client_from(0);
 
-    let log = log_in(cluster.dir.path(), "watch.log");
+    let log = create_log(cluster.dir.path(), "watch.log");
     let mut watch = Process::roost(&["watch", "/services/web"], &cluster.endpoints(), &log);
 
     // The instance is listed with the given address, metadata and weight.
@@ -69,25 +69,27 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     let listed = roost(&cluster.endpoints(), &["service", "get", "web"]).await;
     assert!(listed.out.contains("127.0.0.1:9001") && listed.out.contains("zone=a"), "{listed:?}");
 
-    watch.says("+ /services/web/providers/127.0.0.1:9001 {").await;
+    watch.wait_for_output("+ /services/web/providers/127.0.0.1:9001 {").await;
 
     // SIGTERM is forwarded, and the command is deregistered as soon as it exits.
     let command = pid(&cluster, "stopped").await;
     stopped.signal(Signal::SIGTERM);
-    assert_eq!(stopped.exit().await.code(), Some(128 + 15));
+    assert_eq!(stopped.wait_for_exit().await.code(), Some(128 + 15));
     assert!(!is_running(command));
     assert!(provider(&client, "127.0.0.1:9001").await.is_none(), "the exit has deregistered it");
-    watch.says("- /services/web/providers/127.0.0.1:9001\n").await;
-    no_session(&client).await;
+    watch.wait_for_output("- /services/web/providers/127.0.0.1:9001\n").await;
+    wait_for_no_sessions(&client).await;
 
     // The command decides how to handle a signal and which status to exit with.
     let trap = "trap 'exit 42' TERM; while :; do sleep 0.1; done";
     let args = ["--addr", "127.0.0.1:9002", "--json"];
     let mut trapping = run(&cluster, "trapping", &args, trap);
-    trapping.says(r#"{"event":"registered","id":"127.0.0.1:9002","service":"web"}"#).await;
+    trapping
+        .wait_for_output(r#"{"event":"registered","id":"127.0.0.1:9002","service":"web"}"#)
+        .await;
     eventually("the provider", async || provider(&client, "127.0.0.1:9002").await).await;
     trapping.signal(Signal::SIGTERM);
-    assert_eq!(trapping.exit().await.code(), Some(42));
+    assert_eq!(trapping.wait_for_exit().await.code(), Some(42));
     assert!(provider(&client, "127.0.0.1:9002").await.is_none());
 
     // The signals that container runtimes and supervisors use also reach the command.
@@ -105,26 +107,26 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
         (Signal::SIGPWR, "PWR"),
     ] {
         signalled.signal(signal);
-        signalled.says(&format!("got {name}\n")).await;
+        signalled.wait_for_output(&format!("got {name}\n")).await;
     }
     signalled.signal(Signal::SIGTERM);
-    assert_eq!(signalled.exit().await.code(), Some(3));
+    assert_eq!(signalled.wait_for_exit().await.code(), Some(3));
 
     // Check the exit status of a command that exits by itself, and of one that cannot start.
     let mut short = run(&cluster, "short", &["--addr", "127.0.0.1:9003"], "exit 7");
-    assert_eq!(short.exit().await.code(), Some(7));
+    assert_eq!(short.wait_for_exit().await.code(), Some(7));
     let args = ["run", "--service", "web", "--addr", "h:1", "--", "/no/such/program"];
     let output = roost(&cluster.endpoints(), &args).await;
-    output.fails_in_one_line(127, &["roost: ", "/no/such/program"]);
+    output.assert_one_line_error(127, &["roost: ", "/no/such/program"]);
     let output = roost(&cluster.endpoints(), &[&["--json"], &args[..]].concat()).await;
-    output.fails_in_one_line(127, &[r#"{"code":"local""#, "/no/such/program"]);
+    output.assert_one_line_error(127, &[r#"{"code":"local""#, "/no/such/program"]);
     assert!(provider(&client, "127.0.0.1:9003").await.is_none());
-    no_session(&client).await;
+    wait_for_no_sessions(&client).await;
 }
 
 /// Waits until there are no sessions. A session whose opening was not confirmed in time lingers
 /// until its timeout.
-async fn no_session(client: &Client) {
+async fn wait_for_no_sessions(client: &Client) {
     let is_empty = async || client.sessions().await.unwrap().sessions.is_empty().then_some(());
     eventually("no session", is_empty).await;
 }
@@ -139,7 +141,7 @@ async fn killing_roost_run_expires_the_instance_and_killing_the_command_deregist
         eventually("the provider", async || provider(&client, id).await).await;
     }
 
-    let command = Stranger(pid(&cluster, "kept").await);
+    let command = OrphanProcess(pid(&cluster, "kept").await);
     wrapper.kill9();
     eventually("the timeout of its session", async || {
         provider(&client, "127.0.0.1:9001").await.is_none().then_some(())
@@ -149,7 +151,7 @@ async fn killing_roost_run_expires_the_instance_and_killing_the_command_deregist
     assert!(provider(&client, "127.0.0.1:9002").await.is_some(), "the other has not gone");
 
     send(pid(&cluster, "other").await, Signal::SIGKILL);
-    assert_eq!(other.exit().await.code(), Some(128 + 9));
+    assert_eq!(other.wait_for_exit().await.code(), Some(128 + 9));
     assert!(provider(&client, "127.0.0.1:9002").await.is_none());
 }
 
@@ -161,19 +163,19 @@ async fn a_command_keeps_running_through_a_registry_outage() {
     let before = eventually("it", async || provider(&client, "127.0.0.1:9001").await).await;
 
     cluster.nodes[0].kill9();
-    wrapper.says("cannot keep the command registered").await;
+    wrapper.wait_for_output("cannot keep the command registered").await;
 
     // After the restart, remove the registration by hand, so that it has to register again.
     cluster.nodes[0].spawn();
-    cluster.nodes[0].ready().await;
+    cluster.nodes[0].wait_until_ready().await;
     let session = before.session.clone().unwrap();
     let deregister = ["service", "deregister", "web", "127.0.0.1:9001", "--force"];
     assert_eq!(roost(&cluster.endpoints(), &deregister).await.code, 0);
-    assert!(wrapper.ended().is_none());
+    assert!(wrapper.try_wait().is_none());
     assert!(client.session(&session).await.is_ok(), "a restart ends no session");
 
     wrapper.signal(Signal::SIGINT);
-    wrapper.exit().await;
+    wrapper.wait_for_exit().await;
     assert!(client.sessions().await.unwrap().sessions.is_empty());
 }
 
@@ -186,19 +188,19 @@ async fn a_restarted_command_takes_over_its_registration() {
     // nor hit a conflict.
     let args = ["--addr", "127.0.0.1:9001", "--timeout-ms", "600000", "--state-dir", &dir];
     let mut first = run_with(&cluster, "first", &args, "exec sleep 600");
-    first.says("registered 127.0.0.1:9001").await;
+    first.wait_for_output("registered 127.0.0.1:9001").await;
     let before = provider(&client, "127.0.0.1:9001").await.unwrap();
 
-    let _command = Stranger(pid(&cluster, "first").await);
+    let _command = OrphanProcess(pid(&cluster, "first").await);
     first.kill9();
     let mut second = run_with(&cluster, "second", &args, "exec sleep 600");
-    second.says("registered 127.0.0.1:9001").await;
+    second.wait_for_output("registered 127.0.0.1:9001").await;
     assert!(!second.output().contains("failed"), "{}", second.output());
     let after = provider(&client, "127.0.0.1:9001").await.unwrap();
     assert!(after.session != before.session && after.czxid > before.czxid);
 
     second.signal(Signal::SIGTERM);
-    second.exit().await;
+    second.wait_for_exit().await;
     assert!(provider(&client, "127.0.0.1:9001").await.is_none());
 }
 
@@ -211,8 +213,9 @@ async fn exit_if_cannot_register_terminates_the_command() {
         [&args[..], &["--exit-if-cannot-register", "300ms", "--", "sh", "-c", script]].concat();
 
     // Nothing listens on port 1 of this loopback address.
-    let mut wrapper = Process::roost(&args, "127.255.255.254:1", &log_in(dir.path(), "keeper.log"));
-    assert_eq!(wrapper.exit().await.code(), Some(1), "{}", wrapper.output());
+    let mut wrapper =
+        Process::roost(&args, "127.255.255.254:1", &create_log(dir.path(), "keeper.log"));
+    assert_eq!(wrapper.wait_for_exit().await.code(), Some(1), "{}", wrapper.output());
     let expected =
         "the command was terminated, because it could not be registered within 300 ms: unreachable";
     assert!(wrapper.output().contains(expected), "{}", wrapper.output());

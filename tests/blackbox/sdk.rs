@@ -14,9 +14,9 @@ use roost::sdk::{
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::{Cluster, Process, eventually, log_in};
+use crate::harness::{Cluster, Process, create_log, eventually};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn registry(name: &str, cluster: &Cluster) -> Registry {
     Registry::new(name, &cluster.endpoints_from(0)).unwrap()
@@ -28,7 +28,7 @@ fn service(name: &str, port: u16) -> ServiceProvider {
     ServiceProvider { name: name.to_owned(), registration }
 }
 
-fn short() -> RegistrarOptions {
+fn short_ttl() -> RegistrarOptions {
     RegistrarOptions { ttl: Duration::from_secs(1), ..RegistrarOptions::default() }
 }
 
@@ -44,19 +44,19 @@ fn ids(subscription: &Subscription, service: &str) -> Vec<String> {
 async fn a_provider_recovers_from_an_outage_longer_than_its_ttl_without_duplicates() {
     let mut cluster = Cluster::start(1).await;
     let registrar =
-        Registrar::start(&[registry("a", &cluster)], vec![service("web", 9001)], &short());
-    registrar.registered(PATIENCE).await.unwrap();
+        Registrar::start(&[registry("a", &cluster)], vec![service("web", 9001)], &short_ttl());
+    registrar.registered(TIMEOUT).await.unwrap();
     let before = cluster.client_from(0).service("web").await.unwrap().providers;
 
     cluster.nodes[0].kill9();
     // The registration is reported as lost after a whole TTL without a renewal.
     let mut states = registrar.states();
     let lost = states.wait_for(|all| matches!(all[0].1, RegistrationState::Lost(_)));
-    tokio::time::timeout(PATIENCE, lost).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, lost).await.unwrap().unwrap();
 
     cluster.nodes[0].spawn();
-    cluster.nodes[0].ready().await;
-    registrar.registered(PATIENCE).await.unwrap();
+    cluster.nodes[0].wait_until_ready().await;
+    registrar.registered(TIMEOUT).await.unwrap();
     let client = cluster.client_from(0);
     let after = client.service("web").await.unwrap().providers;
     assert_eq!((after.len(), &after[0].id), (1, &before[0].id));
@@ -76,8 +76,8 @@ async fn a_blocked_provider_notices_and_registers_again_afterwards() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let registrar =
-        Registrar::start(&[registry("a", &cluster)], vec![service("web", 9001)], &short());
-    registrar.registered(PATIENCE).await.unwrap();
+        Registrar::start(&[registry("a", &cluster)], vec![service("web", 9001)], &short_ttl());
+    registrar.registered(TIMEOUT).await.unwrap();
 
     let ip = Some("127.0.0.1:9001".to_owned());
     let request = Deregistration { ip, block_ms: Some(600_000), ..Deregistration::default() };
@@ -86,11 +86,11 @@ async fn a_blocked_provider_notices_and_registers_again_afterwards() {
 
     let mut states = registrar.states();
     let lost = states.wait_for(|all| matches!(&all[0].1, RegistrationState::Lost(_)));
-    tokio::time::timeout(PATIENCE, lost).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, lost).await.unwrap().unwrap();
 
     client.delete(&response.tombstones[0], None).await.unwrap();
     let back = states.wait_for(|all| matches!(&all[0].1, RegistrationState::Registered { .. }));
-    tokio::time::timeout(PATIENCE, back).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, back).await.unwrap().unwrap();
     assert_eq!(client.service("web").await.unwrap().providers.len(), 1);
 }
 
@@ -101,7 +101,7 @@ async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_withou
     let run = || {
         let sessions = SessionStore::open(&cluster.dir.path().join("sessions")).unwrap();
         let options =
-            RegistrarOptions { ttl: PATIENCE * 5, sessions, ..RegistrarOptions::default() };
+            RegistrarOptions { ttl: TIMEOUT * 5, sessions, ..RegistrarOptions::default() };
         let services = vec![service("web", 9001), service("api", 9002)];
         Registrar::start(&[registry("a", &cluster)], services, &options)
     };
@@ -111,14 +111,14 @@ async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_withou
     let filter = WatchFilter { kind: WatchKind::ChildrenData, path };
 
     let first = run();
-    first.registered(PATIENCE).await.unwrap();
+    first.registered(TIMEOUT).await.unwrap();
     let before = client.service("web").await.unwrap().providers;
     let mut watch = client.watch(&[filter], None);
     assert!(matches!(watch.next().await, Ok(WatchEvent::Snapshot(_))));
     drop(first);
 
     let second = run();
-    second.registered(PATIENCE).await.unwrap();
+    second.registered(TIMEOUT).await.unwrap();
     let after = client.service("web").await.unwrap();
     assert_eq!((after.providers.len(), &after.providers[0].id), (1, &before[0].id));
     assert!(after.providers[0].session != before[0].session);
@@ -154,7 +154,7 @@ async fn a_new_provider_that_nobody_registers_ends_and_says_why() {
         let exit_if_cannot_register = Some(Duration::from_millis(300));
         let options = RegistrarOptions { exit_if_cannot_register, ..RegistrarOptions::default() };
         let registrar = Registrar::start(&[registry], vec![service("web", 9001)], &options);
-        registrar.registered(PATIENCE).await.unwrap();
+        registrar.registered(TIMEOUT).await.unwrap();
         println!("it was registered");
         return;
     }
@@ -164,9 +164,9 @@ async fn a_new_provider_that_nobody_registers_ends_and_says_why() {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     // Nothing listens on port 1 of this loopback address.
     command.args(["--exact", name, "--nocapture"]).env(PROVIDER_OF, "127.255.255.254:1");
-    let mut provider = Process::spawn(command, &log_in(dir.path(), "provider.log"));
+    let mut provider = Process::spawn(command, &create_log(dir.path(), "provider.log"));
 
-    assert_eq!(provider.exit().await.code(), Some(1), "{}", provider.output());
+    assert_eq!(provider.wait_for_exit().await.code(), Some(1), "{}", provider.output());
     let expected = "roost: this process exits, because it could not be registered within 300 ms: unreachable: ";
     assert!(provider.output().contains(expected), "{}", provider.output());
     assert!(!provider.output().contains("test result"), "it ended itself: {}", provider.output());
@@ -216,7 +216,7 @@ async fn services_of_every_layout_can_be_discovered_and_called() {
 
     let services: Vec<String> = all.iter().map(|(name, ..)| (*name).to_owned()).collect();
     let options = SubscriptionOptions {
-        discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
+        discovery: Discovery::Eager { wait: TIMEOUT, fail_fast: true },
         compare: Duration::from_millis(500),
         guard: Duration::ZERO,
         ..SubscriptionOptions::default()
@@ -278,12 +278,12 @@ async fn a_consumer_starts_from_its_disk_cache_during_an_outage_and_reports_it_a
         vec![service("web", 9001)],
         &RegistrarOptions::default(),
     );
-    registrar.registered(PATIENCE).await.unwrap();
+    registrar.registered(TIMEOUT).await.unwrap();
 
     let dir = cluster.dir.path().join("cache");
     let options = SubscriptionOptions {
         cache_dir: Some(dir.clone()),
-        discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
+        discovery: Discovery::Eager { wait: TIMEOUT, fail_fast: true },
         ..SubscriptionOptions::default()
     };
     let services = ["web".to_owned()];
@@ -303,7 +303,7 @@ async fn a_consumer_starts_from_its_disk_cache_during_an_outage_and_reports_it_a
     assert!(matches!(unknown, LookupError::NoKnownProviders { .. }), "{unknown}");
 
     cluster.nodes[0].spawn();
-    cluster.nodes[0].ready().await;
+    cluster.nodes[0].wait_until_ready().await;
     eventually("the registry's word", async || {
         (!second.providers("web").unwrap().is_stale).then_some(())
     })
@@ -339,10 +339,10 @@ async fn many_services_load_at_startup_and_dead_providers_block_no_other_calls()
         services.collect(),
         &RegistrarOptions::default(),
     );
-    registrar.registered(PATIENCE).await.unwrap();
+    registrar.registered(TIMEOUT).await.unwrap();
 
     let options = SubscriptionOptions {
-        discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
+        discovery: Discovery::Eager { wait: TIMEOUT, fail_fast: true },
         ..SubscriptionOptions::default()
     };
     let subscription =
@@ -378,7 +378,7 @@ async fn a_provider_that_leaves_disappears_and_the_last_unresponsive_one_stays_i
     let cluster = Cluster::start(1).await;
     let services = ["polite".to_owned(), "rude".to_owned()];
     let options = SubscriptionOptions {
-        discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
+        discovery: Discovery::Eager { wait: TIMEOUT, fail_fast: true },
         ..SubscriptionOptions::default()
     };
     let subscription =
@@ -388,8 +388,9 @@ async fn a_provider_that_leaves_disappears_and_the_last_unresponsive_one_stays_i
         Err(LookupError::Empty { service: "polite".to_owned() })
     );
 
-    let start =
-        |name| Registrar::start(&[registry("a", &cluster)], vec![service(name, 9001)], &short());
+    let start = |name| {
+        Registrar::start(&[registry("a", &cluster)], vec![service(name, 9001)], &short_ttl())
+    };
     let polite = start("polite");
     let rude = start("rude");
     for name in &services {
@@ -430,10 +431,10 @@ async fn with_two_registries_a_provider_is_listed_once_and_survives_the_loss_of_
     let both = [registry("near", &near), registry("far", &far)];
     let registrar =
         Registrar::start(&both, vec![service("web", 9001)], &RegistrarOptions::default());
-    registrar.registered(PATIENCE).await.unwrap();
+    registrar.registered(TIMEOUT).await.unwrap();
     let only_far =
         Registrar::start(&both[1..], vec![service("web", 9002)], &RegistrarOptions::default());
-    only_far.registered(PATIENCE).await.unwrap();
+    only_far.registered(TIMEOUT).await.unwrap();
 
     let subscription =
         Subscription::start(&both, &["web".to_owned()], SubscriptionOptions::default())
@@ -447,7 +448,7 @@ async fn with_two_registries_a_provider_is_listed_once_and_survives_the_loss_of_
     near.nodes[0].kill9();
     let mut states = registrar.states();
     let alarm = states.wait_for(|all| all[0].1.is_alarm());
-    tokio::time::timeout(PATIENCE, alarm).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, alarm).await.unwrap().unwrap();
     assert!(matches!(registrar.states().borrow()[1].1, RegistrationState::Registered { .. }));
     let found = subscription.providers("web").unwrap();
     assert!(found.instances.len() == 2 && !found.is_stale, "the other registry confirms it");
@@ -481,13 +482,13 @@ struct Consumer {
 }
 
 impl Consumer {
-    fn at(&self, port: u16) -> Option<Arc<Instance>> {
+    fn instance_at(&self, port: u16) -> Option<Arc<Instance>> {
         let found = self.subscription.providers(PAY).ok()?;
         found.instances.iter().find(|instance| instance.port == port).cloned()
     }
 
     /// Sets or replaces the test's override.
-    async fn override_(&self, mut policy: Value) {
+    async fn set_override(&self, mut policy: Value) {
         policy["reason"] = json!("a test");
         policy["pattern"] = json!(format!("/dubbo/{PAY}/providers/*"));
         self.client.set_policy("overrides", "o", &policy).await.unwrap();
@@ -495,14 +496,15 @@ impl Consumer {
 
     /// Waits until the instance at `port` satisfies `predicate`, and asserts that exactly the ports
     /// in `called` receive requests. Then waits until the list's checksum matches the registry's.
-    async fn sees(
+    async fn expect_instance(
         &self,
         what: &str,
         port: u16,
         predicate: impl Fn(&Instance) -> bool,
         called: &[u16],
     ) {
-        eventually(what, async || self.at(port).filter(|instance| predicate(instance))).await;
+        eventually(what, async || self.instance_at(port).filter(|instance| predicate(instance)))
+            .await;
 
         let picks = || (0..20).map(|_| self.pool.pick().map(|picked| picked.instance.port));
         match picks().collect::<Result<BTreeSet<u16>, _>>() {
@@ -529,7 +531,7 @@ async fn a_dubbo_provider_follows_its_override_and_reverts_when_that_is_removed(
     register_dubbo(&client, 2).await;
 
     let options = SubscriptionOptions {
-        discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
+        discovery: Discovery::Eager { wait: TIMEOUT, fail_fast: true },
         ..SubscriptionOptions::default()
     };
     let services = [PAY.to_owned()];
@@ -542,46 +544,53 @@ async fn a_dubbo_provider_follows_its_override_and_reverts_when_that_is_removed(
     let is_unmodified = |instance: &Instance| {
         (instance.weight, instance.status.as_str(), zone(instance).as_str()) == (100, "up", "a")
     };
-    consumer.sees("both", 2, is_unmodified, &[1, 2]).await;
-    consumer.sees("both", 1, is_unmodified, &[1, 2]).await;
+    consumer.expect_instance("both", 2, is_unmodified, &[1, 2]).await;
+    consumer.expect_instance("both", 1, is_unmodified, &[1, 2]).await;
 
-    consumer.override_(json!({"instance": "10.0.0.5:1", "weight": 0})).await;
-    consumer.sees("no weight", 1, |instance| instance.weight == 0, &[2]).await;
+    consumer.set_override(json!({"instance": "10.0.0.5:1", "weight": 0})).await;
+    consumer.expect_instance("no weight", 1, |instance| instance.weight == 0, &[2]).await;
 
     // The override still applies when the provider registers again: no list ever shows its original
     // weight.
-    let before = consumer.at(1).unwrap().incarnation;
+    let before = consumer.instance_at(1).unwrap().incarnation;
     let mut changes = consumer.subscription.changes();
     client.close_session(&session).await.unwrap();
     let session = register_dubbo(&client, 1).await;
     loop {
         changes.changed().await.unwrap();
-        let Some(instance) = consumer.at(1) else { continue };
+        let Some(instance) = consumer.instance_at(1) else { continue };
         assert_eq!(instance.weight, 0, "{instance:?}");
         if instance.incarnation != before {
             break;
         }
     }
-    consumer.sees("no weight after a restart", 1, |instance| instance.weight == 0, &[2]).await;
+    consumer
+        .expect_instance("no weight after a restart", 1, |instance| instance.weight == 0, &[2])
+        .await;
 
-    consumer.override_(json!({"status": "out_of_service"})).await;
+    consumer.set_override(json!({"status": "out_of_service"})).await;
     let is_out =
         |instance: &Instance| (instance.weight, instance.status.as_str()) == (0, "out_of_service");
-    eventually("the other one", async || consumer.at(2).filter(|instance| is_out(instance))).await;
-    consumer.sees("both are out", 1, is_out, &[]).await;
+    eventually("the other one", async || {
+        consumer.instance_at(2).filter(|instance| is_out(instance))
+    })
+    .await;
+    consumer.expect_instance("both are out", 1, is_out, &[]).await;
 
-    consumer.override_(json!({"ip": "10.0.0.5:1", "labels": {"zone": "b"}})).await;
-    eventually("the other one", async || consumer.at(2).filter(|instance| is_unmodified(instance)))
-        .await;
+    consumer.set_override(json!({"ip": "10.0.0.5:1", "labels": {"zone": "b"}})).await;
+    eventually("the other one", async || {
+        consumer.instance_at(2).filter(|instance| is_unmodified(instance))
+    })
+    .await;
     let is_labelled = |instance: &Instance| zone(instance) == "b" && instance.status == "up";
-    consumer.sees("a label", 1, is_labelled, &[1, 2]).await;
+    consumer.expect_instance("a label", 1, is_labelled, &[1, 2]).await;
 
     client.remove_policy("overrides", "o", None).await.unwrap();
-    consumer.sees("its own word", 1, is_unmodified, &[1, 2]).await;
+    consumer.expect_instance("its own word", 1, is_unmodified, &[1, 2]).await;
 
-    let before = consumer.at(1).unwrap().incarnation;
+    let before = consumer.instance_at(1).unwrap().incarnation;
     client.close_session(&session).await.unwrap();
     register_dubbo(&client, 1).await;
     let is_new = |instance: &Instance| instance.incarnation != before && is_unmodified(instance);
-    consumer.sees("its own word after a restart", 1, is_new, &[1, 2]).await;
+    consumer.expect_instance("its own word after a restart", 1, is_new, &[1, 2]).await;
 }

@@ -12,20 +12,20 @@ use roost::client::Client;
 use roost::client::model::Create;
 use tokio::time::sleep;
 
-use crate::harness::{Cluster, Node, PATIENCE, Ports, Shell, roost, roost_with};
+use crate::harness::{Cluster, Node, Ports, Shell, WAIT_TIMEOUT, roost, roost_with};
 
 const MANUAL: &str = include_str!("../../docs/SECURITY.md");
 
 /// The placeholder secret from the example configurations.
-const PUBLISHED: &str = "replace me by a random text";
+const PLACEHOLDER_SECRET: &str = "replace me by a random text";
 const REMEDY: &str = "openssl rand -hex 32";
 
 /// Returns `dir` and everything under it, recursively.
-pub(crate) fn all_in(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn list_recursively(dir: &Path) -> Vec<PathBuf> {
     let mut paths = vec![dir.to_owned()];
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        paths.extend(if path.is_dir() { all_in(&path) } else { vec![path] });
+        paths.extend(if path.is_dir() { list_recursively(&path) } else { vec![path] });
     }
     paths
 }
@@ -33,7 +33,7 @@ pub(crate) fn all_in(dir: &Path) -> Vec<PathBuf> {
 /// Asserts that only the owner has access to `dir` and everything under it.
 #[track_caller]
 pub(crate) fn assert_private(dir: &Path) {
-    for path in all_in(dir) {
+    for path in list_recursively(dir) {
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "{}: {mode:o}", path.display());
     }
@@ -49,12 +49,12 @@ async fn others_cannot_read_what_a_node_keeps() {
 
     // Reset the permissions to what older versions used.
     node.stop().await;
-    for path in all_in(&data) {
+    for path in list_recursively(&data) {
         let mode = if path.is_dir() { 0o755 } else { 0o644 };
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     }
     node.spawn();
-    node.ready().await;
+    node.wait_until_ready().await;
     assert_private(&data);
 }
 
@@ -64,35 +64,35 @@ async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() 
     let dir = tempfile::tempdir().unwrap();
     let mut first = Node::new(1, dir.path(), &ports);
     let member = format!("--member=1=127.0.0.1:{},{}", first.peer, first.endpoint());
-    for secret in [PUBLISHED, "                    "] {
+    for secret in [PLACEHOLDER_SECRET, "                    "] {
         first.secret = secret.into();
         first.spawn();
-        first.up().await;
+        first.wait_until_up().await;
         let outcome = roost(&first.endpoint(), &["init", &member]).await;
-        outcome.fails_in_one_line(1, &["cluster.secret", REMEDY]);
+        outcome.assert_one_line_error(1, &["cluster.secret", REMEDY]);
         assert_eq!(first.client().cluster().await.unwrap().cluster_id, None);
         first.stop().await;
     }
 
     first.secret = "a secret of this test".into();
     first.spawn();
-    first.up().await;
+    first.wait_until_up().await;
     let outcome = roost(&first.endpoint(), &["init", &member]).await;
     assert_eq!(outcome.code, 0, "{outcome:?}");
-    first.ready().await;
+    first.wait_until_ready().await;
     first.stop().await;
 
     // Simulate a cluster that was created when this secret was still accepted, and add a node to
     // it.
     let mut second = Node::new(2, dir.path(), &ports);
     for node in [&mut first, &mut second] {
-        node.secret = PUBLISHED.into();
+        node.secret = PLACEHOLDER_SECRET.into();
         node.spawn();
-        node.up().await;
-        node.process().says(REMEDY).await;
+        node.wait_until_up().await;
+        node.process().wait_for_output(REMEDY).await;
     }
 
-    first.ready().await;
+    first.wait_until_ready().await;
     let peer = format!("127.0.0.1:{}", second.peer);
     let args = ["join", "--node", "2", "--peer", &peer, "--http", &second.endpoint()];
     let outcome = roost(&first.endpoint(), &args).await;
@@ -101,7 +101,7 @@ async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() 
 
 /// Parses the rotation steps from the manual. Each step is the value of `cluster.secret`, and of
 /// `cluster.other_secret` if it is set.
-fn steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
+fn rotation_steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
     let (_, section) = MANUAL.split_once("**The cluster's secret.**").unwrap();
     assert!(
         section.contains("Before step 3, copy `metrics-credential` and `backup-credential` again")
@@ -185,7 +185,7 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
     fs::copy(copies.join("backup-credential"), copies.join("outdated")).unwrap();
 
     let (name, password) = admin_auth.split_once(':').unwrap();
-    let client = cluster.client_from(0).with_credentials(name, password).with_timeout(PATIENCE);
+    let client = cluster.client_from(0).with_credentials(name, password).with_timeout(WAIT_TIMEOUT);
     let urls = cluster.nodes.iter().map(|node| node.url("/metrics")).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write(client, stop.clone()));
@@ -193,7 +193,7 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
 
     let old = cluster.nodes[0].secret.clone();
     let new = "the new secret of this test";
-    for (step, (secret, other)) in steps(&old, new).into_iter().enumerate() {
+    for (step, (secret, other)) in rotation_steps(&old, new).into_iter().enumerate() {
         if step == 2 {
             for name in credentials {
                 copy(name);
@@ -205,7 +205,7 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
             node.more =
                 other.map_or_else(String::new, |value| format!("other_secret = {value:?}\n"));
             node.spawn();
-            node.ready().await;
+            node.wait_until_ready().await;
             assert!(!writer.is_finished() && !prometheus.is_finished(), "a client was refused");
         }
         for node in &cluster.nodes {
@@ -218,14 +218,14 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
     prometheus.await.unwrap();
     assert!(writer.await.unwrap() > 0);
     as_admin(&["access", "open"]).await;
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
 
     // The old secret no longer works.
     let node = &mut cluster.nodes[2];
     node.stop().await;
     (node.secret, node.more) = (old.clone(), String::new());
     node.spawn();
-    cluster.nodes[0].process().says("does not know the cluster's secret").await;
+    cluster.nodes[0].process().wait_for_output("does not know the cluster's secret").await;
     shell.ok("create /last").await;
     for node in &mut cluster.nodes {
         let output = node.process().output();

@@ -12,7 +12,7 @@ use roost::client::model::Create;
 use crate::harness::{Cluster, Node, eventually, roost, seed};
 
 /// Returns a stopped single-node cluster that has stored some data.
-async fn stopped() -> Cluster {
+async fn stopped_cluster() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     for index in 0..40 {
@@ -40,7 +40,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_with_a_newer_format_is_rejected_and_left_untouched() {
-    let mut cluster = stopped().await;
+    let mut cluster = stopped_cluster().await;
     let node = &mut cluster.nodes[0];
     let log = node.data_dir().join("raft/log/1");
     // The format version follows the seven magic bytes.
@@ -50,15 +50,15 @@ async fn store_with_a_newer_format_is_rejected_and_left_untouched() {
     };
 
     set_format(6);
-    let outcome = node.refuses(&node.config()).await;
-    outcome.fails_in_one_line(1, &["format 6", "up to 5", "newer version"]);
+    let outcome = node.run_expecting_failure(&node.config()).await;
+    outcome.assert_one_line_error(1, &["format 6", "up to 5", "newer version"]);
     let dump = roost("", &["dump", &node.data_dir().display().to_string()]).await;
-    dump.fails_in_one_line(1, &["format 6"]);
+    dump.assert_one_line_error(1, &["format 6"]);
 
     // Nothing was modified, so all data is back once the version is restored.
     set_format(5);
     node.spawn();
-    node.ready().await;
+    node.wait_until_ready().await;
     assert_eq!(
         node.client().get("/z39", Default::default()).await.unwrap().stat.data_length,
         20_000
@@ -70,7 +70,7 @@ async fn store_with_a_newer_format_is_rejected_and_left_untouched() {
 async fn refuses_or_has_all(node: &mut Node) -> bool {
     node.spawn();
     let exit_status = eventually("a start or a refusal", async || {
-        if let Some(status) = node.process().ended() {
+        if let Some(status) = node.process().try_wait() {
             return Some(Some(status));
         }
         node.client().impatient().ready().await.ok().map(|()| None)
@@ -99,7 +99,7 @@ async fn refuses_or_has_all(node: &mut Node) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_store_is_rejected_by_name_unless_the_damage_is_harmless() {
-    let mut cluster = stopped().await;
+    let mut cluster = stopped_cluster().await;
     let node = &mut cluster.nodes[0];
     let mut random = StdRng::seed_from_u64(seed());
     let good = node.dir.join("good");
@@ -177,8 +177,8 @@ async fn node_reports_missing_data_and_recovers_when_it_is_back() {
     assert!(node.client().impatient().create(&rejected_write()).await.is_err());
 
     fs::rename(&aside, node.data_dir()).unwrap();
-    assert_eq!(node.process().exit().await.code(), Some(1));
+    assert_eq!(node.process().wait_for_exit().await.code(), Some(1));
     node.spawn();
-    node.ready().await;
-    cluster.agree().await;
+    node.wait_until_ready().await;
+    cluster.wait_for_agreement().await;
 }

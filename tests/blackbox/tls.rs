@@ -62,7 +62,7 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
     let (_dir, certs) = certificates().await;
     let zk = |port: u16, more: &str| format!("[zk]\nlisten = \"127.0.0.1:{port}\"\n{more}");
     let plan = |node: &mut Node, ports: &Ports| node.more = sections(&certs, &zk(ports.get(2), ""));
-    let mut cluster = Cluster::planned(1..=1, plan).await;
+    let mut cluster = Cluster::start_with(1..=1, plan).await;
 
     let plain = cluster.endpoints();
     let secure = format!("https://{}", cluster.endpoints());
@@ -101,8 +101,8 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
     .await;
     shell.fails(3, &format!("{ca} get /a"), &["requires a client certificate"]).await;
     plain_shell.fails(1, "get /a", &["requires TLS", "https://"]).await;
-    node.process().says("tls.client_certificate_required is set").await;
-    node.process().says("the client does not use TLS").await;
+    node.process().wait_for_output("tls.client_certificate_required is set").await;
+    node.process().wait_for_output("the client does not use TLS").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,12 +117,12 @@ async fn peer_tls_is_enabled_by_a_rolling_restart() {
             node.peer_keys = format!("tls = \"{mode}\"\n");
             node.more = sections(&certs, "");
             node.spawn();
-            node.ready().await;
+            node.wait_until_ready().await;
             shell.ok(&format!("create /{mode}-{index}")).await;
         }
     }
 
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
     let swapped = format!("address --node 3 --peer {}", cluster.nodes[0].endpoint());
     shell.fails(1, &swapped, &["node 3", "peer.listen"]).await;
 
@@ -131,6 +131,6 @@ async fn peer_tls_is_enabled_by_a_rolling_restart() {
     node.stop().await;
     (node.peer_keys, node.more) = (String::new(), String::new());
     node.spawn();
-    cluster.nodes[0].process().says("port=\"peer\"").await;
+    cluster.nodes[0].process().wait_for_output("port=\"peer\"").await;
     shell.ok("create /last").await;
 }

@@ -99,7 +99,7 @@ async fn a_restarted_node_restores_a_queue_with_its_counter() {
     // deletion from the others.
     cluster.nodes[0].stop().await;
     cluster.nodes[0].spawn();
-    cluster.nodes[0].ready().await;
+    cluster.nodes[0].wait_until_ready().await;
     eventually("the deletion", async || shell.ok("undo").await.contains("/queue").then_some(()))
         .await;
     shell.ok("undo /queue").await;

@@ -42,7 +42,7 @@ struct Load {
 /// error.
 struct Worker {
     path: String,
-    done: Arc<AtomicU64>,
+    acked: Arc<AtomicU64>,
     task: JoinHandle<u64>,
 }
 
@@ -74,7 +74,7 @@ impl Worker {
             }
             acked.load(Ordering::Relaxed)
         });
-        Worker { path, done, task }
+        Worker { path, acked: done, task }
     }
 
     /// Starts the same workload as a ZooKeeper client, which reconnects and then checks whether its
@@ -96,13 +96,13 @@ impl Worker {
             }
             acked.load(Ordering::Relaxed)
         });
-        Worker { path, done, task }
+        Worker { path, acked: done, task }
     }
 }
 
 /// Waits until every client has completed `STEPS` more writes.
-async fn progress(workers: &[Worker]) {
-    let done = |worker: &Worker| worker.done.load(Ordering::Relaxed);
+async fn wait_for_progress(workers: &[Worker]) {
+    let done = |worker: &Worker| worker.acked.load(Ordering::Relaxed);
     let goals: Vec<u64> = workers.iter().map(|worker| done(worker) + STEPS).collect();
     eventually("progress of every client", async || {
         for worker in workers {
@@ -150,18 +150,18 @@ fn member(cluster: &Cluster, node: &Node) -> Member {
 }
 
 /// Starts a three-node cluster that runs the binary `program`.
-pub(crate) async fn cluster_of(program: &Path) -> Cluster {
+pub(crate) async fn start_cluster_with(program: &Path) -> Cluster {
     let (dir, ports): (TempDir, Ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     let nodes = (1..=3).map(|id| Node::new(id, dir.path(), &ports)).collect();
     let mut cluster = Cluster { nodes, dir, ports };
     for index in 0..3 {
         run(&mut cluster, index, program);
-        cluster.nodes[index].up().await;
+        cluster.nodes[index].wait_until_up().await;
     }
 
     let members: Vec<Member> = cluster.nodes.iter().map(|node| member(&cluster, node)).collect();
     cluster.nodes[0].client().init_cluster(&members).await.unwrap();
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     cluster
 }
 
@@ -173,19 +173,19 @@ async fn replace(
     load: &Load,
     workers: &[Worker],
 ) {
-    progress(workers).await;
+    wait_for_progress(workers).await;
     cluster.nodes[index].stop().await;
-    progress(workers).await;
+    wait_for_progress(workers).await;
     run(cluster, index, program);
-    cluster.nodes[index].ready().await;
-    progress(workers).await;
+    cluster.nodes[index].wait_until_ready().await;
+    wait_for_progress(workers).await;
 
     let _paused = load.gate.write().await;
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
 }
 
 /// Starts `count` clients for each protocol, each connecting to a different node first.
-fn work(cluster: &Cluster, load: &Arc<Load>, count: usize) -> Vec<Worker> {
+fn start_workers(cluster: &Cluster, load: &Arc<Load>, count: usize) -> Vec<Worker> {
     let start = |first: usize| {
         let client = cluster.client_from(first).with_timeout(CALL_TIMEOUT);
         let mut servers: Vec<u16> =
@@ -201,7 +201,7 @@ fn work(cluster: &Cluster, load: &Arc<Load>, count: usize) -> Vec<Worker> {
 
 /// Waits until every node applies the rules of the feature level `level`, and knows that all
 /// members support it.
-async fn raised(cluster: &Cluster, level: u32) {
+async fn wait_for_feature_level(cluster: &Cluster, level: u32) {
     eventually("the feature level on every node", async || {
         for node in &cluster.nodes {
             let status = node.client().cluster().await.ok()?;
@@ -219,7 +219,7 @@ async fn raised(cluster: &Cluster, level: u32) {
 /// Stops the clients, and checks that every write was applied exactly once and that no session was
 /// lost.
 async fn finish(client: &Client, load: &Load, workers: Vec<Worker>) {
-    progress(&workers).await;
+    wait_for_progress(&workers).await;
     load.stop.store(true, Ordering::Relaxed);
 
     for worker in workers {
@@ -236,34 +236,34 @@ async fn rolling_upgrade_causes_no_client_errors_and_then_raises_the_feature_lev
     let Some(released) = program("c0e616a") else { return };
     let released = released.as_path();
     let current = Path::new(ROOST);
-    let mut cluster = cluster_of(released).await;
+    let mut cluster = start_cluster_with(released).await;
     let setup = cluster.client_from(0);
     setup.create(&Create { path: "/up".into(), ..Create::default() }).await.unwrap();
     let load = Arc::new(Load::default());
-    let workers = work(&cluster, &load, 3);
+    let workers = start_workers(&cluster, &load, 3);
 
     replace(&mut cluster, 0, current, &load, &workers).await;
-    there_is_no_way_back(&mut cluster, released, current).await;
+    assert_downgrade_is_refused(&mut cluster, released, current).await;
     replace(&mut cluster, 1, current, &load, &workers).await;
     let status = cluster.nodes[0].client().cluster().await.unwrap();
     assert_eq!(status.feature_level, 0, "a member runs the released version: {status:?}");
 
     replace(&mut cluster, 2, current, &load, &workers).await;
-    raised(&cluster, FEATURE_LEVEL_MAX).await;
+    wait_for_feature_level(&cluster, FEATURE_LEVEL_MAX).await;
     finish(&setup, &load, workers).await;
-    cluster.agree().await;
-    a_node_that_does_not_know_the_level_cannot_join(&cluster, released).await;
+    cluster.wait_for_agreement().await;
+    assert_old_node_cannot_join(&cluster, released).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
     let Some(released) = program("eed0aaf") else { return };
-    let mut cluster = cluster_of(&released).await;
-    raised(&cluster, 4).await;
+    let mut cluster = start_cluster_with(&released).await;
+    wait_for_feature_level(&cluster, 4).await;
     let client = cluster.client_from(0).with_timeout(CALL_TIMEOUT);
     client.create(&Create { path: "/up".into(), ..Create::default() }).await.unwrap();
     let load = Arc::new(Load::default());
-    let workers = work(&cluster, &load, 1);
+    let workers = start_workers(&cluster, &load, 1);
 
     // Each round leaves a drain, an override and held locks behind for the next one. Nodes are
     // upgraded from the first, so both versions lead while the cluster is mixed.
@@ -276,16 +276,16 @@ async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
 
         let _paused = load.gate.write().await;
         use_registry(&cluster, round, leader).await;
-        cluster.agree().await;
+        cluster.wait_for_agreement().await;
         assert_eq!(client.cluster().await.unwrap().feature_level, 4);
     }
     undo_reports_the_lost_counter(&cluster.nodes[0]).await;
 
     replace(&mut cluster, 2, Path::new(ROOST), &load, &workers).await;
-    raised(&cluster, FEATURE_LEVEL_MAX).await;
+    wait_for_feature_level(&cluster, FEATURE_LEVEL_MAX).await;
     finish(&client, &load, workers).await;
     use_registry(&cluster, 5, 0).await;
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -302,8 +302,8 @@ async fn an_upgrade_from_0_3_costs_no_provider() {
 /// provider is lost.
 async fn an_upgrade_costs_no_provider(release: &str, level: u32) {
     let Some(released) = program(release) else { return };
-    let mut cluster = cluster_of(&released).await;
-    raised(&cluster, level).await;
+    let mut cluster = start_cluster_with(&released).await;
+    wait_for_feature_level(&cluster, level).await;
     let client = cluster.client_from(0).with_timeout(CALL_TIMEOUT);
     client.create(&Create { path: "/up".into(), ..Create::default() }).await.unwrap();
 
@@ -316,7 +316,7 @@ async fn an_upgrade_costs_no_provider(release: &str, level: u32) {
 
     let lost = watch_losses(client.clone());
     let load = Arc::new(Load::default());
-    let workers = work(&cluster, &load, 1);
+    let workers = start_workers(&cluster, &load, 1);
     let consul = cluster.ports.get(30);
     cluster.nodes[0].more = format!("[consul]\nlisten = \"127.0.0.1:{consul}\"\n");
 
@@ -330,14 +330,14 @@ async fn an_upgrade_costs_no_provider(release: &str, level: u32) {
             assert!(status == 503 && names_old_node, "{status}: {body}");
             nodes_of_both_versions_show_the_same_checks(&cluster, consul).await;
             let _paused = load.gate.write().await;
-            cluster.agree().await;
+            cluster.wait_for_agreement().await;
         }
     }
 
-    raised(&cluster, FEATURE_LEVEL_MAX).await;
+    wait_for_feature_level(&cluster, FEATURE_LEVEL_MAX).await;
     assert_eq!(put_key(&cluster, 0).await.0, 200);
     finish(&client, &load, workers).await;
-    cluster.agree().await;
+    cluster.wait_for_agreement().await;
     assert_eq!(client.service("web").await.unwrap().providers.len(), 1);
     assert_eq!(*lost.lock(), [""; 0], "a living provider has disappeared");
 }
@@ -371,32 +371,32 @@ async fn nodes_of_both_versions_show_the_same_checks(cluster: &Cluster, consul: 
 }
 
 /// Checks that the released binary refuses an upgraded data directory and leaves it unchanged.
-async fn there_is_no_way_back(cluster: &mut Cluster, released: &Path, current: &Path) {
+async fn assert_downgrade_is_refused(cluster: &mut Cluster, released: &Path, current: &Path) {
     cluster.nodes[0].stop().await;
-    let before = dumped(&cluster.nodes[0]).await;
+    let before = dump(&cluster.nodes[0]).await;
 
     run(cluster, 0, released);
-    let status = cluster.nodes[0].process().exit().await;
+    let status = cluster.nodes[0].process().wait_for_exit().await;
     let output = cluster.nodes[0].process().output();
     assert_eq!(status.code(), Some(1), "{output}");
     let last = output.lines().last().unwrap_or_default();
     assert!(last.contains("has format 5") && last.contains("run the newer version"), "{output}");
-    assert_eq!(dumped(&cluster.nodes[0]).await, before);
+    assert_eq!(dump(&cluster.nodes[0]).await, before);
 
     run(cluster, 0, current);
-    cluster.nodes[0].ready().await;
+    cluster.nodes[0].wait_until_ready().await;
 }
 
-async fn dumped(node: &Node) -> String {
+async fn dump(node: &Node) -> String {
     let outcome = roost("", &["dump", &node.data_dir().display().to_string()]).await;
     assert_eq!(outcome.code, 0, "{}", outcome.err);
     outcome.out
 }
 
-async fn a_node_that_does_not_know_the_level_cannot_join(cluster: &Cluster, released: &Path) {
+async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
     let mut old = Node::new(4, cluster.dir.path(), &cluster.ports);
     start(&mut old, released, "");
-    old.up().await;
+    old.wait_until_up().await;
 
     let err = cluster.client_from(0).add_learner(&member(cluster, &old)).await.unwrap_err();
     let message = err.to_string();

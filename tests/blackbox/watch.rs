@@ -33,14 +33,14 @@ async fn count(client: Client, path: String, stop: Arc<AtomicBool>) -> u64 {
 
 /// The state as reconstructed from the stream.
 #[derive(Default)]
-struct Rebuilt {
+struct Replica {
     counters: BTreeMap<String, u64>,
     zxid: u64,
     snapshots: u64,
 }
 
-impl Rebuilt {
-    fn take(&mut self, event: WatchEvent) {
+impl Replica {
+    fn apply(&mut self, event: WatchEvent) {
         match event {
             WatchEvent::Snapshot(snapshot) => {
                 self.snapshots += 1;
@@ -51,7 +51,7 @@ impl Rebuilt {
                     self.counters.insert(znode.path.clone(), value);
                 }
             }
-            WatchEvent::Change(change) => self.change(&change),
+            WatchEvent::Change(change) => self.apply_change(&change),
             WatchEvent::Progress { zxid } => {
                 assert!(zxid >= self.zxid, "progress goes back from {} to {zxid}", self.zxid);
             }
@@ -59,7 +59,7 @@ impl Rebuilt {
         }
     }
 
-    fn change(&mut self, change: &Change) {
+    fn apply_change(&mut self, change: &Change) {
         assert!(change.zxid > self.zxid, "{} comes after {}", change.zxid, self.zxid);
         self.zxid = change.zxid;
         for change in &change.changes {
@@ -109,10 +109,10 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
     let last = Arc::new(AtomicU64::new(u64::MAX));
     let end = last.clone();
     let reading = tokio::spawn(async move {
-        let mut replica = Rebuilt::default();
+        let mut replica = Replica::default();
         while replica.zxid < end.load(Ordering::Relaxed) {
             let event = watch.next().await.unwrap();
-            replica.take(event);
+            replica.apply(event);
             seen.store(replica.zxid, Ordering::Relaxed);
         }
         replica
@@ -135,7 +135,7 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
         .await;
 
         cluster.nodes[index_to_kill].spawn();
-        cluster.nodes[index_to_kill].ready().await;
+        cluster.nodes[index_to_kill].wait_until_ready().await;
     }
 
     stop.store(true, Ordering::Relaxed);
@@ -159,7 +159,7 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
 #[tokio::test]
 async fn the_first_list_of_a_stream_has_every_registration_that_was_acknowledged_before() {
     let mut cluster = Cluster::start(3).await;
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     let http = reqwest::Client::new();
     for port in 1..=100 {
         let url = cluster.nodes[0].url(&format!("/v1/services/new-{port}/live"));

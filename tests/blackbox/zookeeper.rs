@@ -35,10 +35,10 @@ impl ZooKeeper {
 
     /// Sends `request` and returns its response. If the connection is lost first, reconnects and
     /// returns `None`.
-    async fn ask(&mut self, request: &Request) -> Option<Response> {
+    async fn send(&mut self, request: &Request) -> Option<Response> {
         let Ok((zxid, result)) = self.connection.ask(request).await else {
             self.servers.rotate_left(1);
-            let resume = self.connection.session.again(self.last_zxid);
+            let resume = self.connection.session.resume_request(self.last_zxid);
             self.connection = attach(&mut self.servers, resume, self.may_expire).await;
             return None;
         };
@@ -51,7 +51,7 @@ impl ZooKeeper {
     pub(crate) async fn version(&mut self, path: &str) -> i32 {
         let exists = Request::Exists(PathWatch { path: path.to_owned(), watch: false });
         loop {
-            match self.ask(&exists).await {
+            match self.send(&exists).await {
                 Some(Response::Stat(stat)) => return stat.version,
                 None => {}
                 other => panic!("a stat was expected: {other:?}"),
@@ -62,14 +62,14 @@ impl ZooKeeper {
     /// Creates a znode. Panics if the connection is lost.
     pub(crate) async fn create(&mut self, path: &str, is_ephemeral: bool) {
         let create = Create::open(path, b"", i32::from(is_ephemeral));
-        let response = self.ask(&Request::Write(WriteOp::Create(create))).await;
+        let response = self.send(&Request::Write(WriteOp::Create(create))).await;
         response.expect("the connection lasts");
     }
 
     /// Creates a znode with ZooKeeper's `flags`, and returns its path with any sequence number.
     pub(crate) async fn create_with(&mut self, path: &str, data: &str, flags: i32) -> String {
         let create = Create::open(path, data.as_bytes(), flags);
-        match self.ask(&Request::Write(WriteOp::Create(create))).await {
+        match self.send(&Request::Write(WriteOp::Create(create))).await {
             Some(Response::Path(path)) => path,
             other => panic!("a path was expected: {other:?}"),
         }
@@ -85,7 +85,7 @@ impl ZooKeeper {
     /// Sets the data of a znode that is at `version`, exactly once.
     pub(crate) async fn set(&mut self, path: &str, version: i32) {
         let set = Request::Write(WriteOp::set(path, version.to_string().as_bytes(), version));
-        while self.ask(&set).await.is_none() {
+        while self.send(&set).await.is_none() {
             // The session has moved, so the write on the lost connection has either been applied by
             // now or never will be.
             match self.version(path).await {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Process, log_in};
+use crate::harness::{Process, create_log};
 
 const JAVA: &str = "/usr/bin/java";
 const JAR: &str = "/usr/share/java/zookeeper.jar";
@@ -40,7 +40,7 @@ impl ZooKeeperServer {
         );
         fs::write(&config, text).unwrap();
 
-        let log = log_in(dir, "log");
+        let log = create_log(dir, "log");
         let process = run(&config, &log);
         ZooKeeperServer { config, log, address: format!("127.0.0.1:{port}"), process }
     }

@@ -8,9 +8,9 @@ use roost::raft;
 use roost::types::{Error, Op};
 
 use crate::harness::{Cluster, Setup, in_time, until};
-use crate::ops::{Pipeline, create, done, request, set, stat_of};
+use crate::ops::{Pipeline, create, must_succeed, request, set, stat_of};
 
-fn raise(node: &Node, version: usize) -> Op {
+fn increment(node: &Node, version: usize) -> Op {
     set(&format!("/counter-{}", node.id()), b"", Some(version as i32))
 }
 
@@ -19,7 +19,7 @@ fn raise(node: &Node, version: usize) -> Op {
 fn fill(node: &Node) -> Pipeline<usize> {
     let mut pipeline = Pipeline::new(node.clone());
     for version in 0..=OUTBOX_TXNS_MAX {
-        match pipeline.submit(version, request(raise(node, version))) {
+        match pipeline.submit(version, request(increment(node, version))) {
             Ok(()) => {}
             Err(Error::Busy { retry_after_ms, .. }) => {
                 assert_eq!(version, OUTBOX_TXNS_MAX, "node {} is full early", node.id());
@@ -40,7 +40,7 @@ async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
     let raft = raft::Options { election_ms_max: 15_000, ..defaults.raft };
     let cluster = Cluster::start(3, Setup { seed: 91, raft, ..Setup::default() }).await;
     for id in 1..=3 {
-        done(&cluster.node(1), request(create(&format!("/counter-{id}"), b""))).await;
+        must_succeed(&cluster.node(1), request(create(&format!("/counter-{id}"), b""))).await;
     }
     cluster.settled().await;
 
@@ -74,7 +74,7 @@ async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
         let version = || node.local().get(&counter).map(|znode| znode.stat().version);
         let final_version = Some(OUTBOX_TXNS_MAX as i32);
         until("each write is done once", || (version() == final_version).then_some(())).await;
-        done(&node, request(raise(&node, OUTBOX_TXNS_MAX))).await;
+        must_succeed(&node, request(increment(&node, OUTBOX_TXNS_MAX))).await;
     }
     cluster.settled().await;
 }

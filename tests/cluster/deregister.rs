@@ -8,7 +8,9 @@ use roost::traffic::{TOMBSTONES, Tombstone, address_prefix};
 use roost::types::{Code, CreateMode, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
 use crate::harness::{Cluster, Setup, in_time, until};
-use crate::ops::{by, create, create_as, done, open_session, refused, request};
+use crate::ops::{
+    create, create_as, must_fail, must_succeed, open_session, request, session_request,
+};
 
 const INSTANCES: usize = 20;
 const DATA: &[u8] = br#"{"host":"10.0.0.5","port":80}"#;
@@ -37,16 +39,16 @@ fn deregister(node: &Node, block_ms: u64, key: &str) -> Request {
     Request { idempotency_key: Some(key.to_owned()), ..request(ops) }
 }
 
-async fn parents(node: &Node) {
+async fn create_parents(node: &Node) {
     for parent in ["/services", "/services/web", LIST, "/roost", TOMBSTONES] {
-        done(node, request(create(parent, b""))).await;
+        must_succeed(node, request(create(parent, b""))).await;
     }
 }
 
 /// Registers all instances, retrying each until it is no longer blocked.
 async fn register_all(node: &Node, session: SessionId) {
     for index in 0..INSTANCES {
-        let registration = || by(session, instance(index));
+        let registration = || session_request(session, instance(index));
         let registering = async {
             while node.submit(registration()).await.unwrap().result.is_err() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -65,7 +67,7 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
         let node = cluster.node(leader);
         let other = cluster.others(leader)[0];
         if std::mem::take(&mut first) {
-            parents(&node).await;
+            create_parents(&node).await;
         }
         let session = open_session(&node, 60_000).await;
         register_all(&node, session).await;
@@ -105,15 +107,15 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
 async fn deregistered_instance_is_blocked_on_every_node_until_its_tombstone_expires() {
     let cluster = Cluster::start(3, Setup { seed: 72, ..Setup::default() }).await;
     let node = cluster.node(1);
-    parents(&node).await;
+    create_parents(&node).await;
     let session = open_session(&node, 60_000).await;
     register_all(&node, session).await;
 
-    done(&node, deregister(&node, 2_000, "k")).await;
+    must_succeed(&node, deregister(&node, 2_000, "k")).await;
     let blocked_at_ms = cluster.clock.now_ms();
     assert!(tombstone().as_str().starts_with(&address_prefix("10.0.0.5", None)));
     for id in 1..=3 {
-        let code = refused(&cluster.node(id), by(session, instance(0))).await;
+        let code = must_fail(&cluster.node(id), session_request(session, instance(0))).await;
         assert_eq!(code, Code::NoAuth, "through node {id}");
     }
 

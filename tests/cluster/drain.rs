@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use roost::node::{Channel, Delivery, Inbox, Leaving, Node, Subscription};
+use roost::node::{Channel, Delivery, DrainRequest, Inbox, Node, Subscription};
 use roost::types::{AclId, CreateMode, SessionId};
 use roost::watch::{Filter, WatchKind, WatchMode};
 
 use crate::harness::{Cluster, Setup, in_time, until};
-use crate::ops::{by, create, create_as, done, open_session, path, request};
+use crate::ops::{create, create_as, must_succeed, open_session, path, request, session_request};
 
 const PROVIDERS: &str = "/services/web/providers";
 const PROVIDER: &str = r#"{"host":"10.0.0.5","port":80,"weight":3,"status":"up"}"#;
 
-fn leaving(deadline_ms: u64) -> Leaving {
-    Leaving {
+fn leaving(deadline_ms: u64) -> DrainRequest {
+    DrainRequest {
         path: path(&format!("{PROVIDERS}/a")),
         session: SessionId::NONE,
         authority: vec![AclId::new("ip", "10.0.0.1")],
@@ -24,14 +24,14 @@ fn leaving(deadline_ms: u64) -> Leaving {
     }
 }
 
-async fn registered(cluster: &Cluster) {
+async fn register_provider(cluster: &Cluster) {
     let node = cluster.node(1);
     for parent in ["/services", "/services/web", PROVIDERS] {
-        done(&node, request(create(parent, b""))).await;
+        must_succeed(&node, request(create(parent, b""))).await;
     }
     let session = open_session(&node, 60_000).await;
     let provider = create_as(&format!("{PROVIDERS}/a"), PROVIDER, CreateMode::Ephemeral);
-    done(&node, by(session, provider)).await;
+    must_succeed(&node, session_request(session, provider)).await;
     cluster.settled().await;
 }
 
@@ -46,7 +46,7 @@ async fn subscriber(node: &Node) -> Subscription {
 /// Opens a ZooKeeper-style channel that watches the provider's data.
 fn watcher(node: &Node) -> Channel {
     let channel = node.open_channel(Vec::new()).unwrap();
-    channel.look(&mut Inbox::default(), true, |_, _, mut watches| {
+    channel.poll(&mut Inbox::default(), true, |_, _, mut watches| {
         watches.add(&path(&format!("{PROVIDERS}/a")), WatchMode::Data).unwrap();
         ((), true)
     });
@@ -56,7 +56,7 @@ fn watcher(node: &Node) -> Channel {
 #[tokio::test(flavor = "multi_thread")]
 async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
-    registered(&cluster).await;
+    register_provider(&cluster).await;
     let nodes = [1, 2, 3].map(|id| cluster.node(id));
     let mut streams = Vec::new();
     for node in &nodes {
@@ -65,18 +65,18 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
 
     let channel = watcher(&nodes[2]);
     let elsewhere = nodes[1].open_channel(Vec::new()).unwrap();
-    elsewhere.look(&mut Inbox::default(), true, |_, _, mut watches| {
+    elsewhere.poll(&mut Inbox::default(), true, |_, _, mut watches| {
         watches.add(&path("/services"), WatchMode::Recursive).unwrap();
         watches.add(&path(PROVIDERS), WatchMode::Data).unwrap();
         ((), true)
     });
 
-    let found = nodes[1].watching().followers(&path(PROVIDERS)).await;
+    let found = nodes[1].watching().child_subscribers(&path(PROVIDERS)).await;
     let count_on = |node: u64| found.all.iter().filter(|entry| entry.node == node).count();
     // A watch on one provider does not count as a subscriber of the list, but a watch on the whole
     // subtree does.
     assert_eq!((count_on(1), count_on(2), count_on(3), found.unknown), (1, 2, 1, vec![]));
-    elsewhere.look(&mut Inbox::default(), true, |_, _, mut watches| {
+    elsewhere.poll(&mut Inbox::default(), true, |_, _, mut watches| {
         assert!(watches.remove("/services", WatchMode::Recursive));
         assert!(watches.remove(PROVIDERS, WatchMode::Data));
         ((), true)
@@ -92,7 +92,7 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
         assert!(matches!(next, Some(Delivery::Messages { .. })));
     }
     let mut inbox = Inbox::default();
-    channel.look(&mut inbox, true, |_, _, _| ((), true));
+    channel.poll(&mut inbox, true, |_, _, _| ((), true));
     assert_eq!(inbox.notices.len(), 1);
     let progress = nodes[1].instances().drain_progress(&draining).await;
     assert_eq!((progress.notified, progress.lagging, progress.unknown), (3, 1, vec![]));
@@ -113,7 +113,7 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
 #[tokio::test(flavor = "multi_thread")]
 async fn instance_is_removed_at_its_deadline_even_if_the_leader_dies_first() {
     let cluster = Cluster::start(3, Setup { seed: 92, ..Setup::default() }).await;
-    registered(&cluster).await;
+    register_provider(&cluster).await;
     let first = cluster.leader().await;
     let other = cluster.node(cluster.others(first)[0]);
 

@@ -9,7 +9,7 @@ use roost::node::{Consistency, Node};
 use roost::types::{Error, NodeId, Op, Reply, Zxid};
 
 use crate::harness::{Cluster, Setup, eventually, in_time, until};
-use crate::ops::{Pipeline, create, create_sequential, done, request, set, stat_of};
+use crate::ops::{Pipeline, create, create_sequential, must_succeed, request, set, stat_of};
 
 const ROUNDS: usize = 20;
 /// The number of writes that a writer keeps in flight.
@@ -19,18 +19,18 @@ const WINDOW: usize = 32;
 #[derive(Default)]
 struct Progress {
     acks: AtomicU64,
-    enough: AtomicBool,
+    should_stop: AtomicBool,
 }
 
 /// Identifies a write by its kind and the counter version that it belongs to.
 #[derive(Clone, Copy, Debug)]
-enum Note {
+enum WriteTag {
     Count(i32),
     Append(i32),
 }
 
 /// The results of one writer's round.
-struct Written {
+struct WriterResult {
     /// The counter's version after the last acknowledged write.
     version: i32,
     /// The names of the acknowledged sequential znodes, keyed by their data.
@@ -46,29 +46,29 @@ fn counter(id: NodeId) -> String {
 
 /// Returns the op that increments the counter from `version`. It only succeeds if every earlier
 /// increment was applied exactly once.
-fn raise(id: NodeId, version: i32) -> Op {
+fn increment(id: NodeId, version: i32) -> Op {
     set(&counter(id), (version + 1).to_string().as_bytes(), Some(version))
 }
 
 /// Writes through `node` until told to stop.
-async fn write(node: Node, from: i32, progress: Arc<Progress>) -> Written {
+async fn write(node: Node, from: i32, progress: Arc<Progress>) -> WriterResult {
     let id = node.id();
     let mut pipeline = Pipeline::new(node.clone());
     let mut next = from;
-    let mut written = Written { version: from, appended: BTreeMap::new(), died: None };
+    let mut written = WriterResult { version: from, appended: BTreeMap::new(), died: None };
     let mut last_zxid = Zxid(0);
     let mut is_stopped = false;
 
     loop {
-        is_stopped |= progress.enough.load(Ordering::Relaxed) || written.died.is_some();
+        is_stopped |= progress.should_stop.load(Ordering::Relaxed) || written.died.is_some();
         while !is_stopped && pipeline.len() < WINDOW {
-            let accepted = pipeline.submit(Note::Count(next), request(raise(id, next)));
+            let accepted = pipeline.submit(WriteTag::Count(next), request(increment(id, next)));
             let appended = match accepted {
                 Ok(()) => {
                     let data = format!("{id}:{next}");
                     next += 1;
                     let append = request(create_sequential("/log/", data.as_bytes()));
-                    pipeline.submit(Note::Append(next - 1), append)
+                    pipeline.submit(WriteTag::Append(next - 1), append)
                 }
                 rejected => rejected,
             };
@@ -100,11 +100,11 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> Written {
         let reply =
             response.result.unwrap_or_else(|failure| panic!("node {id}, {tag:?}: {failure:?}"));
         match tag {
-            Note::Count(version) => {
+            WriteTag::Count(version) => {
                 assert_eq!(stat_of(&reply).version, version + 1, "node {id}");
                 written.version = version + 1;
             }
-            Note::Append(version) => {
+            WriteTag::Append(version) => {
                 let Reply::Created { path, .. } = reply else { panic!("{reply:?}") };
                 let previous =
                     written.appended.insert(format!("{id}:{version}"), path.name().to_owned());
@@ -116,17 +116,17 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> Written {
 
 /// The expected state, accumulated over all rounds.
 #[derive(Default)]
-struct Truth {
+struct Expected {
     versions: BTreeMap<NodeId, i32>,
     appended: BTreeMap<String, String>,
     /// The appends whose outcome is unknown.
-    perhaps: BTreeSet<String>,
+    maybe_appended: BTreeSet<String>,
 }
 
-impl Truth {
+impl Expected {
     /// Adds a writer's results. If its node died, the counter shows how many more writes were
     /// applied.
-    async fn take(&mut self, cluster: &Cluster, id: NodeId, written: Written) {
+    async fn add(&mut self, cluster: &Cluster, id: NodeId, written: WriterResult) {
         self.appended.extend(written.appended);
         let mut version = written.version;
         if let Some(submitted) = written.died {
@@ -138,7 +138,7 @@ impl Truth {
             let possible = written.version..=submitted;
             assert!(possible.contains(&version), "node {id}: {version}, not in {possible:?}");
             for step in written.version - 1..version {
-                self.perhaps.insert(format!("{id}:{step}"));
+                self.maybe_appended.insert(format!("{id}:{step}"));
             }
         }
 
@@ -149,10 +149,10 @@ impl Truth {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
     let cluster = Cluster::start(3, Setup { seed: 11, ..Setup::default() }).await;
-    let mut truth = Truth::default();
-    done(&cluster.node(1), request(create("/log", b""))).await;
+    let mut truth = Expected::default();
+    must_succeed(&cluster.node(1), request(create("/log", b""))).await;
     for id in 1..=3 {
-        done(&cluster.node(1), request(create(&counter(id), b"0"))).await;
+        must_succeed(&cluster.node(1), request(create(&counter(id), b"0"))).await;
         truth.versions.insert(id, 0);
     }
 
@@ -194,19 +194,19 @@ async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
             cluster.rejoin(leader)
         }
 
-        progress.enough.store(true, Ordering::Relaxed);
+        progress.should_stop.store(true, Ordering::Relaxed);
         for (id, writer) in writers {
             let written = in_time("a writer ends", writer).await.unwrap();
             let may_die = is_killed && id == leader;
             assert!(may_die || written.died.is_none(), "round {round}: node {id} lost writes");
-            truth.take(&cluster, id, written).await;
+            truth.add(&cluster, id, written).await;
         }
     }
 
     check(&cluster, &truth).await;
 }
 
-async fn check(cluster: &Cluster, truth: &Truth) {
+async fn check(cluster: &Cluster, truth: &Expected) {
     let tree = cluster.settled().await;
     for (id, version) in &truth.versions {
         let znode = tree.get(&counter(*id)).unwrap();
@@ -225,7 +225,7 @@ async fn check(cluster: &Cluster, truth: &Truth) {
     for (data, name) in &truth.appended {
         assert_eq!(found.remove(data).as_ref(), Some(name), "{data} is acknowledged");
     }
-    found.retain(|data, _| !truth.perhaps.contains(data));
+    found.retain(|data, _| !truth.maybe_appended.contains(data));
     assert_eq!(found, BTreeMap::new(), "appended though it never was submitted, or was refused");
     println!("{} writes acknowledged", truth.versions.values().sum::<i32>());
 }
@@ -233,7 +233,7 @@ async fn check(cluster: &Cluster, truth: &Truth) {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_idempotency_key_used_through_all_nodes_at_once_is_applied_once() {
     let cluster = Cluster::start(3, Setup { seed: 12, ..Setup::default() }).await;
-    done(&cluster.node(1), request(create("/keys", b""))).await;
+    must_succeed(&cluster.node(1), request(create("/keys", b""))).await;
 
     const KEYS: usize = 60;
     for key in 0..KEYS {
@@ -273,9 +273,9 @@ async fn links_slower_than_the_heartbeat_delay_writes_but_do_not_block_them() {
     }
 
     let node = cluster.node(1);
-    done(&node, request(create(&counter(1), b"0"))).await;
+    must_succeed(&node, request(create(&counter(1), b"0"))).await;
     for version in 0..5 {
-        let (_, reply) = done(&node, request(raise(1, version))).await;
+        let (_, reply) = must_succeed(&node, request(increment(1, version))).await;
         assert_eq!(stat_of(&reply).version, version + 1);
     }
     cluster.settled().await;

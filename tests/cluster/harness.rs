@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roost::clock::Clock;
 use roost::limits::CONTAINER_EMPTY_MS;
-use roost::node::testing::Memory;
+use roost::node::testing::MemoryStorage;
 use roost::node::{Node, NodeOptions};
 use roost::peer::{MemoryLinks, Net, Secret};
 use roost::probe::Prober;
@@ -28,7 +28,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 pub(crate) type Wrap = fn(Arc<dyn Net>) -> Arc<dyn Net>;
 
 /// Returns the prober for a node.
-pub(crate) type ProberOf = Arc<dyn Fn(NodeId) -> Arc<dyn Prober> + Send + Sync>;
+pub(crate) type ProberFactory = Arc<dyn Fn(NodeId) -> Arc<dyn Prober> + Send + Sync>;
 
 /// The settings that differ between tests.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub(crate) struct Setup {
     pub(crate) seed: u64,
     /// Wraps the network that each node uses.
     pub(crate) wrap: Option<Wrap>,
-    pub(crate) prober: Option<ProberOf>,
+    pub(crate) prober: Option<ProberFactory>,
     /// The minimum interval between two notifications to a client, regardless of load.
     pub(crate) window_ms: Option<u64>,
 }
@@ -74,21 +74,26 @@ pub(crate) struct Cluster {
     pub(crate) links: MemoryLinks,
     pub(crate) clock: Clock,
     setup: Setup,
-    places: Mutex<BTreeMap<NodeId, Place>>,
+    slots: Mutex<BTreeMap<NodeId, NodeSlot>>,
     isolated: Mutex<BTreeSet<NodeId>>,
 }
 
 /// A node's disks, which survive a crash, and the node itself while it is running.
-struct Place {
+struct NodeSlot {
     disk: MemoryDisk,
     snapshots: MemoryDisks,
     starts: u64,
     running: Option<Running>,
 }
 
-impl Place {
-    fn new() -> Place {
-        Place { disk: MemoryDisk::new(), snapshots: MemoryDisks::new(), starts: 0, running: None }
+impl NodeSlot {
+    fn new() -> NodeSlot {
+        NodeSlot {
+            disk: MemoryDisk::new(),
+            snapshots: MemoryDisks::new(),
+            starts: 0,
+            running: None,
+        }
     }
 }
 
@@ -105,7 +110,7 @@ impl Cluster {
             links,
             clock: Clock::system(),
             setup,
-            places: Mutex::default(),
+            slots: Mutex::default(),
             isolated: Mutex::default(),
         }
     }
@@ -146,7 +151,7 @@ impl Cluster {
         work: impl FnOnce(Node) -> F,
     ) -> F::Output {
         let task = {
-            let places = self.places.lock();
+            let places = self.slots.lock();
             let running = places[&id].running.as_ref().expect("the node runs");
             running.runtime.spawn(work(running.node.clone()))
         };
@@ -174,20 +179,20 @@ impl Cluster {
     }
 
     /// Starts a node that is expected to refuse to start, and returns the reason.
-    pub(crate) async fn refuses(&self, id: NodeId) -> String {
+    pub(crate) async fn boot_expecting_failure(&self, id: NodeId) -> String {
         self.try_boot(id, &self.setup).await.map(|_| ()).expect_err("it starts")
     }
 
     async fn try_boot(&self, id: NodeId, setup: &Setup) -> Result<Node, String> {
         let addr = self.addr(id);
         let (storage, starts) = {
-            let mut slots = self.places.lock();
-            let slot = slots.entry(id).or_insert_with(Place::new);
+            let mut slots = self.slots.lock();
+            let slot = slots.entry(id).or_insert_with(NodeSlot::new);
             assert!(slot.running.is_none(), "node {id} runs already");
             slot.starts += 1;
             let disk = slot.disk.clone();
             let snapshots = slot.snapshots.clone();
-            (Arc::new(Memory { disk, snapshots, commit_time: None }), slot.starts)
+            (Arc::new(MemoryStorage { disk, snapshots, commit_time: None }), slot.starts)
         };
 
         let net = self.links.at(&addr);
@@ -231,7 +236,7 @@ impl Cluster {
         };
 
         let running = Running { node: node.clone(), runtime };
-        self.places.lock().get_mut(&id).unwrap().running = Some(running);
+        self.slots.lock().get_mut(&id).unwrap().running = Some(running);
         Ok(node)
     }
 
@@ -242,13 +247,13 @@ impl Cluster {
 
     /// Returns the node `id` if it is running.
     pub(crate) fn running(&self, id: NodeId) -> Option<Node> {
-        Some(self.places.lock().get(&id)?.running.as_ref()?.node.clone())
+        Some(self.slots.lock().get(&id)?.running.as_ref()?.node.clone())
     }
 
     /// Returns the running nodes that are not isolated, ordered by id.
     pub(crate) fn reachable(&self) -> Vec<Node> {
         let isolated = self.isolated.lock();
-        let places = self.places.lock();
+        let places = self.slots.lock();
         let running = places.iter().filter(|(id, _)| !isolated.contains(id));
         running.filter_map(|(_, place)| Some(place.running.as_ref()?.node.clone())).collect()
     }
@@ -257,7 +262,7 @@ impl Cluster {
     pub(crate) async fn stop(&self, id: NodeId) {
         let running = self.take(id);
         running.node.cluster().hand_over().await;
-        running.node.sessions().report_last().await;
+        running.node.sessions().flush_heartbeats().await;
         running.node.stop().await;
         running.runtime.shutdown_background();
     }
@@ -270,21 +275,21 @@ impl Cluster {
         // the node restarts.
         node.stop().await;
 
-        let places = self.places.lock();
+        let places = self.slots.lock();
         places[&id].disk.crash(kept);
         places[&id].snapshots.crash(kept);
     }
 
     /// Erases the disks of a stopped node.
     pub(crate) fn wipe(&self, id: NodeId) {
-        let mut places = self.places.lock();
+        let mut places = self.slots.lock();
         assert!(places[&id].running.is_none(), "node {id} runs");
-        places.insert(id, Place::new());
+        places.insert(id, NodeSlot::new());
     }
 
     /// Returns a copy of the disk of a node that has not taken a snapshot.
-    pub(crate) fn copy(&self, id: NodeId) -> MemoryDisk {
-        let places = self.places.lock();
+    pub(crate) fn copy_disk(&self, id: NodeId) -> MemoryDisk {
+        let places = self.slots.lock();
         let place = &places[&id];
         assert!(place.snapshots.generations().is_empty(), "node {id}");
         place.disk.copied()
@@ -293,14 +298,14 @@ impl Cluster {
     /// Replaces the disk of a stopped node with `copy`.
     pub(crate) fn restore(&self, id: NodeId, copy: MemoryDisk) {
         // Keep the start count, so that the next start gets a new seed and therefore a new mark.
-        let starts = self.places.lock()[&id].starts;
+        let starts = self.slots.lock()[&id].starts;
         self.wipe(id);
-        let place = Place { disk: copy, starts, ..Place::new() };
-        self.places.lock().insert(id, place);
+        let place = NodeSlot { disk: copy, starts, ..NodeSlot::new() };
+        self.slots.lock().insert(id, place);
     }
 
     fn take(&self, id: NodeId) -> Running {
-        let mut places = self.places.lock();
+        let mut places = self.slots.lock();
         let place = places.get_mut(&id).expect("the node exists");
         place.running.take().unwrap_or_else(|| panic!("node {id} does not run"))
     }
@@ -353,7 +358,7 @@ impl Cluster {
 
     /// Returns the ids of all other nodes, running or not.
     pub(crate) fn others(&self, id: NodeId) -> Vec<NodeId> {
-        self.places.lock().keys().copied().filter(|other| *other != id).collect()
+        self.slots.lock().keys().copied().filter(|other| *other != id).collect()
     }
 
     /// Waits until a reachable node considers itself the leader of the highest term, and returns
@@ -392,7 +397,7 @@ impl Cluster {
 impl Drop for Cluster {
     /// Stops the nodes without waiting, so that a test that has panicked cannot hang.
     fn drop(&mut self) {
-        for place in self.places.get_mut().values_mut() {
+        for place in self.slots.get_mut().values_mut() {
             if let Some(running) = place.running.take() {
                 running.runtime.shutdown_background();
             }

@@ -15,22 +15,24 @@ use roost::tree::Health;
 use roost::types::{CreateMode, Op, Zxid};
 
 use crate::harness::{Cluster, Setup, until};
-use crate::ops::{by, create, create_as, delete, done, open_session, path, request};
+use crate::ops::{
+    create, create_as, delete, must_succeed, open_session, path, request, session_request,
+};
 
 const PROVIDERS: &str = "/services/web/providers";
 const POLICY: &str = "/roost/policies/probe/web";
 
 /// A prober that reports every address as healthy unless it is in `down`.
 #[derive(Default)]
-struct Places {
+struct FakeProber {
     down: Mutex<BTreeSet<SocketAddr>>,
     /// If set, the other addresses refuse connections.
     refuses: AtomicBool,
-    asked: Mutex<BTreeSet<SocketAddr>>,
+    probed: Mutex<BTreeSet<SocketAddr>>,
     probes: AtomicU64,
 }
 
-impl Prober for Places {
+impl Prober for FakeProber {
     fn allows(&self, ip: IpAddr) -> bool {
         ip != IpAddr::from([10, 0, 0, 9])
     }
@@ -42,12 +44,12 @@ impl Prober for Places {
             false if self.refuses.load(Ordering::Relaxed) => ProbeOutcome::Refuses,
             false => ProbeOutcome::Answers,
         };
-        self.asked.lock().insert(at);
+        self.probed.lock().insert(at);
         async move { (outcome, String::new()) }.boxed()
     }
 }
 
-fn place(last: u8) -> SocketAddr {
+fn address(last: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, last], 80))
 }
 
@@ -63,7 +65,7 @@ fn health(node: &Node, last: u8) -> Option<(Health, Zxid)> {
 
 /// Waits until every node reports `wanted` for an instance, and returns the zxid at which it
 /// changed.
-async fn all_say(cluster: &Cluster, last: u8, wanted: Health) -> Zxid {
+async fn wait_for_health(cluster: &Cluster, last: u8, wanted: Health) -> Zxid {
     let mut since = BTreeSet::new();
     for node in cluster.reachable() {
         let reported = || health(&node, last).filter(|(health, _)| *health == wanted);
@@ -76,7 +78,7 @@ async fn all_say(cluster: &Cluster, last: u8, wanted: Health) -> Zxid {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
-    let prober_state = Arc::new(Places::default());
+    let prober_state = Arc::new(FakeProber::default());
     let shared_prober = prober_state.clone();
     let setup = Setup {
         seed: 96,
@@ -87,29 +89,29 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
     let node = cluster.node(1);
 
     for parent in ["/services", "/services/web", PROVIDERS, "/roost", "/roost/policies"] {
-        done(&node, request(create(parent, b""))).await;
+        must_succeed(&node, request(create(parent, b""))).await;
     }
-    done(&node, request(create("/roost/policies/probe", b""))).await;
+    must_succeed(&node, request(create("/roost/policies/probe", b""))).await;
     let policy = r#"{"set_by":"a test","reason":"it is one","pattern":"/services/*/providers","probe":"tcp",
         "on":"continuous","interval_ms":200,"timeout_ms":100,"rise":2,"fall":2,"networks":["10.0.0.0/8"]}"#;
-    done(&node, request(create(POLICY, policy.as_bytes()))).await;
+    must_succeed(&node, request(create(POLICY, policy.as_bytes()))).await;
 
     let session = open_session(&node, 600_000).await;
     for last in [1, 2, 9] {
         let data = format!(r#"{{"host":"10.0.0.{last}","port":80}}"#);
         let op = create_as(&instance(last), &data, CreateMode::Ephemeral);
-        done(&node, by(session, op)).await;
+        must_succeed(&node, session_request(session, op)).await;
     }
 
-    let both = BTreeSet::from([place(1), place(2)]);
+    let both = BTreeSet::from([address(1), address(2)]);
     until("the permitted addresses are probed", || {
-        (*prober_state.asked.lock() == both).then_some(())
+        (*prober_state.probed.lock() == both).then_some(())
     })
     .await;
     assert_eq!(health(&node, 1), Some((Health::Healthy, Zxid(0))), "which is no news to anybody");
 
-    prober_state.down.lock().insert(place(1));
-    let since = all_say(&cluster, 1, Health::Unhealthy).await;
+    prober_state.down.lock().insert(address(1));
+    let since = wait_for_health(&cluster, 1, Health::Unhealthy).await;
     let first = cluster.leader().await;
     cluster.crash(first, 0).await;
     let second = cluster.leader().await;
@@ -119,20 +121,20 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
     let has_probed = || (prober_state.probes.load(Ordering::Relaxed) >= before + 8).then_some(());
     until("it asks", has_probed).await;
     let leader = cluster.node(second);
-    done(&leader, request(create("/mark", b""))).await;
+    must_succeed(&leader, request(create("/mark", b""))).await;
     assert_eq!(health(&leader, 1), Some((Health::Unhealthy, since)));
     assert_eq!(health(&leader, 2), Some((Health::Healthy, Zxid(0))));
 
     prober_state.down.lock().clear();
-    assert!(all_say(&cluster, 1, Health::Healthy).await > since);
+    assert!(wait_for_health(&cluster, 1, Health::Healthy).await > since);
 
     // Once probing stops, no instance stays unhealthy.
-    prober_state.down.lock().insert(place(2));
-    all_say(&cluster, 2, Health::Unhealthy).await;
-    done(&leader, request(delete(POLICY))).await;
-    all_say(&cluster, 2, Health::Healthy).await;
+    prober_state.down.lock().insert(address(2));
+    wait_for_health(&cluster, 2, Health::Unhealthy).await;
+    must_succeed(&leader, request(delete(POLICY))).await;
+    wait_for_health(&cluster, 2, Health::Healthy).await;
 
-    done(&leader, request(Op::CloseSession { session, unless_moved_from: None })).await;
+    must_succeed(&leader, request(Op::CloseSession { session, unless_moved_from: None })).await;
     let tree = leader.local();
     let records = tree
         .descendants("/roost/health")
@@ -144,16 +146,16 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
 async fn results_from_an_old_term_are_ignored_and_a_leader_without_a_prober_reverts_results() {
     let cluster = Cluster::start(1, Setup { seed: 97, ..Setup::default() }).await;
     let node = cluster.node(1);
-    done(&node, request(create("/i", br#"{"host":"10.0.0.1","port":80}"#))).await;
+    must_succeed(&node, request(create("/i", br#"{"host":"10.0.0.1","port":80}"#))).await;
     let czxid = node.local().get("/i").unwrap().stat().czxid;
     let term = node.leadership().term;
     let set_unhealthy = |term| Op::SetHealth { path: path("/i"), czxid, works: false, term };
 
-    done(&node, request(set_unhealthy(term - 1))).await;
+    must_succeed(&node, request(set_unhealthy(term - 1))).await;
     assert_eq!(node.local().health(&path("/i"), czxid), Default::default());
 
     // Pretend that the leader was allowed to probe in this term.
-    done(&node, request(set_unhealthy(term))).await;
+    must_succeed(&node, request(set_unhealthy(term))).await;
     let is_reverted = || {
         let (health, since) = node.local().health(&path("/i"), czxid);
         (health == Health::Healthy && since > czxid).then_some(())
@@ -163,7 +165,7 @@ async fn results_from_an_old_term_are_ignored_and_a_leader_without_a_prober_reve
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_immediately_detects_providers_that_died_with_the_old_one() {
-    let probers: [Arc<Places>; 3] = Default::default();
+    let probers: [Arc<FakeProber>; 3] = Default::default();
     let node_probers = probers.clone();
     let prober_of = move |node| -> Arc<dyn Prober> { node_probers[node as usize - 1].clone() };
     let setup = Setup { seed: 99, prober: Some(Arc::new(prober_of)), ..Setup::default() };
@@ -171,19 +173,23 @@ async fn new_leader_immediately_detects_providers_that_died_with_the_old_one() {
     let node = cluster.node(1);
 
     for parent in ["/services", "/services/web", PROVIDERS] {
-        done(&node, request(create(parent, b""))).await;
+        must_succeed(&node, request(create(parent, b""))).await;
     }
     let session = open_session(&node, 60_000).await;
     let data = r#"{"host":"10.0.0.1","port":80}"#;
-    done(&node, by(session, create_as(&instance(1), data, CreateMode::Ephemeral))).await;
+    must_succeed(
+        &node,
+        session_request(session, create_as(&instance(1), data, CreateMode::Ephemeral)),
+    )
+    .await;
 
     let is_known =
-        || probers.iter().all(|prober_state| !prober_state.asked.lock().is_empty()).then_some(());
+        || probers.iter().all(|prober_state| !prober_state.probed.lock().is_empty()).then_some(());
     until("every node has reached the program", is_known).await;
 
     for prober in &probers {
         prober.refuses.store(true, Ordering::Relaxed);
     }
     cluster.crash(cluster.leader().await, 0).await;
-    all_say(&cluster, 1, Health::Gone).await;
+    wait_for_health(&cluster, 1, Health::Gone).await;
 }

@@ -30,24 +30,24 @@ use roost::types::Zxid;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::harness::{Cluster, Setup, in_time};
-use crate::ops::{create, done, request, set};
+use crate::ops::{create, must_succeed, request, set};
 
 /// The bytes that a throttled connection lets through: enough for a handshake and many heartbeats.
 const BYTES_MAX: usize = 48 << 10;
 
 /// A network whose connections stall after [`BYTES_MAX`] bytes, unless `is_wide` is set.
-struct Narrow {
+struct ThrottledNet {
     net: Arc<dyn Net>,
     is_wide: &'static AtomicBool,
 }
 
-impl Net for Narrow {
+impl Net for ThrottledNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
         let connecting = self.net.connect(addr);
         let is_wide = self.is_wide;
         async move {
             let stream = connecting.await?;
-            Ok(Box::new(NarrowStream { stream, is_wide, passed: 0 }) as Box<dyn Duplex>)
+            Ok(Box::new(ThrottledStream { stream, is_wide, passed: 0 }) as Box<dyn Duplex>)
         }
         .boxed()
     }
@@ -57,13 +57,13 @@ impl Net for Narrow {
     }
 }
 
-struct NarrowStream {
+struct ThrottledStream {
     stream: Box<dyn Duplex>,
     is_wide: &'static AtomicBool,
     passed: usize,
 }
 
-impl AsyncRead for NarrowStream {
+impl AsyncRead for ThrottledStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -73,7 +73,7 @@ impl AsyncRead for NarrowStream {
     }
 }
 
-impl AsyncWrite for NarrowStream {
+impl AsyncWrite for ThrottledStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -126,10 +126,10 @@ async fn read_after_restart(
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
 
-    done(&node, request(create("/register", b"old"))).await;
-    done(&node, request(create("/large", b""))).await;
-    done(&node, request(set("/large", &vec![7; 200_000], None))).await;
-    done(&node, request(set("/register", b"old", None))).await;
+    must_succeed(&node, request(create("/register", b"old"))).await;
+    must_succeed(&node, request(create("/large", b""))).await;
+    must_succeed(&node, request(set("/large", &vec![7; 200_000], None))).await;
+    must_succeed(&node, request(set("/register", b"old", None))).await;
     cluster.settled().await;
 
     // Make the followers respond after the leader's own disk, so that the commit index is only
@@ -139,7 +139,7 @@ async fn read_after_restart(
     }
     let mut new = vec![b' '; 100_000];
     new[..3].copy_from_slice(b"new");
-    done(&node, request(set("/register", &new, None))).await;
+    must_succeed(&node, request(set("/register", &new, None))).await;
 
     is_wide.store(false, Ordering::SeqCst);
     cluster.crash(leader, 0).await;
@@ -164,13 +164,15 @@ static WITHOUT: AtomicBool = AtomicBool::new(true);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_resumes_after_a_power_failure_would_serve_stale_linearizable_reads() {
-    let read = read_after_restart(true, &WITH, |net| Arc::new(Narrow { net, is_wide: &WITH }));
+    let read =
+        read_after_restart(true, &WITH, |net| Arc::new(ThrottledNet { net, is_wide: &WITH }));
     assert_eq!(read.await, "old", "restoring leaders has become safe: the remedy can go");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_restarts_after_a_power_failure_serves_current_linearizable_reads() {
-    let read =
-        read_after_restart(false, &WITHOUT, |net| Arc::new(Narrow { net, is_wide: &WITHOUT }));
+    let read = read_after_restart(false, &WITHOUT, |net| {
+        Arc::new(ThrottledNet { net, is_wide: &WITHOUT })
+    });
     assert_eq!(read.await, "new");
 }

@@ -11,7 +11,9 @@ use roost::node::{Node, Request};
 use roost::types::{Error, NodeId, Op, Reply, SessionId};
 
 use crate::harness::{Cluster, until};
-use crate::ops::{Pipeline, by, create, create_ephemeral, delete, done, request, set};
+use crate::ops::{
+    Pipeline, create, create_ephemeral, delete, must_succeed, request, session_request, set,
+};
 
 /// The number of directories under `/w`, and of names that are reused in each.
 pub(crate) const DIRECTORIES: u32 = 6;
@@ -27,7 +29,7 @@ pub(crate) struct Load {
     /// The number of acknowledged znode changes.
     pub(crate) events: AtomicU64,
     /// Set to stop the writers.
-    pub(crate) enough: AtomicBool,
+    pub(crate) should_stop: AtomicBool,
 }
 
 impl Load {
@@ -43,9 +45,9 @@ impl Load {
 
 /// Creates the directories that the writers use.
 pub(crate) async fn prepare(node: &Node) {
-    done(node, request(create("/w", b""))).await;
+    must_succeed(node, request(create("/w", b""))).await;
     for directory in 0..DIRECTORIES {
-        done(node, request(create(&format!("/w/{directory}"), b""))).await;
+        must_succeed(node, request(create(&format!("/w/{directory}"), b""))).await;
     }
 }
 
@@ -60,7 +62,7 @@ pub(crate) fn start(
         let writer = Writer {
             random: StdRng::seed_from_u64(seed << 8 | id),
             name: format!("n{id}"),
-            made: 0,
+            name_counter: 0,
             sessions: VecDeque::new(),
         };
         tokio::spawn(writer.run(cluster.clone(), id, load.clone()))
@@ -74,27 +76,27 @@ struct Writer {
     name: String,
 
     /// A counter for generating unique names.
-    made: u64,
+    name_counter: u64,
     sessions: VecDeque<SessionId>,
 }
 
 impl Writer {
     async fn run(mut self, cluster: Arc<Cluster>, id: NodeId, load: Arc<Load>) {
-        while !load.enough.load(Ordering::Relaxed) {
+        while !load.should_stop.load(Ordering::Relaxed) {
             let ready = || cluster.running(id);
             let mut pipeline = Pipeline::new(until("the writer's node runs", ready).await);
             let mut alive = true;
             loop {
-                alive &= !load.enough.load(Ordering::Relaxed);
+                alive &= !load.should_stop.load(Ordering::Relaxed);
                 while alive && pipeline.len() < WINDOW {
-                    let next = self.next();
+                    let next = self.next_request();
                     alive = pipeline.submit((), next).is_ok();
                 }
 
                 match pipeline.next().await {
                     Some(((), Ok(response))) => {
                         if let Ok(reply) = &response.result {
-                            load.events.fetch_add(self.hear(reply), Ordering::Relaxed);
+                            load.events.fetch_add(self.handle_reply(reply), Ordering::Relaxed);
                         }
                     }
                     Some(((), Err(Error::OutcomeUnknown))) => alive = false,
@@ -107,10 +109,10 @@ impl Writer {
     }
 
     /// Records any session that `reply` opened, and returns how many znodes it changed.
-    fn hear(&mut self, reply: &Reply) -> u64 {
+    fn handle_reply(&mut self, reply: &Reply) -> u64 {
         match reply {
             Reply::Created { .. } | Reply::Deleted | Reply::DataSet { .. } => 1,
-            Reply::Multi(replies) => replies.iter().map(|reply| self.hear(reply)).sum(),
+            Reply::Multi(replies) => replies.iter().map(|reply| self.handle_reply(reply)).sum(),
             Reply::Removed { znodes } => u64::from(*znodes),
             Reply::Session { session, .. } => {
                 self.sessions.push_back(*session);
@@ -129,7 +131,7 @@ impl Writer {
         format!("{directory}/{}", self.random.random_range(0..NAMES))
     }
 
-    fn next(&mut self) -> Request {
+    fn next_request(&mut self) -> Request {
         let path = self.path();
         let data = self.random.random::<u32>().to_string();
         match self.random.random_range(0..100) {
@@ -141,10 +143,10 @@ impl Writer {
                 request(Op::OpenSession { timeout_ms: 3_600_000, password: [7; 16], owner: None })
             }
             90..98 => {
-                self.made += 1;
-                let path = format!("{}/e-{}-{}", self.directory(), self.name, self.made);
+                self.name_counter += 1;
+                let path = format!("{}/e-{}-{}", self.directory(), self.name, self.name_counter);
                 match self.sessions.back() {
-                    Some(session) => by(*session, create_ephemeral(&path)),
+                    Some(session) => session_request(*session, create_ephemeral(&path)),
                     None => request(set(&path, b"", None)),
                 }
             }
@@ -157,9 +159,9 @@ impl Writer {
 
     /// Returns a multi with several changes, one of which undoes another.
     fn multi(&mut self, data: &str) -> Op {
-        self.made += 1;
+        self.name_counter += 1;
         let directory = self.directory();
-        let fresh = format!("{directory}/m-{}-{}", self.name, self.made);
+        let fresh = format!("{directory}/m-{}-{}", self.name, self.name_counter);
         Op::Multi(vec![
             set(&directory, data.as_bytes(), None),
             create(&fresh, data.as_bytes()),
@@ -171,7 +173,7 @@ impl Writer {
 
 /// Stops the writers and waits for them.
 pub(crate) async fn finish(load: &Load, writers: Vec<tokio::task::JoinHandle<()>>) {
-    load.enough.store(true, Ordering::Relaxed);
+    load.should_stop.store(true, Ordering::Relaxed);
     for writer in writers {
         crate::harness::in_time("a writer ends", writer).await.unwrap();
     }

@@ -4,14 +4,14 @@ use roost::peer::MemoryLinks;
 use roost::types::{Error, Member, NodeId};
 
 use crate::harness::{Cluster, Setup, eventually, in_time};
-use crate::ops::{create, done, request};
+use crate::ops::{create, must_succeed, request};
 
 fn setup(seed: u64) -> Setup {
     Setup { seed, ..Setup::default() }
 }
 
 /// Returns the reason for a rejection, and panics on any other outcome.
-fn reason<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
+fn rejection_reason<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
     match outcome {
         Err(Error::Refused(message)) => message,
         other => panic!("not refused: {other:?}"),
@@ -46,7 +46,7 @@ async fn change(cluster: &Cluster, change: impl AsyncFn(roost::node::Node) -> Re
 #[tokio::test(flavor = "multi_thread")]
 async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     let cluster = Cluster::start(3, setup(81)).await;
-    done(&cluster.node(1), request(create("/before", b""))).await;
+    must_succeed(&cluster.node(1), request(create("/before", b""))).await;
     let fourth = cluster.boot(4).await;
     assert_eq!(fourth.submit(request(create("/x", b""))).await, Err(Error::NotInitialized));
 
@@ -62,18 +62,19 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
 
     let elsewhere =
         cluster.node(1).cluster().add_learner(Member { node: 4, ..cluster.member(5) }).await;
-    assert!(reason(elsewhere).contains("node 4 is a member already"));
-    done(&fourth, request(create("/through-the-learner", b""))).await;
+    assert!(rejection_reason(elsewhere).contains("node 4 is a member already"));
+    must_succeed(&fourth, request(create("/through-the-learner", b""))).await;
 
     change(&cluster, async |node| node.cluster().promote(4).await).await;
     assert_eq!(members(&cluster).await, (vec![1, 2, 3, 4], vec![]));
     assert!(
-        reason(cluster.node(1).cluster().promote(9).await).contains("add it as a learner first")
+        rejection_reason(cluster.node(1).cluster().promote(9).await)
+            .contains("add it as a learner first")
     );
 
     change(&cluster, async |node| node.cluster().transfer(4).await).await;
     assert_eq!(cluster.leader().await, 4);
-    assert!(reason(cluster.node(1).cluster().transfer(9).await).contains("not a voter"));
+    assert!(rejection_reason(cluster.node(1).cluster().transfer(9).await).contains("not a voter"));
 
     change(&cluster, async |node| node.cluster().remove(1).await).await;
     cluster.stop(1).await;
@@ -82,7 +83,7 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     cluster.stop(4).await;
     assert_eq!(members(&cluster).await, (vec![2, 3], vec![]));
 
-    done(&cluster.node(2), request(create("/after", b""))).await;
+    must_succeed(&cluster.node(2), request(create("/after", b""))).await;
     let tree = cluster.settled().await;
     for path in ["/before", "/through-the-learner", "/after"] {
         assert!(tree.get(path).is_some(), "{path}");
@@ -99,23 +100,25 @@ async fn cluster_is_initialized_once_and_rejects_members_of_another() {
     two.boot(3).await;
 
     let without_itself = one.node(1).cluster().init(vec![two.member(2)]).await;
-    assert!(reason(without_itself).contains("must be one of the members"));
+    assert!(rejection_reason(without_itself).contains("must be one of the members"));
     let id = one.init([1]).await.unwrap();
     one.leader().await;
-    assert!(reason(one.init([1]).await).contains("belongs to a running cluster already"));
+    assert!(rejection_reason(one.init([1]).await).contains("belongs to a running cluster already"));
 
     let foreign = vec![two.member(2), one.member(1)];
-    let message = reason(two.on(2, |node| async move { node.cluster().init(foreign).await }).await);
+    let message =
+        rejection_reason(two.on(2, |node| async move { node.cluster().init(foreign).await }).await);
     assert!(message.contains(&format!("{id:032x}")), "{message}");
     two.init([2, 3]).await.expect("what was half done is completed");
     two.leader().await;
 
     let invited = two.member(2);
-    let message =
-        reason(one.on(1, |node| async move { node.cluster().add_learner(invited).await }).await);
+    let message = rejection_reason(
+        one.on(1, |node| async move { node.cluster().add_learner(invited).await }).await,
+    );
     assert!(message.contains("belongs to cluster"), "{message}");
 
-    done(&one.node(1), request(create("/one", b""))).await;
+    must_succeed(&one.node(1), request(create("/one", b""))).await;
     assert!(two.settled().await.get("/one").is_none());
 }
 
@@ -126,15 +129,16 @@ async fn node_with_a_different_secret_is_rejected_with_the_reason() {
     cluster.boot_with(2, &other).await;
 
     let member = cluster.member(2);
-    let message =
-        reason(cluster.on(1, |node| async move { node.cluster().add_learner(member).await }).await);
+    let message = rejection_reason(
+        cluster.on(1, |node| async move { node.cluster().add_learner(member).await }).await,
+    );
     assert!(message.contains("secret"), "{message}");
     assert_eq!(members(&cluster).await, (vec![1], vec![]));
     assert_eq!(cluster.node(2).cluster_id(), None);
 }
 
 /// Isolates one follower. Returns the leader, the other follower, and the isolated node.
-async fn one_cut_off(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
+async fn isolate_one_follower(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
     let leader = cluster.leader().await;
     let other = leader % 3 + 1;
     let isolated = (leader + 1) % 3 + 1;
@@ -145,18 +149,18 @@ async fn one_cut_off(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
 #[tokio::test(flavor = "multi_thread")]
 async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
     let cluster = Cluster::start(3, setup(84)).await;
-    let (leader, other, isolated) = one_cut_off(&cluster).await;
+    let (leader, other, isolated) = isolate_one_follower(&cluster).await;
     let unresponsive = format!("node {isolated} does not answer");
 
     for live in [leader, other] {
-        let message = reason(cluster.node(other).cluster().remove(live).await);
+        let message = rejection_reason(cluster.node(other).cluster().remove(live).await);
         assert!(message.contains("would stop") && message.contains(&unresponsive), "{message}");
-        done(&cluster.node(other), request(create(&format!("/without-{live}"), b""))).await;
+        must_succeed(&cluster.node(other), request(create(&format!("/without-{live}"), b""))).await;
     }
 
     assert_eq!(members(&cluster).await.0.len(), 3);
     cluster.node(other).cluster().remove(isolated).await.expect("the one that is down can go");
-    done(&cluster.node(other), request(create("/after", b""))).await;
+    must_succeed(&cluster.node(other), request(create("/after", b""))).await;
     let status = cluster.node(other).cluster().status().await.unwrap();
     assert_eq!((status.obstacle, status.members.len()), (None, 2));
 
@@ -173,20 +177,20 @@ async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_cannot_succeed_changes_nothing_and_names_the_leader() {
     let cluster = Cluster::start(3, setup(85)).await;
-    let (leader, other, isolated) = one_cut_off(&cluster).await;
+    let (leader, other, isolated) = isolate_one_follower(&cluster).await;
     let term = cluster.node(leader).leadership().term;
 
     cluster.node(leader).cluster().transfer(leader).await.expect("it leads already");
     cluster.node(other).cluster().transfer(leader).await.expect("it leads already");
     for (target, text) in [(isolated, "does not answer"), (9, "not a voter")] {
-        let message = reason(cluster.node(other).cluster().transfer(target).await);
+        let message = rejection_reason(cluster.node(other).cluster().transfer(target).await);
         assert!(
             message.contains(text) && message.contains(&format!("node {leader} still leads")),
             "{message}"
         );
     }
 
-    done(&cluster.node(leader), request(create("/after", b""))).await;
+    must_succeed(&cluster.node(leader), request(create("/after", b""))).await;
     let leadership = cluster.node(leader).leadership();
     assert_eq!((leadership.leader, leadership.term), (Some(leader), term), "there was no election");
 }
@@ -200,7 +204,7 @@ async fn promotion_waits_for_catch_up_and_completes_without_its_caller() {
 
     cluster.deafen(4);
     // Write an entry that the learner does not receive.
-    done(&node, request(create("/meanwhile", b""))).await;
+    must_succeed(&node, request(create("/meanwhile", b""))).await;
 
     let promotion =
         tokio::time::timeout(std::time::Duration::from_millis(200), node.cluster().promote(4))
@@ -213,5 +217,5 @@ async fn promotion_waits_for_catch_up_and_completes_without_its_caller() {
         (members(&cluster).await.0.len() == 4).then_some(())
     })
     .await;
-    in_time("a write", done(&node, request(create("/after", b"")))).await;
+    in_time("a write", must_succeed(&node, request(create("/after", b"")))).await;
 }

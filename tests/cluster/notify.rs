@@ -17,7 +17,7 @@ use roost::types::{CreateMode, Event, EventKind, Op, Reply, SessionId};
 use roost::watch::{Bounds, Filter, WatchKind, WatchMode, turn_of};
 
 use crate::harness::{Cluster, Setup, until};
-use crate::ops::{create, create_as, delete, done, path, request};
+use crate::ops::{create, create_as, delete, must_succeed, path, request};
 
 const LIST: &str = "/services/web/providers";
 const LISTENERS: usize = 100;
@@ -29,7 +29,7 @@ const INTERVAL_MS: u64 = 300;
 /// An interval so long that only the current wave runs during a test.
 const LONG_INTERVAL_MS: u64 = 60_000;
 /// How often a connection sends a heartbeat.
-const TOUCH: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const POLICY: &str = "/roost/policies/notify/calm";
 
 /// One consumer of the service.
@@ -38,7 +38,7 @@ struct Listener {
     /// The instance names that it currently knows.
     known: Mutex<BTreeSet<String>>,
     /// The number of notifications received.
-    told: AtomicU64,
+    notifications: AtomicU64,
 
     /// The number of notifications that were full snapshots.
     resets: AtomicU64,
@@ -59,8 +59,8 @@ async fn connect(node: &Node) -> (Channel, SessionId) {
 
     let mut inbox = Inbox::default();
     while inbox.answers.is_empty() {
-        channel.rung().await;
-        channel.look(&mut inbox, true, |_, _, _| ((), true));
+        channel.notified().await;
+        channel.poll(&mut inbox, true, |_, _, _| ((), true));
     }
     match inbox.answers.pop_front().flatten().unwrap().result {
         Ok(Reply::Session { session, .. }) => {
@@ -82,7 +82,7 @@ async fn watch_list(
     let mut inbox = Inbox::default();
     let list = path(LIST);
     let mut read = || {
-        channel.look(&mut inbox, true, |tree, _, mut watches| {
+        channel.poll(&mut inbox, true, |tree, _, mut watches| {
             watches.add(&list, WatchMode::Child).unwrap();
             *listener.known.lock() = names(tree);
             ((), true)
@@ -95,12 +95,12 @@ async fn watch_list(
 
     loop {
         node.sessions().touch(session);
-        let _ = tokio::time::timeout(TOUCH, channel.rung()).await;
+        let _ = tokio::time::timeout(HEARTBEAT_INTERVAL, channel.notified()).await;
         let mut inbox = Inbox::default();
-        channel.look(&mut inbox, true, |_, _, _| ((), false));
+        channel.poll(&mut inbox, true, |_, _, _| ((), false));
         assert_eq!(inbox.ended, None);
         if !inbox.notices.is_empty() {
-            listener.told.fetch_add(1, Ordering::Relaxed);
+            listener.notifications.fetch_add(1, Ordering::Relaxed);
             read();
         }
     }
@@ -123,19 +123,19 @@ async fn stream_list(node: Node, listener: Arc<Listener>, turn: u64) {
                 let mut known = listener.known.lock();
                 for message in &messages {
                     for (_, event) in message.events() {
-                        follow(&mut known, event);
+                        apply_event(&mut known, event);
                     }
                 }
             }
             Delivery::Idle { .. } => continue,
         }
         if !std::mem::take(&mut is_first) {
-            listener.told.fetch_add(1, Ordering::Relaxed);
+            listener.notifications.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-fn follow(known: &mut BTreeSet<String>, event: &Event) {
+fn apply_event(known: &mut BTreeSet<String>, event: &Event) {
     let name = event.path.name().to_owned();
     match event.kind {
         EventKind::Created => assert!(known.insert(name), "{event:?}"),
@@ -144,7 +144,7 @@ fn follow(known: &mut BTreeSet<String>, event: &Event) {
     }
 }
 
-struct World {
+struct Fixture {
     cluster: Arc<Cluster>,
     /// The node that all listeners connect to, and that all writes go through.
     node: Node,
@@ -152,9 +152,9 @@ struct World {
     changes: u64,
 }
 
-impl World {
+impl Fixture {
     /// Starts three nodes, with a hundred listeners on one follower.
-    async fn start() -> World {
+    async fn start() -> Fixture {
         let watch_bounds = Bounds { mailbox_messages_max: MAILBOX_MESSAGES, ..Bounds::default() };
         let setup = Setup { seed: 91, window_ms: Some(0), watch_bounds, ..Setup::default() };
         let cluster = Cluster::start(3, setup).await;
@@ -166,7 +166,7 @@ impl World {
         let system_folders =
             ["/roost", "/roost/policies", "/roost/policies/notify", "/roost/effects"];
         for folder in folders.into_iter().chain(system_folders) {
-            done(&node, request(create(folder, b""))).await;
+            must_succeed(&node, request(create(folder, b""))).await;
         }
 
         let listeners: Vec<Arc<Listener>> = (0..LISTENERS).map(|_| Arc::default()).collect();
@@ -193,7 +193,7 @@ impl World {
             (gauge(&node, "roost_subscriptions") == (LISTENERS / 2) as f64).then_some(())
         })
         .await;
-        World { cluster, node, listeners, changes: 0 }
+        Fixture { cluster, node, listeners, changes: 0 }
     }
 
     /// Adds or removes one instance.
@@ -201,7 +201,7 @@ impl World {
         let instance = format!("{LIST}/{}", self.changes % INSTANCES);
         let exists = self.node.local().get(&instance).is_some();
         let op = if exists { delete(&instance) } else { create(&instance, b"") };
-        done(&self.node, request(op)).await;
+        must_succeed(&self.node, request(op)).await;
         self.changes += 1;
     }
 
@@ -211,32 +211,32 @@ impl World {
             let instance_path = format!("{LIST}/{instance}");
             let exists = self.node.local().get(&instance_path).is_some();
             let op = if exists { delete(&instance_path) } else { create(&instance_path, b"") };
-            done(&self.node, request(op))
+            must_succeed(&self.node, request(op))
         }))
         .await;
         self.changes += INSTANCES;
     }
 
     /// Sets the notification policy, with a wave every `interval_ms`, for `ttl_ms`.
-    async fn switch_on(&self, interval_ms: u64, ttl_ms: u64) {
+    async fn set_policy(&self, interval_ms: u64, ttl_ms: u64) {
         let json = format!(
             r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"/services/**","ratio_permille":100,"wave_interval_ms":{interval_ms}}}"#
         );
-        done(&self.node, request(create_as(POLICY, json, CreateMode::Ttl(ttl_ms)))).await;
+        must_succeed(&self.node, request(create_as(POLICY, json, CreateMode::Ttl(ttl_ms)))).await;
     }
 
-    fn told(&self) -> u64 {
-        self.listeners.iter().map(|listener| listener.told.load(Ordering::Relaxed)).sum()
+    fn total_notifications(&self) -> u64 {
+        self.listeners.iter().map(|listener| listener.notifications.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns how many listeners have the current list.
-    fn right(&self) -> usize {
+    fn up_to_date_count(&self) -> usize {
         let names = names(&self.node.local());
         self.listeners.iter().filter(|listener| *listener.known.lock() == names).count()
     }
 
-    async fn all_right(&self, what: &str) {
-        until(what, || (self.right() == LISTENERS).then_some(())).await;
+    async fn wait_until_all_up_to_date(&self, what: &str) {
+        until(what, || (self.up_to_date_count() == LISTENERS).then_some(())).await;
     }
 }
 
@@ -247,18 +247,22 @@ fn gauge(node: &Node, wanted: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
-    let mut fixture = World::start().await;
+    let mut fixture = Fixture::start().await;
     for _ in 0..5 {
-        let before = fixture.told();
+        let before = fixture.total_notifications();
         fixture.flap().await;
-        fixture.all_right("each change reaches all clients at once").await;
-        assert!(fixture.told() - before >= LISTENERS as u64 / 2, "{}", fixture.told() - before);
+        fixture.wait_until_all_up_to_date("each change reaches all clients at once").await;
+        assert!(
+            fixture.total_notifications() - before >= LISTENERS as u64 / 2,
+            "{}",
+            fixture.total_notifications() - before
+        );
     }
 
-    fixture.switch_on(INTERVAL_MS, 600_000).await;
-    fixture.all_right("no client is behind").await;
+    fixture.set_policy(INTERVAL_MS, 600_000).await;
+    fixture.wait_until_all_up_to_date("no client is behind").await;
     for listener in &fixture.listeners {
-        listener.told.store(0, Ordering::Relaxed);
+        listener.notifications.store(0, Ordering::Relaxed);
     }
     let changes = fixture.changes;
     let start_ms = fixture.node.local().cluster_ms();
@@ -277,9 +281,12 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
         }
     };
 
-    let max_per_listener =
-        fixture.listeners.iter().map(|listener| listener.told.load(Ordering::Relaxed)).max();
-    let notifications = fixture.told();
+    let max_per_listener = fixture
+        .listeners
+        .iter()
+        .map(|listener| listener.notifications.load(Ordering::Relaxed))
+        .max();
+    let notifications = fixture.total_notifications();
     let changes = fixture.changes - changes;
     let baseline = changes * LISTENERS as u64;
     assert!(notifications * 100 <= baseline * 12, "{notifications} of {baseline} in {ran_ms} ms");
@@ -287,12 +294,12 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
     let rounds = ran_ms / (WAVES * INTERVAL_MS);
     assert!(max_per_listener <= Some(rounds + 2), "{max_per_listener:?} times in {rounds} rounds");
 
-    fixture.all_right("all clients are notified after a round").await;
+    fixture.wait_until_all_up_to_date("all clients are notified after a round").await;
     let resets = fixture.listeners.iter().map(|listener| listener.resets.load(Ordering::Relaxed));
     assert!(resets.sum::<u64>() > 0, "a list is less than the news of more changes");
     assert_eq!(gauge(&fixture.node, "roost_notify_active"), 1.0);
 
-    done(&fixture.node, request(delete(POLICY))).await;
+    must_succeed(&fixture.node, request(delete(POLICY))).await;
     until("no client waits", || {
         (gauge(&fixture.node, "roost_notify_deferred") == 0.0).then_some(())
     })
@@ -302,10 +309,10 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn urgent_changes_reach_everyone_and_the_policy_survives_a_failover_but_expires() {
-    let mut fixture = World::start().await;
-    fixture.switch_on(LONG_INTERVAL_MS, 600_000).await;
+    let mut fixture = Fixture::start().await;
+    fixture.set_policy(LONG_INTERVAL_MS, 600_000).await;
     fixture.flap().await;
-    let waiting_count = || LISTENERS - fixture.right();
+    let waiting_count = || LISTENERS - fixture.up_to_date_count();
     assert!(
         waiting_count() > LISTENERS / 2,
         "but for one wave they wait, while a read sees the change"
@@ -314,21 +321,21 @@ async fn urgent_changes_reach_everyone_and_the_policy_survives_a_failover_but_ex
 
     let effect_record = create("/roost/effects/note", b"");
     let override_ = vec![create(&format!("{LIST}/overridden"), b""), effect_record];
-    done(&fixture.node, request(Op::Multi(override_))).await;
-    fixture.all_right("the effect of an override reaches all clients").await;
+    must_succeed(&fixture.node, request(Op::Multi(override_))).await;
+    fixture.wait_until_all_up_to_date("the effect of an override reaches all clients").await;
 
     let leader = fixture.cluster.leader().await;
     fixture.cluster.crash(leader, 0).await;
     fixture.cluster.leader().await;
     fixture.flap().await;
-    assert!(LISTENERS - fixture.right() > LISTENERS / 2, "it is still on");
+    assert!(LISTENERS - fixture.up_to_date_count() > LISTENERS / 2, "it is still on");
     assert_eq!(gauge(&fixture.node, "roost_notify_active"), 1.0);
 
     // Set the policy again, this time with a short TTL.
-    done(&fixture.node, request(delete(POLICY))).await;
-    fixture.all_right("without the policy, all clients are notified").await;
-    fixture.switch_on(LONG_INTERVAL_MS, 500).await;
+    must_succeed(&fixture.node, request(delete(POLICY))).await;
+    fixture.wait_until_all_up_to_date("without the policy, all clients are notified").await;
+    fixture.set_policy(LONG_INTERVAL_MS, 500).await;
     fixture.flap().await;
-    fixture.all_right("its time is over").await;
+    fixture.wait_until_all_up_to_date("its time is over").await;
     assert!(fixture.node.local().get(POLICY).is_none());
 }

@@ -16,11 +16,11 @@ pub(crate) fn path(text: &str) -> ZnodePath {
 
 /// Builds a request that has no session.
 pub(crate) fn request(op: Op) -> Request {
-    by(SessionId::NONE, op)
+    session_request(SessionId::NONE, op)
 }
 
 /// Builds a request for a session that is not attached to a connection.
-pub(crate) fn by(session: SessionId, op: Op) -> Request {
+pub(crate) fn session_request(session: SessionId, op: Op) -> Request {
     Request::new(session, Vec::new(), op)
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn delete(text: &str) -> Op {
 }
 
 /// Submits a write, and panics unless it succeeds.
-pub(crate) async fn done(node: &Node, request: Request) -> (Zxid, Reply) {
+pub(crate) async fn must_succeed(node: &Node, request: Request) -> (Zxid, Reply) {
     let description = format!("{:?}", request.op);
     let response = node.submit(request).await.unwrap_or_else(|err| panic!("{description}: {err}"));
     let reply = response.result.unwrap_or_else(|failure| panic!("{description}: {failure:?}"));
@@ -58,7 +58,7 @@ pub(crate) async fn done(node: &Node, request: Request) -> (Zxid, Reply) {
 }
 
 /// Submits a write, and returns the code with which the tree rejects it. Panics if it succeeds.
-pub(crate) async fn refused(node: &Node, request: Request) -> Code {
+pub(crate) async fn must_fail(node: &Node, request: Request) -> Code {
     match node.submit(request).await.unwrap().result {
         Err(Failure { code, .. }) => code,
         Ok(reply) => panic!("not refused: {reply:?}"),
@@ -68,7 +68,7 @@ pub(crate) async fn refused(node: &Node, request: Request) -> Code {
 /// Opens a session that is not attached to a connection.
 pub(crate) async fn open_session(node: &Node, timeout_ms: u32) -> SessionId {
     let password = node.sessions().new_password();
-    match done(node, request(Op::OpenSession { timeout_ms, password, owner: None })).await {
+    match must_succeed(node, request(Op::OpenSession { timeout_ms, password, owner: None })).await {
         (_, Reply::Session { session, .. }) => session,
         other => panic!("{other:?}"),
     }

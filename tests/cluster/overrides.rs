@@ -8,7 +8,7 @@ use roost::tree::Tree;
 use roost::types::{CreateMode, Op};
 
 use crate::harness::{Cluster, Setup, until};
-use crate::ops::{by, create, create_as, done, open_session, request};
+use crate::ops::{create, create_as, must_succeed, open_session, request, session_request};
 
 const POLICY: &str =
     r#"{"set_by":"a test","reason":"it is slow","pattern":"/dubbo/*/providers/*","weight":0}"#;
@@ -16,7 +16,7 @@ const PROVIDER: &str = "dubbo%3A%2F%2F10.0.0.5%3A20880%2Fcom.a.Demo%3Fside%3Dpro
 
 /// Starts three nodes and creates the parent znodes for providers and policies. Also returns
 /// node 1.
-async fn with_folders(seed: u64) -> (Arc<Cluster>, Node) {
+async fn start_with_parents(seed: u64) -> (Arc<Cluster>, Node) {
     let cluster = Cluster::start(3, Setup { seed, ..Setup::default() }).await;
     let node = cluster.node(1);
     for parent in [
@@ -27,35 +27,36 @@ async fn with_folders(seed: u64) -> (Arc<Cluster>, Node) {
         "/roost/policies",
         "/roost/policies/overrides",
     ] {
-        done(&node, request(create(parent, b""))).await;
+        must_succeed(&node, request(create(parent, b""))).await;
     }
     (cluster, node)
 }
 
-fn configurators(tree: &Arc<Tree>) -> usize {
+fn configurator_count(tree: &Arc<Tree>) -> usize {
     tree.get("/dubbo/com.a.Demo/configurators").map_or(0, |znode| znode.num_children())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn override_applies_and_expires_with_its_effects_across_a_leader_change() {
-    let (cluster, node) = with_folders(73).await;
+    let (cluster, node) = start_with_parents(73).await;
     let session = open_session(&node, 60_000).await;
     let provider = format!("/dubbo/com.a.Demo/providers/{PROVIDER}");
-    done(&node, by(session, create_as(&provider, "", CreateMode::Ephemeral))).await;
+    must_succeed(&node, session_request(session, create_as(&provider, "", CreateMode::Ephemeral)))
+        .await;
     let first = cluster.leader().await;
     let second = cluster.others(first)[0];
 
     // The TTL is long enough to kill a leader in the meantime, even on a slow machine.
     let policy = "/roost/policies/overrides/slow";
-    done(&node, request(create_as(policy, POLICY, CreateMode::Ttl(8_000)))).await;
+    must_succeed(&node, request(create_as(policy, POLICY, CreateMode::Ttl(8_000)))).await;
     let other = cluster.node(second);
-    until("consumers see the override", || (configurators(&other.local()) == 1).then_some(()))
+    until("consumers see the override", || (configurator_count(&other.local()) == 1).then_some(()))
         .await;
 
     cluster.crash(first, 0).await;
     cluster.leader().await;
     until("the override has expired", || other.local().get(policy).is_none().then_some(())).await;
-    until("what it did is gone", || (configurators(&other.local()) == 0).then_some(())).await;
+    until("what it did is gone", || (configurator_count(&other.local()) == 0).then_some(())).await;
 
     let tree = other.local();
     assert_eq!(tree.get("/roost/effects").unwrap().num_children(), 0);
@@ -64,29 +65,31 @@ async fn override_applies_and_expires_with_its_effects_across_a_leader_change() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dubbo_provider_with_weight_0_gets_no_traffic_after_a_restart() {
-    let (_cluster, node) = with_folders(74).await;
+    let (_cluster, node) = start_with_parents(74).await;
     let provider = format!("/dubbo/com.a.Demo/providers/{PROVIDER}");
     let register = || create_as(&provider, "", CreateMode::Ephemeral);
     let mut session = open_session(&node, 60_000).await;
-    done(&node, by(session, register())).await;
+    must_succeed(&node, session_request(session, register())).await;
 
     let policy = "/roost/policies/overrides/slow";
-    done(&node, request(create_as(policy, POLICY, CreateMode::Persistent))).await;
-    until("consumers see the override", || (configurators(&node.local()) == 1).then_some(())).await;
+    must_succeed(&node, request(create_as(policy, POLICY, CreateMode::Persistent))).await;
+    until("consumers see the override", || (configurator_count(&node.local()) == 1).then_some(()))
+        .await;
     let tree = node.local();
     let first = tree.get("/dubbo/com.a.Demo/configurators").unwrap().children().next().unwrap();
     let created_zxid = tree.get(first.as_str()).unwrap().stat().czxid;
 
     for _ in 0..3 {
-        done(&node, request(Op::CloseSession { session, unless_moved_from: None })).await;
+        must_succeed(&node, request(Op::CloseSession { session, unless_moved_from: None })).await;
         session = open_session(&node, 60_000).await;
-        done(&node, by(session, register())).await;
+        must_succeed(&node, session_request(session, register())).await;
     }
 
     // Once another provider's override has appeared, the leader must have processed the restarts.
     let another = provider.replace("20880", "20881");
-    done(&node, by(session, create_as(&another, "", CreateMode::Ephemeral))).await;
-    until("both are there", || (configurators(&node.local()) == 2).then_some(())).await;
+    must_succeed(&node, session_request(session, create_as(&another, "", CreateMode::Ephemeral)))
+        .await;
+    until("both are there", || (configurator_count(&node.local()) == 2).then_some(())).await;
 
     let current_zxid = node.local().get(first.as_str()).map(|znode| znode.stat().czxid);
     assert_eq!(current_zxid, Some(created_zxid), "consumers have seen it all the time");

@@ -18,16 +18,17 @@ use tokio::task::JoinHandle;
 
 use crate::harness::{Cluster, Setup, until};
 use crate::ops::{
-    by, create, create_as, create_ephemeral, done, open_session, path, refused, request,
+    create, create_as, create_ephemeral, must_fail, must_succeed, open_session, path, request,
+    session_request,
 };
 
 const PROVIDERS: &str = "/services/web/providers";
-const MANY: usize = 20;
+const PROVIDER_COUNT: usize = 20;
 /// The number of providers that must stay, because only a fifth may be removed.
 const KEPT: usize = 16;
 const TIMEOUT_MS: u32 = 1_500;
 
-async fn folders(node: &Node) {
+async fn create_parents(node: &Node) {
     for parent in [
         "/services",
         "/services/web",
@@ -36,7 +37,7 @@ async fn folders(node: &Node) {
         "/roost/policies",
         "/roost/policies/removal",
     ] {
-        done(node, request(create(parent, b""))).await;
+        must_succeed(node, request(create(parent, b""))).await;
     }
 }
 
@@ -48,21 +49,24 @@ async fn register(node: &Node, count: usize, timeout_ms: u32) -> Vec<SessionId> 
         let session = open_session(node, timeout_ms).await;
         let data = format!(r#"{{"host":"10.0.0.{index}","port":80}}"#);
         let provider = create_as(&format!("{PROVIDERS}/{session}"), &data, CreateMode::Ephemeral);
-        done(node, by(session, provider)).await;
+        must_succeed(node, session_request(session, provider)).await;
         session
     });
     futures::future::join_all(registering).await
 }
 
 /// Returns the `czxid` of each provider, by path.
-fn listed(node: &Node) -> BTreeMap<String, Zxid> {
+fn providers(node: &Node) -> BTreeMap<String, Zxid> {
     let tree = node.local();
     let all = tree.get(PROVIDERS).into_iter().flat_map(|all| all.children());
     all.map(|path| (path.to_string(), tree.get(path.as_str()).unwrap().stat().czxid)).collect()
 }
 
 /// Sends heartbeats for `sessions` through every reachable node, until the returned flag is set.
-fn speak(cluster: &Arc<Cluster>, sessions: Vec<SessionId>) -> (Arc<AtomicBool>, JoinHandle<()>) {
+fn send_heartbeats(
+    cluster: &Arc<Cluster>,
+    sessions: Vec<SessionId>,
+) -> (Arc<AtomicBool>, JoinHandle<()>) {
     let cluster = cluster.clone();
     let stop = Arc::new(AtomicBool::new(false));
     let should_stop = stop.clone();
@@ -79,20 +83,20 @@ fn speak(cluster: &Arc<Cluster>, sessions: Vec<SessionId>) -> (Arc<AtomicBool>, 
     (stop, task)
 }
 
-async fn policy(node: &Node, name: &str, fields: &str, mode: CreateMode) {
+async fn set_removal_policy(node: &Node, name: &str, fields: &str, mode: CreateMode) {
     let data = format!(r#"{{"set_by":"a test","reason":"it is one",{fields}}}"#);
     let policy_path = format!("/roost/policies/removal/{name}");
-    done(node, request(create_as(&policy_path, &data, mode))).await;
+    must_succeed(node, request(create_as(&policy_path, &data, mode))).await;
 }
 
-async fn suspects(node: &Node, count: usize) {
+async fn wait_for_suspects(node: &Node, count: usize) {
     let has_count = || (node.local().suspect_count() == count).then_some(());
     until(&format!("{count} sessions are suspect"), has_count).await;
 }
 
 /// Subscribes like a consumer until `stop` is set, and returns the smallest number of providers
 /// that it ever saw.
-async fn fewest(node: Node, stop: Arc<AtomicBool>) -> usize {
+async fn min_providers_seen(node: Node, stop: Arc<AtomicBool>) -> usize {
     let filter = Filter { path: path(PROVIDERS), kind: WatchKind::Children };
     let mut stream = node.subscribe(vec![filter], None, 0).unwrap();
     let mut known = BTreeSet::new();
@@ -125,9 +129,9 @@ async fn fewest(node: Node, stop: Arc<AtomicBool>) -> usize {
 async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and_recover() {
     let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
     let node = cluster.node(1);
-    folders(&node).await;
-    let sessions = register(&node, MANY, TIMEOUT_MS).await;
-    let (stop_heartbeats, heartbeats) = speak(&cluster, sessions.clone());
+    create_parents(&node).await;
+    let sessions = register(&node, PROVIDER_COUNT, TIMEOUT_MS).await;
+    let (stop_heartbeats, heartbeats) = send_heartbeats(&cluster, sessions.clone());
     let first = cluster.leader().await;
     let other = cluster.node(cluster.others(first)[0]);
 
@@ -139,9 +143,9 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
     stop_heartbeats.store(true, Ordering::Relaxed);
     heartbeats.await.unwrap();
     let stop_consumer = Arc::new(AtomicBool::new(false));
-    let consumer = tokio::spawn(fewest(other.clone(), stop_consumer.clone()));
-    suspects(&other, KEPT).await;
-    assert_eq!(listed(&other).len(), KEPT);
+    let consumer = tokio::spawn(min_providers_seen(other.clone(), stop_consumer.clone()));
+    wait_for_suspects(&other, KEPT).await;
+    assert_eq!(providers(&other).len(), KEPT);
 
     cluster.crash(first, 0).await;
     let second = cluster.leader().await;
@@ -150,17 +154,17 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
     let start_ms = cluster.clock.now_ms();
     let passed = || (cluster.clock.now_ms() > start_ms + 3 * u64::from(TIMEOUT_MS)).then_some(());
     until("every session's time is up again", passed).await;
-    done(&leader, request(create("/mark", b""))).await;
-    assert_eq!((listed(&leader).len(), leader.local().suspect_count()), (KEPT, KEPT));
+    must_succeed(&leader, request(create("/mark", b""))).await;
+    assert_eq!((providers(&leader).len(), leader.local().suspect_count()), (KEPT, KEPT));
 
-    let before = listed(&leader);
+    let before = providers(&leader);
     let standing = leader.local();
-    let standing = standing.standing(PROVIDERS, standing.cluster_ms()).unwrap();
-    assert_eq!((standing.present, standing.lost), (KEPT as u64, (MANY - KEPT) as u64));
+    let standing = standing.protection_state(PROVIDERS, standing.cluster_ms()).unwrap();
+    assert_eq!((standing.present, standing.lost), (KEPT as u64, (PROVIDER_COUNT - KEPT) as u64));
 
-    let (stop_heartbeats, heartbeats) = speak(&cluster, sessions.clone());
-    suspects(&leader, 0).await;
-    assert_eq!(listed(&leader), before, "no provider had to register again");
+    let (stop_heartbeats, heartbeats) = send_heartbeats(&cluster, sessions.clone());
+    wait_for_suspects(&leader, 0).await;
+    assert_eq!(providers(&leader), before, "no provider had to register again");
     let surviving = sessions.iter().filter(|session| leader.local().session(**session).is_some());
     assert_eq!(surviving.count(), KEPT);
     stop_consumer.store(true, Ordering::Relaxed);
@@ -168,10 +172,10 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
 
     // An operator turns protection off for a planned shutdown.
     let off = r#""pattern":"/services/**","mode":"off","expires_at_ms":1"#;
-    policy(&leader, "move", off, CreateMode::Ttl(600_000)).await;
+    set_removal_policy(&leader, "move", off, CreateMode::Ttl(600_000)).await;
     stop_heartbeats.store(true, Ordering::Relaxed);
     heartbeats.await.unwrap();
-    until("all are gone", || listed(&leader).is_empty().then_some(())).await;
+    until("all are gone", || providers(&leader).is_empty().then_some(())).await;
     assert_eq!(leader.local().suspect_count(), 0);
 }
 
@@ -179,17 +183,17 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
 async fn only_expiry_of_providers_is_delayed_and_only_for_a_limited_time() {
     let cluster = Cluster::start(1, Setup { seed: 92, ..Setup::default() }).await;
     let node = cluster.node(1);
-    folders(&node).await;
+    create_parents(&node).await;
 
     // Providers that close their sessions are removed immediately, even if none remains.
-    for session in register(&node, MANY, 60_000).await {
-        done(&node, request(Op::CloseSession { session, unless_moved_from: None })).await;
+    for session in register(&node, PROVIDER_COUNT, 60_000).await {
+        must_succeed(&node, request(Op::CloseSession { session, unless_moved_from: None })).await;
     }
-    assert!(listed(&node).is_empty());
+    assert!(providers(&node).is_empty());
 
-    let sessions = register(&node, MANY, TIMEOUT_MS).await;
+    let sessions = register(&node, PROVIDER_COUNT, TIMEOUT_MS).await;
     let lock = open_session(&node, TIMEOUT_MS).await;
-    done(&node, by(lock, create_ephemeral("/lock"))).await;
+    must_succeed(&node, session_request(lock, create_ephemeral("/lock"))).await;
 
     let confirm = |session| Op::Expire {
         session,
@@ -197,27 +201,27 @@ async fn only_expiry_of_providers_is_delayed_and_only_for_a_limited_time() {
         why: Silence::Confirmed,
         term: None,
     };
-    assert_eq!(refused(&node, request(confirm(lock))).await, roost::types::Code::NoNode);
+    assert_eq!(must_fail(&node, request(confirm(lock))).await, roost::types::Code::NoNode);
 
-    suspects(&node, KEPT).await;
+    wait_for_suspects(&node, KEPT).await;
     until("the lock is free", || node.local().get("/lock").is_none().then_some(())).await;
     let suspect = |session: &&SessionId| node.local().suspect(**session).is_some();
     let held: Vec<SessionId> = sessions.iter().filter(suspect).copied().collect();
-    done(&node, request(confirm(held[0]))).await;
-    assert_eq!((listed(&node).len(), node.local().suspect_count()), (KEPT - 1, KEPT - 1));
+    must_succeed(&node, request(confirm(held[0]))).await;
+    assert_eq!((providers(&node).len(), node.local().suspect_count()), (KEPT - 1, KEPT - 1));
 
     // With a maximum hold time that has already passed, all holds end.
     let brief = r#""pattern":"/services/web/providers","max_hold_s":1"#;
-    policy(&node, "brief", brief, CreateMode::Persistent).await;
-    until("no session is held", || listed(&node).is_empty().then_some(())).await;
+    set_removal_policy(&node, "brief", brief, CreateMode::Persistent).await;
+    until("no session is held", || providers(&node).is_empty().then_some(())).await;
     let tree = node.local();
     assert_eq!((tree.suspect_count(), tree.session_count()), (0, 0));
 }
 
 /// A prober that returns the same outcome for every address, and records the addresses.
 struct FixedProber {
-    found: Mutex<ProbeOutcome>,
-    asked: Mutex<BTreeSet<SocketAddr>>,
+    outcome: Mutex<ProbeOutcome>,
+    probed: Mutex<BTreeSet<SocketAddr>>,
 }
 
 impl Prober for FixedProber {
@@ -226,15 +230,16 @@ impl Prober for FixedProber {
     }
 
     fn probe(&self, ProbeTarget { at, .. }: ProbeTarget) -> BoxFuture<'static, Probed> {
-        self.asked.lock().insert(at);
-        let outcome = *self.found.lock();
+        self.probed.lock().insert(at);
+        let outcome = *self.outcome.lock();
         async move { (outcome, String::new()) }.boxed()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_are_refused() {
-    let prober = FixedProber { found: Mutex::new(ProbeOutcome::Answers), asked: Mutex::default() };
+    let prober =
+        FixedProber { outcome: Mutex::new(ProbeOutcome::Answers), probed: Mutex::default() };
     let prober = Arc::new(prober);
     let shared_prober = prober.clone();
     let setup = Setup {
@@ -244,12 +249,12 @@ async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_a
     };
     let cluster = Cluster::start(1, setup).await;
     let node = cluster.node(1);
-    folders(&node).await;
-    done(&node, request(create("/roost/policies/probe", b""))).await;
+    create_parents(&node).await;
+    must_succeed(&node, request(create("/roost/policies/probe", b""))).await;
 
     // The ratio holds no provider, so only probes can. The probe policy covers every address except
     // 10.0.0.0, and the prober denies 10.0.0.1.
-    policy(
+    set_removal_policy(
         &node,
         "all",
         r#""pattern":"/services/*/providers","max_ratio":1"#,
@@ -258,8 +263,11 @@ async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_a
     .await;
     let probe = r#"{"set_by":"a test","reason":"it is one","pattern":"/services/*/providers","probe":"tcp",
         "networks":["10.0.0.1","10.0.0.2/31","10.0.0.4/30"]}"#;
-    done(&node, request(create_as("/roost/policies/probe/all", probe, CreateMode::Persistent)))
-        .await;
+    must_succeed(
+        &node,
+        request(create_as("/roost/policies/probe/all", probe, CreateMode::Persistent)),
+    )
+    .await;
 
     let sessions = register(&node, 8, TIMEOUT_MS).await;
     let name = open_session(&node, TIMEOUT_MS).await;
@@ -268,27 +276,29 @@ async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_a
         r#"{"host":"localhost","port":80}"#,
         CreateMode::Ephemeral,
     );
-    done(&node, by(name, named)).await;
+    must_succeed(&node, session_request(name, named)).await;
 
-    suspects(&node, 6).await;
-    until("instances that may not be probed are gone", || (listed(&node).len() == 6).then_some(()))
-        .await;
+    wait_for_suspects(&node, 6).await;
+    until("instances that may not be probed are gone", || {
+        (providers(&node).len() == 6).then_some(())
+    })
+    .await;
     let is_held: Vec<bool> = sessions
         .iter()
         .map(|session| node.local().suspect(*session).is_some_and(|suspect| suspect.answers))
         .collect();
     assert_eq!(is_held, [false, false, true, true, true, true, true, true]);
 
-    let probed: Vec<String> = prober.asked.lock().iter().map(SocketAddr::to_string).collect();
+    let probed: Vec<String> = prober.probed.lock().iter().map(SocketAddr::to_string).collect();
     // The configuration also permits probing 10.0.0.0, but no policy makes that result count.
     let permitted = [0, 2, 3, 4, 5, 6, 7].map(|index| format!("10.0.0.{index}:80"));
     assert_eq!(probed, permitted);
 
     // One provider resumes its heartbeats, so it is no longer probed or suspect.
-    let (stop_heartbeats, heartbeats) = speak(&cluster, vec![sessions[2]]);
-    suspects(&node, 5).await;
-    *prober.found.lock() = ProbeOutcome::Refuses;
-    until("they are gone", || (listed(&node).len() == 1).then_some(())).await;
+    let (stop_heartbeats, heartbeats) = send_heartbeats(&cluster, vec![sessions[2]]);
+    wait_for_suspects(&node, 5).await;
+    *prober.outcome.lock() = ProbeOutcome::Refuses;
+    until("they are gone", || (providers(&node).len() == 1).then_some(())).await;
     assert!(node.local().session(sessions[2]).is_some() && node.local().suspect_count() == 0);
     let standing = node.local();
     assert_eq!(
@@ -297,8 +307,8 @@ async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_a
         "refusals use up nothing"
     );
 
-    *prober.found.lock() = ProbeOutcome::Silent;
+    *prober.outcome.lock() = ProbeOutcome::Silent;
     stop_heartbeats.store(true, Ordering::Relaxed);
     heartbeats.await.unwrap();
-    until("all are gone", || listed(&node).is_empty().then_some(())).await;
+    until("all are gone", || providers(&node).is_empty().then_some(())).await;
 }

@@ -6,10 +6,10 @@ use roost::node::{Consistency, Node, View};
 use roost::types::{Error, NodeId, Zxid};
 
 use crate::harness::{Cluster, Setup, eventually, in_time, until};
-use crate::ops::{create, done, request, set};
+use crate::ops::{create, must_succeed, request, set};
 
 /// Returns the value of the register in `view`.
-fn register(view: &View) -> u64 {
+fn register_value(view: &View) -> u64 {
     let data = view.tree.get("/register").expect("the register exists").data().unwrap().clone();
     std::str::from_utf8(&data).unwrap().parse().unwrap()
 }
@@ -19,7 +19,7 @@ async fn linearizable(node: &Node) -> Result<View, Error> {
 }
 
 async fn write(node: &Node, number: u64) -> Zxid {
-    done(node, request(set("/register", number.to_string().as_bytes(), None))).await.0
+    must_succeed(node, request(set("/register", number.to_string().as_bytes(), None))).await.0
 }
 
 /// Starts a three-node cluster with a register that holds 0.
@@ -29,7 +29,7 @@ async fn with_register(seed: u64) -> std::sync::Arc<Cluster> {
 
 async fn with_register_on(nodes: NodeId, seed: u64) -> std::sync::Arc<Cluster> {
     let cluster = Cluster::start(nodes, Setup { seed, ..Setup::default() }).await;
-    done(&cluster.node(1), request(create("/register", b"0"))).await;
+    must_succeed(&cluster.node(1), request(create("/register", b"0"))).await;
     cluster
 }
 
@@ -41,7 +41,11 @@ async fn write_here_and_read_there(cluster: &Cluster, nodes: &[NodeId], from: u6
         let reader = nodes[(number as usize + 1) % nodes.len()];
         let zxid = write(&cluster.node(writer), number).await;
         let view = linearizable(&cluster.node(reader)).await.unwrap();
-        assert_eq!(register(&view), number, "written through {writer}, read through {reader}");
+        assert_eq!(
+            register_value(&view),
+            number,
+            "written through {writer}, read through {reader}"
+        );
         assert!(view.tree.zxid() >= zxid);
     }
 }
@@ -103,7 +107,7 @@ async fn isolated_leader_serves_stale_reads_with_their_age_but_no_linearizable_r
     let mut last_age_ms = 0;
     let is_old = async || {
         let view = node.read(Consistency::Stale, Zxid(0)).await.expect("stale reads always work");
-        assert_eq!(register(&view), 1);
+        assert_eq!(register_value(&view), 1);
         let age_ms = view.age_ms.expect("it has led");
         assert!(age_ms >= last_age_ms, "the age falls from {last_age_ms} to {age_ms}");
         last_age_ms = age_ms;
@@ -116,7 +120,7 @@ async fn isolated_leader_serves_stale_reads_with_their_age_but_no_linearizable_r
 
     cluster.rejoin(old);
     let view = in_time("the read", &mut waiting).await.unwrap().unwrap();
-    assert_eq!(register(&view), 2, "the read that waited sees what was written meanwhile");
+    assert_eq!(register_value(&view), 2, "the read that waited sees what was written meanwhile");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,7 +140,7 @@ async fn follower_of_a_leader_without_quorum_does_not_claim_to_be_up_to_date() {
     let is_old = async || {
         let since_ms = cluster.clock.now_ms() - written_ms;
         let view = node.read(Consistency::Stale, Zxid(0)).await.expect("stale reads always work");
-        assert_eq!(register(&view), 1);
+        assert_eq!(register_value(&view), 1);
         let age_ms = view.age_ms.expect("it has followed");
         assert!(age_ms >= since_ms, "lacks a write of {since_ms} ms ago, claims {age_ms} ms");
         (since_ms > 1000).then_some(())
@@ -156,7 +160,7 @@ async fn a_sequential_read_waits_until_its_node_has_applied_the_zxid_it_names() 
 
     let node = cluster.node(behind);
     let view = node.read(Consistency::Sequential, Zxid(0)).await.unwrap();
-    assert_eq!((register(&view), view.age_ms), (0, None), "without a zxid it does not wait");
+    assert_eq!((register_value(&view), view.age_ms), (0, None), "without a zxid it does not wait");
 
     let mut waiting = tokio::spawn(async move { node.read(Consistency::Sequential, zxid).await });
     // Give the read time to return too early. The node is running, and only its link is down.
@@ -165,5 +169,5 @@ async fn a_sequential_read_waits_until_its_node_has_applied_the_zxid_it_names() 
     cluster.rejoin(behind);
     let view = in_time("the read", waiting).await.unwrap().unwrap();
     assert!(view.tree.zxid() >= zxid);
-    assert_eq!(register(&view), 7);
+    assert_eq!(register_value(&view), 7);
 }

@@ -5,7 +5,10 @@ use roost::node::OwningConnection;
 use roost::types::Feature;
 
 use crate::harness::{Cluster, Setup, eventually, until};
-use crate::ops::{by, create, create_ephemeral, delete, done, open_session, path, request, set};
+use crate::ops::{
+    create, create_ephemeral, delete, must_succeed, open_session, path, request, session_request,
+    set,
+};
 
 const LISTS: [&str; 4] = [
     "/services/web/providers",
@@ -25,7 +28,7 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
         for (index, _) in list.match_indices('/').skip(1).chain([(list.len(), "")]) {
             let ancestor = &list[..index];
             if node.local().get(ancestor).is_none() {
-                done(&node, request(create(ancestor, b""))).await;
+                must_succeed(&node, request(create(ancestor, b""))).await;
             }
         }
     }
@@ -35,19 +38,19 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
     let entry = |n: usize| format!("{}/{n:03}", LISTS[n % LISTS.len()]);
     for n in 0..120 {
         let session = if n % 3 == 0 { closed_session } else { kept_session };
-        done(&node, by(session, create_ephemeral(&entry(n)))).await;
+        must_succeed(&node, session_request(session, create_ephemeral(&entry(n)))).await;
     }
 
     cluster.crash(3, 0).await;
     for n in 0..120 {
         match n % 5 {
-            0 => drop(done(&node, request(set(&entry(n), b"{}", None))).await),
-            1 => drop(done(&node, request(delete(&entry(n)))).await),
+            0 => drop(must_succeed(&node, request(set(&entry(n), b"{}", None))).await),
+            1 => drop(must_succeed(&node, request(delete(&entry(n)))).await),
             _ => {}
         }
     }
     let close = roost::types::Op::CloseSession { session: closed_session, unless_moved_from: None };
-    done(&node, request(close)).await;
+    must_succeed(&node, request(close)).await;
 
     cluster.boot(3).await;
     cluster.stop(2).await;
@@ -58,7 +61,7 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
     }
 
     let tree = cluster.settled().await;
-    assert_eq!(tree.services(), &tree.found_services());
+    assert_eq!(tree.services(), &tree.scan_services());
     let lists = tree.services().lists("", "web");
     assert_eq!(lists.len(), 4, "{lists:?}");
     let entries = |path: &str| tree.services().list(path).unwrap().entries;
@@ -93,11 +96,11 @@ async fn every_node_knows_whether_a_connection_on_another_node_owns_an_instance(
     let now_ms = cluster.node(1).now_micros() / 1_000;
     let processes = [(); 2].map(|()| OwningConnection::new(now_ms));
     for process in &processes {
-        owners.change(process, [&instance].into_iter(), std::iter::empty());
+        owners.update(process, [&instance].into_iter(), std::iter::empty());
     }
     for (process, expected) in processes.iter().zip([true, false]) {
         assert!(is_owned(2).await);
-        owners.change(process, std::iter::empty(), [&instance].into_iter());
+        owners.update(process, std::iter::empty(), [&instance].into_iter());
         for node_id in 1..=3 {
             assert_eq!(is_owned(node_id).await, expected, "asked by {node_id}");
         }

@@ -11,7 +11,9 @@ use roost::node::Node;
 use roost::types::{Code, NodeId, Op, Owner, Reply, SessionId, Zxid};
 
 use crate::harness::{Cluster, Setup, TICK, eventually, in_time, until};
-use crate::ops::{by, create_ephemeral, done, open_session, refused, request};
+use crate::ops::{
+    create_ephemeral, must_fail, must_succeed, open_session, request, session_request,
+};
 
 async fn cluster(seed: u64) -> Arc<Cluster> {
     Cluster::start(3, Setup { seed, ..Setup::default() }).await
@@ -20,7 +22,7 @@ async fn cluster(seed: u64) -> Arc<Cluster> {
 /// Opens a session that owns the ephemeral znode `/<name>`.
 async fn open_with_ephemeral(node: &Node, name: &str, timeout_ms: u32) -> SessionId {
     let session = open_session(node, timeout_ms).await;
-    done(node, by(session, create_ephemeral(&format!("/{name}")))).await;
+    must_succeed(node, session_request(session, create_ephemeral(&format!("/{name}")))).await;
     session
 }
 
@@ -44,7 +46,7 @@ async fn restarted_node_reports_that_its_clients_are_unknown() {
     assert_eq!(unknown(1).await, [2]);
 }
 
-async fn gone(node: &Node, session: SessionId) {
+async fn wait_until_gone(node: &Node, session: SessionId) {
     let ended = || node.local().session(session).is_none().then_some(());
     until("the session has ended", ended).await;
 }
@@ -142,7 +144,7 @@ async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
     let node = cluster.node(old);
     let mut renewing = tokio::spawn(async move { node.sessions().renew(session).await });
     let new = cluster.leader().await;
-    gone(&cluster.node(new), session).await;
+    wait_until_gone(&cluster.node(new), session).await;
 
     // If the renewal had succeeded, the client would now believe in an expired session.
     let early = tokio::time::timeout(Duration::from_millis(100), &mut renewing).await;
@@ -164,7 +166,7 @@ async fn rule_2_a_silent_session_ends_before_one_that_is_due_some_ticks_later_an
             open_with_ephemeral(&node, &names.1, sentinel_ms),
         );
 
-        gone(&node, sentinel).await;
+        wait_until_gone(&node, sentinel).await;
         assert!(cluster.clock.now_ms() - opened_ms >= u64::from(sentinel_ms), "early");
         let tree = node.local();
         assert!(tree.session(silent).is_none(), "late: {silent} is due 4 ticks before {sentinel}");
@@ -172,15 +174,16 @@ async fn rule_2_a_silent_session_ends_before_one_that_is_due_some_ticks_later_an
     }
 }
 
-/// Waits until `session` expires, and asserts that it got its full timeout counting from `from_ms`.
-async fn has_full_timeout_from(
+/// Waits until `session` expires, and asserts that it got its full timeout counting from
+/// `start_ms`.
+async fn assert_full_timeout_from(
     cluster: &Cluster,
     node: &Node,
     session: SessionId,
     timeout_ms: u32,
     from_ms: u64,
 ) {
-    gone(node, session).await;
+    wait_until_gone(node, session).await;
     let lived_ms = cluster.clock.now_ms() - from_ms;
     assert!(
         lived_ms >= timeout_ms.into(),
@@ -190,7 +193,7 @@ async fn has_full_timeout_from(
 
 /// Opens a session and waits for half of its timeout. Starts over if the machine was so slow that
 /// much more time passed.
-async fn half_spent(cluster: &Cluster, node: &Node, timeout_ms: u32) -> SessionId {
+async fn open_half_expired(cluster: &Cluster, node: &Node, timeout_ms: u32) -> SessionId {
     loop {
         let opened_ms = cluster.clock.now_ms();
         let session = open_session(node, timeout_ms).await;
@@ -207,11 +210,11 @@ async fn rule_3_after_a_leader_change_every_session_has_its_full_timeout_again()
     let cluster = cluster(33).await;
     let leader = cluster.leader().await;
     let node = cluster.node(cluster.others(leader)[0]);
-    let session = half_spent(&cluster, &node, TIMEOUT_MS).await;
+    let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
 
     let changed_ms = cluster.clock.now_ms();
     cluster.crash(leader, 0).await;
-    has_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, changed_ms).await;
+    assert_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, changed_ms).await;
 
     let next = cluster.node(cluster.leader().await);
     let restarts =
@@ -226,13 +229,13 @@ async fn a_session_that_was_heard_from_by_a_stopping_node_has_its_full_timeout()
     let leader = cluster.leader().await;
     let stopping = cluster.others(leader)[0];
     let node = cluster.node(stopping);
-    let session = half_spent(&cluster, &node, TIMEOUT_MS).await;
+    let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
 
     let heard_ms = cluster.clock.now_ms();
     node.sessions().touch_soon(session, &[]);
     cluster.stop(stopping).await;
     let node = cluster.node(leader);
-    has_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, heard_ms).await;
+    assert_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, heard_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -241,7 +244,7 @@ async fn rule_5_without_a_quorum_nothing_expires_and_then_every_session_has_its_
     let cluster = cluster(35).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
-    let session = half_spent(&cluster, &node, TIMEOUT_MS).await;
+    let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
 
     for id in 1..=3 {
         cluster.isolate(id);
@@ -254,7 +257,7 @@ async fn rule_5_without_a_quorum_nothing_expires_and_then_every_session_has_its_
         assert!(cluster.node(id).local().session(session).is_some(), "expired without a quorum");
         cluster.rejoin(id);
     }
-    has_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, returned_ms).await;
+    assert_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, returned_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -267,12 +270,12 @@ async fn isolated_leader_expires_no_session() {
 
     cluster.isolate(old);
     let new = cluster.leader().await;
-    gone(&cluster.node(new), session).await;
+    wait_until_gone(&cluster.node(new), session).await;
     let kept = cluster.node(old).local();
     assert!(kept.session(session).is_some() && kept.get("/silent").is_some());
 
     cluster.rejoin(old);
-    gone(&cluster.node(old), session).await;
+    wait_until_gone(&cluster.node(old), session).await;
     assert!(cluster.settled().await.get("/silent").is_none());
 }
 
@@ -297,7 +300,7 @@ async fn a_node_reports_the_end_of_a_session_only_after_it_has_deleted_the_znode
         });
 
         let close = Op::CloseSession { session, unless_moved_from: None };
-        done(&cluster.node(near), request(close)).await;
+        must_succeed(&cluster.node(near), request(close)).await;
         in_time("the answer that it has ended", renewing).await.unwrap();
     }
 }
@@ -309,17 +312,19 @@ async fn moved_session_cannot_be_closed_by_its_former_owner() {
     let node = cluster.node(1);
     let password = node.sessions().new_password();
     let open = Op::OpenSession { timeout_ms: 30_000, password, owner: owner(1) };
-    let (_, Reply::Session { session, .. }) = done(&node, request(open)).await else { panic!() };
+    let (_, Reply::Session { session, .. }) = must_succeed(&node, request(open)).await else {
+        panic!()
+    };
     let attach = Op::AttachSession { session, password, owner: owner(2), timeout_ms: 30_000 };
-    done(&cluster.node(2), request(attach)).await;
+    must_succeed(&cluster.node(2), request(attach)).await;
 
     let close = |seen| Op::CloseSession { session, unless_moved_from: Some(seen) };
-    assert_eq!(refused(&node, request(close(owner(1)))).await, Code::SessionMoved);
+    assert_eq!(must_fail(&node, request(close(owner(1)))).await, Code::SessionMoved);
     assert!(cluster.settled().await.session(session).is_some());
 
-    let mut late = by(session, create_ephemeral("/late"));
+    let mut late = session_request(session, create_ephemeral("/late"));
     late.owner = owner(1);
-    assert_eq!(refused(&node, late).await, Code::SessionMoved);
-    let (zxid, _) = done(&node, request(close(owner(2)))).await;
+    assert_eq!(must_fail(&node, late).await, Code::SessionMoved);
+    let (zxid, _) = must_succeed(&node, request(close(owner(2)))).await;
     assert!(zxid > Zxid(0) && cluster.settled().await.session(session).is_none());
 }

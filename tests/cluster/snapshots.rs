@@ -6,11 +6,11 @@ use roost::types::{Code, Error, Failure, NodeId, Reply, Zxid};
 
 use crate::harness::{Cluster, Setup, eventually, until};
 use crate::load;
-use crate::ops::{Pipeline, create, done, request, set};
+use crate::ops::{Pipeline, create, must_succeed, request, set};
 
 /// Waits until the node has taken a snapshot and purged the log that it covers. Returns the last
 /// purged index.
-async fn purged(cluster: &Cluster, id: NodeId) -> u64 {
+async fn wait_for_purge(cluster: &Cluster, id: NodeId) -> u64 {
     let node = cluster.node(id);
     eventually("the log is purged", async || {
         let status = node.cluster().status().await.ok()?;
@@ -34,11 +34,11 @@ async fn every_snapshot_lets_the_log_be_purged_even_if_it_has_few_entries() {
     let cluster = Cluster::start(1, setup).await;
     let node = cluster.node(1);
 
-    done(&node, request(create("/filler", b""))).await;
+    must_succeed(&node, request(create("/filler", b""))).await;
     for _ in 0..40 {
-        done(&node, request(set("/filler", &[7; 20_000], None))).await;
+        must_succeed(&node, request(set("/filler", &[7; 20_000], None))).await;
     }
-    purged(&cluster, 1).await;
+    wait_for_purge(&cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +47,7 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
     load::prepare(&cluster.node(1)).await;
     let (load, writers) = load::start(&cluster, 1..=2, 71);
     for id in 1..=3 {
-        purged(&cluster, id).await;
+        wait_for_purge(&cluster, id).await;
     }
 
     cluster.crash(3, 0).await;
@@ -77,9 +77,10 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
 
     let fresh = cluster.boot(4).await;
     let member = cluster.member(4);
-    asked(&cluster, async |node| node.cluster().add_learner(member.clone()).await).await;
-    asked(&cluster, async |node| node.cluster().promote(4).await).await;
-    asked(&cluster, async |node| node.cluster().remove(3).await).await;
+    change_membership(&cluster, async |node| node.cluster().add_learner(member.clone()).await)
+        .await;
+    change_membership(&cluster, async |node| node.cluster().promote(4).await).await;
+    change_membership(&cluster, async |node| node.cluster().remove(3).await).await;
 
     let before = load.events.load(std::sync::atomic::Ordering::Relaxed);
     load.reach(before + 2_000).await;
@@ -107,7 +108,8 @@ async fn membership_received_in_a_snapshot_is_kept_in_later_snapshots() {
     cluster.crash(3, 0).await;
     cluster.boot(4).await;
     let member = cluster.member(4);
-    asked(&cluster, async |node| node.cluster().add_learner(member.clone()).await).await;
+    change_membership(&cluster, async |node| node.cluster().add_learner(member.clone()).await)
+        .await;
     let joined = cluster.node(1).cluster().local_status().last_log;
     for id in [1, 2] {
         let node = cluster.node(id);
@@ -137,7 +139,10 @@ async fn membership_received_in_a_snapshot_is_kept_in_later_snapshots() {
 }
 
 /// Requests a membership change, retrying while there is no leader.
-async fn asked(cluster: &Cluster, change: impl AsyncFn(roost::node::Node) -> Result<(), Error>) {
+async fn change_membership(
+    cluster: &Cluster,
+    change: impl AsyncFn(roost::node::Node) -> Result<(), Error>,
+) {
     eventually("the membership is changed", async || {
         let leader = cluster.leader().await;
         match change(cluster.node(leader)).await {
@@ -159,7 +164,7 @@ async fn nodes_that_are_killed_under_load_come_back_from_snapshots_and_agree() {
 
     for round in 0..4 {
         for id in 1..=3 {
-            purged(&cluster, id).await;
+            wait_for_purge(&cluster, id).await;
         }
         let leader = cluster.leader().await;
         let victim = if round % 2 == 0 { leader } else { cluster.others(leader)[0] };
@@ -205,7 +210,7 @@ async fn writes_pending_during_a_snapshot_install_are_resolved_by_key_unknown_or
     let cluster = Cluster::start(3, setup).await;
     let leader = cluster.leader().await;
     let behind = cluster.others(leader)[0];
-    done(&cluster.node(leader), request(create("/filler", b""))).await;
+    must_succeed(&cluster.node(leader), request(create("/filler", b""))).await;
     cluster.settled().await;
 
     let mut writes = Pipeline::new(cluster.node(behind));
@@ -241,7 +246,7 @@ async fn writes_pending_during_a_snapshot_install_are_resolved_by_key_unknown_or
 
     eventually("the log that the node needs is gone", async || {
         for _ in 0..20 {
-            done(&leader_node, request(set("/filler", &[7; 20_000], None))).await;
+            must_succeed(&leader_node, request(set("/filler", &[7; 20_000], None))).await;
         }
         let purged = cluster
             .reachable()

@@ -6,7 +6,7 @@ use roost::node::{Addresses, Node};
 use roost::types::{Error, NodeId};
 
 use crate::harness::{Cluster, Setup, eventually, until};
-use crate::ops::{create, done, request};
+use crate::ops::{create, must_succeed, request};
 
 /// Starts a cluster in which every node knows that it is a member.
 async fn cluster(seed: u64) -> Arc<Cluster> {
@@ -17,7 +17,7 @@ async fn cluster(seed: u64) -> Arc<Cluster> {
 
 /// Runs `change` on the leader, retrying on the next leader if leadership is lost. Fails with the
 /// reason if the change is rejected.
-async fn ask(
+async fn run_on_leader(
     cluster: &Cluster,
     change: impl AsyncFn(Node) -> Result<(), Error>,
 ) -> Result<(), String> {
@@ -31,14 +31,14 @@ async fn ask(
 }
 
 /// Waits until the node knows that it must stop, and returns the reason.
-async fn out(cluster: &Cluster, id: NodeId) -> String {
+async fn wait_for_fatal(cluster: &Cluster, id: NodeId) -> String {
     let node = cluster.node(id);
     until("the node stops", || node.fatal()).await
 }
 
 /// Writes through one node, and waits until all running nodes have applied the write.
 async fn write(cluster: &Cluster, through: NodeId, path: &str) {
-    done(&cluster.node(through), request(create(path, b""))).await;
+    must_succeed(&cluster.node(through), request(create(path, b""))).await;
     cluster.settled().await;
 }
 
@@ -49,23 +49,25 @@ async fn removed_members_stop_even_if_they_missed_their_removal() {
     let [follower, last] = cluster.others(leader).try_into().unwrap();
 
     cluster.isolate(follower);
-    ask(&cluster, async |node| node.cluster().remove(follower).await).await.unwrap();
+    run_on_leader(&cluster, async |node| node.cluster().remove(follower).await).await.unwrap();
     assert_eq!(cluster.node(follower).fatal(), None, "it does not know yet");
 
     cluster.rejoin(follower);
-    let reason = out(&cluster, follower).await;
+    let reason = wait_for_fatal(&cluster, follower).await;
     assert!(reason.contains(&format!("node {follower} was removed from the cluster")), "{reason}");
     cluster.stop(follower).await;
     // It also refuses to start again.
-    let reason = cluster.refuses(follower).await;
+    let reason = cluster.boot_expecting_failure(follower).await;
     assert!(reason.contains("was removed"), "{reason}");
 
-    if let Err(reason) = ask(&cluster, async |node| node.cluster().remove(leader).await).await {
+    if let Err(reason) =
+        run_on_leader(&cluster, async |node| node.cluster().remove(leader).await).await
+    {
         assert!(reason.contains("is not a member"), "its successor is asked again: {reason}");
     }
-    assert!(out(&cluster, leader).await.contains("was removed"));
+    assert!(wait_for_fatal(&cluster, leader).await.contains("was removed"));
     cluster.stop(leader).await;
-    done(&cluster.node(last), request(create("/after", b""))).await;
+    must_succeed(&cluster.node(last), request(create("/after", b""))).await;
     assert_eq!(cluster.node(last).fatal(), None);
 }
 
@@ -75,13 +77,13 @@ async fn an_id_is_never_used_twice_even_if_nothing_was_written_through_its_node(
     cluster.boot(4).await;
     let member = cluster.member(4);
     let join = async |node: Node| node.cluster().add_learner(member.clone()).await;
-    ask(&cluster, &join).await.unwrap();
-    ask(&cluster, async |node| node.cluster().remove(4).await).await.unwrap();
+    run_on_leader(&cluster, &join).await.unwrap();
+    run_on_leader(&cluster, async |node| node.cluster().remove(4).await).await.unwrap();
 
     cluster.stop(4).await;
     cluster.wipe(4);
     cluster.boot(4).await;
-    let reason = ask(&cluster, &join).await.unwrap_err();
+    let reason = run_on_leader(&cluster, &join).await.unwrap_err();
     assert!(reason.contains("was used in this cluster before"), "{reason}");
 }
 
@@ -90,7 +92,7 @@ async fn disk_restored_from_an_old_copy_is_rejected() {
     let cluster = cluster(173).await;
     let leader = cluster.leader().await;
     let [first, second] = cluster.others(leader).try_into().unwrap();
-    let copy = cluster.copy(first);
+    let copy = cluster.copy_disk(first);
     write(&cluster, leader, "/forgotten").await;
 
     // Wait until the leader has seen this node's acknowledgement. The write may have committed
@@ -104,9 +106,9 @@ async fn disk_restored_from_an_old_copy_is_rejected() {
     .await;
 
     cluster.crash(first, 0).await;
-    let current = cluster.copy(first);
+    let current = cluster.copy_disk(first);
     cluster.restore(first, copy.copied());
-    let reason = cluster.refuses(first).await;
+    let reason = cluster.boot_expecting_failure(first).await;
     assert!(
         reason.contains("is an old copy") && reason.contains("has acknowledged entry"),
         "{reason}"
@@ -127,7 +129,7 @@ async fn disk_restored_from_an_old_copy_is_rejected() {
     cluster.crash(first, 0).await;
     cluster.crash(leader, 0).await;
     cluster.restore(first, copy);
-    let reason = cluster.refuses(first).await;
+    let reason = cluster.boot_expecting_failure(first).await;
     assert!(reason.contains("with another copy of this data directory"), "{reason}");
 
     // The cluster accepts a node whose data has not been tampered with.
@@ -140,7 +142,9 @@ async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
     let cluster = cluster(174).await;
     let moved =
         Addresses { node: 3, http_addr: Some("elsewhere:2".into()), ..Addresses::default() };
-    ask(&cluster, async |node| node.cluster().set_addresses(moved.clone()).await).await.unwrap();
+    run_on_leader(&cluster, async |node| node.cluster().set_addresses(moved.clone()).await)
+        .await
+        .unwrap();
     let seen =
         || cluster.node(3).cluster().local_status().members[2].member.http_addr == "elsewhere:2";
     until("all see it", || seen().then_some(())).await;
@@ -153,8 +157,10 @@ async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
     ] {
         let [peer_addr, http_addr] = [peer, http].map(|addr| addr.map(str::to_owned));
         let invalid = Addresses { node: 3, peer_addr, http_addr, zk_addr: None };
-        let result =
-            ask(&cluster, async |node| node.cluster().set_addresses(invalid.clone()).await).await;
+        let result = run_on_leader(&cluster, async |node| {
+            node.cluster().set_addresses(invalid.clone()).await
+        })
+        .await;
         let reason = result.unwrap_err();
         assert!(reason.contains(expected), "{reason}");
     }
@@ -164,12 +170,12 @@ async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
 async fn last_node_of_a_cluster_still_serves_its_state() {
     let cluster = cluster(174).await;
     let node = cluster.node(1);
-    assert_eq!(node.readiness_to_show(), Ok(()));
+    assert_eq!(node.stale_read_readiness(), Ok(()));
     for id in cluster.others(1) {
         cluster.stop(id).await;
     }
     until("it can only show its state", || {
-        let can_only_show = node.readiness().is_err() && node.readiness_to_show().is_ok();
+        let can_only_show = node.readiness().is_err() && node.stale_read_readiness().is_ok();
         can_only_show.then_some(())
     })
     .await;

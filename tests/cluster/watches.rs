@@ -23,16 +23,16 @@ use roost::watch::{Filter, Message, WatchKind};
 
 use crate::harness::{Cluster, Setup, in_time, until};
 use crate::load;
-use crate::ops::{create, done, path, request, set};
+use crate::ops::{create, must_succeed, path, request, set};
 
 /// A znode in a replica: its version, `mzxid` and data, or `None` if only its existence is watched.
-type Copied = Option<(i32, Zxid, Vec<u8>)>;
+type ReplicaZnode = Option<(i32, Zxid, Vec<u8>)>;
 
 /// A subscriber's view of the watched znodes.
-struct Copy {
+struct Replica {
     filters: Vec<Filter>,
     /// For each filter, the znodes that it covers, by path.
-    shown: Vec<BTreeMap<String, Copied>>,
+    znodes: Vec<BTreeMap<String, ReplicaZnode>>,
     upto: Option<Zxid>,
     events: u64,
     resets: u64,
@@ -40,7 +40,7 @@ struct Copy {
 }
 
 /// Returns whether `event` matches `filter`.
-fn sees(filter: &Filter, event: &Event) -> bool {
+fn matches_filter(filter: &Filter, event: &Event) -> bool {
     let is_self = event.path == filter.path;
     let is_child = event.path.parent_str() == Some(filter.path.as_str());
     let is_data = event.kind == EventKind::DataChanged;
@@ -62,7 +62,7 @@ fn shows_data(filter: &Filter, path: &str) -> bool {
 }
 
 /// Returns the znodes of `tree` that `filter` covers.
-fn expected(tree: &Tree, filter: &Filter) -> BTreeMap<String, Copied> {
+fn expected(tree: &Tree, filter: &Filter) -> BTreeMap<String, ReplicaZnode> {
     let root = filter.path.as_str();
     let Some(root_znode) = tree.get(root) else { return BTreeMap::new() };
     let show = |path: &str, znode: &Znode| {
@@ -85,13 +85,13 @@ fn expected(tree: &Tree, filter: &Filter) -> BTreeMap<String, Copied> {
     descendants.into_iter().chain([show(root, root_znode)]).collect()
 }
 
-impl Copy {
-    fn new(filters: Vec<Filter>) -> Copy {
+impl Replica {
+    fn new(filters: Vec<Filter>) -> Replica {
         let shown = filters.iter().map(|_| BTreeMap::new()).collect();
-        Copy { filters, shown, upto: None, events: 0, resets: 0, compared: 0 }
+        Replica { filters, znodes: shown, upto: None, events: 0, resets: 0, compared: 0 }
     }
 
-    fn take(&mut self, delivery: Delivery) {
+    fn apply(&mut self, delivery: Delivery) {
         match delivery {
             Delivery::Snapshot { tree, reset } => {
                 assert_eq!(
@@ -102,11 +102,11 @@ impl Copy {
                 self.resets += u64::from(reset.is_some());
                 self.advance(tree.zxid());
                 let shown = self.filters.iter().map(|filter| expected(&tree, filter));
-                self.shown = shown.collect();
+                self.znodes = shown.collect();
             }
             Delivery::Messages { messages, upto, .. } => {
                 for message in &messages {
-                    self.take_message(message);
+                    self.apply_message(message);
                 }
                 self.advance(upto);
             }
@@ -119,7 +119,7 @@ impl Copy {
         self.upto = Some(upto);
     }
 
-    fn take_message(&mut self, message: &Message) {
+    fn apply_message(&mut self, message: &Message) {
         let zxid = message.change.zxid();
         assert!(Some(zxid) > self.upto, "{zxid} after {:?}", self.upto);
         self.upto = Some(zxid);
@@ -128,17 +128,17 @@ impl Copy {
         for (index, event) in message.events() {
             assert!(last < Some(index), "events of {zxid} out of order");
             last = Some(index);
-            self.take_event(event);
+            self.apply_event(event);
         }
         assert!(last.is_some(), "{zxid} says nothing");
     }
 
-    fn take_event(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         let data = event.data.as_ref().map(|data| data.to_vec()).unwrap_or_default();
         let text = event.path.as_str();
         let mut is_wanted = false;
-        for (filter, shown) in self.filters.iter().zip(&mut self.shown) {
-            if !sees(filter, event) {
+        for (filter, shown) in self.filters.iter().zip(&mut self.znodes) {
+            if !matches_filter(filter, event) {
                 continue;
             }
             is_wanted = true;
@@ -167,7 +167,7 @@ impl Copy {
     /// Compares this replica with `tree` if both are at the same zxid.
     fn compare(&mut self, tree: &Tree) {
         if self.upto == Some(tree.zxid()) {
-            for (filter, shown) in self.filters.iter().zip(&self.shown) {
+            for (filter, shown) in self.filters.iter().zip(&self.znodes) {
                 let expected = expected(tree, filter);
                 let wrong = shown.iter().find(|(path, copied)| expected.get(*path) != Some(copied));
                 let missing = expected.keys().find(|path| !shown.contains_key(*path));
@@ -190,7 +190,7 @@ struct Goal {
 }
 
 impl Goal {
-    fn is_reached(&self, replica: &Copy) -> bool {
+    fn is_reached(&self, replica: &Replica) -> bool {
         let end = self.end.load(Ordering::Relaxed);
         end > 0 && replica.upto >= Some(Zxid(end))
     }
@@ -198,15 +198,15 @@ impl Goal {
 
 /// Subscribes to `filters` on one node after another until `goal` is reached. A slow subscriber
 /// reads nothing until it is far behind.
-async fn follow(
+async fn run_subscriber(
     cluster: Arc<Cluster>,
     filters: Vec<Filter>,
     seed: u64,
     is_slow: bool,
     goal: Arc<Goal>,
-) -> Copy {
+) -> Replica {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut replica = Copy::new(filters.clone());
+    let mut replica = Replica::new(filters.clone());
     let mut last_node = 0;
 
     while !goal.is_reached(&replica) {
@@ -223,7 +223,7 @@ async fn follow(
                 fall_behind(&node, &replica, &goal).await;
             }
             let Some(delivery) = subscription.next(Duration::from_millis(50)).await else { break };
-            replica.take(delivery);
+            replica.apply(delivery);
             replica.compare(&node.local());
             if goal.is_reached(&replica) {
                 break;
@@ -233,7 +233,7 @@ async fn follow(
     replica
 }
 
-async fn fall_behind(node: &Node, replica: &Copy, goal: &Goal) {
+async fn fall_behind(node: &Node, replica: &Replica, goal: &Goal) {
     let upto = replica.upto.map_or(0, |upto| upto.0);
     let is_far_behind = || {
         let is_over = goal.end.load(Ordering::Relaxed) > 0;
@@ -296,7 +296,7 @@ async fn subscribers_that_move_between_nodes_miss_nothing_while_leaders_fail() {
         .zip(subscriptions)
         .map(|(index, (filters, is_slow))| {
             let goal = goal.clone();
-            tokio::spawn(follow(cluster.clone(), filters, seed + index, is_slow, goal))
+            tokio::spawn(run_subscriber(cluster.clone(), filters, seed + index, is_slow, goal))
         })
         .collect();
     let digests = tokio::spawn(compare_digests(cluster.clone(), Arc::default()));
@@ -349,7 +349,7 @@ async fn subscribers_that_move_between_nodes_miss_nothing_while_leaders_fail() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_with_the_response_to_a_write_can_read_it_and_has_its_notification() {
     let cluster = Cluster::start(3, Setup { seed: 62, ..Setup::default() }).await;
-    done(&cluster.node(1), request(create("/told", b""))).await;
+    must_succeed(&cluster.node(1), request(create("/told", b""))).await;
     cluster.settled().await;
 
     for round in 0..60 {
@@ -359,7 +359,7 @@ async fn client_with_the_response_to_a_write_can_read_it_and_has_its_notificatio
         let first = subscription.next(Duration::ZERO).await;
         assert!(matches!(first, Some(Delivery::Snapshot { reset: None, .. })));
 
-        let (zxid, _) = done(&node, request(set("/told", b"", None))).await;
+        let (zxid, _) = must_succeed(&node, request(set("/told", b"", None))).await;
         assert!(node.local().zxid() >= zxid, "the answer came before the state");
         let delivery = subscription.next(Duration::ZERO).await;
         let Some(Delivery::Messages { messages, upto, .. }) = delivery else {

@@ -6,32 +6,32 @@ use std::mem::discriminant;
 use roost::jute::{OpResult, ReadOp, Request, Response, WriteOp, errors};
 use roost::types::{Code, ZnodePath};
 
-use super::connection::Answer;
-use super::generate::is_closed;
+use super::connection::ServerResponse;
+use super::generate::has_varied_acl;
 
 /// One permitted difference between the two servers' responses.
 pub(crate) struct Deviation {
     pub(crate) name: &'static str,
-    pub(crate) why: &'static str,
+    pub(crate) reason: &'static str,
 
     /// Returns whether this deviation explains roost's and ZooKeeper's responses to a request.
-    is: fn(&Request, &Answer, &Answer) -> bool,
+    applies: fn(&Request, &ServerResponse, &ServerResponse) -> bool,
 }
 
 impl Deviation {
     /// Finds the deviation that explains two different responses with the same events.
-    pub(crate) fn of(
+    pub(crate) fn find(
         request: &Request,
-        ours: &Answer,
-        theirs: &Answer,
+        ours: &ServerResponse,
+        theirs: &ServerResponse,
     ) -> Option<&'static Deviation> {
-        ALLOWED.iter().find(|deviation| (deviation.is)(request, ours, theirs))
+        ALLOWED.iter().find(|deviation| (deviation.applies)(request, ours, theirs))
     }
 }
 
 /// The requests that the generated history never includes, with the reasons. They are therefore not
 /// compared.
-pub(crate) const NEVER_ASKED: [(&str, &str); 9] = [
+pub(crate) const NEVER_REQUESTED: [(&str, &str); 9] = [
     ("what ends by time", "expiry, containers and TTL znodes that go: at no determined step"),
     ("createTTL by itself with a flag that is none of a TTL", "it ends the process of 3.8.0"),
     (
@@ -59,37 +59,38 @@ pub(crate) const NEVER_ASKED: [(&str, &str); 9] = [
 const ALLOWED: [Deviation; 8] = [
     Deviation {
         name: "exists needs READ",
-        why: "a leak that ZooKeeper closed in 3.8.4 and 3.9.2 (ZOOKEEPER-2590)",
-        is: |request, ours, theirs| {
+        reason: "a leak that ZooKeeper closed in 3.8.4 and 3.9.2 (ZOOKEEPER-2590)",
+        applies: |request, ours, theirs| {
             let Request::Exists(watch) = request else { return false };
-            is_closed(&watch.path) && (ours.err, theirs.err) == (Code::NoAuth.number(), errors::OK)
+            has_varied_acl(&watch.path)
+                && (ours.err, theirs.err) == (Code::NoAuth.number(), errors::OK)
         },
     },
     Deviation {
         name: "getAllChildrenNumber counts what the client could find",
-        why: "3.8.0 counts what lies below znodes that it may not read, too",
-        is: |request, ours, theirs| {
+        reason: "3.8.0 counts what lies below znodes that it may not read, too",
+        applies: |request, ours, theirs| {
             let Request::GetAllChildrenNumber(path) = request else { return false };
             let (Some(Response::Number(ours)), Some(Response::Number(theirs))) =
                 (&ours.body, &theirs.body)
             else {
                 return false;
             };
-            (path == "/" || is_closed(path)) && ours < theirs
+            (path == "/" || has_varied_acl(path)) && ours < theirs
         },
     },
     Deviation {
         name: "checkWatches speaks of one's own watches",
-        why: "3.8.0 says yes when anybody watches the path (`WatchManager.containsWatcher`)",
-        is: |request, ours, theirs| {
+        reason: "3.8.0 says yes when anybody watches the path (`WatchManager.containsWatcher`)",
+        applies: |request, ours, theirs| {
             matches!(request, Request::CheckWatches(_))
                 && (ours.err, theirs.err) == (errors::NO_WATCHER, errors::OK)
         },
     },
     Deviation {
         name: "create2 in a multi answers with the stat",
-        why: "as by itself; ZooKeeper reads it as a plain create there, and its own clients never send it",
-        is: |request, ours, theirs| {
+        reason: "as by itself; ZooKeeper reads it as a plain create there, and its own clients never send it",
+        applies: |request, ours, theirs| {
             let (Request::Multi(_), Some(Response::Results(ours)), Some(Response::Results(theirs))) =
                 (request, &ours.body, &theirs.body)
             else {
@@ -104,16 +105,16 @@ const ALLOWED: [Deviation; 8] = [
     },
     Deviation {
         name: "the empty path is none",
-        why: "3.8.0 has the root under that name too, for reads alone",
-        is: |request, ours, theirs| {
+        reason: "3.8.0 has the root under that name too, for reads alone",
+        applies: |request, ours, theirs| {
             read_path(request) == Some("")
                 && (ours.err, theirs.err) == (Code::NoNode.number(), errors::OK)
         },
     },
     Deviation {
         name: "the empty path is none, among several reads",
-        why: "as above",
-        is: |request, ours, theirs| {
+        reason: "as above",
+        applies: |request, ours, theirs| {
             let (
                 Request::MultiRead(ops),
                 Some(Response::Results(ours)),
@@ -136,30 +137,31 @@ const ALLOWED: [Deviation; 8] = [
     },
     Deviation {
         name: "a znode that no state could have is refused first",
-        why: "roost answers what is wrong with a create in itself before it looks at the state; ZooKeeper looks at the list, \
+        reason: "roost answers what is wrong with a create in itself before it looks at the state; ZooKeeper looks at the list, \
               the parent, and what may be done there first. Both refuse",
-        is: |request, ours, theirs| {
+        applies: |request, ours, theirs| {
             let Request::Write(op) = request else { return false };
-            is_refused_first(op, ours.err) && is_of_state(theirs.err)
+            is_rejected_up_front(op, ours.err) && is_state_error(theirs.err)
         },
     },
     Deviation {
         name: "an op of a multi that no state could make right is refused first",
-        why: "roost names it, whatever the ops before it would have answered; ZooKeeper tries those first, and refuses the \
+        reason: "roost names it, whatever the ops before it would have answered; ZooKeeper tries those first, and refuses the \
               whole as unreadable where a kind does not go with its op. Both refuse",
-        is: |request, ours, theirs| {
+        applies: |request, ours, theirs| {
             let (Request::Multi(ops), Some(Response::Results(ours))) = (request, &ours.body) else {
                 return false;
             };
-            let Some((index, err)) = refused_op(&ours.0) else { return false };
-            let is_rejected_early = ops.0.get(index).is_some_and(|op| is_refused_first(op, err));
+            let Some((index, err)) = failed_op(&ours.0) else { return false };
+            let is_rejected_early =
+                ops.0.get(index).is_some_and(|op| is_rejected_up_front(op, err));
 
             let zk_rejects_too = match &theirs.body {
                 Some(Response::Results(theirs)) => {
-                    refused_op(&theirs.0).is_some_and(|(their_index, err)| {
+                    failed_op(&theirs.0).is_some_and(|(their_index, err)| {
                         // ZooKeeper rejects either the same op for another reason, or an earlier
                         // op.
-                        their_index <= index && (is_of_state(err) || their_index < index)
+                        their_index <= index && (is_state_error(err) || their_index < index)
                     })
                 }
                 _ => theirs.err == Code::MarshallingError.number(),
@@ -181,14 +183,14 @@ fn read_path(request: &Request) -> Option<&str> {
 }
 
 /// Returns whether roost rejects `op` with the error `err` before it looks at the state.
-fn is_refused_first(op: &WriteOp, err: i32) -> bool {
+fn is_rejected_up_front(op: &WriteOp, err: i32) -> bool {
     // The root is the only znode that is known to exist without looking at the state.
     let known = [Code::BadArguments.number(), Code::NodeExists.number()];
-    is_wrong_change(op) && known.contains(&err)
+    is_malformed(op) && known.contains(&err)
 }
 
 /// Returns whether the error `err` concerns the state of the tree or an ACL.
-fn is_of_state(err: i32) -> bool {
+fn is_state_error(err: i32) -> bool {
     let state_errors = [
         Code::NoNode,
         Code::NoAuth,
@@ -201,7 +203,7 @@ fn is_of_state(err: i32) -> bool {
 
 /// Returns the index and the error of the op that failed a multi, if the results show that nothing
 /// was applied and no later op was attempted.
-fn refused_op(results: &[OpResult]) -> Option<(usize, i32)> {
+fn failed_op(results: &[OpResult]) -> Option<(usize, i32)> {
     let errs: Option<Vec<i32>> = results
         .iter()
         .map(|result| match result {
@@ -217,7 +219,7 @@ fn refused_op(results: &[OpResult]) -> Option<(usize, i32)> {
 }
 
 /// Returns whether `op` is invalid in every state, because of its path or its flags.
-fn is_wrong_change(op: &WriteOp) -> bool {
+fn is_malformed(op: &WriteOp) -> bool {
     let create = match op {
         WriteOp::Create(create) | WriteOp::Create2(create) | WriteOp::CreateContainer(create) => {
             create

@@ -7,7 +7,7 @@ use std::fmt;
 use roost::jute::{EventType, OpResult, Request, Response, WatcherEvent};
 use roost::types::{SessionId, Stat, Zxid};
 
-use super::connection::Answer;
+use super::connection::ServerResponse;
 
 /// How two responses differ.
 #[derive(Debug)]
@@ -33,14 +33,14 @@ impl fmt::Display for Difference {
 /// applies to responses to auth packets, to pings, and to requests that are rejected without
 /// looking at the state.
 #[derive(Default)]
-pub(crate) struct Owed {
+pub(crate) struct PendingEvents {
     events: Vec<(EventType, String)>,
     /// Whether the events may arrive in any order, because ZooKeeper deletes a session's ephemerals
     /// in hash order.
     pub(crate) unordered: bool,
 }
 
-impl Owed {
+impl PendingEvents {
     /// Records the events that each server sent before a response. Returns whether all of roost's
     /// events were expected and, unless `may_be_late` is set, none is still pending.
     fn settle(
@@ -73,10 +73,10 @@ impl Owed {
 pub(crate) struct Comparison {
     /// Maps roost's zxids to ZooKeeper's. The mapping preserves order, since both name the same
     /// changes.
-    there: BTreeMap<u64, u64>,
+    to_theirs: BTreeMap<u64, u64>,
 
     /// The inverse of `to_theirs`.
-    here: BTreeMap<u64, u64>,
+    to_ours: BTreeMap<u64, u64>,
     sessions: HashMap<SessionId, SessionId>,
     /// The highest zxid in any response from roost.
     latest: i64,
@@ -86,7 +86,7 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     /// Records that two session IDs denote the same session.
-    pub(crate) fn same_session(&mut self, ours: SessionId, theirs: SessionId) {
+    pub(crate) fn map_session(&mut self, ours: SessionId, theirs: SessionId) {
         self.sessions.insert(ours, theirs);
     }
 
@@ -94,10 +94,10 @@ impl Comparison {
     /// receive.
     pub(crate) fn check(
         &mut self,
-        pending: &mut Owed,
+        pending: &mut PendingEvents,
         request: &Request,
-        ours: &Answer,
-        theirs: &Answer,
+        ours: &ServerResponse,
+        theirs: &ServerResponse,
     ) -> Result<(), Difference> {
         self.latest = self.latest.max(ours.zxid);
         let may_be_late = ours.zxid < self.latest;
@@ -111,8 +111,8 @@ impl Comparison {
     fn check_answer(
         &mut self,
         request: &Request,
-        ours: &Answer,
-        theirs: &Answer,
+        ours: &ServerResponse,
+        theirs: &ServerResponse,
     ) -> Result<(), String> {
         if ours.err != theirs.err {
             return Err("another error".into());
@@ -120,20 +120,20 @@ impl Comparison {
 
         let mut left = ours.body.clone();
         let mut right = theirs.body.clone();
-        self.level(left.as_mut(), right.as_mut())?;
+        self.normalize(left.as_mut(), right.as_mut())?;
         if left != right {
             return Err("another body".into());
         }
 
         let [here, there] = [ours, theirs].map(|answer| answer.zxid as u64);
-        if is_done_change(request, ours) && !self.is_same_zxid(here, there) {
+        if is_successful_write(request, ours) && !self.unify_zxids(here, there) {
             return Err("another zxid in the header".into());
         }
         Ok(())
     }
 
     /// Normalizes both responses, so that equivalent values become equal.
-    fn level(
+    fn normalize(
         &mut self,
         ours: Option<&mut Response>,
         theirs: Option<&mut Response>,
@@ -148,21 +148,23 @@ impl Comparison {
         if ours.len() != theirs.len() {
             return Err("another body".into());
         }
-        ours.into_iter().zip(theirs).try_for_each(|(ours, theirs)| self.level_stat(ours, theirs))
+        ours.into_iter()
+            .zip(theirs)
+            .try_for_each(|(ours, theirs)| self.normalize_stat(ours, theirs))
     }
 
     /// Checks that two stats are equivalent, and then copies ZooKeeper's server-specific values
     /// into roost's.
-    fn level_stat(&mut self, ours: &mut Stat, theirs: &mut Stat) -> Result<(), String> {
+    fn normalize_stat(&mut self, ours: &mut Stat, theirs: &mut Stat) -> Result<(), String> {
         for (name, here, there) in [
             ("czxid", &mut ours.czxid, &mut theirs.czxid),
             ("mzxid", &mut ours.mzxid, &mut theirs.mzxid),
             ("pzxid", &mut ours.pzxid, &mut theirs.pzxid),
         ] {
-            if !self.is_same_zxid(here.0, there.0) {
+            if !self.unify_zxids(here.0, there.0) {
                 return Err(format!(
                     "another {name}: {here} here, {there} there; known {:?}",
-                    self.known(*here)
+                    self.mapped_zxid(*here)
                 ));
             }
         }
@@ -190,26 +192,26 @@ impl Comparison {
         Ok(())
     }
 
-    fn known(&self, here: Zxid) -> Option<u64> {
-        self.there.get(&here.0).copied()
+    fn mapped_zxid(&self, here: Zxid) -> Option<u64> {
+        self.to_theirs.get(&here.0).copied()
     }
 
     /// Returns whether two zxids can name the same change, given all earlier observations. If so,
     /// records that they do.
-    fn is_same_zxid(&mut self, ours: u64, theirs: u64) -> bool {
-        match (self.there.get(&ours), self.here.get(&theirs)) {
+    fn unify_zxids(&mut self, ours: u64, theirs: u64) -> bool {
+        match (self.to_theirs.get(&ours), self.to_ours.get(&theirs)) {
             (Some(known), _) => return *known == theirs,
             (None, Some(_)) => return false,
             (None, None) => {}
         }
 
-        let before = self.there.range(..ours).next_back();
-        let after = self.there.range(ours..).next();
+        let before = self.to_theirs.range(..ours).next_back();
+        let after = self.to_theirs.range(ours..).next();
         let fits = before.is_none_or(|(_, known)| *known < theirs)
             && after.is_none_or(|(_, known)| *known > theirs);
         if fits {
-            self.there.insert(ours, theirs);
-            self.here.insert(theirs, ours);
+            self.to_theirs.insert(ours, theirs);
+            self.to_ours.insert(theirs, ours);
         }
         fits
     }
@@ -217,7 +219,7 @@ impl Comparison {
 
 /// Returns whether a response reports a successful write, in which case its header carries the
 /// write's zxid.
-fn is_done_change(request: &Request, answer: &Answer) -> bool {
+fn is_successful_write(request: &Request, answer: &ServerResponse) -> bool {
     let failed = |result: &OpResult| matches!(result, OpResult::Failed(_));
     match (request, &answer.body) {
         (Request::Multi(_), Some(Response::Results(results))) => !results.0.iter().any(failed),

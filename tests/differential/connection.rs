@@ -10,30 +10,30 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 /// How long a response may take before the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for probing a server that may not be ready yet.
-const PROBE_PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
 /// An encoded request, which may be invalid.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct RawRequest {
     pub(crate) opcode: i32,
     pub(crate) body: Vec<u8>,
 }
 
-impl Ask {
-    pub(crate) fn new(request: &Request) -> Ask {
+impl RawRequest {
+    pub(crate) fn new(request: &Request) -> RawRequest {
         let mut body = Vec::new();
         request.encode(&mut Writer::new(&mut body));
-        Ask { opcode: request.opcode(), body }
+        RawRequest { opcode: request.opcode(), body }
     }
 }
 
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct ServerResponse {
     /// The events received since the previous response.
     pub(crate) events: Vec<WatcherEvent>,
     pub(crate) zxid: i64,
@@ -46,7 +46,7 @@ pub(crate) struct Answer {
 pub(crate) struct Connection {
     inner: zk_client::Connection,
     /// The connect request with which another connection can resume this session.
-    pub(crate) ticket: ConnectRequest,
+    pub(crate) resume_request: ConnectRequest,
     /// The negotiated session timeout.
     pub(crate) timeout_ms: i32,
 }
@@ -58,12 +58,12 @@ impl Connection {
         address: SocketAddr,
         request: &ConnectRequest,
     ) -> Result<Connection, String> {
-        RUNTIME.block_on(open_within(PATIENCE, address, request))
+        RUNTIME.block_on(open_within(RESPONSE_TIMEOUT, address, request))
     }
 
     /// Returns the next message, or `None` once the connection has closed.
     fn next(&mut self) -> Option<Message> {
-        let next = RUNTIME.block_on(async { timeout(PATIENCE, self.inner.next()).await });
+        let next = RUNTIME.block_on(async { timeout(RESPONSE_TIMEOUT, self.inner.next()).await });
         match next.expect("the server says something in time") {
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => panic!("{error}"),
             next => next.ok(),
@@ -72,15 +72,15 @@ impl Connection {
 
     /// Pipelines `requests` and returns the responses. There are fewer responses if the server
     /// closes the connection.
-    pub(crate) fn ask(&mut self, requests: &[Ask]) -> Vec<Answer> {
-        let push = |request: &Ask| {
+    pub(crate) fn send_all(&mut self, requests: &[RawRequest]) -> Vec<ServerResponse> {
+        let push = |request: &RawRequest| {
             self.inner.push_body(request.opcode, |writer| writer.raw(&request.body))
         };
         let xids: Vec<i32> = requests.iter().map(push).collect();
-        xids.into_iter().map_while(|xid| self.answer(xid)).collect()
+        xids.into_iter().map_while(|xid| self.read_response(xid)).collect()
     }
 
-    fn answer(&mut self, expected_xid: i32) -> Option<Answer> {
+    fn read_response(&mut self, expected_xid: i32) -> Option<ServerResponse> {
         let mut events = Vec::new();
         loop {
             let (xid, zxid, result) = match self.next()? {
@@ -93,20 +93,20 @@ impl Connection {
 
             assert_eq!(xid, expected_xid, "answers come in the order of the requests");
             if zxid > 0 {
-                assert!(zxid >= self.ticket.last_zxid_seen, "a zxid went back: {zxid}");
-                self.ticket.last_zxid_seen = zxid;
+                assert!(zxid >= self.resume_request.last_zxid_seen, "a zxid went back: {zxid}");
+                self.resume_request.last_zxid_seen = zxid;
             }
 
             let err = result.as_ref().err().copied().unwrap_or(0);
-            return Some(Answer { events, zxid, err, body: result.ok() });
+            return Some(ServerResponse { events, zxid, err, body: result.ok() });
         }
     }
 
     /// Waits for the server to close the connection, discarding everything that it sends until
     /// then.
-    pub(crate) fn ends(&mut self) {
+    pub(crate) fn wait_for_close(&mut self) {
         let end = async { while self.inner.frame().await.is_ok() {} };
-        let ended = RUNTIME.block_on(async { timeout(PATIENCE, end).await });
+        let ended = RUNTIME.block_on(async { timeout(RESPONSE_TIMEOUT, end).await });
         ended.expect("the server closes the connection");
     }
 }
@@ -114,7 +114,7 @@ impl Connection {
 /// Returns whether the server opens a session promptly. A server that is starting may accept the
 /// connection and never respond.
 pub(crate) async fn is_ready(address: SocketAddr) -> bool {
-    open_within(PROBE_PATIENCE, address, &ConnectRequest::new(4_000)).await.is_ok()
+    open_within(PROBE_TIMEOUT, address, &ConnectRequest::new(4_000)).await.is_ok()
 }
 
 async fn open_within(
@@ -132,7 +132,7 @@ async fn open_within(
     }
 
     let timeout_ms = response.timeout_ms;
-    let resume = response.again(ticket.last_zxid_seen);
+    let resume = response.resume_request(ticket.last_zxid_seen);
     let ticket = ConnectRequest { timeout_ms: ticket.timeout_ms, ..resume };
-    Ok(Connection { inner, ticket, timeout_ms })
+    Ok(Connection { inner, resume_request: ticket, timeout_ms })
 }

@@ -13,7 +13,7 @@ use roost::jute::{
 use roost::types::{Acl, AclId, Data, Perms, ZnodePath};
 
 /// The subtree in which ACLs vary. Everything else is open to everyone.
-const CLOSED: &str = "/acl";
+const ACL_ROOT: &str = "/acl";
 /// A path under which no znode ever exists.
 const NOWHERE: &str = "/nowhere";
 /// Two users' credentials, each with the digest that ZooKeeper computes from them.
@@ -26,19 +26,19 @@ const KNOWN_MAX: usize = 40;
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     /// Pipelines these requests.
-    Ask(usize, Vec<Request>),
+    Send(usize, Vec<Request>),
     /// Sends the items of one kind of multi under the opcode of the other kind.
-    AskMixed(usize, Request, i32),
+    SendMixed(usize, Request, i32),
     /// Sends an unknown opcode, which makes the server close the connection.
-    AskNothing(usize, i32),
+    SendUnknownOpcode(usize, i32),
     /// Sends a request that is truncated in the middle of a value.
-    AskHalf(usize, Request),
+    SendTruncated(usize, Request),
     /// Authenticates with an unknown scheme, which makes the server close the connection.
-    AuthWrongly(usize),
+    AuthWithUnknownScheme(usize),
     /// Closes the session, and opens a new one in its slot.
     Close(usize),
     /// Drops the session's connection.
-    Break(usize),
+    Disconnect(usize),
     /// Reconnects and restores watches. If the session is still connected, the server must close
     /// the older connection.
     Attach(usize, SetWatches2),
@@ -52,27 +52,27 @@ pub(crate) enum Step {
 /// ZooKeeper before 3.9 keeps only one mode per session and path (ZOOKEEPER-4466), so each session
 /// always uses the same mode for a given path.
 #[derive(Clone, Copy, PartialEq)]
-enum Mode {
+enum WatchMode {
     OneShot,
     Persistent,
     Recursive,
 }
 
 /// Derives the watch mode for `path` in the session in `slot` from their FNV hash.
-fn mode(slot: usize, path: &str) -> Mode {
+fn watch_mode(slot: usize, path: &str) -> WatchMode {
     let hash = path.bytes().fold(0xcbf2_9ce4_8422_2325 + slot as u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     match (hash >> 32) % 4 {
-        0 => Mode::Persistent,
-        1 => Mode::Recursive,
-        _ => Mode::OneShot,
+        0 => WatchMode::Persistent,
+        1 => WatchMode::Recursive,
+        _ => WatchMode::OneShot,
     }
 }
 
 /// Returns whether `path` is in the subtree in which ACLs vary.
-pub(crate) fn is_closed(path: &str) -> bool {
-    path.starts_with(CLOSED)
+pub(crate) fn has_varied_acl(path: &str) -> bool {
+    path.starts_with(ACL_ROOT)
 }
 
 /// Generates the steps of a history from a seed.
@@ -108,11 +108,13 @@ impl Generator {
 
         match self.rng.random_range(0..1000) {
             0..8 => Step::Close(slot),
-            8..20 => Step::Break(slot),
+            8..20 => Step::Disconnect(slot),
             20..24 => Step::Attach(slot, self.set_watches(slot)),
-            24..26 => Step::AskNothing(slot, *[0, -1, 10, 999].choose(&mut self.rng).unwrap()),
-            26..32 => Step::AskHalf(slot, self.half()),
-            32..34 => Step::AuthWrongly(slot),
+            24..26 => {
+                Step::SendUnknownOpcode(slot, *[0, -1, 10, 999].choose(&mut self.rng).unwrap())
+            }
+            26..32 => Step::SendTruncated(slot, self.request_to_truncate()),
+            32..34 => Step::AuthWithUnknownScheme(slot),
             900..906 => self.mixed(slot),
             34..150 => {
                 let count = self.rng.random_range(2..8);
@@ -120,9 +122,9 @@ impl Generator {
                 // A server may respond to auth packets and pings out of order, so do not pipeline
                 // them.
                 requests.retain(|request| !matches!(request, Request::Auth(_) | Request::Ping));
-                Step::Ask(slot, requests)
+                Step::Send(slot, requests)
             }
-            _ => Step::Ask(slot, vec![self.request(slot)]),
+            _ => Step::Send(slot, vec![self.request(slot)]),
         }
     }
 
@@ -140,12 +142,12 @@ impl Generator {
             0..3 => "/".into(),
             3..5 => self.one_of(&["/zookeeper", "/zookeeper/quota"]).into(),
             5..7 => self.malformed().into(),
-            7..20 => format!("{CLOSED}{}", self.below(0..2)),
+            7..20 => format!("{ACL_ROOT}{}", self.random_suffix(0..2)),
             20..32 if !self.known.is_empty() => {
                 let known = self.known.clone();
                 self.one_of(&known)
             }
-            _ => self.below(1..4),
+            _ => self.random_suffix(1..4),
         }
     }
 
@@ -154,7 +156,7 @@ impl Generator {
     }
 
     /// Returns a random path whose number of segments is in `depth`.
-    fn below(&mut self, depth: std::ops::Range<usize>) -> String {
+    fn random_suffix(&mut self, depth: std::ops::Range<usize>) -> String {
         let depth = self.rng.random_range(depth);
         (0..depth).map(|_| format!("/{}", self.one_of(&["a", "b", "c", "é"]))).collect()
     }
@@ -187,7 +189,7 @@ impl Generator {
             ]);
         }
 
-        if !is_closed(path) {
+        if !has_varied_acl(path) {
             return vec![world(31)];
         }
 
@@ -251,7 +253,7 @@ impl Generator {
             return Request::Write(WriteOp::CreateTtl(CreateTtl { create, ttl_ms }));
         }
         if self.chance(2) {
-            return Request::Write(self.odd_kind());
+            return Request::Write(self.mismatched_create());
         }
 
         loop {
@@ -264,9 +266,9 @@ impl Generator {
 
     /// Generates a create whose flags ZooKeeper accepts and roost rejects, under a parent that does
     /// not exist so that neither creates a znode.
-    fn odd_kind(&mut self) -> WriteOp {
+    fn mismatched_create(&mut self) -> WriteOp {
         let mut create = self.create(&[0]);
-        create.path = format!("{NOWHERE}{}", self.below(1..3));
+        create.path = format!("{NOWHERE}{}", self.random_suffix(1..3));
         create.flags = self.one_of(&[0, 1, 2, 3]);
         WriteOp::CreateContainer(create)
     }
@@ -277,13 +279,13 @@ impl Generator {
 
     fn watch(&mut self, slot: usize) -> PathWatch {
         let path = self.path();
-        let watch = self.chance(75) && mode(slot, &path) == Mode::OneShot;
+        let watch = self.chance(75) && watch_mode(slot, &path) == WatchMode::OneShot;
         PathWatch { path, watch }
     }
 
     fn exists(&mut self, slot: usize) -> PathWatch {
         let PathWatch { path, watch } = self.watch(slot);
-        let watch = watch && !is_closed(&path);
+        let watch = watch && !has_varied_acl(&path);
         PathWatch { path, watch }
     }
 
@@ -297,9 +299,10 @@ impl Generator {
         }
     }
 
-    fn kind(&mut self, slot: usize) -> WatcherKind {
+    fn watcher_kind(&mut self, slot: usize) -> WatcherKind {
         let path = self.valid_path();
-        let kinds: &[i32] = if mode(slot, &path) == Mode::OneShot { &[1, 2, 3] } else { &[3] };
+        let kinds: &[i32] =
+            if watch_mode(slot, &path) == WatchMode::OneShot { &[1, 2, 3] } else { &[3] };
         WatcherKind { path, kind: self.one_of(kinds) }
     }
 
@@ -310,17 +313,19 @@ impl Generator {
 
     fn add_watch(&mut self, slot: usize) -> Request {
         let path = self.valid_path();
-        match mode(slot, &path) {
-            Mode::OneShot => Request::Exists(PathWatch { watch: !is_closed(&path), path }),
-            Mode::Persistent => Request::AddWatch(AddWatch { path, mode: 0 }),
-            Mode::Recursive => Request::AddWatch(AddWatch { path, mode: 1 }),
+        match watch_mode(slot, &path) {
+            WatchMode::OneShot => {
+                Request::Exists(PathWatch { watch: !has_varied_acl(&path), path })
+            }
+            WatchMode::Persistent => Request::AddWatch(AddWatch { path, mode: 0 }),
+            WatchMode::Recursive => Request::AddWatch(AddWatch { path, mode: 1 }),
         }
     }
 
-    fn paths(&mut self, slot: usize, wanted: Mode) -> Vec<String> {
+    fn paths(&mut self, slot: usize, wanted: WatchMode) -> Vec<String> {
         let count = self.rng.random_range(0..8);
-        let mut paths: Vec<_> = (0..count).map(|_| self.below(1..4)).collect();
-        paths.retain(|path| mode(slot, path) == wanted);
+        let mut paths: Vec<_> = (0..count).map(|_| self.random_suffix(1..4)).collect();
+        paths.retain(|path| watch_mode(slot, path) == wanted);
         paths.sort();
         paths.dedup();
         paths
@@ -330,12 +335,12 @@ impl Generator {
         SetWatches2 {
             one_shot: SetWatches {
                 relative_zxid: 0,
-                data: self.paths(slot, Mode::OneShot),
-                exist: self.paths(slot, Mode::OneShot),
-                child: self.paths(slot, Mode::OneShot),
+                data: self.paths(slot, WatchMode::OneShot),
+                exist: self.paths(slot, WatchMode::OneShot),
+                child: self.paths(slot, WatchMode::OneShot),
             },
-            persistent: self.paths(slot, Mode::Persistent),
-            persistent_recursive: self.paths(slot, Mode::Recursive),
+            persistent: self.paths(slot, WatchMode::Persistent),
+            persistent_recursive: self.paths(slot, WatchMode::Recursive),
         }
     }
 
@@ -368,9 +373,9 @@ impl Generator {
         let reads = Request::MultiRead(Ops(vec![read]));
         let write = self.write();
         if self.one_of(&[true, false]) {
-            Step::AskMixed(slot, reads, opcodes::MULTI)
+            Step::SendMixed(slot, reads, opcodes::MULTI)
         } else {
-            Step::AskMixed(slot, Request::Multi(Ops(vec![write])), opcodes::MULTI_READ)
+            Step::SendMixed(slot, Request::Multi(Ops(vec![write])), opcodes::MULTI_READ)
         }
     }
 
@@ -400,8 +405,8 @@ impl Generator {
             830..850 => Request::Sync(self.path()),
             850..880 => self.multi_read(slot),
             880..930 => self.add_watch(slot),
-            930..940 => Request::RemoveWatches(self.kind(slot)),
-            940..950 => Request::CheckWatches(self.kind(slot)),
+            930..940 => Request::RemoveWatches(self.watcher_kind(slot)),
+            940..950 => Request::CheckWatches(self.watcher_kind(slot)),
             950..962 => {
                 Request::GetEphemerals(self.one_of(&["", "/", "/a", "/b/", "/nowhere"]).into())
             }
@@ -416,7 +421,7 @@ impl Generator {
         }
     }
 
-    fn half(&mut self) -> Request {
+    fn request_to_truncate(&mut self) -> Request {
         self.one_of(&[
             Request::GetAcl("/a".into()),
             Request::Write(WriteOp::Delete(PathVersion { path: "/a".into(), version: -1 })),

@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use roost::jute::{Auth, ConnectRequest, PathWatch, ReadOp, Request, Response, SetWatches2};
 use roost::types::Data;
 
-use super::allowed::{Deviation, NEVER_ASKED};
-use super::compare::{Comparison, Difference, Owed};
-use super::connection::{Answer, Ask, Connection};
+use super::allowed::{Deviation, NEVER_REQUESTED};
+use super::compare::{Comparison, Difference, PendingEvents};
+use super::connection::{Connection, RawRequest, ServerResponse};
 use super::generate::{Generator, Step};
 use super::servers::Server;
 
@@ -25,15 +25,15 @@ const NOTE_BYTES_MAX: usize = 800;
 /// A session on one of the two systems.
 struct Side {
     connection: Option<Connection>,
-    ticket: ConnectRequest,
+    connect_request: ConnectRequest,
     /// The last zxid seen when the connection was opened. Watches are restored relative to it.
-    mark: i64,
+    connect_zxid: i64,
 }
 
 /// A pair of corresponding sessions, with roost's first.
 struct Slot {
     sides: [Side; 2],
-    owed: Owed,
+    pending: PendingEvents,
 }
 
 /// Drives both systems through a history, and collects the results.
@@ -42,8 +42,8 @@ pub(crate) struct History {
     addresses: [Vec<SocketAddr>; 2],
     slots: Vec<Slot>,
     comparison: Comparison,
-    asked: u64,
-    attached: usize,
+    request_count: u64,
+    connect_count: usize,
     recent: VecDeque<String>,
     deviations: BTreeMap<&'static str, (u64, &'static str)>,
     errors: BTreeMap<i32, u64>,
@@ -60,15 +60,19 @@ impl History {
         theirs: &Server,
         differences_max: usize,
     ) -> History {
-        let side = || Side { connection: None, ticket: ConnectRequest::new(TIMEOUT_MS), mark: 0 };
-        let slot = |_| Slot { sides: [side(), side()], owed: Owed::default() };
+        let side = || Side {
+            connection: None,
+            connect_request: ConnectRequest::new(TIMEOUT_MS),
+            connect_zxid: 0,
+        };
+        let slot = |_| Slot { sides: [side(), side()], pending: PendingEvents::default() };
         let mut history = History {
             generator: Generator::new(seed),
             addresses: [ours.addresses.clone(), theirs.addresses.clone()],
             slots: (0..SLOTS).map(slot).collect(),
             comparison: Comparison::default(),
-            asked: 0,
-            attached: 0,
+            request_count: 0,
+            connect_count: 0,
             recent: VecDeque::new(),
             deviations: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -85,11 +89,11 @@ impl History {
 
     /// Compares the responses to at least `requests` requests, and then the entire tree.
     pub(crate) fn run(&mut self, requests: u64) {
-        while self.asked < requests {
+        while self.request_count < requests {
             let connected: Vec<bool> =
                 self.slots.iter().map(|slot| slot.sides[0].connection.is_some()).collect();
             let step = self.generator.step(&connected);
-            self.take(step);
+            self.execute(step);
         }
 
         for slot in 0..SLOTS {
@@ -100,14 +104,14 @@ impl History {
         }
 
         if !self.differences.is_empty() {
-            self.differs("that is all");
+            self.fail("that is all");
         }
     }
 
     /// Summarizes what was compared.
     pub(crate) fn summary(&self) -> String {
         let mut text =
-            format!("{} requests, {} events; answers by error:", self.asked, self.events);
+            format!("{} requests, {} events; answers by error:", self.request_count, self.events);
         for (err, count) in &self.errors {
             write!(text, " {err}: {count}").unwrap();
         }
@@ -115,49 +119,49 @@ impl History {
         for (name, (count, reason)) in &self.deviations {
             write!(text, "\nallowed {count} times: {name}: {reason}").unwrap();
         }
-        for (what, reason) in NEVER_ASKED {
+        for (what, reason) in NEVER_REQUESTED {
             write!(text, "\nnever asked: {what}: {reason}").unwrap();
         }
         text
     }
 
-    fn take(&mut self, step: Step) {
-        if let Step::AskNothing(slot, _)
-        | Step::AuthWrongly(slot)
-        | Step::Break(slot)
+    fn execute(&mut self, step: Step) {
+        if let Step::SendUnknownOpcode(slot, _)
+        | Step::AuthWithUnknownScheme(slot)
+        | Step::Disconnect(slot)
         | Step::Attach(slot, _) = step
             && self.slots[slot].sides[0].connection.is_some()
         {
             // The events after a reconnect depend on the last state that the client has seen. Only
             // the response to a read carries that state's exact zxid, so send one first.
             let watch = PathWatch { path: "/".into(), watch: false };
-            self.ask(slot, &[Request::Exists(watch)]);
+            self.send(slot, &[Request::Exists(watch)]);
         }
 
         match step {
-            Step::Ask(slot, requests) => self.ask(slot, &requests),
-            Step::AskNothing(slot, opcode) => {
-                self.ask_raw(slot, Ask { opcode, body: Vec::new() });
-                self.is_cut_off(slot);
+            Step::Send(slot, requests) => self.send(slot, &requests),
+            Step::SendUnknownOpcode(slot, opcode) => {
+                self.send_raw(slot, RawRequest { opcode, body: Vec::new() });
+                self.wait_for_disconnect(slot);
             }
-            Step::AskHalf(slot, request) => {
-                let mut raw = Ask::new(&request);
+            Step::SendTruncated(slot, request) => {
+                let mut raw = RawRequest::new(&request);
                 raw.body.pop();
-                self.ask_raw(slot, raw);
+                self.send_raw(slot, raw);
             }
-            Step::AskMixed(slot, items, opcode) => {
-                self.ask_raw(slot, Ask { opcode, ..Ask::new(&items) });
+            Step::SendMixed(slot, items, opcode) => {
+                self.send_raw(slot, RawRequest { opcode, ..RawRequest::new(&items) });
             }
-            Step::AuthWrongly(slot) => {
+            Step::AuthWithUnknownScheme(slot) => {
                 let auth = Auth { kind: 0, scheme: "nobody".into(), auth: Some(Data::new(b"x")) };
-                self.ask(slot, &[Request::Auth(auth)]);
-                self.is_cut_off(slot);
+                self.send(slot, &[Request::Auth(auth)]);
+                self.wait_for_disconnect(slot);
             }
             Step::Close(slot) => self.close(slot),
-            Step::Break(slot) => {
-                self.note(format!("{slot} breaks"));
+            Step::Disconnect(slot) => {
+                self.log_step(format!("{slot} breaks"));
                 for side in &mut self.slots[slot].sides {
-                    side.break_off();
+                    side.disconnect();
                 }
             }
             Step::Attach(slot, watches) => self.attach(slot, watches),
@@ -166,7 +170,7 @@ impl History {
     }
 
     /// Adds `text` to the recent steps that a failure message shows.
-    fn note(&mut self, text: String) {
+    fn log_step(&mut self, text: String) {
         if self.recent.len() == SHOWN_MAX {
             self.recent.pop_front();
         }
@@ -179,99 +183,105 @@ impl History {
     }
 
     /// Records a difference after which the comparison can continue.
-    fn differs_here(&mut self, what: &str) {
+    fn record_difference(&mut self, what: &str) {
         let step = self.recent.back().cloned().unwrap_or_default();
-        self.differences.push(format!("after {} requests: {what}\n{step}", self.asked));
+        self.differences.push(format!("after {} requests: {what}\n{step}", self.request_count));
         if self.differences.len() >= self.differences_max {
-            self.differs("too many differences");
+            self.fail("too many differences");
         }
     }
 
     /// Fails the test, reporting the recent steps and all differences.
-    fn differs(&self, what: &str) -> ! {
+    fn fail(&self, what: &str) -> ! {
         let recent: Vec<&str> = self.recent.iter().map(String::as_str).collect();
         let found = self.differences.join("\n\n");
         panic!(
             "the latest steps:\n{}\ndifferences:\n{found}\nafter {} requests: {what}",
             recent.join("\n"),
-            self.asked
+            self.request_count
         );
     }
 
     /// Connects both sessions of a slot, rotating through the servers' addresses.
     fn connect(&mut self, slot: usize) {
-        self.attached += 1;
-        let attached = self.attached;
+        self.connect_count += 1;
+        let attached = self.connect_count;
         let opened = [0, 1].map(|side| {
             let addresses = &self.addresses[side];
             let address = addresses[attached % addresses.len()];
-            Connection::open(address, &self.slots[slot].sides[side].ticket)
+            Connection::open(address, &self.slots[slot].sides[side].connect_request)
         });
         let (ours, theirs) = match opened {
             [Ok(ours), Ok(theirs)] => (ours, theirs),
             opened => {
                 let [ours, theirs] = opened.map(Result::err);
-                self.differs(&format!("{slot} cannot connect: {ours:?} here, {theirs:?} there"));
+                self.fail(&format!("{slot} cannot connect: {ours:?} here, {theirs:?} there"));
             }
         };
 
-        self.note(format!("{slot} connects as {:?}", ours.ticket.session));
+        self.log_step(format!("{slot} connects as {:?}", ours.resume_request.session));
         let [here, there] = [ours.timeout_ms, theirs.timeout_ms];
         if here != there {
-            self.differs(&format!("a timeout of {here} here, {there} there"));
+            self.fail(&format!("a timeout of {here} here, {there} there"));
         }
 
-        self.comparison.same_session(ours.ticket.session, theirs.ticket.session);
-        self.slots[slot].owed = Owed::default();
+        self.comparison.map_session(ours.resume_request.session, theirs.resume_request.session);
+        self.slots[slot].pending = PendingEvents::default();
         for (side, connection) in self.slots[slot].sides.iter_mut().zip([ours, theirs]) {
-            side.mark = connection.ticket.last_zxid_seen;
+            side.connect_zxid = connection.resume_request.last_zxid_seen;
             if let Some(mut older) = side.connection.replace(connection) {
-                older.ends();
+                older.wait_for_close();
             }
         }
     }
 
     /// Sends `requests` to both systems and compares the responses.
-    fn ask(&mut self, slot: usize, requests: &[Request]) {
+    fn send(&mut self, slot: usize, requests: &[Request]) {
         self.barrier(slot);
-        self.ask_now(slot, requests);
+        self.send_without_barrier(slot, requests);
     }
 
-    fn ask_now(&mut self, slot: usize, requests: &[Request]) {
+    fn send_without_barrier(&mut self, slot: usize, requests: &[Request]) {
         let sides = &mut self.slots[slot].sides;
         let [ours, theirs] = sides.each_mut().map(|side| {
-            let raw_requests: Vec<Ask> =
-                requests.iter().map(|request| side.ask_of(request)).collect();
-            side.connection().ask(&raw_requests)
+            let raw_requests: Vec<RawRequest> =
+                requests.iter().map(|request| side.encode(request)).collect();
+            side.connection().send_all(&raw_requests)
         });
 
         for (index, request) in requests.iter().enumerate() {
             let (Some(ours), Some(theirs)) = (ours.get(index), theirs.get(index)) else {
                 let closed = [ours.len(), theirs.len()];
-                self.differs(&format!("{slot}: {request:?}: closed after answers: {closed:?}"));
+                self.fail(&format!("{slot}: {request:?}: closed after answers: {closed:?}"));
             };
             self.compare(slot, request, ours, theirs);
         }
     }
 
-    fn compare(&mut self, slot: usize, request: &Request, ours: &Answer, theirs: &Answer) {
-        self.asked += 1;
-        self.note(format!("{slot}: {request:?}\n    {ours:?}"));
+    fn compare(
+        &mut self,
+        slot: usize,
+        request: &Request,
+        ours: &ServerResponse,
+        theirs: &ServerResponse,
+    ) {
+        self.request_count += 1;
+        self.log_step(format!("{slot}: {request:?}\n    {ours:?}"));
 
-        let owed = &mut self.slots[slot].owed;
+        let owed = &mut self.slots[slot].pending;
         if let Err(difference) = self.comparison.check(owed, request, ours, theirs) {
             let allowed = match difference {
                 Difference::Events => {
-                    *owed = Owed::default();
+                    *owed = PendingEvents::default();
                     None
                 }
-                Difference::Answer(_) => Deviation::of(request, ours, theirs),
+                Difference::Answer(_) => Deviation::find(request, ours, theirs),
             };
             match allowed {
-                Some(Deviation { name, why: reason, .. }) => {
+                Some(Deviation { name, reason, .. }) => {
                     self.deviations.entry(name).or_insert((0, reason)).0 += 1;
                 }
-                None => self.differs_here(&format!("{difference}\n    {theirs:?} there")),
+                None => self.record_difference(&format!("{difference}\n    {theirs:?} there")),
             }
         }
 
@@ -295,85 +305,86 @@ impl History {
         let request = Request::Sync("/".into());
         let sides = &mut self.slots[slot].sides;
         let [ours, theirs] =
-            sides.each_mut().map(|side| side.connection().ask(&[Ask::new(&request)]));
+            sides.each_mut().map(|side| side.connection().send_all(&[RawRequest::new(&request)]));
         match (&ours[..], &theirs[..]) {
             ([ours], [theirs]) => self.compare(slot, &request, ours, theirs),
-            _ => self.differs(&format!("{slot}: closed instead of an answer to {request:?}")),
+            _ => self.fail(&format!("{slot}: closed instead of an answer to {request:?}")),
         }
     }
 
     /// Sends an invalid request to both systems and compares the responses.
-    fn ask_raw(&mut self, slot: usize, raw: Ask) {
+    fn send_raw(&mut self, slot: usize, raw: RawRequest) {
         self.barrier(slot);
-        self.note(format!("{slot}: {raw:?}"));
+        self.log_step(format!("{slot}: {raw:?}"));
 
         let sides = &mut self.slots[slot].sides;
         let [ours, theirs] =
-            sides.each_mut().map(|side| side.connection().ask(std::slice::from_ref(&raw)));
+            sides.each_mut().map(|side| side.connection().send_all(std::slice::from_ref(&raw)));
         match (&ours[..], &theirs[..]) {
             // Compare it as a ping, because the response has no body either.
             ([ours], [theirs]) => self.compare(slot, &Request::Ping, ours, theirs),
-            _ => self.differs(&format!("{ours:?} here, {theirs:?} there")),
+            _ => self.fail(&format!("{ours:?} here, {theirs:?} there")),
         }
     }
 
     /// Waits for both servers to close the slot's connection.
-    fn is_cut_off(&mut self, slot: usize) {
+    fn wait_for_disconnect(&mut self, slot: usize) {
         for side in &mut self.slots[slot].sides {
-            side.connection().ends();
-            side.break_off();
+            side.connection().wait_for_close();
+            side.disconnect();
         }
     }
 
     fn close(&mut self, slot: usize) {
         self.barrier(slot);
         for other in &mut self.slots {
-            other.owed.unordered = true;
+            other.pending.unordered = true;
         }
-        self.ask_now(slot, &[Request::CloseSession]);
-        self.is_cut_off(slot);
+        self.send_without_barrier(slot, &[Request::CloseSession]);
+        self.wait_for_disconnect(slot);
 
-        if self.attached.is_multiple_of(2) {
-            self.expired(slot);
+        if self.connect_count.is_multiple_of(2) {
+            self.expect_rejected(slot);
         }
 
         for side in &mut self.slots[slot].sides {
-            let last_zxid_seen = side.ticket.last_zxid_seen;
-            side.ticket = ConnectRequest { last_zxid_seen, ..ConnectRequest::new(TIMEOUT_MS) };
+            let last_zxid_seen = side.connect_request.last_zxid_seen;
+            side.connect_request =
+                ConnectRequest { last_zxid_seen, ..ConnectRequest::new(TIMEOUT_MS) };
         }
         self.connect(slot);
     }
 
     /// Checks that both systems reject the slot's connect request in the same way.
-    fn expired(&mut self, slot: usize) {
+    fn expect_rejected(&mut self, slot: usize) {
         let opened = [0, 1].map(|side| {
-            let ticket = &self.slots[slot].sides[side].ticket;
+            let ticket = &self.slots[slot].sides[side].connect_request;
             Connection::open(self.addresses[side][0], ticket).err()
         });
         if opened[0] != opened[1] || opened[0].is_none() {
-            self.differs(&format!("a bad ticket of {slot}: {opened:?}"));
+            self.fail(&format!("a bad ticket of {slot}: {opened:?}"));
         }
     }
 
     fn impersonate(&mut self, slot: usize) {
-        self.note(format!("{slot} is impersonated"));
+        self.log_step(format!("{slot} is impersonated"));
         let passwords = self.slots[slot].sides.each_mut().map(|side| {
-            side.remember();
-            side.ticket.password.replace(Data::new(&[9; 16]))
+            side.save_session();
+            side.connect_request.password.replace(Data::new(&[9; 16]))
         });
 
-        self.expired(slot);
+        self.expect_rejected(slot);
         for (side, password) in self.slots[slot].sides.iter_mut().zip(passwords) {
-            side.ticket.password = password;
+            side.connect_request.password = password;
         }
     }
 
     fn attach(&mut self, slot: usize, watches: SetWatches2) {
         for side in &mut self.slots[slot].sides {
-            side.remember();
+            side.save_session();
         }
         self.connect(slot);
-        self.ask(slot, &[Request::SetWatches2(watches)]);
+        self.send(slot, &[Request::SetWatches2(watches)]);
     }
 
     /// Walks the tree and compares everything that the session can read.
@@ -386,14 +397,14 @@ impl History {
                 Request::Read(ReadOp::GetData(watch)),
                 Request::GetAcl(path.clone()),
             ];
-            self.ask(slot, &requests);
+            self.send(slot, &requests);
             pending.extend(self.children(slot, &path));
         }
     }
 
     fn children(&mut self, slot: usize, path: &str) -> Vec<String> {
-        let request = Ask::new(&Request::Read(ReadOp::children(path)));
-        let responses = self.slots[slot].sides[0].connection().ask(&[request]);
+        let request = RawRequest::new(&Request::Read(ReadOp::children(path)));
+        let responses = self.slots[slot].sides[0].connection().send_all(&[request]);
         let Some(Response::Names(names)) = &responses[0].body else { return Vec::new() };
 
         let parent = if path == "/" { "" } else { path };
@@ -409,23 +420,23 @@ impl Side {
     }
 
     /// Saves the connection's session and last zxid for the next reconnect.
-    fn remember(&mut self) {
+    fn save_session(&mut self) {
         if let Some(connection) = &self.connection {
-            self.ticket = connection.ticket.clone();
+            self.connect_request = connection.resume_request.clone();
         }
     }
 
-    fn break_off(&mut self) {
-        self.remember();
+    fn disconnect(&mut self) {
+        self.save_session();
         self.connection = None;
     }
 
     /// Encodes `request` for this system, filling in its own zxid for restored watches.
-    fn ask_of(&self, request: &Request) -> Ask {
+    fn encode(&self, request: &Request) -> RawRequest {
         let mut request = request.clone();
         if let Request::SetWatches2(watches) = &mut request {
-            watches.one_shot.relative_zxid = self.mark;
+            watches.one_shot.relative_zxid = self.connect_zxid;
         }
-        Ask::new(&request)
+        RawRequest::new(&request)
     }
 }

@@ -26,7 +26,7 @@ impl Server {
     /// Starts a roost cluster of `nodes` nodes.
     pub(crate) fn roost(nodes: u64) -> Server {
         let port = |id: u64, ports: &Ports| ports.get(5 + u16::try_from(id).unwrap());
-        let cluster = RUNTIME.block_on(Cluster::planned(1..=nodes, |node, ports| {
+        let cluster = RUNTIME.block_on(Cluster::start_with(1..=nodes, |node, ports| {
             node.more = format!(
                 "[zk]\nlisten = \"127.0.0.1:{}\"\n[znodes]\ncheck_interval_ms = 3600000\n",
                 port(node.id, ports)

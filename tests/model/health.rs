@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::test_runner::TestCaseError;
 use roost::identity::superuser;
-use roost::registry::{self, HEALTH, Health, health_note, noted_at};
+use roost::registry::{self, HEALTH, Health, health_record_path, health_record_target};
 use roost::traffic::SUSPECTS;
 use roost::tree::Tree;
 use roost::types::{
@@ -24,23 +24,23 @@ use super::{dump, reload};
 const LISTS: [&str; 3] = ["/services/web/providers", "/dubbo/a/providers", "/elsewhere"];
 
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     /// A new session registers an instance in the given list.
-    Come(usize),
+    Register(usize),
     /// The given instance writes data with or without an address.
-    Say(usize, bool),
+    Update(usize, bool),
     /// A probe reports whether the instance works. The last flag says whether the result is for the
     /// current registration.
-    Found(usize, bool, bool),
+    Probe(usize, bool, bool),
     /// The instance is deleted.
-    Leave(usize),
+    Delete(usize),
     /// The instance is deleted and recreated in one transaction, which discards its earlier health.
     Replace(usize),
 
     /// The instance's session times out.
-    Silent(usize),
+    Timeout(usize),
     /// The session's suspect record is deleted, or overwritten with null data.
-    Heard(usize, bool),
+    ClearSuspect(usize, bool),
     Attach(usize),
     Close(usize),
     /// Access to a list is restricted.
@@ -49,21 +49,21 @@ enum Act {
     Forge(usize, u8),
 }
 
-fn acts() -> impl Strategy<Value = Act> {
+fn actions() -> impl Strategy<Value = Action> {
     let index = || 0..64usize;
     prop_oneof![
-        6 => (0..LISTS.len()).prop_map(Act::Come),
-        2 => (index(), any::<bool>()).prop_map(|(index, has_address)| Act::Say(index, has_address)),
+        6 => (0..LISTS.len()).prop_map(Action::Register),
+        2 => (index(), any::<bool>()).prop_map(|(index, has_address)| Action::Update(index, has_address)),
         8 => (index(), any::<bool>(), proptest::bool::weighted(0.9))
-            .prop_map(|(index, works, is_current)| Act::Found(index, works, is_current)),
-        1 => index().prop_map(Act::Leave),
-        1 => index().prop_map(Act::Replace),
-        4 => index().prop_map(Act::Silent),
-        3 => (index(), any::<bool>()).prop_map(|(index, is_deleted)| Act::Heard(index, is_deleted)),
-        1 => index().prop_map(Act::Attach),
-        1 => index().prop_map(Act::Close),
-        1 => index().prop_map(Act::Acl),
-        2 => (index(), any::<u8>()).prop_map(|(index, how)| Act::Forge(index, how)),
+            .prop_map(|(index, works, is_current)| Action::Probe(index, works, is_current)),
+        1 => index().prop_map(Action::Delete),
+        1 => index().prop_map(Action::Replace),
+        4 => index().prop_map(Action::Timeout),
+        3 => (index(), any::<bool>()).prop_map(|(index, is_deleted)| Action::ClearSuspect(index, is_deleted)),
+        1 => index().prop_map(Action::Attach),
+        1 => index().prop_map(Action::Close),
+        1 => index().prop_map(Action::Acl),
+        2 => (index(), any::<u8>()).prop_map(|(index, how)| Action::Forge(index, how)),
     ]
 }
 
@@ -72,7 +72,7 @@ fn acts() -> impl Strategy<Value = Act> {
 struct Row {
     session: SessionId,
     czxid: Zxid,
-    is_place: bool,
+    has_address: bool,
     unhealthy: bool,
     suspect: bool,
     since: Zxid,
@@ -122,7 +122,7 @@ impl World {
         for row in self.rows.values_mut() {
             let is_suspect = self.tree.suspect(row.session).is_some();
             let has_changed = changed.contains(&row.session.to_string().as_str());
-            if has_changed && row.suspect != is_suspect && (row.is_place || !is_suspect) {
+            if has_changed && row.suspect != is_suspect && (row.has_address || !is_suspect) {
                 (row.suspect, row.since) = (is_suspect, applied.zxid);
             }
         }
@@ -136,11 +136,11 @@ impl World {
     }
 
     /// Adds a row for an instance that the latest transaction has created.
-    fn enter(&mut self, path: ZnodePath, session: SessionId) {
+    fn add_row(&mut self, path: ZnodePath, session: SessionId) {
         let row = Row {
             session,
             czxid: self.tree.zxid(),
-            is_place: true,
+            has_address: true,
             unhealthy: false,
             suspect: false,
             since: Zxid(0),
@@ -153,36 +153,36 @@ impl World {
         Some((path.clone(), row.clone()))
     }
 
-    fn act(&mut self, act: Act) -> Result<(), TestCaseError> {
+    fn act(&mut self, act: Action) -> Result<(), TestCaseError> {
         let index = match act {
-            Act::Come(list) => {
+            Action::Register(list) => {
                 let open = Op::OpenSession { timeout_ms: 5, password: [3; 16], owner: None };
                 let opened = self.apply(SessionId::NONE, open).result;
                 let Ok(Reply::Session { session, .. }) = opened else { panic!("it opens") };
 
                 let instance = path(&format!("{}/{session}", LISTS[list]));
-                let register = create(&instance, place(), CreateMode::Ephemeral);
+                let register = create(&instance, address_json(), CreateMode::Ephemeral);
                 prop_assert!(self.apply(session, register).result.is_ok());
-                self.enter(instance, session);
+                self.add_row(instance, session);
                 return Ok(());
             }
-            Act::Say(index, _)
-            | Act::Found(index, ..)
-            | Act::Leave(index)
-            | Act::Replace(index)
-            | Act::Silent(index)
-            | Act::Heard(index, _)
-            | Act::Attach(index)
-            | Act::Close(index)
-            | Act::Acl(index)
-            | Act::Forge(index, _) => index,
+            Action::Update(index, _)
+            | Action::Probe(index, ..)
+            | Action::Delete(index)
+            | Action::Replace(index)
+            | Action::Timeout(index)
+            | Action::ClearSuspect(index, _)
+            | Action::Attach(index)
+            | Action::Close(index)
+            | Action::Acl(index)
+            | Action::Forge(index, _) => index,
         };
         let Some((instance, row)) = self.pick(index) else { return Ok(()) };
         let record = path(&format!("{SUSPECTS}/{}", row.session));
 
         let op = match act {
-            Act::Come(_) => return Ok(()),
-            Act::Found(_, works, is_current) => {
+            Action::Register(_) => return Ok(()),
+            Action::Probe(_, works, is_current) => {
                 let czxid = if is_current { row.czxid } else { Zxid(row.czxid.0 + 1) };
                 let set = Op::SetHealth { path: instance.clone(), czxid, works, term: 1 };
                 let Applied { zxid, result, .. } = self.apply(SessionId::NONE, set);
@@ -201,36 +201,38 @@ impl World {
                 }
                 return Ok(());
             }
-            Act::Say(_, has_address) => {
-                let data = Some(Data::new(if has_address { place() } else { b"nothing" }));
-                self.rows.get_mut(&instance).unwrap().is_place = has_address;
+            Action::Update(_, has_address) => {
+                let data = Some(Data::new(if has_address { address_json() } else { b"nothing" }));
+                self.rows.get_mut(&instance).unwrap().has_address = has_address;
                 Op::SetData { path: instance, data, version: None }
             }
-            Act::Leave(_) => Op::Delete { path: instance, version: None },
-            Act::Replace(_) => {
+            Action::Delete(_) => Op::Delete { path: instance, version: None },
+            Action::Replace(_) => {
                 let delete = Op::Delete { path: instance.clone(), version: None };
-                let register = create(&instance, place(), CreateMode::Ephemeral);
+                let register = create(&instance, address_json(), CreateMode::Ephemeral);
                 let replaced = self.apply(row.session, Op::Multi(vec![delete, register]));
                 prop_assert!(replaced.result.is_ok());
-                self.enter(instance, row.session);
+                self.add_row(instance, row.session);
                 return Ok(());
             }
-            Act::Silent(_) => expire(row.session),
-            Act::Heard(_, true) => Op::Delete { path: record, version: None },
-            Act::Heard(_, false) => Op::SetData { path: record, data: None, version: None },
-            Act::Attach(_) => {
+            Action::Timeout(_) => expire(row.session),
+            Action::ClearSuspect(_, true) => Op::Delete { path: record, version: None },
+            Action::ClearSuspect(_, false) => {
+                Op::SetData { path: record, data: None, version: None }
+            }
+            Action::Attach(_) => {
                 let session = row.session;
                 let password = [3; 16];
                 Op::AttachSession { session, password, owner: None, timeout_ms: 5 }
             }
-            Act::Close(_) => Op::CloseSession { session: row.session, unless_moved_from: None },
-            Act::Acl(index) => {
+            Action::Close(_) => Op::CloseSession { session: row.session, unless_moved_from: None },
+            Action::Acl(index) => {
                 let id = AclId { scheme: "ip".to_owned(), id: format!("10.0.0.{}", index % 3) };
                 let acl = vec![Acl { perms: Perms::READ, id }];
                 Op::SetAcl { path: path(LISTS[index % LISTS.len()]), acl, aversion: None }
             }
-            Act::Forge(_, variant) => {
-                let record = health_note(&instance).unwrap();
+            Action::Forge(_, variant) => {
+                let record = health_record_path(&instance).unwrap();
                 let data = Some(Data::new(b"{}"));
                 let folder = record.parent().unwrap();
                 let czxid =
@@ -257,20 +259,20 @@ impl World {
 
     fn check(&self, tree: &Tree) -> Result<(), TestCaseError> {
         prop_assert_eq!(tree.digest(), tree.recomputed_digest());
-        prop_assert_eq!(tree.services(), &tree.found_services());
+        prop_assert_eq!(tree.services(), &tree.scan_services());
 
         let mut record_count = 0;
         for (path, row) in &self.rows {
             let expected = (row.health(), row.since);
             prop_assert_eq!(tree.health(path, row.czxid), expected, "of {}", path);
             prop_assert_eq!(tree.health(path, Zxid(row.czxid.0 + 1)), Default::default());
-            let record = tree.get(health_note(path).unwrap().as_str());
+            let record = tree.get(health_record_path(path).unwrap().as_str());
             prop_assert_eq!(record.is_some(), row.since > Zxid(0), "the note of {}", path);
             record_count += usize::from(record.is_some());
 
             let list = path.parent_str().and_then(|list| tree.get(list));
             if let Some(folder) =
-                record.and_then(|_| tree.get(health_note(path).unwrap().parent_str()?))
+                record.and_then(|_| tree.get(health_record_path(path).unwrap().parent_str()?))
             {
                 prop_assert_eq!(folder.acl(), list.unwrap().acl());
             }
@@ -278,7 +280,8 @@ impl World {
 
         // No other health records may exist.
         let records = tree.descendants(HEALTH).filter(|(path, _)| {
-            noted_at(path.as_str()).is_some_and(|target| self.rows.contains_key(&target))
+            health_record_target(path.as_str())
+                .is_some_and(|target| self.rows.contains_key(&target))
         });
         prop_assert_eq!(records.count(), record_count);
         let leaves = tree
@@ -298,7 +301,7 @@ impl World {
             let mut sign = 0u64;
             for (path, row) in in_list {
                 let modified = tree.get(path.as_str()).unwrap().stat().mzxid.max(row.since);
-                let entry_sign = registry::sign(path.name(), row.czxid.0, modified.0);
+                let entry_sign = registry::entry_checksum(path.name(), row.czxid.0, modified.0);
                 sign = sign.wrapping_add(entry_sign);
                 prop_assert!(tree.services().list(list).unwrap().revision >= modified);
             }
@@ -312,7 +315,7 @@ fn path(text: &str) -> ZnodePath {
     ZnodePath::parse(text).unwrap()
 }
 
-fn place() -> &'static [u8] {
+fn address_json() -> &'static [u8] {
     br#"{"host":"10.0.0.1","port":80}"#
 }
 
@@ -331,7 +334,7 @@ proptest! {
 
     #[test]
     fn health_records_match_the_model_and_end_with_their_instances(
-        steps in vec(acts(), 1..80),
+        steps in vec(actions(), 1..80),
     ) {
         let mut world = World::new();
         for act in steps {
@@ -353,7 +356,7 @@ proptest! {
 fn set_health_is_rejected_where_no_record_is_possible() {
     let mut world = World::new();
     let long = path(&format!("/elsewhere/{}", "x".repeat(4_080)));
-    let op = create(&long, place(), CreateMode::Persistent);
+    let op = create(&long, address_json(), CreateMode::Persistent);
     world.apply(SessionId::NONE, op).result.unwrap();
     let czxid = world.tree.zxid();
 
@@ -367,10 +370,10 @@ fn set_health_is_rejected_where_no_record_is_possible() {
     assert_eq!(rejected.code, Code::BadArguments);
 
     // A health record is not an instance.
-    world.act(Act::Come(0)).unwrap();
+    world.act(Action::Register(0)).unwrap();
     let (instance, row) = world.pick(0).unwrap();
     world.apply(SessionId::NONE, set(&instance, row.czxid)).result.unwrap();
-    let record = health_note(&instance).unwrap();
+    let record = health_record_path(&instance).unwrap();
     let czxid = world.tree.get(record.as_str()).unwrap().stat().czxid;
     let rejected = world.apply(SessionId::NONE, set(&record, czxid)).result.unwrap_err();
     assert_eq!(rejected.code, Code::BadArguments);

@@ -11,9 +11,9 @@ use proptest::prelude::{
 use proptest::sample::select;
 use roost::tree::Tree;
 use roost::types::{
-    Code, Data, Event, EventKind, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange,
-    KeyReply, KeyRequest, KeyTxn, KeyValue, KeysDone, Op, Outcome, Relation, Reply, SessionId, Txn,
-    TxnTime, Wanted, Zxid,
+    Code, CompareTarget, Data, Event, EventKind, KeyCondition, KeyOrder, KeyPage, KeyProjection,
+    KeyQuery, KeyRange, KeyReply, KeyRequest, KeyTxn, KeyTxnReply, KeyValue, Op, Outcome, Relation,
+    Reply, SessionId, Txn, TxnTime, Zxid,
 };
 
 use super::{check_invariants, config, dump, reload};
@@ -42,13 +42,12 @@ fn holds(keys: &Table, condition: &KeyCondition) -> bool {
     let meets = |row: Option<&KeyValue>| {
         let field = |get: fn(&KeyValue) -> i64| row.map_or(0, get);
         let (actual, operand) = match &condition.than {
-            KeyFact::Version(operand) => (field(|row| row.version), *operand),
-            KeyFact::Created(operand) => (field(|row| row.created.0 as i64), *operand),
-            KeyFact::Modified(operand) => (field(|row| row.modified.0 as i64), *operand),
-            KeyFact::Lease(operand) => (field(|row| row.lease.0 as i64), *operand),
-            KeyFact::Value(operand) => match row {
+            CompareTarget::Version(operand) => (field(|row| row.version), *operand),
+            CompareTarget::Created(operand) => (field(|row| row.created.0 as i64), *operand),
+            CompareTarget::Modified(operand) => (field(|row| row.modified.0 as i64), *operand),
+            CompareTarget::Lease(operand) => (field(|row| row.lease.0 as i64), *operand),
+            CompareTarget::Value(operand) => match row {
                 Some(row) => (row.value.cmp(operand) as i64, 0),
-                Some(row) => (row.value.cmp(than) as i64, 0),
                 None => return false,
             },
         };
@@ -66,7 +65,7 @@ fn holds(keys: &Table, condition: &KeyCondition) -> bool {
 
 fn find(keys: &Table, query: &KeyQuery) -> KeyPage {
     let count = within(keys, &query.range).count() as u64;
-    if query.wanted == Wanted::Count {
+    if query.wanted == KeyProjection::Count {
         return KeyPage { count, ..KeyPage::default() };
     }
 
@@ -100,7 +99,7 @@ fn find(keys: &Table, query: &KeyQuery) -> KeyPage {
     if more {
         found.truncate(query.limit as usize);
     }
-    if query.wanted == Wanted::Keys {
+    if query.wanted == KeyProjection::Keys {
         for row in &mut found {
             row.value = Data::new(&[]);
         }
@@ -109,7 +108,7 @@ fn find(keys: &Table, query: &KeyQuery) -> KeyPage {
 }
 
 impl Model {
-    fn run(&mut self, before: &Table, txn: &KeyTxn, now: Zxid) -> Result<KeysDone, Code> {
+    fn run(&mut self, before: &Table, txn: &KeyTxn, now: Zxid) -> Result<KeyTxnReply, Code> {
         let succeeded = txn.conditions.iter().all(|condition| holds(before, condition));
         let requests = if succeeded { &txn.then } else { &txn.otherwise };
 
@@ -147,7 +146,7 @@ impl Model {
             }
         });
 
-        Ok(KeysDone { succeeded, replies: replies.collect::<Result<_, _>>()? })
+        Ok(KeyTxnReply { succeeded, replies: replies.collect::<Result<_, _>>()? })
     }
 
     fn apply(&mut self, op: &Op, now: Zxid, reply: &Result<Reply, Code>) -> Result<Reply, Code> {
@@ -231,7 +230,7 @@ fn revisions() -> impl Strategy<Value = i64> {
 fn queries() -> impl Strategy<Value = KeyQuery> {
     let by =
         [KeyOrder::Key, KeyOrder::Version, KeyOrder::Created, KeyOrder::Modified, KeyOrder::Value];
-    let wanted = [Wanted::Values, Wanted::Keys, Wanted::Count];
+    let wanted = [KeyProjection::Values, KeyProjection::Keys, KeyProjection::Count];
     let bounds = || (revisions(), revisions());
 
     (
@@ -262,11 +261,11 @@ fn queries() -> impl Strategy<Value = KeyQuery> {
 fn conditions() -> impl Strategy<Value = KeyCondition> {
     let relations = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
     let than = prop_oneof![
-        (0..3i64).prop_map(KeyFact::Version),
-        revisions().prop_map(KeyFact::Created),
-        revisions().prop_map(KeyFact::Modified),
-        (0..4i64).prop_map(KeyFact::Lease),
-        values().prop_map(KeyFact::Value),
+        (0..3i64).prop_map(CompareTarget::Version),
+        revisions().prop_map(CompareTarget::Created),
+        revisions().prop_map(CompareTarget::Modified),
+        (0..4i64).prop_map(CompareTarget::Lease),
+        values().prop_map(CompareTarget::Value),
     ];
     (ranges(), select(relations.to_vec()), than).prop_map(|(range, relation, than)| KeyCondition {
         range,
@@ -310,7 +309,7 @@ pub(super) fn ops() -> BoxedStrategy<Op> {
 }
 
 /// Applies `events` to `known` like a watcher of all keys, and checks their previous values.
-fn follow(known: &mut Table, now: Zxid, events: &[Event]) {
+fn apply_events(known: &mut Table, now: Zxid, events: &[Event]) {
     for Event { kind, path, data, stat, former, .. } in events {
         let Some(key) = path.key() else { continue };
         let row = |data: &Option<Data>, stat: &roost::types::Stat| KeyValue {
@@ -344,7 +343,7 @@ fn everything() -> KeyRange {
 
 /// Returns all keys as they were before the events in `undone`.
 fn all_keys<'a>(tree: &Tree, undone: impl Iterator<Item = &'a Event>) -> Table {
-    let txn = KeyTxn::of(KeyRequest::Range(KeyQuery::new(everything())));
+    let txn = KeyTxn::from_request(KeyRequest::Range(KeyQuery::new(everything())));
     let mut reply = tree.read_past_keys(&txn, &[], undone).unwrap();
     let Some(KeyReply::Range(page)) = reply.replies.pop() else { panic!("{reply:?}") };
     page.keys.into_iter().map(|row| (row.key.clone(), row)).collect()
@@ -372,7 +371,7 @@ let mut watched = Table::new();
             }
 
             prop_assert_eq!(&all_keys(&tree, [].iter()), &model.keys);
-            follow(&mut watched, tree.zxid(), &applied.events);
+            apply_events(&mut watched, tree.zxid(), &applied.events);
             prop_assert_eq!(&watched, &model.keys);
 
             history.push((tree.zxid(), model.keys.clone(), applied.events));

@@ -30,14 +30,14 @@ struct Node {
 }
 
 /// The session, idempotency key, zxid and result of an earlier transaction.
-type Kept = (SessionId, String, u64, Result<Reply, Failure>);
+type StoredResult = (SessionId, String, u64, Result<Reply, Failure>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Naive {
     nodes: BTreeMap<String, Node>,
     sessions: BTreeMap<SessionId, (u32, Password, Option<Owner>)>,
     origins: BTreeMap<u64, (u64, u64)>,
-    kept: Vec<Kept>,
+    results: Vec<StoredResult>,
     zxid: u64,
     opened: u64,
     wall: u64,
@@ -74,7 +74,7 @@ impl Naive {
             nodes: nodes.into_iter().map(|(path, node)| (path.to_owned(), node)).collect(),
             sessions: BTreeMap::new(),
             origins: BTreeMap::new(),
-            kept: Vec::new(),
+            results: Vec::new(),
             zxid: 0,
             opened: 0,
             wall: 0,
@@ -106,8 +106,8 @@ impl Naive {
         // A repeated idempotency key returns the original result.
         let key = txn.idempotency_key.clone();
         let is_same_key =
-            |stored: &&Kept| stored.0 == txn.session && Some(&stored.1) == key.as_ref();
-        if let Some((_, _, zxid, result)) = self.kept.iter().find(is_same_key) {
+            |stored: &&StoredResult| stored.0 == txn.session && Some(&stored.1) == key.as_ref();
+        if let Some((_, _, zxid, result)) = self.results.iter().find(is_same_key) {
             return Outcome::Applied(Applied {
                 zxid: Zxid(*zxid),
                 result: result.clone(),
@@ -135,7 +135,7 @@ impl Naive {
                     *self = before;
                     events.clear();
                 }
-                self.kept.extend(key.map(|key| (txn.session, key, self.zxid, result.clone())));
+                self.results.extend(key.map(|key| (txn.session, key, self.zxid, result.clone())));
                 result
             }
         };
@@ -201,9 +201,9 @@ impl Naive {
                 }
 
                 let parent = self.nodes.get(parent_of(path)).ok_or(Code::NoNode)?;
-                may(parent, txn, Perms::DELETE)?;
+                check_permission(parent, txn, Perms::DELETE)?;
                 let node = self.nodes.get(path).ok_or(Code::NoNode)?;
-                expect(*version, node.version)?;
+                check_version(*version, node.version)?;
                 if !self.children(path).is_empty() {
                     return Err(Code::NotEmpty);
                 }
@@ -223,21 +223,21 @@ impl Naive {
                 let wall = self.wall;
                 let cluster = self.cluster;
                 let node = self.nodes.get_mut(path.as_str()).ok_or(Code::NoNode)?;
-                may(node, txn, Perms::WRITE)?;
+                check_permission(node, txn, Perms::WRITE)?;
 
                 let len = |data: &Option<Data>| data.as_ref().map_or(0, |data| data.len());
                 let added_bytes = len(data).saturating_sub(len(&node.data));
-                self.has_room(path.as_str(), 0, added_bytes)?;
+                self.check_quota(path.as_str(), 0, added_bytes)?;
 
                 let node = self.nodes.get_mut(path.as_str()).unwrap();
-                expect(*version, node.version)?;
+                check_version(*version, node.version)?;
                 (node.data, node.mzxid, node.mtime) = (data.clone(), zxid, wall);
                 node.version += 1;
                 if let Lifetime::Ttl { ttl_ms, .. } = node.lifetime {
                     node.lifetime = Lifetime::Ttl { ttl_ms, renewed_ms: cluster };
                 }
 
-                self.show_usage();
+                self.write_quota_stats();
                 events.push(self.event(EventKind::DataChanged, path.as_str()));
                 Ok(Reply::DataSet { stat: self.stat(path.as_str()) })
             }
@@ -253,20 +253,24 @@ impl Naive {
             Op::SetAcl { path, acl, aversion } => {
                 let acl = stored_acl(acl, &txn.authority)?;
                 let node = self.nodes.get_mut(path.as_str()).ok_or(Code::NoNode)?;
-                may(node, txn, Perms::ADMIN)?;
-                expect(*aversion, node.aversion)?;
+                check_permission(node, txn, Perms::ADMIN)?;
+                check_version(*aversion, node.aversion)?;
                 node.acl = acl;
                 node.aversion += 1;
                 Ok(Reply::AclSet { stat: self.stat(path.as_str()) })
             }
             Op::Check { path, version } => {
                 let node = self.nodes.get(path.as_str()).ok_or(Code::NoNode)?;
-                may(node, txn, Perms::READ)?;
-                expect(*version, node.version)?;
+                check_permission(node, txn, Perms::READ)?;
+                check_version(*version, node.version)?;
                 Ok(Reply::Checked)
             }
             Op::CheckDue { path } => {
-                may(self.nodes.get(path.as_str()).ok_or(Code::NoNode)?, txn, Perms::READ)?;
+                check_permission(
+                    self.nodes.get(path.as_str()).ok_or(Code::NoNode)?,
+                    txn,
+                    Perms::READ,
+                )?;
                 if self.is_due(path.as_str()) { Ok(Reply::Checked) } else { Err(Code::BadVersion) }
             }
             Op::Deregister { candidates } => {
@@ -281,7 +285,7 @@ impl Naive {
                     if node.is_some_and(|node| node.czxid == czxid.0)
                         && self.children(path).is_empty()
                     {
-                        may(&self.nodes[parent_of(path)], txn, Perms::DELETE)?;
+                        check_permission(&self.nodes[parent_of(path)], txn, Perms::DELETE)?;
                         deleted.push(ZnodePath::parse(path).unwrap());
                     }
                 }
@@ -414,7 +418,7 @@ impl Naive {
 
         let acl = stored_acl(acl, &txn.authority)?;
         let parent = self.nodes.get(parent_path).ok_or(Code::NoNode)?.clone();
-        may(&parent, txn, Perms::CREATE)?;
+        check_permission(&parent, txn, Perms::CREATE)?;
 
         let suffix =
             if mode.is_sequential() { format!("{:010}", parent.creations) } else { String::new() };
@@ -430,7 +434,7 @@ impl Naive {
         if matches!(parent.lifetime, Lifetime::Ephemeral(_)) {
             return Err(Code::NoChildrenForEphemerals);
         }
-        self.has_room(path.as_str(), 1, data.as_ref().map_or(0, |data| data.len()))?;
+        self.check_quota(path.as_str(), 1, data.as_ref().map_or(0, |data| data.len()))?;
 
         let czxid = self.zxid;
         let ctime = self.wall;
@@ -453,7 +457,7 @@ impl Naive {
         let parent = self.nodes.get_mut(parent_path).unwrap();
         parent.creations += 1;
         parent.pzxid = czxid;
-        self.show_usage();
+        self.write_quota_stats();
 
         events.push(self.event(EventKind::Created, path.as_str()));
         let stat = self.stat(path.as_str());
@@ -467,7 +471,7 @@ impl Naive {
         let parent = self.nodes.get_mut(parent_of(path)).unwrap();
         parent.deletions += 1;
         parent.pzxid = zxid;
-        self.show_usage();
+        self.write_quota_stats();
     }
 
     /// Returns the root of each quota, and its limits by name.
@@ -502,7 +506,7 @@ impl Naive {
         })
     }
 
-    fn has_room(&self, path: &str, znodes: i64, bytes: usize) -> Result<(), Code> {
+    fn check_quota(&self, path: &str, znodes: i64, bytes: usize) -> Result<(), Code> {
         let switch = self.nodes["/zookeeper/quota"].data.as_deref();
         if switch == Some(b"enforceQuota=false") {
             return Ok(());
@@ -528,7 +532,7 @@ impl Naive {
         Ok(())
     }
 
-    fn show_usage(&mut self) {
+    fn write_quota_stats(&mut self) {
         for (root, _) in self.quotas() {
             let (count, bytes) = self.usage(&root);
             if let Some(node) =
@@ -616,13 +620,13 @@ fn parent_of(path: &str) -> &str {
     }
 }
 
-fn expect(expected: Option<i32>, current: i32) -> Result<(), Code> {
+fn check_version(expected: Option<i32>, current: i32) -> Result<(), Code> {
     if expected.unwrap_or(current) == current { Ok(()) } else { Err(Code::BadVersion) }
 }
 
 /// Checks a permission. Understands only the networks that the generator uses: one address and one
 /// /24.
-fn may(node: &Node, txn: &Txn, wanted: Perms) -> Result<(), Code> {
+fn check_permission(node: &Node, txn: &Txn, wanted: Perms) -> Result<(), Code> {
     let matches = |rule: &AclId, identity: &AclId| match (rule.scheme.as_str(), rule.id.as_str()) {
         ("world", _) => true,
         ("ip", "10.0.0.0/24") => identity.scheme == "ip" && identity.id.starts_with("10.0.0."),

@@ -26,9 +26,9 @@ const PROVIDER: &str = r#"{"host":"10.0.0.1","port":80}"#;
 const SERVICES: [&str; 3] = ["/s/a", "/s/b", "/locks"];
 
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     /// A new session registers a provider for each of the given services.
-    Come(Vec<usize>),
+    Register(Vec<usize>),
     /// The live session with the given index times out.
     Silent(usize),
     /// The given number of sessions time out, one after another.
@@ -44,19 +44,19 @@ enum Act {
     Restart(usize, bool),
 }
 
-fn acts() -> impl Strategy<Value = Act> {
+fn actions() -> impl Strategy<Value = Action> {
     let index = || 0..64usize;
     prop_oneof![
-        8 => vec(0..SERVICES.len(), 1..3).prop_map(Act::Come),
-        6 => index().prop_map(Act::Silent),
-        2 => index().prop_map(Act::AllSilent),
-        1 => index().prop_map(Act::Refused),
-        1 => index().prop_map(Act::Answers),
-        1 => index().prop_map(Act::Confirmed),
-        1 => index().prop_map(Act::Disconnected),
-        3 => (index(), prop::bool::ANY).prop_map(|(index, is_same)| Act::Restart(index, is_same)),
-        2 => index().prop_map(Act::Attach),
-        1 => index().prop_map(Act::Close),
+        8 => vec(0..SERVICES.len(), 1..3).prop_map(Action::Register),
+        6 => index().prop_map(Action::Silent),
+        2 => index().prop_map(Action::AllSilent),
+        1 => index().prop_map(Action::Refused),
+        1 => index().prop_map(Action::Answers),
+        1 => index().prop_map(Action::Confirmed),
+        1 => index().prop_map(Action::Disconnected),
+        3 => (index(), prop::bool::ANY).prop_map(|(index, is_same)| Action::Restart(index, is_same)),
+        2 => index().prop_map(Action::Attach),
+        1 => index().prop_map(Action::Close),
     ]
 }
 
@@ -64,7 +64,7 @@ fn acts() -> impl Strategy<Value = Act> {
 #[derive(Clone, Debug)]
 struct Session {
     /// The number of providers per service.
-    of: BTreeMap<&'static str, u64>,
+    providers: BTreeMap<&'static str, u64>,
     /// The service and path of the session's first provider, unless another session has replaced
     /// it.
     first: Option<(&'static str, String)>,
@@ -73,7 +73,7 @@ struct Session {
 
 /// The naive model of removal protection.
 #[derive(Default)]
-struct Count {
+struct Model {
     now_ms: u64,
     sessions: BTreeMap<SessionId, Session>,
     /// For each service and second: the time of the last loss, and the number of losses.
@@ -83,9 +83,9 @@ struct Count {
     losses: Vec<(u64, &'static str, u64)>,
 }
 
-impl Count {
+impl Model {
     fn present(&self, service: &str) -> u64 {
-        self.sessions.values().filter_map(|session| session.of.get(service)).sum()
+        self.sessions.values().filter_map(|session| session.providers.get(service)).sum()
     }
 
     fn lost(&self, service: &str) -> u64 {
@@ -102,7 +102,7 @@ impl Count {
     fn expire(&mut self, id: SessionId, reason: Silence) -> Option<u64> {
         let session = self.sessions[&id].clone();
         let stakes: Vec<(&'static str, u64)> = session
-            .of
+            .providers
             .iter()
             .filter(|(service, _)| service.starts_with("/s/"))
             .map(|(service, count)| (*service, *count))
@@ -181,7 +181,7 @@ fn expire(session: SessionId, why: Silence) -> Op {
 
 fn tree() -> Tree {
     let mut tree = Tree::new();
-    let raise = Op::RaiseLevel { to: Requirement::of(1).unwrap(), term: 1 };
+    let raise = Op::RaiseLevel { to: Requirement::for_level(1).unwrap(), term: 1 };
     apply(&mut tree, 0, SessionId::NONE, raise).unwrap();
 
     let folders =
@@ -198,7 +198,7 @@ fn tree() -> Tree {
 #[test]
 fn records_inherit_the_acl_of_their_ancestors() {
     let mut tree = tree();
-    let [gone, first] = [0, 1].map(|_| come(&mut tree, 1, &[0]).0);
+    let [gone, first] = [0, 1].map(|_| register(&mut tree, 1, &[0]).0);
     apply(&mut tree, 1, SessionId::NONE, expire(gone, Silence::Silent)).unwrap();
 
     let acl = vec![Acl::everyone(Perms::READ)];
@@ -216,7 +216,7 @@ fn records_inherit_the_acl_of_their_ancestors() {
 }
 
 /// Opens a session with a lock and with a provider for each of `services`.
-fn come(tree: &mut Tree, now_ms: u64, services: &[usize]) -> (SessionId, Session) {
+fn register(tree: &mut Tree, now_ms: u64, services: &[usize]) -> (SessionId, Session) {
     let open = Op::OpenSession { timeout_ms: 5, password: [3; 16], owner: None };
     let Ok(Reply::Session { session, .. }) = apply(tree, now_ms, SessionId::NONE, open) else {
         panic!("it opens")
@@ -234,12 +234,12 @@ fn come(tree: &mut Tree, now_ms: u64, services: &[usize]) -> (SessionId, Session
 
     let lock = create(&format!("/s/a/{session}-lock"), "no provider", CreateMode::Ephemeral);
     apply(tree, now_ms, session, lock).unwrap();
-    (session, Session { of: providers, first, suspect_since_ms: None })
+    (session, Session { providers, first, suspect_since_ms: None })
 }
 
 fn check_expiry(
     tree: &mut Tree,
-    model: &mut Count,
+    model: &mut Model,
     id: SessionId,
     reason: Silence,
 ) -> Result<(), TestCaseError> {
@@ -261,12 +261,12 @@ fn check_expiry(
 /// the old session is suspect.
 fn restart(
     tree: &mut Tree,
-    model: &mut Count,
+    model: &mut Model,
     before: SessionId,
     is_same: bool,
 ) -> Result<(), TestCaseError> {
     let Some((service, path)) = model.sessions[&before].first.clone() else { return Ok(()) };
-    let (id, mut session) = come(tree, model.now_ms, &[]);
+    let (id, mut session) = register(tree, model.now_ms, &[]);
     let data = if is_same { PROVIDER } else { r#"{"host":"10.0.0.2","port":80}"# };
     let result = apply(tree, model.now_ms, id, create(&path, data, CreateMode::Ephemeral));
 
@@ -274,12 +274,12 @@ fn restart(
     if is_same && old.suspect_since_ms.is_some() {
         prop_assert!(matches!(result, Ok(Reply::Created { .. })), "{result:?}");
         old.first = None;
-        let remaining = old.of.get_mut(service).unwrap();
+        let remaining = old.providers.get_mut(service).unwrap();
         *remaining -= 1;
         if *remaining == 0 {
-            old.of.remove(service);
+            old.providers.remove(service);
         }
-        session.of.insert(service, 1);
+        session.providers.insert(service, 1);
         session.first = Some((service, path));
     } else {
         prop_assert_eq!(result.unwrap_err().code, Code::NodeExists);
@@ -289,9 +289,9 @@ fn restart(
     Ok(())
 }
 
-fn check(tree: &Tree, model: &Count) -> Result<(), TestCaseError> {
+fn check(tree: &Tree, model: &Model) -> Result<(), TestCaseError> {
     for service in ["/s/a", "/s/b"] {
-        let protection = tree.standing(service, model.now_ms).unwrap();
+        let protection = tree.protection_state(service, model.now_ms).unwrap();
         prop_assert_eq!(protection.present, model.present(service), "of {}", service);
         prop_assert_eq!(protection.lost, model.lost(service), "of {}", service);
     }
@@ -306,9 +306,9 @@ fn check(tree: &Tree, model: &Count) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn run(steps: Vec<(u64, Act)>) -> Result<(), TestCaseError> {
+fn run(steps: Vec<(u64, Action)>) -> Result<(), TestCaseError> {
     let mut tree = tree();
-    let mut model = Count { now_ms: 1, ..Count::default() };
+    let mut model = Model { now_ms: 1, ..Model::default() };
     for (passed_ms, act) in steps {
         model.now_ms += passed_ms;
         let now_ms = model.now_ms;
@@ -320,43 +320,43 @@ fn run(steps: Vec<(u64, Act)>) -> Result<(), TestCaseError> {
         let live: Vec<SessionId> = model.sessions.keys().copied().collect();
         let pick = |index: usize| live.get(index % live.len().max(1)).copied();
         match act {
-            Act::Come(services) => {
-                let (id, session) = come(&mut tree, now_ms, &services);
+            Action::Register(services) => {
+                let (id, session) = register(&mut tree, now_ms, &services);
                 model.sessions.insert(id, session);
             }
-            Act::AllSilent(limit) => {
+            Action::AllSilent(limit) => {
                 for id in live.into_iter().take(limit) {
                     check_expiry(&mut tree, &mut model, id, Silence::Silent)?;
                 }
             }
-            Act::Silent(index)
-            | Act::Refused(index)
-            | Act::Answers(index)
-            | Act::Confirmed(index)
-            | Act::Disconnected(index) => {
+            Action::Silent(index)
+            | Action::Refused(index)
+            | Action::Answers(index)
+            | Action::Confirmed(index)
+            | Action::Disconnected(index) => {
                 let reason = match act {
-                    Act::Silent(_) => Silence::Silent,
-                    Act::Refused(_) => Silence::Refused,
-                    Act::Answers(_) => Silence::Answers,
-                    Act::Disconnected(_) => Silence::Disconnected,
+                    Action::Silent(_) => Silence::Silent,
+                    Action::Refused(_) => Silence::Refused,
+                    Action::Answers(_) => Silence::Answers,
+                    Action::Disconnected(_) => Silence::Disconnected,
                     _ => Silence::Confirmed,
                 };
                 if let Some(id) = pick(index) {
                     check_expiry(&mut tree, &mut model, id, reason)?;
                 }
             }
-            Act::Restart(index, is_same) => {
+            Action::Restart(index, is_same) => {
                 let Some(before) = pick(index) else { continue };
                 restart(&mut tree, &mut model, before, is_same)?;
             }
-            Act::Attach(index) => {
+            Action::Attach(index) => {
                 let Some(session) = pick(index) else { continue };
                 let attach =
                     Op::AttachSession { session, password: [3; 16], owner: None, timeout_ms: 5 };
                 prop_assert!(apply(&mut tree, now_ms, SessionId::NONE, attach).is_ok());
                 model.sessions.get_mut(&session).unwrap().suspect_since_ms = None;
             }
-            Act::Close(index) => {
+            Action::Close(index) => {
                 let Some(session) = pick(index) else { continue };
                 let close = Op::CloseSession { session, unless_moved_from: None };
                 let closed = apply(&mut tree, now_ms, SessionId::NONE, close);
@@ -379,7 +379,7 @@ proptest! {
 
     #[test]
     fn no_service_loses_more_than_its_share_by_silence(
-        steps in vec((prop_oneof![3 => 0..400u64, 1 => 0..9_000u64], acts()), 1..80),
+        steps in vec((prop_oneof![3 => 0..400u64, 1 => 0..9_000u64], actions()), 1..80),
     ) {
         run(steps)?;
     }
@@ -388,7 +388,7 @@ proptest! {
 /// Returns a tree with `count` providers of `/s/a`, and their sessions.
 fn with_providers(count: usize) -> (Tree, Vec<SessionId>) {
     let mut tree = tree();
-    let sessions = (0..count).map(|_| come(&mut tree, 0, &[0]).0).collect();
+    let sessions = (0..count).map(|_| register(&mut tree, 0, &[0]).0).collect();
     (tree, sessions)
 }
 
@@ -437,7 +437,7 @@ fn foreign_znodes_among_the_records_break_nothing() {
 #[test]
 fn a_small_service_loses_one_session_per_window_even_with_several_providers() {
     let mut tree = tree();
-    let sessions: Vec<SessionId> = (0..3).map(|_| come(&mut tree, 0, &[0, 0]).0).collect();
+    let sessions: Vec<SessionId> = (0..3).map(|_| register(&mut tree, 0, &[0, 0]).0).collect();
     let mut silent = |session: SessionId, now_ms| {
         apply(&mut tree, now_ms, SessionId::NONE, expire(session, Silence::Silent)).unwrap()
     };
@@ -457,7 +457,7 @@ fn a_small_service_loses_one_session_per_window_even_with_several_providers() {
 fn a_znode_is_a_provider_only_while_its_data_has_an_address() {
     let (mut tree, sessions) = with_providers(1);
     let path = ZnodePath::parse(&format!("/s/a/{}-0", sessions[0])).unwrap();
-    let present = |tree: &Tree| tree.standing("/s/a", 0).unwrap().present;
+    let present = |tree: &Tree| tree.protection_state("/s/a", 0).unwrap().present;
     assert_eq!(present(&tree), 1);
 
     for (data, expected) in [("nothing", 0), (r#"{"host":"h"}"#, 1), (r#"{"host":"i"}"#, 1)] {

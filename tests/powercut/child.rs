@@ -14,7 +14,7 @@ use roost::storage::{
     spawn_writer,
 };
 
-use crate::script::{Dice, State, Step, content, number, pieces};
+use crate::script::{Dice, State, Step, content, number, snapshot_chunks};
 
 const DIR: &str = "ROOST_TEST_CRASH_DIR";
 const SEED: &str = "ROOST_TEST_CRASH_SEED";
@@ -50,10 +50,10 @@ pub(crate) fn run() {
     let snapshots = SnapshotStore::open(&dir.join("snap"), generation).unwrap();
     let mut state = check(&log, &recovered, &snapshots, seed, number(ACKED));
     // Start with a newline, because the test harness has left a line open.
-    say(&format!("\nopen {}", state.step));
+    print_line(&format!("\nopen {}", state.step));
 
-    let current = current.map(|pointer| snapshots.keep(pointer).unwrap());
-    let snapshot_state = Shelf { snapshots, current: Arc::new(Mutex::new(current)) };
+    let current = current.map(|pointer| snapshots.pin(pointer).unwrap());
+    let snapshot_state = SnapshotState { snapshots, current: Arc::new(Mutex::new(current)) };
     let clock: Clock = Box::new(|| 0);
     let wal = spawn_writer(log, clock).unwrap();
     let mut dice = Dice::new(seed, state.step);
@@ -80,14 +80,14 @@ pub(crate) fn run() {
 
 /// The snapshot store, and the snapshot that is known to be current.
 #[derive(Clone)]
-struct Shelf {
+struct SnapshotState {
     snapshots: SnapshotStore,
     current: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
 fn submit(
     wal: &WalHandle,
-    snapshot_state: &Shelf,
+    snapshot_state: &SnapshotState,
     number: u64,
     mut step: Step,
     release: mpsc::Sender<()>,
@@ -102,11 +102,11 @@ fn submit(
     let done = move |result: io::Result<()>| {
         // An error can only come from the power cut itself, after which nothing is acknowledged.
         if result.is_ok() {
-            say(&format!("ack {number}"));
+            print_line(&format!("ack {number}"));
         }
         if result.is_ok() && snapshot.is_some() {
             *snapshot_state.current.lock() = snapshot;
-            let _ = snapshot_state.snapshots.tidy();
+            let _ = snapshot_state.snapshots.remove_unused();
         }
         for _ in 0..slot_count {
             let _ = release.send(());
@@ -118,7 +118,7 @@ fn submit(
 
 fn write_snapshot(snapshots: &SnapshotStore, generation: u64) -> StoredSnapshot {
     let mut writer = snapshots.begin(generation, 0).unwrap();
-    for chunk in pieces(generation) {
+    for chunk in snapshot_chunks(generation) {
         writer.push(&chunk).unwrap();
     }
     writer.finish(Bytes::copy_from_slice(&generation.to_le_bytes())).unwrap()
@@ -155,15 +155,15 @@ fn check(
     assert_eq!(generation, state.snapshot, "snapshot after step {step}");
     if let Some(pointer) = current {
         let generation = pointer.generation;
-        let mut reader = snapshots.keep(pointer).unwrap().read().unwrap();
-        for chunk in pieces(generation) {
-            assert!(reader.next_piece().unwrap().is_some_and(|found| found == chunk));
+        let mut reader = snapshots.pin(pointer).unwrap().read().unwrap();
+        for chunk in snapshot_chunks(generation) {
+            assert!(reader.next_chunk().unwrap().is_some_and(|found| found == chunk));
         }
-        assert_eq!(reader.next_piece().unwrap(), None);
+        assert_eq!(reader.next_chunk().unwrap(), None);
     }
     state
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     writeln!(io::stdout().lock(), "{line}").unwrap();
 }

@@ -91,7 +91,7 @@ impl Server {
         let mut request = vec![0; REQUEST_BYTES_MAX];
         loop {
             match self.fuse.read(&mut request) {
-                Ok(count) => self.answer(&request[..count]),
+                Ok(count) => self.handle(&request[..count]),
                 Err(err) if err.kind() == io::ErrorKind::Interrupted => {}
                 // The kernel cancelled the request.
                 Err(err) if err.raw_os_error() == Some(ENOENT) => {}
@@ -101,7 +101,7 @@ impl Server {
     }
 
     /// Handles one request. See `include/uapi/linux/fuse.h` in Linux for the opcodes and layouts.
-    fn answer(&mut self, request: &[u8]) {
+    fn handle(&mut self, request: &[u8]) {
         let u32_at =
             |offset: usize| u32::from_le_bytes(request[offset..offset + 4].try_into().unwrap());
         let u64_at =

@@ -12,7 +12,7 @@ use roost::storage::{Log, LogEntry, LogFiles, LogRecord, Write};
 
 use crate::script::content;
 use crate::volume::Volume;
-use crate::{Ended, lines_of, step_of};
+use crate::{KillOnDrop, lines_of, parse_step};
 
 const DIR: &str = "ROOST_TEST_FAILED_SYNC_DIR";
 const ENTRY_BYTES: usize = 40_000;
@@ -32,14 +32,14 @@ fn data_from_a_failed_sync_is_durable_once_the_store_is_reopened() {
         volume.fail_once();
         assert_eq!(writer.append(), None, "the disk refused a write");
         if !is_killed {
-            writer.end();
+            writer.finish();
         }
         drop(writer);
 
         let mut next = Writer::start(&volume.path());
         let found = next.entries;
         assert!(found >= acked, "{found} entries, {acked} acknowledged");
-        next.end();
+        next.finish();
 
         // Remounting drops the page cache.
         volume.restart().unwrap();
@@ -50,7 +50,7 @@ fn data_from_a_failed_sync_is_durable_once_the_store_is_reopened() {
 
 /// A child process that has the store open, and appends an entry for each line on its stdin.
 struct Writer {
-    process: Ended,
+    process: KillOnDrop,
     input: Option<ChildStdin>,
     lines: mpsc::Receiver<String>,
     /// The number of entries that it found at startup.
@@ -69,28 +69,28 @@ impl Writer {
 
         let input = process.stdin.take();
         let lines = lines_of(&mut process);
-        let mut writer = Writer { process: Ended(process), input, lines, entries: 0 };
-        writer.entries = writer.answer("open ").expect("the store opens");
+        let mut writer = Writer { process: KillOnDrop(process), input, lines, entries: 0 };
+        writer.entries = writer.read_reply("open ").expect("the store opens");
         writer
     }
 
     /// Appends an entry. Returns the new number of entries, or `None` if the write failed.
     fn append(&mut self) -> Option<u64> {
         writeln!(self.input.as_mut().unwrap()).unwrap();
-        self.answer("ack ")
+        self.read_reply("ack ")
     }
 
     /// Waits for a line that starts with `prefix` and returns its number, or `None` if the child
     /// reports a failure.
-    fn answer(&self, prefix: &str) -> Option<u64> {
+    fn read_reply(&self, prefix: &str) -> Option<u64> {
         let mut lines = self.lines.iter();
         let line = lines.find(|line| line.starts_with(prefix) || line.starts_with("failed"));
         let line = line.expect("the process goes on");
-        line.starts_with(prefix).then(|| step_of(&line, prefix))
+        line.starts_with(prefix).then(|| parse_step(&line, prefix))
     }
 
     /// Closes the child's stdin and waits for it to exit.
-    fn end(&mut self) {
+    fn finish(&mut self) {
         self.input = None;
         assert!(self.process.0.wait().unwrap().success());
     }

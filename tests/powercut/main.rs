@@ -71,9 +71,9 @@ fn cut_power(kind: &str, stores: u64, cuts: u64) {
 }
 
 /// Kills the child process on drop, even if the test panics.
-struct Ended(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -83,7 +83,7 @@ impl Drop for Ended {
 /// Runs the script until a moment that `seed` and `round` determine, calls `before_kill`, and kills
 /// the child. Returns the last acknowledged step.
 fn crash(dir: &Path, seed: u64, round: u64, acked: u64, before_kill: impl FnOnce(&Child)) -> u64 {
-    let mut child = Ended(child::spawn(dir, seed, acked, ENDLESS));
+    let mut child = KillOnDrop(child::spawn(dir, seed, acked, ENDLESS));
     let lines = lines_of(&mut child.0);
     let mut dice = Dice::new(seed, round ^ 0xc0ffee);
 
@@ -96,7 +96,7 @@ fn crash(dir: &Path, seed: u64, round: u64, acked: u64, before_kill: impl FnOnce
         let line = lines.recv().unwrap_or_else(|_| {
             panic!("seed {seed} round {round}: the child failed after step {last}")
         });
-        last = last.max(step_of(&line, "ack "));
+        last = last.max(parse_step(&line, "ack "));
         seen += u64::from(line.starts_with("ack "));
     }
 
@@ -104,15 +104,15 @@ fn crash(dir: &Path, seed: u64, round: u64, acked: u64, before_kill: impl FnOnce
     thread::sleep(Duration::from_micros(dice.roll(if wanted == 0 { 200_000 } else { 4_000 })));
     before_kill(&child.0);
     drop(child);
-    lines.iter().fold(last, |last, line| last.max(step_of(&line, "ack ")))
+    lines.iter().fold(last, |last, line| last.max(parse_step(&line, "ack ")))
 }
 
 /// Reopens the store and checks it against the script.
 fn verify(dir: &Path, seed: u64, acked: u64) {
-    let mut child = Ended(child::spawn(dir, seed, acked, 0));
+    let mut child = KillOnDrop(child::spawn(dir, seed, acked, 0));
     let lines = lines_of(&mut child.0);
     assert!(child.0.wait().unwrap().success(), "seed {seed}");
-    assert!(lines.iter().any(|line| step_of(&line, "open ") >= acked), "seed {seed}");
+    assert!(lines.iter().any(|line| parse_step(&line, "open ") >= acked), "seed {seed}");
 }
 
 fn lines_of(child: &mut Child) -> mpsc::Receiver<String> {
@@ -123,7 +123,7 @@ fn lines_of(child: &mut Child) -> mpsc::Receiver<String> {
 }
 
 /// Returns the number after `prefix`, or 0 if `line` does not start with it.
-fn step_of(line: &str, prefix: &str) -> u64 {
+fn parse_step(line: &str, prefix: &str) -> u64 {
     line.strip_prefix(prefix).map_or(0, |step| step.parse().unwrap())
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn content(step: u64, index: u64, len: usize) -> Bytes {
 }
 
 /// Returns the chunks of a generation's snapshot, which total between nothing and about 2 MiB.
-pub(crate) fn pieces(generation: u64) -> Vec<Bytes> {
+pub(crate) fn snapshot_chunks(generation: u64) -> Vec<Bytes> {
     let mut dice = Dice::new(generation, 77);
     (0..dice.roll(12))
         .map(|index| content(generation, index, dice.roll(180_000) as usize))

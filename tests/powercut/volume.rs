@@ -47,7 +47,7 @@ impl Volume {
         std::fs::File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).unwrap();
 
         // Do a trial power cut, to find out whether the environment supports all of this.
-        let formatted = own_mounts()
+        let formatted = unshare_mounts()
             .and_then(|()| run(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image)));
         let device =
             formatted.and_then(|()| if can_fail { volume.put_on_device() } else { Ok(()) });
@@ -148,7 +148,7 @@ impl Drop for Volume {
 ///
 /// Services and containers start with a copy of the machine's mounts. One that started during a
 /// test would keep the volume in use, so it would stay shut down after the power cut.
-fn own_mounts() -> Result<(), String> {
+fn unshare_mounts() -> Result<(), String> {
     unshare(CloneFlags::CLONE_NEWNS).map_err(|err| format!("unshare: {err}"))?;
     run(Command::new("mount").args(["--make-rprivate", "/"]))
 }

@@ -43,7 +43,7 @@ struct Promise {
 
 /// A znode whose existence is tied to a session or a TTL.
 #[derive(Debug)]
-struct Guarded {
+struct TrackedZnode {
     path: String,
 
     /// The zxid at which the znode was created.
@@ -53,7 +53,7 @@ struct Guarded {
 }
 
 /// What a read saw of one znode: its path, and its data and version if it existed.
-pub(crate) type Seen = (String, Option<(Vec<u8>, i32)>);
+pub(crate) type ObservedZnode = (String, Option<(Vec<u8>, i32)>);
 
 /// Everything that is known about one run.
 #[derive(Default)]
@@ -62,13 +62,13 @@ pub(crate) struct Checker {
     pub(crate) acknowledged: u64,
     pub(crate) reads: u64,
     pub(crate) reads_checked: u64,
-    pub(crate) changes_told: u64,
+    pub(crate) changes_delivered: u64,
     trace: DefaultHasher,
     /// The trace as text, if `ROOST_SIM_TRACE` is set.
-    pub(crate) told_all: Option<Vec<String>>,
+    pub(crate) trace_lines: Option<Vec<String>>,
     /// For each completed request, its completion time and the highest zxid that any client had
     /// seen by then.
-    ended: Vec<(u64, u64)>,
+    completed: Vec<(u64, u64)>,
 
     /// The digest of the state at each zxid.
     digests: BTreeMap<u64, u64>,
@@ -77,7 +77,7 @@ pub(crate) struct Checker {
     leaders: BTreeMap<u64, NodeId>,
 
     /// The start number and zxid that each node was last seen with.
-    shown: BTreeMap<NodeId, (u64, u64)>,
+    last_seen: BTreeMap<NodeId, (u64, u64)>,
 
     /// The changes that subscribers received, by zxid.
     log: BTreeMap<u64, Vec<Change>>,
@@ -86,18 +86,18 @@ pub(crate) struct Checker {
     /// The index of each node's current span.
     open: BTreeMap<NodeId, usize>,
     promises: BTreeMap<SessionId, Promise>,
-    guarded: Vec<Guarded>,
+    tracked: Vec<TrackedZnode>,
 
     /// The zxid, path and data of each acknowledged write.
     writes: Vec<(u64, String, Vec<u8>)>,
-    observed: Vec<(u64, Vec<Seen>)>,
+    observed: Vec<(u64, Vec<ObservedZnode>)>,
 
     /// Each appended payload, with its path if the append was acknowledged.
     appended: BTreeMap<Vec<u8>, Option<String>>,
 }
 
 impl Checker {
-    fn wrong(&mut self, message: String) {
+    fn violation(&mut self, message: String) {
         // Keep only the first violations, since the later ones tend to follow from them.
         if self.violations.len() < 20 {
             self.violations.push(message);
@@ -110,16 +110,16 @@ impl Checker {
     }
 
     /// Adds `event` to the trace.
-    pub(crate) fn note(&mut self, event: impl Hash + Debug) {
+    pub(crate) fn record(&mut self, event: impl Hash + Debug) {
         event.hash(&mut self.trace);
-        if let Some(lines) = &mut self.told_all {
+        if let Some(lines) = &mut self.trace_lines {
             lines.push(format!("{event:?}"));
         }
     }
 
     /// Records that an operation completed with `zxid`. A linearizable operation must not be older
     /// than any operation that completed before it began.
-    pub(crate) fn ended(
+    pub(crate) fn record_completion(
         &mut self,
         operation: &str,
         call_us: u64,
@@ -127,40 +127,40 @@ impl Checker {
         zxid: u64,
         linearizable: bool,
     ) {
-        self.note((operation, call_us, now_us, zxid));
+        self.record((operation, call_us, now_us, zxid));
 
-        let before = self.ended.partition_point(|(ended_us, _)| *ended_us < call_us);
-        let seen = before.checked_sub(1).map_or(0, |index| self.ended[index].1);
+        let before = self.completed.partition_point(|(ended_us, _)| *ended_us < call_us);
+        let seen = before.checked_sub(1).map_or(0, |index| self.completed[index].1);
         if linearizable && zxid < seen {
-            self.wrong(format!(
+            self.violation(format!(
                 "{operation} that began at {call_us} is of zxid {zxid}, {seen} had been seen before"
             ));
         }
 
-        let greatest = self.ended.last().map_or(0, |last| last.1).max(zxid);
-        self.ended.push((now_us, greatest));
+        let greatest = self.completed.last().map_or(0, |last| last.1).max(zxid);
+        self.completed.push((now_us, greatest));
     }
 
     /// Records an acknowledged write of `data` to `path`.
-    pub(crate) fn wrote(&mut self, zxid: u64, path: &str, data: &[u8]) {
+    pub(crate) fn record_write(&mut self, zxid: u64, path: &str, data: &[u8]) {
         self.acknowledged += 1;
         self.writes.push((zxid, path.to_owned(), data.to_vec()));
     }
 
     /// Records what a read at `zxid` saw.
-    pub(crate) fn read(&mut self, zxid: u64, seen: Vec<Seen>) {
+    pub(crate) fn record_read(&mut self, zxid: u64, seen: Vec<ObservedZnode>) {
         self.reads += 1;
         self.observed.push((zxid, seen));
     }
 
     /// Records that a client is about to append `payload`, or, if `path` is given, that the append
     /// was acknowledged there.
-    pub(crate) fn appended(&mut self, payload: &[u8], path: Option<String>) {
+    pub(crate) fn record_append(&mut self, payload: &[u8], path: Option<String>) {
         self.appended.insert(payload.to_vec(), path);
     }
 
     /// Records that `session` was promised to live until `until_us`.
-    pub(crate) fn promised(&mut self, session: SessionId, opened: u64, until_us: u64) {
+    pub(crate) fn record_promise(&mut self, session: SessionId, opened: u64, until_us: u64) {
         let promise = self.promises.entry(session).or_insert(Promise {
             opened,
             lives_until_us: 0,
@@ -172,29 +172,29 @@ impl Checker {
         if let Some(gone_us) = promise.gone_at_us.filter(|gone_us| *gone_us < until_us)
             && !promise.closing
         {
-            self.wrong(format!(
+            self.violation(format!(
                 "session {session} was promised until {until_us}, it ended at {gone_us}"
             ));
         }
     }
 
     /// Records that the client has asked to close `session`.
-    pub(crate) fn closing(&mut self, session: SessionId) {
+    pub(crate) fn record_close_request(&mut self, session: SessionId) {
         if let Some(promise) = self.promises.get_mut(&session) {
             promise.closing = true;
         }
     }
 
     /// Tracks a znode that must live exactly as long as a session, or at least until a given time.
-    pub(crate) fn guard(&mut self, path: String, since: u64, owner: Result<SessionId, u64>) {
-        self.guarded.push(Guarded { path, since, owner });
+    pub(crate) fn track_znode(&mut self, path: String, since: u64, owner: Result<SessionId, u64>) {
+        self.tracked.push(TrackedZnode { path, since, owner });
     }
 
     /// Checks the current state of `node`, in its `start`-th run.
-    pub(crate) fn look(&mut self, now_us: u64, node: NodeId, start: u64, tree: &Tree) {
+    pub(crate) fn check_node(&mut self, now_us: u64, node: NodeId, start: u64, tree: &Tree) {
         let zxid = tree.zxid().0;
         let digest = tree.digest().0;
-        let last = self.shown.insert(node, (start, zxid));
+        let last = self.last_seen.insert(node, (start, zxid));
         if last == Some((start, zxid)) {
             return;
         }
@@ -203,24 +203,24 @@ impl Checker {
             && last_start == start
             && last_zxid > zxid
         {
-            self.wrong(format!("node {node} went back from zxid {last_zxid} to {zxid}"));
+            self.violation(format!("node {node} went back from zxid {last_zxid} to {zxid}"));
         }
 
-        self.note((now_us, node, zxid, digest));
+        self.record((now_us, node, zxid, digest));
         if *self.digests.entry(zxid).or_insert(digest) != digest {
-            self.wrong(format!("node {node} differs at zxid {zxid}"));
+            self.violation(format!("node {node} differs at zxid {zxid}"));
         }
 
-        self.look_at_sessions(now_us, tree);
+        self.check_lifetimes(now_us, tree);
         let data_at = |path| tree.get(path).map(|znode| znode.data().map(|data| data.to_vec()));
         if data_at("/m/a") != data_at("/m/b") {
-            self.wrong(format!("at zxid {zxid} half of a multi is there"));
+            self.violation(format!("at zxid {zxid} half of a multi is there"));
         }
     }
 
     /// Checks that no session or tracked znode has disappeared early, and that ephemeral znodes
     /// match their sessions.
-    fn look_at_sessions(&mut self, now_us: u64, tree: &Tree) {
+    fn check_lifetimes(&mut self, now_us: u64, tree: &Tree) {
         let zxid = tree.zxid().0;
         let mut violations = Vec::new();
         for (session, promise) in &mut self.promises {
@@ -238,7 +238,7 @@ impl Checker {
 
         let mut gone = Vec::new();
         for (index, guarded) in
-            self.guarded.iter().enumerate().filter(|(_, znode)| znode.since <= zxid)
+            self.tracked.iter().enumerate().filter(|(_, znode)| znode.since <= zxid)
         {
             let exists = tree.get(&guarded.path).is_some();
             let path = &guarded.path;
@@ -261,18 +261,18 @@ impl Checker {
         // Stop tracking the znodes that are gone, because a lagging node may legitimately still
         // have them.
         for index in gone.into_iter().rev() {
-            self.guarded.swap_remove(index);
+            self.tracked.swap_remove(index);
         }
         for message in violations {
-            self.wrong(message);
+            self.violation(message);
         }
     }
 
     /// Records that `node` reports itself as the leader of `term`.
-    pub(crate) fn leads(&mut self, node: NodeId, term: u64) {
+    pub(crate) fn record_leader(&mut self, node: NodeId, term: u64) {
         let known = *self.leaders.entry(term).or_insert(node);
         if known != node {
-            self.wrong(format!("nodes {known} and {node} both led in term {term}"));
+            self.violation(format!("nodes {known} and {node} both led in term {term}"));
         }
     }
 
@@ -283,19 +283,20 @@ impl Checker {
 
     /// Records that the subscriber on `node` starts, or restarts from a snapshot, knowing
     /// everything up to `zxid`.
-    pub(crate) fn told_snapshot(&mut self, node: NodeId, zxid: u64) {
-        self.note(("snapshot", node, zxid));
+    pub(crate) fn record_snapshot(&mut self, node: NodeId, zxid: u64) {
+        self.record(("snapshot", node, zxid));
         self.open.insert(node, self.spans.len());
         self.spans.push(Span { node, from: zxid, upto: zxid, zxids: Vec::new() });
     }
 
     /// Records that the subscriber on `node` received `messages`, which should be all changes up to
     /// `upto`.
-    pub(crate) fn told(&mut self, node: NodeId, messages: &[Message], upto: u64) {
-        self.note(("told", node, messages.len(), upto));
+    pub(crate) fn record_delivery(&mut self, node: NodeId, messages: &[Message], upto: u64) {
+        self.record(("told", node, messages.len(), upto));
         let Some(span_index) = self.open.get(&node).copied() else {
-            return self
-                .wrong(format!("the subscriber of node {node} gets messages before it begins"));
+            return self.violation(format!(
+                "the subscriber of node {node} gets messages before it begins"
+            ));
         };
 
         for message in messages {
@@ -303,7 +304,7 @@ impl Checker {
             let last =
                 self.spans[span_index].zxids.last().copied().unwrap_or(self.spans[span_index].from);
             if zxid <= last {
-                self.wrong(format!("node {node} sends zxid {zxid} after {last}"));
+                self.violation(format!("node {node} sends zxid {zxid} after {last}"));
             }
 
             let changes: Vec<Change> = message
@@ -315,9 +316,9 @@ impl Checker {
                     version: event.stat.version,
                 })
                 .collect();
-            self.changes_told += changes.len() as u64;
+            self.changes_delivered += changes.len() as u64;
             if *self.log.entry(zxid).or_insert_with(|| changes.clone()) != changes {
-                self.wrong(format!(
+                self.violation(format!(
                     "node {node} and another node send different changes for zxid {zxid}"
                 ));
             }
@@ -326,7 +327,7 @@ impl Checker {
 
         let span = &mut self.spans[span_index];
         if upto < span.upto || span.zxids.last().is_some_and(|last| *last > upto) {
-            self.wrong(format!("node {node} is at {upto} after it has sent more"));
+            self.violation(format!("node {node} is at {upto} after it has sent more"));
         } else {
             span.upto = upto;
         }
@@ -365,13 +366,13 @@ impl Checker {
         }
 
         for message in violations {
-            self.wrong(message);
+            self.violation(message);
         }
 
         self.replay(&covered, tree);
         self.check_appended(tree);
         if tree.digest() != tree.recomputed_digest() {
-            self.wrong("the digest is not that of the state".into());
+            self.violation("the digest is not that of the state".into());
         }
     }
 
@@ -468,7 +469,7 @@ impl Checker {
         }
 
         for message in violations {
-            self.wrong(message);
+            self.violation(message);
         }
     }
 
@@ -496,7 +497,7 @@ impl Checker {
         }
 
         for message in violations {
-            self.wrong(message);
+            self.violation(message);
         }
     }
 }

@@ -15,7 +15,7 @@ use roost::types::{
     CreateMode, Data, Error, KeyRequest, KeyTxn, NodeId, Op, Reply, SessionId, ZnodePath, Zxid,
 };
 
-use crate::check::{Checker, Seen};
+use crate::check::{Checker, ObservedZnode};
 use crate::world::{Slot, World};
 
 /// The znodes that clients overwrite repeatedly. The last two are etcd keys.
@@ -42,7 +42,7 @@ enum Outcome {
 
 /// What the client needs to remember about a request in order to check its result.
 #[derive(Clone)]
-enum What {
+enum Operation {
     /// A write of the data to each of the paths. A delete has no paths.
     Write(Vec<String>, Vec<u8>),
 
@@ -69,9 +69,9 @@ struct Pending {
     node: NodeId,
 
     /// How often the node had been started when the request was sent.
-    start: u64,
+    incarnation: u64,
     call_us: u64,
-    what: What,
+    operation: Operation,
     slot: Slot<Outcome>,
 }
 
@@ -97,15 +97,15 @@ pub(crate) struct Client {
     home: NodeId,
 
     /// The earliest time for the next request.
-    free_at_us: u64,
+    next_request_us: u64,
 
     /// A counter that makes payloads and paths unique.
-    made: u64,
+    sequence: u64,
     /// The payload of an append whose result is still unknown, and the time of the first attempt.
-    unsure: Option<(Vec<u8>, u64)>,
+    unconfirmed_append: Option<(Vec<u8>, u64)>,
 
     /// The highest zxid that the client has seen.
-    seen: Zxid,
+    last_zxid: Zxid,
     session: Option<Session>,
     pending: Option<Pending>,
 }
@@ -119,13 +119,13 @@ fn path(text: &str) -> ZnodePath {
 }
 
 /// Returns the op that creates the znode at the path `text`.
-pub(crate) fn create(text: &str, data: &[u8], mode: CreateMode) -> Op {
+pub(crate) fn create_op(text: &str, data: &[u8], mode: CreateMode) -> Op {
     let (parent, name) = ZnodePath::parse_sequential(text).expect("the paths here are valid");
     Op::Create { parent, name, data: Some(Data::new(data)), acl: Vec::new(), mode }
 }
 
 /// Submits `op` and returns its reply. Panics if the write fails.
-pub(crate) async fn done(node: Node, op: Op) -> Reply {
+pub(crate) async fn submit_ok(node: Node, op: Op) -> Reply {
     let description = format!("{op:?}");
     let response =
         node.submit(request(op)).await.unwrap_or_else(|err| panic!("{description}: {err}"));
@@ -133,21 +133,21 @@ pub(crate) async fn done(node: Node, op: Op) -> Reply {
 }
 
 /// Returns the op that sets the data of the znode at the path `text`.
-pub(crate) fn set(text: &str, data: &[u8], version: Option<i32>) -> Op {
+pub(crate) fn set_data_op(text: &str, data: &[u8], version: Option<i32>) -> Op {
     Op::SetData { path: path(text), data: Some(Data::new(data)), version }
 }
 
 /// Returns the op that overwrites a znode: an etcd put if the path is an etcd key, and `SetData`
 /// otherwise.
-fn put(text: &str, data: &[u8]) -> Op {
-    let Some(key) = path(text).key() else { return set(text, data, None) };
+fn put_op(text: &str, data: &[u8]) -> Op {
+    let Some(key) = path(text).key() else { return set_data_op(text, data, None) };
     let value = Some(Data::new(data));
     let lease = Some(SessionId::NONE);
-    Op::Keys(KeyTxn::of(KeyRequest::Put { key, value, lease, wants_former: false }))
+    Op::Keys(KeyTxn::from_request(KeyRequest::Put { key, value, lease, wants_former: false }))
 }
 
 /// Returns the data and version of the znode at `path`.
-fn value(tree: &Tree, path: &str) -> Option<(Vec<u8>, i32)> {
+fn data_and_version(tree: &Tree, path: &str) -> Option<(Vec<u8>, i32)> {
     let znode = tree.get(path)?;
     Some((znode.data().map(|data| data.to_vec()).unwrap_or_default(), znode.stat().version))
 }
@@ -159,10 +159,10 @@ impl Client {
             role,
             random: StdRng::seed_from_u64(seed ^ (name as u64 + 1) << 32),
             home,
-            free_at_us: 0,
-            made: 0,
-            unsure: None,
-            seen: Zxid(0),
+            next_request_us: 0,
+            sequence: 0,
+            unconfirmed_append: None,
+            last_zxid: Zxid(0),
             session: None,
             pending: None,
         }
@@ -174,30 +174,32 @@ impl Client {
         if let Some(pending) = self.pending.take() {
             let outcome = pending.slot.lock().take();
             let is_node_alive =
-                world.is_up(pending.node) && world.starts(pending.node) == pending.start;
+                world.is_up(pending.node) && world.starts(pending.node) == pending.incarnation;
             match outcome {
-                Some(outcome) => self.hear(world.now_us, pending, outcome, checker),
+                Some(outcome) => self.handle_outcome(world.now_us, pending, outcome, checker),
                 None if is_node_alive => self.pending = Some(pending),
-                None => self.rest(world.now_us),
+                None => self.delay_next_request(world.now_us),
             }
-        } else if world.now_us >= self.free_at_us && (may_start || self.unsure.is_some()) {
-            self.ask(world, checker);
+        } else if world.now_us >= self.next_request_us
+            && (may_start || self.unconfirmed_append.is_some())
+        {
+            self.send_request(world, checker);
         }
     }
 
     /// Returns whether the client has no pending request and no append to retry.
     pub(crate) fn is_idle(&self) -> bool {
-        self.pending.is_none() && self.unsure.is_none()
+        self.pending.is_none() && self.unconfirmed_append.is_none()
     }
 
     /// Delays the next request by a random time.
-    fn rest(&mut self, now_us: u64) {
-        self.free_at_us = now_us + self.random.random_range(0..30_000);
+    fn delay_next_request(&mut self, now_us: u64) {
+        self.next_request_us = now_us + self.random.random_range(0..30_000);
     }
 
     /// Sends the next request, usually to the home node. If the chosen node is down or paused,
     /// picks a new home node instead.
-    fn ask(&mut self, world: &World, checker: &mut Checker) {
+    fn send_request(&mut self, world: &World, checker: &mut Checker) {
         let ids = world.ids();
         let node = match self.random.random_range(0..5) {
             0 => ids[self.random.random_range(0..ids.len())],
@@ -206,74 +208,78 @@ impl Client {
 
         let Some(handle) = world.node(node).filter(|_| !world.is_paused(node)) else {
             self.home = ids[self.random.random_range(0..ids.len())];
-            return self.rest(world.now_us);
+            return self.delay_next_request(world.now_us);
         };
 
-        let Some((operation, work)) = self.next(world, &handle, checker) else {
-            return self.rest(world.now_us);
+        let Some((operation, work)) = self.next_request(world, &handle, checker) else {
+            return self.delay_next_request(world.now_us);
         };
         let slot = world.spawn_on(node, |_| work);
         let start = world.starts(node);
-        self.pending = Some(Pending { node, start, call_us: world.now_us, what: operation, slot });
+        self.pending =
+            Some(Pending { node, incarnation: start, call_us: world.now_us, operation, slot });
     }
 
     /// Chooses the next request for the client's role. Returns `None` if there is nothing to do
     /// yet.
-    fn next(
+    fn next_request(
         &mut self,
         world: &World,
         node: &Node,
         checker: &mut Checker,
-    ) -> Option<(What, BoxFuture<'static, Outcome>)> {
+    ) -> Option<(Operation, BoxFuture<'static, Outcome>)> {
         match self.role {
-            Role::Register => Some(self.next_of_register(node)),
+            Role::Register => Some(self.next_register_request(node)),
             Role::Append => {
-                let (payload, _) = self.unsure.get_or_insert_with(|| {
-                    self.made += 1;
-                    (format!("{}-{}", self.name, self.made).into_bytes(), world.now_us)
+                let (payload, _) = self.unconfirmed_append.get_or_insert_with(|| {
+                    self.sequence += 1;
+                    (format!("{}-{}", self.name, self.sequence).into_bytes(), world.now_us)
                 });
                 let payload = payload.clone();
-                checker.appended(&payload, None);
+                checker.record_append(&payload, None);
 
-                let op = create("/q/x-", &payload, CreateMode::PersistentSequential);
+                let op = create_op("/q/x-", &payload, CreateMode::PersistentSequential);
                 let key = Some(String::from_utf8_lossy(&payload).into_owned());
                 let request = Request { idempotency_key: key, ..request(op) };
-                Some((What::Append(payload), write(node, request)))
+                Some((Operation::Append(payload), write(node, request)))
             }
-            Role::Session => self.next_of_session(world.now_us, node, checker),
+            Role::Session => self.next_session_request(world.now_us, node, checker),
         }
     }
 
-    fn next_of_register(&mut self, node: &Node) -> (What, BoxFuture<'static, Outcome>) {
-        self.made += 1;
-        let data = format!("{}-{}", self.name, self.made).into_bytes();
+    fn next_register_request(&mut self, node: &Node) -> (Operation, BoxFuture<'static, Outcome>) {
+        self.sequence += 1;
+        let data = format!("{}-{}", self.name, self.sequence).into_bytes();
         let key = KEYS[self.random.random_range(0..KEYS.len())];
         let version = node.local().get(key).map(|znode| znode.stat().version);
-        let operation = What::Write(vec![key.to_owned()], data.clone());
+        let operation = Operation::Write(vec![key.to_owned()], data.clone());
 
         match self.random.random_range(0..100) {
-            0..25 => (operation, write(node, request(put(key, &data)))),
-            25..35 => (operation, write(node, request(set(key, &data, version)))),
-            35..40 => (operation, write(node, request(create(key, &data, CreateMode::Persistent)))),
+            0..25 => (operation, write(node, request(put_op(key, &data)))),
+            25..35 => (operation, write(node, request(set_data_op(key, &data, version)))),
+            35..40 => {
+                (operation, write(node, request(create_op(key, &data, CreateMode::Persistent))))
+            }
             40..44 => {
                 let op = Op::Delete { path: path(key), version };
-                (What::Write(Vec::new(), data), write(node, request(op)))
+                (Operation::Write(Vec::new(), data), write(node, request(op)))
             }
             44..54 => {
                 let both = ["/m/a", "/m/b"];
-                let mut ops: Vec<Op> = both.iter().map(|path| set(path, &data, None)).collect();
+                let mut ops: Vec<Op> =
+                    both.iter().map(|path| set_data_op(path, &data, None)).collect();
                 if self.random.random_range(0..2) == 0 {
                     // If this check fails, neither znode of the pair may be written.
                     ops.push(Op::Check { path: path(key), version });
                 }
-                let operation = What::Write(both.map(str::to_owned).to_vec(), data);
+                let operation = Operation::Write(both.map(str::to_owned).to_vec(), data);
                 (operation, write(node, request(Op::Multi(ops))))
             }
             54..57 => {
                 let ttl_ms = self.random.random_range(300..1_500);
-                let path = format!("/t/{}-{}", self.name, self.made);
-                let op = create(&path, &data, CreateMode::Ttl(ttl_ms));
-                (What::Ttl(path, ttl_ms * 1_000), write(node, request(op)))
+                let path = format!("/t/{}-{}", self.name, self.sequence);
+                let op = create_op(&path, &data, CreateMode::Ttl(ttl_ms));
+                (Operation::Ttl(path, ttl_ms * 1_000), write(node, request(op)))
             }
             _ => {
                 let consistency = match self.random.random_range(0..10) {
@@ -282,21 +288,21 @@ impl Client {
                     _ => Consistency::Stale,
                 };
                 let node = node.clone();
-                let seen = self.seen;
+                let seen = self.last_zxid;
                 let work = async move {
                     Outcome::Read(node.read(consistency, seen).await.map(|view| view.tree))
                 };
-                (What::Read(consistency, seen), work.boxed())
+                (Operation::Read(consistency, seen), work.boxed())
             }
         }
     }
 
-    fn next_of_session(
+    fn next_session_request(
         &mut self,
         now_us: u64,
         node: &Node,
         checker: &mut Checker,
-    ) -> Option<(What, BoxFuture<'static, Outcome>)> {
+    ) -> Option<(Operation, BoxFuture<'static, Outcome>)> {
         let Some(session) = &mut self.session else {
             let timeout_ms = self.random.random_range(400..2_500);
             let password = node.sessions().new_password();
@@ -304,17 +310,20 @@ impl Client {
                 0 => Op::Grant { lease: SessionId::NONE, timeout_ms, password },
                 _ => Op::OpenSession { timeout_ms, password, owner: None },
             };
-            return Some((What::Open(u64::from(timeout_ms) * 1_000), write(node, request(op))));
+            return Some((
+                Operation::Open(u64::from(timeout_ms) * 1_000),
+                write(node, request(op)),
+            ));
         };
 
         let id = session.id;
         if !session.has_ephemeral {
             session.has_ephemeral = true;
-            self.made += 1;
-            let path = format!("/e/{}-{}", self.name, self.made);
-            let op = create(&path, b"", CreateMode::Ephemeral);
+            self.sequence += 1;
+            let path = format!("/e/{}-{}", self.name, self.sequence);
+            let op = create_op(&path, b"", CreateMode::Ephemeral);
             return Some((
-                What::Ephemeral(id, path),
+                Operation::Ephemeral(id, path),
                 write(node, Request { session: id, ..request(op) }),
             ));
         }
@@ -330,9 +339,9 @@ impl Client {
             if self.random.random_range(0..2) == 0 {
                 return None;
             }
-            checker.closing(id);
+            checker.record_close_request(id);
             let op = Op::CloseSession { session: id, unless_moved_from: None };
-            return Some((What::Close, write(node, request(op))));
+            return Some((Operation::Close, write(node, request(op))));
         }
 
         session.renewals -= 1;
@@ -340,52 +349,58 @@ impl Client {
         let node = node.clone();
         let timeout_us = session.timeout_us;
         let work = async move { Outcome::Renewed(node.sessions().renew(id).await) };
-        Some((What::Renew(id, timeout_us), work.boxed()))
+        Some((Operation::Renew(id, timeout_us), work.boxed()))
     }
 
     /// Reports the result of a request to the checker.
-    fn hear(&mut self, now_us: u64, pending: Pending, outcome: Outcome, checker: &mut Checker) {
-        self.rest(now_us);
+    fn handle_outcome(
+        &mut self,
+        now_us: u64,
+        pending: Pending,
+        outcome: Outcome,
+        checker: &mut Checker,
+    ) {
+        self.delay_next_request(now_us);
 
-        let Pending { call_us, what: operation, .. } = pending;
+        let Pending { call_us, operation, .. } = pending;
         match (operation, outcome) {
             (operation, Outcome::Wrote(Ok(response))) => {
-                self.hear_write(now_us, call_us, operation, response, checker)
+                self.handle_write(now_us, call_us, operation, response, checker)
             }
-            (What::Read(consistency, min_zxid), Outcome::Read(Ok(tree))) => {
+            (Operation::Read(consistency, min_zxid), Outcome::Read(Ok(tree))) => {
                 let zxid = tree.zxid();
                 let is_linearizable = consistency == Consistency::Linearizable;
-                checker.ended("a read", call_us, now_us, zxid.0, is_linearizable);
+                checker.record_completion("a read", call_us, now_us, zxid.0, is_linearizable);
                 if consistency != Consistency::Stale && zxid < min_zxid {
                     checker
                         .violations
                         .push(format!("a read at {zxid} of one that had seen {min_zxid}"));
                 }
 
-                self.seen = self.seen.max(zxid);
+                self.last_zxid = self.last_zxid.max(zxid);
                 let paths = KEYS.into_iter().chain(["/m/a", "/m/b"]);
-                let seen: Vec<Seen> =
-                    paths.map(|path| (path.to_owned(), value(&tree, path))).collect();
-                checker.read(zxid.0, seen);
+                let seen: Vec<ObservedZnode> =
+                    paths.map(|path| (path.to_owned(), data_and_version(&tree, path))).collect();
+                checker.record_read(zxid.0, seen);
             }
-            (What::Renew(session, timeout_us), Outcome::Renewed(Ok(is_alive))) => {
-                checker.note(("renewed", now_us, session, is_alive));
+            (Operation::Renew(session, timeout_us), Outcome::Renewed(Ok(is_alive))) => {
+                checker.record(("renewed", now_us, session, is_alive));
                 match (is_alive, &self.session) {
                     (true, Some(held)) => {
-                        checker.promised(session, held.opened, call_us + timeout_us)
+                        checker.record_promise(session, held.opened, call_us + timeout_us)
                     }
                     _ => self.session = None,
                 }
             }
-            _ => checker.note(("nothing", now_us, self.name)),
+            _ => checker.record(("nothing", now_us, self.name)),
         }
     }
 
-    fn hear_write(
+    fn handle_write(
         &mut self,
         now_us: u64,
         call_us: u64,
-        operation: What,
+        operation: Operation,
         response: TxnResult,
         checker: &mut Checker,
     ) {
@@ -393,26 +408,26 @@ impl Client {
 
         // A retried append returns the result of its first attempt, so it counts as having started
         // then.
-        let began_us = match (&operation, self.unsure.take()) {
-            (What::Append(_), Some((_, first_us))) => first_us,
+        let began_us = match (&operation, self.unconfirmed_append.take()) {
+            (Operation::Append(_), Some((_, first_us))) => first_us,
             _ => call_us,
         };
-        checker.ended("a write", began_us, now_us, zxid, true);
-        self.seen = self.seen.max(response.zxid);
+        checker.record_completion("a write", began_us, now_us, zxid, true);
+        self.last_zxid = self.last_zxid.max(response.zxid);
 
         let Ok(reply) = response.result else { return };
         match (operation, reply) {
-            (What::Write(paths, data), _) => {
+            (Operation::Write(paths, data), _) => {
                 for path in &paths {
-                    checker.wrote(zxid, path, &data);
+                    checker.record_write(zxid, path, &data);
                 }
             }
-            (What::Append(payload), Reply::Created { path, .. }) => {
-                checker.appended(&payload, Some(path.to_string()));
-                checker.wrote(zxid, path.as_str(), &payload);
+            (Operation::Append(payload), Reply::Created { path, .. }) => {
+                checker.record_append(&payload, Some(path.to_string()));
+                checker.record_write(zxid, path.as_str(), &payload);
             }
-            (What::Open(timeout_us), Reply::Session { session, .. }) => {
-                checker.promised(session, zxid, call_us + timeout_us);
+            (Operation::Open(timeout_us), Reply::Session { session, .. }) => {
+                checker.record_promise(session, zxid, call_us + timeout_us);
                 self.session = Some(Session {
                     id: session,
                     opened: zxid,
@@ -422,8 +437,12 @@ impl Client {
                     renewals: self.random.random_range(0..12),
                 });
             }
-            (What::Ephemeral(session, path), _) => checker.guard(path, zxid, Ok(session)),
-            (What::Ttl(path, ttl_us), _) => checker.guard(path, zxid, Err(call_us + ttl_us)),
+            (Operation::Ephemeral(session, path), _) => {
+                checker.track_znode(path, zxid, Ok(session))
+            }
+            (Operation::Ttl(path, ttl_us), _) => {
+                checker.track_znode(path, zxid, Err(call_us + ttl_us))
+            }
             _ => {}
         }
     }

@@ -2,14 +2,14 @@
 
 use roost::types::{CreateMode, NodeId};
 
-use crate::clients::{create, done};
+use crate::clients::{create_op, submit_ok};
 use crate::world::{Setup, World};
 
 /// How long a process at a new address waits before it replaces an unreachable node, in ms.
-const MOVED_MS: u64 = 60_000;
+const TAKEOVER_DELAY_MS: u64 = 60_000;
 
 /// Starts a cluster and lets it settle. Returns the world, the leader and the two followers.
-fn calm(seed: u64) -> (World, NodeId, NodeId, NodeId) {
+fn start_settled(seed: u64) -> (World, NodeId, NodeId, NodeId) {
     let mut world = World::start(seed, Setup::default());
     world.pass(2_000);
     let leader = world.leader().expect("there is one");
@@ -18,11 +18,12 @@ fn calm(seed: u64) -> (World, NodeId, NodeId, NodeId) {
 }
 
 fn write(world: &mut World, through: NodeId, path: &'static str) {
-    world.run_on(through, move |node| done(node, create(path, b"", CreateMode::Persistent)));
+    world
+        .run_on(through, move |node| submit_ok(node, create_op(path, b"", CreateMode::Persistent)));
 }
 
 /// Waits until the copy of the node `id` has stopped or failed to start, and returns the reason.
-fn refused_copy(world: &mut World, id: NodeId) -> String {
+fn wait_for_copy_failure(world: &mut World, id: NodeId) -> String {
     let failure = |world: &World| match world.copies().remove(&id)? {
         Ok(copy) => copy.fatal(),
         Err(reason) => Some(reason),
@@ -32,30 +33,30 @@ fn refused_copy(world: &mut World, id: NodeId) -> String {
 }
 
 /// Waits until the node `id` has stopped or failed to start, and returns the reason.
-fn refused(world: &mut World, id: NodeId) -> String {
-    world.until("the node is refused", |world| world.refusal(id).is_some());
-    world.refusal(id).expect("it is refused")
+fn wait_for_node_failure(world: &mut World, id: NodeId) -> String {
+    world.until("the node is refused", |world| world.failure_reason(id).is_some());
+    world.failure_reason(id).expect("it is refused")
 }
 
 #[test]
 fn a_copy_of_a_running_node_stops_and_the_cluster_survives_a_leader_crash() {
     for seed in 1..6 {
-        let (mut world, leader, copied, through) = calm(seed);
+        let (mut world, leader, copied, through) = start_settled(seed);
         world.boot_copy(copied);
         world.crash(leader, 0, false);
 
-        let reason = refused_copy(&mut world, copied);
+        let reason = wait_for_copy_failure(&mut world, copied);
         assert!(reason.contains(&format!("node {copied} already runs at {copied}:1")), "{reason}");
 
         write(&mut world, through, "/after");
-        assert_eq!(world.refusal(copied), None, "the original goes on");
+        assert_eq!(world.failure_reason(copied), None, "the original goes on");
     }
 }
 
 #[test]
 fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
     for (seed, is_cut) in [(1, true), (2, false), (3, true), (4, false)] {
-        let (mut world, leader, copied, other) = calm(seed);
+        let (mut world, leader, copied, other) = start_settled(seed);
         let set_cut = |world: &World, is_cut| {
             for peer in [leader, other] {
                 world.links.set_cut(copied, peer, is_cut);
@@ -77,7 +78,7 @@ fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
         } else {
             world.boot(copied)
         }
-        let reason = refused_copy(&mut world, copied);
+        let reason = wait_for_copy_failure(&mut world, copied);
         assert!(reason.contains("copy"), "{reason}");
 
         write(&mut world, leader, "/after");
@@ -89,17 +90,17 @@ fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
 
 #[test]
 fn a_node_that_was_replaced_by_its_copy_does_not_return() {
-    let (mut world, leader, copied, _) = calm(5);
+    let (mut world, leader, copied, _) = start_settled(5);
     world.crash(copied, 3, true);
     world.boot_copy(copied);
 
     // The original address stays unreachable, so the copy takes over.
-    world.pass(MOVED_MS + 3_000);
+    world.pass(TAKEOVER_DELAY_MS + 3_000);
     let copy = world.copies().remove(&copied).expect("it has started").expect("it takes part");
     assert_eq!(copy.fatal(), None);
 
     world.boot(copied);
-    let reason = refused(&mut world, copied);
+    let reason = wait_for_node_failure(&mut world, copied);
     assert!(reason.contains("with another copy of this data directory"), "{reason}");
     assert_eq!(copy.fatal(), None, "the copy is the node now");
 
@@ -107,14 +108,14 @@ fn a_node_that_was_replaced_by_its_copy_does_not_return() {
     world.crash(copied, 0, false);
     world.end_copy(copied);
     world.boot(copied);
-    let again = refused(&mut world, copied);
+    let again = wait_for_node_failure(&mut world, copied);
     assert_eq!(again, reason);
     write(&mut world, leader, "/after");
 }
 
 #[test]
 fn a_copy_at_the_same_address_is_the_node_and_the_original_does_not_return() {
-    let (mut world, leader, copied, _) = calm(6);
+    let (mut world, leader, copied, _) = start_settled(6);
 
     world.crash(copied, 3, false);
     let original = world.disk_of(copied);
@@ -129,7 +130,7 @@ fn a_copy_at_the_same_address_is_the_node_and_the_original_does_not_return() {
     world.replace_disk(copied, original);
     for _ in 0..3 {
         world.boot(copied);
-        let reason = refused(&mut world, copied);
+        let reason = wait_for_node_failure(&mut world, copied);
         assert!(reason.contains("another copy") || reason.contains("an old copy"), "{reason}");
         world.crash(copied, 3, false);
     }
@@ -139,7 +140,7 @@ fn a_copy_at_the_same_address_is_the_node_and_the_original_does_not_return() {
 
 #[test]
 fn an_old_copy_of_a_running_node_is_told_that_the_node_already_runs() {
-    let (mut world, leader, copied, _) = calm(7);
+    let (mut world, leader, copied, _) = start_settled(7);
     let old = world.disk_of(copied);
 
     // The node restarts and acknowledges more writes.
@@ -149,7 +150,7 @@ fn an_old_copy_of_a_running_node_is_told_that_the_node_already_runs() {
     world.pass(2_000);
 
     world.boot_copy_with(copied, old);
-    let reason = refused_copy(&mut world, copied);
+    let reason = wait_for_copy_failure(&mut world, copied);
     assert!(reason.contains("already runs at") && !reason.contains("roost leave"), "{reason}");
-    assert_eq!(world.refusal(copied), None, "the node goes on");
+    assert_eq!(world.failure_reason(copied), None, "the node goes on");
 }

@@ -3,14 +3,14 @@
 
 use roost::types::{CreateMode, NodeId};
 
-use crate::clients::{create, done};
+use crate::clients::{create_op, submit_ok};
 use crate::world::{Setup, World};
 
 /// Tests run with several seeds, because a single election can succeed by luck.
 const SEEDS: std::ops::Range<u64> = 1..6;
 
 /// Starts a cluster and lets it settle. Returns the world and the leader.
-fn calm(seed: u64, setup: Setup) -> (World, NodeId) {
+fn start_settled(seed: u64, setup: Setup) -> (World, NodeId) {
     let mut world = World::start(seed, setup);
     world.pass(1_000);
     let leader = world.leader().expect("there is one");
@@ -18,14 +18,14 @@ fn calm(seed: u64, setup: Setup) -> (World, NodeId) {
 }
 
 /// Steps the world until a node other than `old` leads, and returns the elapsed time in ms.
-fn until_another_leads(world: &mut World, old: NodeId) -> u64 {
+fn wait_for_new_leader(world: &mut World, old: NodeId) -> u64 {
     let since_us = world.now_us;
     world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
     (world.now_us - since_us) / 1_000
 }
 
 /// Returns the highest term among the running nodes.
-fn term(world: &World) -> u64 {
+fn max_term(world: &World) -> u64 {
     let nodes = world.ids().into_iter().filter_map(|id| world.node(id));
     nodes.map(|node| node.leadership().term).max().expect("a node runs")
 }
@@ -35,10 +35,10 @@ fn a_leader_that_died_is_replaced_before_its_lease_is_over() {
     for (seed, nodes) in SEEDS.flat_map(|seed| [(seed, 3), (seed, 5)]) {
         let setup = Setup { nodes, ..Setup::default() };
         let lease_ms = setup.raft.election_ms_max;
-        let (mut world, leader) = calm(seed, setup);
+        let (mut world, leader) = start_settled(seed, setup);
 
         world.crash(leader, 0, false);
-        let took_ms = until_another_leads(&mut world, leader);
+        let took_ms = wait_for_new_leader(&mut world, leader);
         assert!(took_ms < lease_ms, "seed {seed}, {nodes} nodes: {took_ms} ms");
     }
 }
@@ -49,14 +49,14 @@ fn a_leader_that_was_restarted_immediately_is_replaced_before_its_lease_is_over(
         // A starting node accepts connections but does not respond until it has read its disk. A
         // slow start would therefore look like an unresponsive leader, which is replaced only after
         // its lease. Setting `work_us` to 0 avoids that.
-        let (mut world, leader) = calm(seed, Setup { work_us: 0, ..Setup::default() });
-        let before = term(&world);
+        let (mut world, leader) = start_settled(seed, Setup { work_us: 0, ..Setup::default() });
+        let before = max_term(&world);
 
         world.crash(leader, 0, false);
         world.boot(leader);
         let since_us = world.now_us;
         world.until("there is a leader again", |world| {
-            world.leader().is_some() && term(world) > before
+            world.leader().is_some() && max_term(world) > before
         });
 
         let took_ms = (world.now_us - since_us) / 1_000;
@@ -70,10 +70,10 @@ fn an_unresponsive_leader_is_replaced_after_its_lease_but_before_an_election_tim
         let setup = Setup::default();
         let lease_ms = setup.raft.election_ms_max;
         let timeout_ms = setup.raft.election_ms_min;
-        let (mut world, leader) = calm(seed, setup);
+        let (mut world, leader) = start_settled(seed, setup);
 
         world.pause(leader);
-        let took_ms = until_another_leads(&mut world, leader);
+        let took_ms = wait_for_new_leader(&mut world, leader);
 
         // The leader sent its last heartbeat up to two intervals before the pause.
         let range = lease_ms - 100..lease_ms + timeout_ms;
@@ -84,17 +84,17 @@ fn an_unresponsive_leader_is_replaced_after_its_lease_but_before_an_election_tim
 #[test]
 fn a_leader_hands_over_before_it_stops() {
     for seed in SEEDS {
-        let (mut world, leader) = calm(seed, Setup::default());
-        let before = term(&world);
+        let (mut world, leader) = start_settled(seed, Setup::default());
+        let before = max_term(&world);
 
         world.run_on(leader, |node| async move { node.cluster().hand_over().await });
         assert!(
             world.leader().is_some_and(|current| current != leader),
             "seed {seed}: another one leads"
         );
-        assert_eq!(term(&world), before + 1, "seed {seed}: after one election");
+        assert_eq!(max_term(&world), before + 1, "seed {seed}: after one election");
 
-        world.run_on(leader, |node| done(node, create("/x", b"", CreateMode::Persistent)));
+        world.run_on(leader, |node| submit_ok(node, create_op("/x", b"", CreateMode::Persistent)));
     }
 }
 
@@ -109,11 +109,11 @@ fn a_leader_that_nobody_can_replace_stops_without_waiting() {
         (world.now_us - since_us) / 1_000
     };
 
-    let (mut world, only) = calm(1, Setup { nodes: 1, ..Setup::default() });
+    let (mut world, only) = start_settled(1, Setup { nodes: 1, ..Setup::default() });
     assert!(hand_over(&mut world, only) < 5);
 
     // The wait is also short if the leader does not yet know that its followers have crashed.
-    let (mut world, leader) = calm(2, Setup::default());
+    let (mut world, leader) = start_settled(2, Setup::default());
     let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != leader).collect();
     for other in others {
         world.crash(other, 0, false);
@@ -123,21 +123,21 @@ fn a_leader_that_nobody_can_replace_stops_without_waiting() {
 
 #[test]
 fn a_leader_that_refuses_connections_but_sends_heartbeats_keeps_leading() {
-    let (mut world, leader) = calm(3, Setup::default());
-    let before = term(&world);
+    let (mut world, leader) = start_settled(3, Setup::default());
+    let before = max_term(&world);
     for other in world.ids().into_iter().filter(|other| *other != leader) {
         world.links.set_refused(other, leader, true);
     }
 
     world.pass(5_000);
-    assert_eq!((world.leader(), term(&world)), (Some(leader), before));
+    assert_eq!((world.leader(), max_term(&world)), (Some(leader), before));
 }
 
 #[test]
 fn a_leader_that_refuses_connections_and_is_late_costs_one_election_at_most() {
     for seed in SEEDS {
-        let (mut world, leader) = calm(seed, Setup::default());
-        let before = term(&world);
+        let (mut world, leader) = start_settled(seed, Setup::default());
+        let before = max_term(&world);
         for other in world.ids().into_iter().filter(|other| *other != leader) {
             world.links.set_refused(other, leader, true);
         }
@@ -150,7 +150,7 @@ fn a_leader_that_refuses_connections_and_is_late_costs_one_election_at_most() {
             world.pass(400);
         }
 
-        let terms = term(&world) - before;
+        let terms = max_term(&world) - before;
         assert!(terms <= 1, "seed {seed}: {terms} elections");
         assert!(world.leader().is_some(), "seed {seed}: there is a leader");
     }

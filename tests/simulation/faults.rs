@@ -10,23 +10,23 @@ use crate::world::World;
 
 /// The action that ends a fault.
 #[derive(Clone, Copy, Debug, Hash)]
-enum End {
+enum Repair {
     /// Restarts a crashed node.
     Boot(NodeId),
     /// Resumes a paused node. The flag says whether its clock advanced during the pause.
     Resume(NodeId, bool),
 
     /// Restores a link that was cut, from the first node to the second.
-    Join(NodeId, NodeId),
+    Reconnect(NodeId, NodeId),
 
     /// Removes the extra delay from the first node to the second.
-    Hasten(NodeId, NodeId),
+    RemoveDelay(NodeId, NodeId),
 
     /// Kills the copy of a node.
-    Unclone(NodeId),
+    KillCopy(NodeId),
 
     /// Stops the packet loss.
-    Deliver,
+    StopLoss,
 }
 
 /// Injects the faults of one run.
@@ -37,48 +37,48 @@ pub(crate) struct Faults {
     next_us: u64,
 
     /// The repairs of the active faults, each with the time at which it is due.
-    ends: Vec<(u64, End)>,
+    repairs: Vec<(u64, Repair)>,
     /// The number of faults injected so far.
-    pub(crate) begun: u64,
+    pub(crate) injected: u64,
 }
 
 impl Faults {
     pub(crate) fn new(seed: u64, from_us: u64) -> Faults {
         let random = StdRng::seed_from_u64(seed ^ 0x6661_756c);
-        Faults { random, next_us: from_us, ends: Vec::new(), begun: 0 }
+        Faults { random, next_us: from_us, repairs: Vec::new(), injected: 0 }
     }
 
     /// Repairs the faults that are due, and injects a new one at random intervals.
     pub(crate) fn step(&mut self, world: &mut World, checker: &mut Checker) {
         let now_us = world.now_us;
-        while let Some(index) = self.ends.iter().position(|(due_us, _)| *due_us <= now_us) {
-            let repair = self.ends.swap_remove(index).1;
-            checker.note((now_us, repair));
-            undo(world, repair);
+        while let Some(index) = self.repairs.iter().position(|(due_us, _)| *due_us <= now_us) {
+            let repair = self.repairs.swap_remove(index).1;
+            checker.record((now_us, repair));
+            apply_repair(world, repair);
         }
 
         if now_us >= self.next_us {
-            self.begin(world, checker);
-            self.begun += 1;
+            self.inject(world, checker);
+            self.injected += 1;
             self.next_us = now_us + self.random.random_range(50_000..1_200_000);
         }
     }
 
     /// Repairs all active faults.
-    pub(crate) fn end(&mut self, world: &mut World) {
-        for (_, repair) in self.ends.drain(..) {
-            undo(world, repair);
+    pub(crate) fn repair_all(&mut self, world: &mut World) {
+        for (_, repair) in self.repairs.drain(..) {
+            apply_repair(world, repair);
         }
     }
 
     /// Schedules `repair` after a random delay in the range `ms`.
-    fn until(&mut self, now_us: u64, ms: std::ops::Range<u64>, repair: End) {
+    fn schedule_repair(&mut self, now_us: u64, ms: std::ops::Range<u64>, repair: Repair) {
         let delay_us = 1_000 * self.random.random_range(ms);
-        self.ends.push((now_us + delay_us, repair));
+        self.repairs.push((now_us + delay_us, repair));
     }
 
     /// Injects a random fault.
-    fn begin(&mut self, world: &mut World, checker: &mut Checker) {
+    fn inject(&mut self, world: &mut World, checker: &mut Checker) {
         let ids = world.ids();
         let now_us = world.now_us;
 
@@ -88,7 +88,7 @@ impl Faults {
             _ => ids[self.random.random_range(0..ids.len())],
         };
         let kind = self.random.random_range(0..108);
-        checker.note(("fault", now_us, victim, kind));
+        checker.record(("fault", now_us, victim, kind));
 
         match kind {
             0..28 => self.crash(world, victim),
@@ -101,7 +101,7 @@ impl Faults {
                 if world.is_up(victim) && !world.is_paused(victim) {
                     world.pause(victim);
                     let clock_advances = self.random.random_range(0..2) == 0;
-                    self.until(now_us, 50..2_500, End::Resume(victim, clock_advances));
+                    self.schedule_repair(now_us, 50..2_500, Repair::Resume(victim, clock_advances));
                 }
             }
             48..76 => self.cut(world, victim, kind),
@@ -109,11 +109,11 @@ impl Faults {
                 let other = ids[self.random.random_range(0..ids.len())];
                 let delay_us = self.random.random_range(5_000..120_000);
                 world.links.set_slow(victim, other, delay_us);
-                self.until(now_us, 200..3_000, End::Hasten(victim, other));
+                self.schedule_repair(now_us, 200..3_000, Repair::RemoveDelay(victim, other));
             }
             84..90 => {
                 world.links.set_loss(self.random.random_range(3..30));
-                self.until(now_us, 200..3_000, End::Deliver);
+                self.schedule_repair(now_us, 200..3_000, Repair::StopLoss);
             }
             90..95 => {
                 for other in &ids {
@@ -123,7 +123,7 @@ impl Faults {
             95..100 => world.jump_wall(victim, self.random.random_range(-3_600_000..3_600_000)),
             _ => {
                 world.boot_copy(victim);
-                self.until(now_us, 500..8_000, End::Unclone(victim));
+                self.schedule_repair(now_us, 500..8_000, Repair::KillCopy(victim));
                 // The copy is most likely to take over if the original is unreachable.
                 match kind % 4 {
                     0 => self.crash(world, victim),
@@ -143,7 +143,7 @@ impl Faults {
         let is_power_failure = self.random.random_range(0..2) == 0;
         world.crash(victim, kept, is_power_failure);
         // After a power failure, peers notice their broken connections only when the node restarts.
-        self.until(world.now_us, 50..3_000, End::Boot(victim));
+        self.schedule_repair(world.now_us, 50..3_000, Repair::Boot(victim));
     }
 
     /// Partitions `victim`. Depending on `kind`, cuts both directions, only the outgoing or the
@@ -169,7 +169,8 @@ impl Faults {
                 }
 
                 world.links.set_cut(from, to, true);
-                self.ends.push((world.now_us + duration_ms * 1_000, End::Join(from, to)));
+                self.repairs
+                    .push((world.now_us + duration_ms * 1_000, Repair::Reconnect(from, to)));
                 if resets_connections {
                     world.links.reset(from, to);
                 }
@@ -178,14 +179,14 @@ impl Faults {
     }
 }
 
-fn undo(world: &mut World, repair: End) {
+fn apply_repair(world: &mut World, repair: Repair) {
     match repair {
-        End::Boot(id) if !world.is_up(id) => world.boot(id),
-        End::Boot(_) => {}
-        End::Resume(id, clock_advanced) => world.resume(id, clock_advanced),
-        End::Join(from, to) => world.links.set_cut(from, to, false),
-        End::Unclone(id) => world.end_copy(id),
-        End::Hasten(from, to) => world.links.set_slow(from, to, 0),
-        End::Deliver => world.links.set_loss(0),
+        Repair::Boot(id) if !world.is_up(id) => world.boot(id),
+        Repair::Boot(_) => {}
+        Repair::Resume(id, clock_advanced) => world.resume(id, clock_advanced),
+        Repair::Reconnect(from, to) => world.links.set_cut(from, to, false),
+        Repair::KillCopy(id) => world.end_copy(id),
+        Repair::RemoveDelay(from, to) => world.links.set_slow(from, to, 0),
+        Repair::StopLoss => world.links.set_loss(0),
     }
 }

@@ -37,16 +37,16 @@ use run::{Report, run, run_mixed};
 const SEEDS: u64 = 12;
 
 /// Reads a number from the environment variable `variable`, if it is set.
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
 /// Returns the seeds that the environment variables select.
 fn choose_seeds() -> Range<u64> {
-    match (number("ROOST_SIM_SEED"), number("ROOST_SIM_FROM").unwrap_or(1)) {
+    match (env_number("ROOST_SIM_SEED"), env_number("ROOST_SIM_FROM").unwrap_or(1)) {
         (Some(seed), _) => seed..seed + 1,
-        (None, from) => from..from + number("ROOST_SIM_SEEDS").unwrap_or(SEEDS),
+        (None, from) => from..from + env_number("ROOST_SIM_SEEDS").unwrap_or(SEEDS),
     }
 }
 
@@ -112,7 +112,7 @@ fn no_seed_violates_an_invariant() {
         sum(|r| r.acknowledged),
         sum(|r| r.reads),
         sum(|r| r.reads_checked),
-        sum(|r| r.changes_told),
+        sum(|r| r.changes_received),
     );
     assert_no_violations(&reports, "no_seed");
 

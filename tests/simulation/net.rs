@@ -29,7 +29,7 @@ const PIPE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG_MAX: usize = 64;
 /// How long a connection attempt over a cut link hangs before it times out.
-const CONNECT_MAX: Duration = Duration::from_millis(1_000);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The whole network. Clones share the same state.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ struct Pipe {
     to: NodeId,
     /// The chunks in flight, each with its arrival time. An empty chunk marks the end of the
     /// stream.
-    travelling: VecDeque<(u64, Bytes)>,
+    in_flight: VecDeque<(u64, Bytes)>,
     arrived: VecDeque<Bytes>,
 
     /// The number of bytes written but not yet read.
@@ -82,7 +82,7 @@ impl Pipe {
         Arc::new(Mutex::new(Pipe {
             from,
             to,
-            travelling: VecDeque::new(),
+            in_flight: VecDeque::new(),
             arrived: VecDeque::new(),
             bytes: 0,
             last_arrival_us: 0,
@@ -104,9 +104,9 @@ impl Pipe {
     }
 
     /// Breaks the pipe and discards its unread data.
-    fn cut(&mut self) {
+    fn reset(&mut self) {
         self.broken = true;
-        self.travelling.clear();
+        self.in_flight.clear();
         self.arrived.clear();
         self.wake();
     }
@@ -128,8 +128,8 @@ impl Links {
     }
 
     /// Returns the network interface of `node`.
-    pub(crate) fn at(&self, node: NodeId) -> Arc<dyn Net> {
-        Arc::new(Place { links: self.clone(), node })
+    pub(crate) fn for_node(&self, node: NodeId) -> Arc<dyn Net> {
+        Arc::new(NodeNet { links: self.clone(), node })
     }
 
     /// Cuts or restores the link from `from` to `to`. Data that was held back is delivered once the
@@ -168,7 +168,7 @@ impl Links {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if (pipe.from, pipe.to) == (a, b) || (pipe.from, pipe.to) == (b, a) {
-                pipe.cut();
+                pipe.reset();
             }
         }
     }
@@ -178,36 +178,36 @@ impl Links {
     ///
     /// This cannot be left to the streams' destructors, because a runtime that is dropped drops its
     /// tasks in a nondeterministic order.
-    pub(crate) fn leave(&self, node: NodeId, is_power_failure: bool) {
+    pub(crate) fn disconnect_node(&self, node: NodeId, is_power_failure: bool) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if is_power_failure {
                 pipe.silent |= pipe.from == node || pipe.to == node;
             }
             if pipe.from == node && !pipe.ended {
-                self.end(&mut pipe);
+                self.close_pipe(&mut pipe);
             } else if pipe.to == node && !is_power_failure {
-                pipe.cut();
+                pipe.reset();
             }
         }
     }
 
     /// Sends the end-of-stream marker, unless it has already been sent.
-    fn end(&self, pipe: &mut Pipe) {
+    fn close_pipe(&self, pipe: &mut Pipe) {
         if !pipe.ended {
             pipe.ended = true;
-            let due_us = self.arrival(pipe);
-            pipe.travelling.push_back((due_us, Bytes::new()));
+            let due_us = self.arrival_time(pipe);
+            pipe.in_flight.push_back((due_us, Bytes::new()));
         }
     }
 
     /// Resets the connections that have been hanging since `node` lost power. After its restart,
     /// the node no longer knows them.
-    pub(crate) fn refuse_silenced(&self, node: NodeId) {
+    pub(crate) fn reset_hanging_connections(&self, node: NodeId) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if pipe.silent && (pipe.from == node || pipe.to == node) {
-                pipe.cut();
+                pipe.reset();
             }
         }
     }
@@ -231,8 +231,8 @@ impl Links {
                 continue;
             }
 
-            while pipe.travelling.front().is_some_and(|(due_us, _)| *due_us <= now_us) {
-                let chunk = pipe.travelling.pop_front().expect("it is there").1;
+            while pipe.in_flight.front().is_some_and(|(due_us, _)| *due_us <= now_us) {
+                let chunk = pipe.in_flight.pop_front().expect("it is there").1;
                 pipe.arrived.push_back(chunk);
                 if let Some(reader) = pipe.reader.take() {
                     reader.wake();
@@ -263,7 +263,7 @@ impl Links {
     }
 
     /// Returns the arrival time for a message that is sent on `pipe` now.
-    fn arrival(&self, pipe: &Pipe) -> u64 {
+    fn arrival_time(&self, pipe: &Pipe) -> u64 {
         let mut state = self.state.lock();
         let extra_us = state.slow.get(&(pipe.from, pipe.to)).copied().unwrap_or(0);
         let latency_us = state.random.random_range(100..1_500);
@@ -279,22 +279,22 @@ impl Links {
 }
 
 /// One node's access to the simulated network.
-struct Place {
+struct NodeNet {
     links: Links,
     node: NodeId,
 }
 
 /// Extracts the node id from a simulated address such as `3:1`.
-fn number(addr: &str) -> io::Result<NodeId> {
+fn parse_node_id(addr: &str) -> io::Result<NodeId> {
     let id = addr.split(':').next().and_then(|id| id.parse().ok());
     id.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))
 }
 
-impl Net for Place {
+impl Net for NodeNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
         let links = self.links.clone();
         let from = self.node;
-        let to = number(addr);
+        let to = parse_node_id(addr);
         async move {
             let to = to?;
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -305,7 +305,7 @@ impl Net for Place {
             };
             if hangs {
                 // This sleeps in simulated time.
-                tokio::time::sleep(CONNECT_MAX).await;
+                tokio::time::sleep(CONNECT_TIMEOUT).await;
                 return Err(io::Error::from(io::ErrorKind::TimedOut));
             }
 
@@ -356,10 +356,10 @@ struct Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.links.end(&mut self.outgoing.lock());
+        self.links.close_pipe(&mut self.outgoing.lock());
         let mut incoming = self.incoming.lock();
         if !incoming.silent {
-            incoming.cut();
+            incoming.reset();
         }
     }
 }
@@ -418,9 +418,9 @@ impl AsyncWrite for Stream {
         }
 
         if len > 0 {
-            let due_us = self.links.arrival(&pipe);
+            let due_us = self.links.arrival_time(&pipe);
             pipe.last_arrival_us = due_us;
-            pipe.travelling.push_back((due_us, Bytes::copy_from_slice(&bytes[..len])));
+            pipe.in_flight.push_back((due_us, Bytes::copy_from_slice(&bytes[..len])));
             pipe.bytes += len;
         }
         Poll::Ready(Ok(len))
@@ -431,7 +431,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.links.end(&mut self.outgoing.lock());
+        self.links.close_pipe(&mut self.outgoing.lock());
         Poll::Ready(Ok(()))
     }
 }

@@ -14,7 +14,7 @@ use roost::watch::{Filter, Message, WatchKind};
 use tokio::time::sleep;
 
 use crate::check::Checker;
-use crate::clients::{Client, KEYS, Role, create, done};
+use crate::clients::{Client, KEYS, Role, create_op, submit_ok};
 use crate::faults::Faults;
 use crate::mixed::Workload;
 use crate::world::{Setup, World};
@@ -22,7 +22,7 @@ use crate::world::{Setup, World};
 /// How long faults are injected, in simulated seconds.
 const FAULTS_S: u64 = 8;
 /// How long a subscriber waits before it retries on a node that has no state yet.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time that the cluster has to recover after the faults have ended, in µs.
 const RECOVERY_US: u64 = 20_000_000;
 
@@ -35,7 +35,7 @@ pub(crate) struct Report {
     pub(crate) acknowledged: u64,
     pub(crate) reads: u64,
     pub(crate) reads_checked: u64,
-    pub(crate) changes_told: u64,
+    pub(crate) changes_received: u64,
     pub(crate) faults: u64,
     pub(crate) terms: usize,
     pub(crate) simulated_ms: u64,
@@ -50,7 +50,7 @@ thread_local! {
 }
 
 /// Installs the panic hook that records into `PANICS`, and clears the panics of earlier runs.
-fn watch_for_panics() {
+fn record_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
@@ -64,7 +64,7 @@ fn watch_for_panics() {
 }
 
 /// A delivery that a subscriber task passes on to the checker.
-enum Told {
+enum Received {
     Snapshot(u64),
     Messages(Vec<Message>, u64),
 }
@@ -75,38 +75,38 @@ struct Subscriber {
     node: NodeId,
 
     /// How often the node had been started when the subscription began.
-    start: u64,
+    incarnation: u64,
 
     /// The zxid up to which the subscriber has received all changes.
     upto: Option<u64>,
-    told: Arc<Mutex<Vec<Told>>>,
+    inbox: Arc<Mutex<Vec<Received>>>,
     /// How long the subscriber pauses after each delivery, in ms.
     pace_ms: u64,
 }
 
 impl Subscriber {
     fn step(&mut self, world: &World, checker: &mut Checker) {
-        let deliveries = std::mem::take(&mut *self.told.lock());
+        let deliveries = std::mem::take(&mut *self.inbox.lock());
         for delivery in deliveries {
             match delivery {
-                Told::Snapshot(zxid) => {
-                    checker.told_snapshot(self.node, zxid);
+                Received::Snapshot(zxid) => {
+                    checker.record_snapshot(self.node, zxid);
                     self.upto = Some(zxid);
                 }
-                Told::Messages(messages, upto) => {
-                    checker.told(self.node, &messages, upto);
+                Received::Messages(messages, upto) => {
+                    checker.record_delivery(self.node, &messages, upto);
                     self.upto = Some(upto);
                 }
             }
         }
 
         // Subscribe again after every start of the node.
-        if self.start != world.starts(self.node)
+        if self.incarnation != world.starts(self.node)
             && let Some(node) = world.node(self.node)
         {
-            self.start = world.starts(self.node);
-            self.told = Arc::default();
-            let inbox = self.told.clone();
+            self.incarnation = world.starts(self.node);
+            self.inbox = Arc::default();
+            let inbox = self.inbox.clone();
             let since = self.upto.map(Zxid);
             let pace_ms = self.pace_ms;
             drop(world.spawn_on(self.node, |_| subscribe(node, since, inbox, pace_ms)));
@@ -115,22 +115,27 @@ impl Subscriber {
 }
 
 /// Subscribes to the whole tree and pushes every delivery into `inbox`.
-async fn subscribe(node: Node, since: Option<Zxid>, inbox: Arc<Mutex<Vec<Told>>>, pace_ms: u64) {
+async fn subscribe(
+    node: Node,
+    since: Option<Zxid>,
+    inbox: Arc<Mutex<Vec<Received>>>,
+    pace_ms: u64,
+) {
     let everything = Filter { path: roost::types::ZnodePath::root(), kind: WatchKind::Subtree };
     let mut subscription = loop {
         match node.subscribe(vec![everything.clone()], since, 0) {
             Ok(subscription) => break subscription,
             // The node has no state yet.
-            Err(Error::NoLeader | Error::NotInitialized) => sleep(RETRY).await,
+            Err(Error::NoLeader | Error::NotInitialized) => sleep(RETRY_DELAY).await,
             Err(_) => return,
         }
     };
 
     while let Some(delivery) = subscription.next(Duration::from_millis(100)).await {
         let received = match delivery {
-            Delivery::Snapshot { tree, .. } => Told::Snapshot(tree.zxid().0),
-            Delivery::Messages { messages, upto, .. } => Told::Messages(messages, upto.0),
-            Delivery::Idle { upto } => Told::Messages(Vec::new(), upto.0),
+            Delivery::Snapshot { tree, .. } => Received::Snapshot(tree.zxid().0),
+            Delivery::Messages { messages, upto, .. } => Received::Messages(messages, upto.0),
+            Delivery::Idle { upto } => Received::Messages(Vec::new(), upto.0),
         };
         inbox.lock().push(received);
 
@@ -153,7 +158,7 @@ struct Run {
 
 /// Runs the basic workload for `seed`.
 pub(crate) fn run(seed: u64) -> Report {
-    let mut run = begin(seed);
+    let mut run = start_run(seed);
 
     let mut faults = Faults::new(seed, run.world.now_us + 300_000);
     let until_us = run.world.now_us + FAULTS_S * 1_000_000;
@@ -162,15 +167,15 @@ pub(crate) fn run(seed: u64) -> Report {
         run.step(true);
     }
 
-    faults.end(&mut run.world);
-    let faults = faults.begun;
+    faults.repair_all(&mut run.world);
+    let faults = faults.injected;
     run.recover();
     run.report(faults)
 }
 
 /// Runs the clients and the operator of [`mixed`](crate::mixed) for `seed`.
 pub(crate) fn run_mixed(seed: u64) -> Report {
-    let mut run = begin(seed);
+    let mut run = start_run(seed);
     run.clients.clear();
 
     let until_us = run.world.now_us + FAULTS_S * 1_000_000;
@@ -182,7 +187,7 @@ pub(crate) fn run_mixed(seed: u64) -> Report {
         workload.step(&run.world);
     }
 
-    faults.end(&mut run.world);
+    faults.repair_all(&mut run.world);
     while !workload.is_done(run.world.now_us) && run.checker.violations.is_empty() {
         run.step(false);
         workload.step(&run.world);
@@ -190,12 +195,12 @@ pub(crate) fn run_mixed(seed: u64) -> Report {
 
     run.recover();
     let counts = workload.judge(&mut run.checker);
-    Report { counts, ..run.report(faults.begun) }
+    Report { counts, ..run.report(faults.injected) }
 }
 
 /// Starts a cluster whose size and settings depend on the seed.
-fn begin(seed: u64) -> Run {
-    watch_for_panics();
+fn start_run(seed: u64) -> Run {
+    record_panics();
 
     let mut random = StdRng::seed_from_u64(seed ^ 0x7365_7475);
     let mut setup = Setup::default();
@@ -211,18 +216,18 @@ fn begin(seed: u64) -> Run {
         setup.commit_us = (3_000, 20_000);
     }
 
-    Run::begin(seed, setup, &mut random)
+    Run::new(seed, setup, &mut random)
 }
 
 impl Run {
-    fn begin(seed: u64, setup: Setup, random: &mut StdRng) -> Run {
+    fn new(seed: u64, setup: Setup, random: &mut StdRng) -> Run {
         let mut world = World::start(seed, setup);
         let leader = world.leader().expect("there is one");
         world.run_on(leader, |node| async move {
             let paths = ["/k", "/etcd", "/m", "/q", "/e", "/t"].into_iter().chain(KEYS);
             let paths = paths.chain(["/m/a", "/m/b"]);
-            let creates = paths.map(|path| create(path, b"", CreateMode::Persistent)).collect();
-            done(node, Op::Multi(creates)).await;
+            let creates = paths.map(|path| create_op(path, b"", CreateMode::Persistent)).collect();
+            submit_ok(node, Op::Multi(creates)).await;
         });
 
         let ids = world.ids();
@@ -236,16 +241,16 @@ impl Run {
 
         let subscribers = ids.iter().map(|id| Subscriber {
             node: *id,
-            start: 0,
+            incarnation: 0,
             upto: None,
-            told: Arc::default(),
+            inbox: Arc::default(),
             pace_ms: if random.random_range(0..3) == 0 { random.random_range(1..400) } else { 0 },
         });
         let subscribers = subscribers.collect();
 
         let told_all = std::env::var_os("ROOST_SIM_TRACE").map(|_| Vec::new());
         let mut checker = Checker::default();
-        checker.told_all = told_all;
+        checker.trace_lines = told_all;
         Run { world, checker, clients, subscribers, leading: BTreeMap::new() }
     }
 
@@ -260,14 +265,14 @@ impl Run {
             if let Some(reason) = node.fatal() {
                 self.checker.violations.push(format!("node {id} has stopped by itself: {reason}"));
             }
-            self.checker.look(now_us, id, self.world.starts(id), &node.local());
+            self.checker.check_node(now_us, id, self.world.starts(id), &node.local());
 
             let leadership = node.leadership();
             if leadership.leader == Some(id)
                 && self.leading.insert(id, leadership.term) != Some(leadership.term)
             {
-                self.checker.leads(id, leadership.term);
-                self.checker.note((now_us, id, leadership.term));
+                self.checker.record_leader(id, leadership.term);
+                self.checker.record((now_us, id, leadership.term));
             }
         }
 
@@ -335,7 +340,8 @@ impl Run {
     }
 
     fn report(self, faults: u64) -> Report {
-        if let (Some(events), Ok(file)) = (&self.checker.told_all, std::env::var("ROOST_SIM_TRACE"))
+        if let (Some(events), Ok(file)) =
+            (&self.checker.trace_lines, std::env::var("ROOST_SIM_TRACE"))
         {
             std::fs::write(&file, events.join("\n")).expect("the trace can be written");
         }
@@ -345,7 +351,7 @@ impl Run {
             acknowledged: self.checker.acknowledged,
             reads: self.checker.reads,
             reads_checked: self.checker.reads_checked,
-            changes_told: self.checker.changes_told,
+            changes_received: self.checker.changes_delivered,
             terms: self.checker.terms(),
             faults,
             simulated_ms: self.world.now_us / 1_000,

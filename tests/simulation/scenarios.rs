@@ -7,25 +7,25 @@ use roost::probe::ProbeOutcome;
 use roost::tree::Health;
 use roost::types::{CreateMode, NodeId, Op, Reply, SessionId, ZnodePath, Zxid};
 
-use crate::clients::{create, done, set};
+use crate::clients::{create_op, set_data_op, submit_ok};
 use crate::world::{Setup, World};
 
 /// Starts a cluster and lets it settle.
-fn calm(seed: u64) -> World {
+fn start_settled(seed: u64) -> World {
     let mut world = World::start(seed, Setup::default());
     world.pass(1_000);
     world
 }
 
 /// Returns the leader and two followers.
-fn cast(world: &World) -> (NodeId, NodeId, NodeId) {
+fn leader_and_followers(world: &World) -> (NodeId, NodeId, NodeId) {
     let leader = world.leader().expect("there is one");
     let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != leader).collect();
     (leader, others[0], others[1])
 }
 
 /// Cuts or restores all links between `node` and the other nodes.
-fn set_cut(world: &World, node: NodeId, is_cut: bool) {
+fn set_isolated(world: &World, node: NodeId, is_cut: bool) {
     for other in world.ids().into_iter().filter(|other| *other != node) {
         world.links.set_cut(node, other, is_cut);
         world.links.set_cut(other, node, is_cut);
@@ -35,7 +35,7 @@ fn set_cut(world: &World, node: NodeId, is_cut: bool) {
 fn open_session(world: &mut World, through: NodeId, timeout_ms: u32) -> SessionId {
     let reply = world.run_on(through, |node| async move {
         let password = node.sessions().new_password();
-        done(node, Op::OpenSession { timeout_ms, password, owner: None }).await
+        submit_ok(node, Op::OpenSession { timeout_ms, password, owner: None }).await
     });
     match reply {
         Reply::Session { session, .. } => session,
@@ -51,8 +51,8 @@ fn renew(world: &mut World, through: NodeId, session: SessionId) -> bool {
 
 #[test]
 fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
-    let mut world = calm(24);
-    let (old, through, _) = cast(&world);
+    let mut world = start_settled(24);
+    let (old, through, _) = leader_and_followers(&world);
     let session = open_session(&mut world, through, 1_000);
     assert!(renew(&mut world, through, session));
 
@@ -63,12 +63,12 @@ fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
     assert!(renew(&mut world, through, session));
 
     // The old leader resumes, believes that no time has passed, and receives no messages.
-    set_cut(&world, old, true);
+    set_isolated(&world, old, true);
     world.resume(old, false);
     world.pass(300);
     assert!(renew(&mut world, through, session));
 
-    set_cut(&world, old, false);
+    set_isolated(&world, old, false);
     for _ in 0..8 {
         world.pass(250);
         assert!(renew(&mut world, through, session), "it was renewed all the time");
@@ -77,8 +77,8 @@ fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
 
 #[test]
 fn a_node_that_voted_before_a_power_failure_does_not_vote_again_in_that_term() {
-    let mut world = calm(3);
-    let (old, _, _) = cast(&world);
+    let mut world = start_settled(3);
+    let (old, _, _) = leader_and_followers(&world);
     let term = world.node(old).expect("it runs").leadership().term;
     let mut leaders = BTreeMap::from([(term, old)]);
 
@@ -90,7 +90,7 @@ fn a_node_that_voted_before_a_power_failure_does_not_vote_again_in_that_term() {
 
     // Isolate the new leader before any node learns that it has won. Then restart its voter
     // together with the old leader.
-    set_cut(&world, new, true);
+    set_isolated(&world, new, true);
     world.crash(voter, 0, true);
     world.boot(voter);
     world.boot(old);
@@ -111,13 +111,13 @@ fn a_node_that_voted_before_a_power_failure_does_not_vote_again_in_that_term() {
 
 #[test]
 fn a_node_that_returns_from_a_partition_does_not_unseat_a_healthy_leader() {
-    let mut world = calm(4);
-    let (leader, isolated, _) = cast(&world);
+    let mut world = start_settled(4);
+    let (leader, isolated, _) = leader_and_followers(&world);
     let term = world.node(leader).expect("it runs").leadership().term;
 
-    set_cut(&world, isolated, true);
+    set_isolated(&world, isolated, true);
     world.pass(5_000);
-    set_cut(&world, isolated, false);
+    set_isolated(&world, isolated, false);
     world.pass(3_000);
 
     for node in world.ids().into_iter().filter_map(|id| world.node(id)) {
@@ -128,11 +128,11 @@ fn a_node_that_returns_from_a_partition_does_not_unseat_a_healthy_leader() {
 
 #[test]
 fn a_wall_clock_jump_expires_neither_a_session_nor_a_ttl() {
-    let mut world = calm(5);
-    let (leader, through, _) = cast(&world);
+    let mut world = start_settled(5);
+    let (leader, through, _) = leader_and_followers(&world);
     let session = open_session(&mut world, through, 2_000);
-    let ttl = create("/ttl", b"", CreateMode::Ttl(5_000));
-    world.run_on(through, |node| done(node, ttl));
+    let ttl = create_op("/ttl", b"", CreateMode::Ttl(5_000));
+    world.run_on(through, |node| submit_ok(node, ttl));
 
     for hours in [1, -2, 3] {
         world.jump_wall(leader, hours * 3_600_000);
@@ -149,10 +149,10 @@ fn a_wall_clock_jump_expires_neither_a_session_nor_a_ttl() {
 
 #[test]
 fn a_ttl_expires_on_time_when_the_leader_of_an_idle_cluster_changes() {
-    let mut world = calm(7);
-    let (old, through, _) = cast(&world);
-    let ttl = create("/ttl", b"", CreateMode::Ttl(20_000));
-    world.run_on(through, |node| done(node, ttl));
+    let mut world = start_settled(7);
+    let (old, through, _) = leader_and_followers(&world);
+    let ttl = create_op("/ttl", b"", CreateMode::Ttl(20_000));
+    world.run_on(through, |node| submit_ok(node, ttl));
 
     world.pass(14_000);
     world.crash(old, 0, true);
@@ -171,22 +171,22 @@ fn a_ttl_expires_on_time_when_the_leader_of_an_idle_cluster_changes() {
 
 #[test]
 fn a_deposed_leader_whose_clock_stood_still_does_not_serve_stale_reads() {
-    let mut world = calm(6);
-    let (old, through, _) = cast(&world);
-    world.run_on(through, |node| done(node, create("/x", b"old", CreateMode::Persistent)));
+    let mut world = start_settled(6);
+    let (old, through, _) = leader_and_followers(&world);
+    world.run_on(through, |node| submit_ok(node, create_op("/x", b"old", CreateMode::Persistent)));
     world.pass(200);
 
     world.pause(old);
     world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
-    world.run_on(through, |node| done(node, set("/x", b"new", None)));
+    world.run_on(through, |node| submit_ok(node, set_data_op("/x", b"new", None)));
 
-    set_cut(&world, old, true);
+    set_isolated(&world, old, true);
     world.resume(old, false);
     let read = world.spawn_on(old, |node| async move {
         node.read(Consistency::Linearizable, Zxid(0)).await.map(|view| view.tree)
     });
     world.pass(150);
-    set_cut(&world, old, false);
+    set_isolated(&world, old, false);
 
     world.until("the read is answered", |_| read.lock().is_some());
     let tree = read.lock().take().expect("it is there").expect("there is a leader");
@@ -196,8 +196,8 @@ fn a_deposed_leader_whose_clock_stood_still_does_not_serve_stale_reads() {
 
 #[test]
 fn sessions_survive_the_loss_of_three_in_ten_heartbeats() {
-    let mut world = calm(7);
-    let (_, through, _) = cast(&world);
+    let mut world = start_settled(7);
+    let (_, through, _) = leader_and_followers(&world);
     let sessions: Vec<SessionId> =
         (0..10).map(|_| open_session(&mut world, through, 3_000)).collect();
 
@@ -223,10 +223,10 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     let mut setup = Setup { snapshot_log_bytes: 4 << 10, ..Setup::default() };
     setup.raft.log_entries_kept = 0;
     let mut world = World::start(8, setup);
-    let (_, through, slow) = cast(&world);
+    let (_, through, slow) = leader_and_followers(&world);
 
     let write = |world: &mut World| {
-        world.run_on(through, |node| done(node, set("/x", &[7; 500], None)));
+        world.run_on(through, |node| submit_ok(node, set_data_op("/x", &[7; 500], None)));
     };
     let is_writing = |world: &World| {
         let gauges = world.node(slow).expect("it runs").monitoring().gauges();
@@ -234,7 +234,7 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     };
     let zxid = |world: &World, id| world.node(id).expect("it runs").local().zxid();
 
-    world.run_on(through, |node| done(node, create("/x", b"", CreateMode::Persistent)));
+    world.run_on(through, |node| submit_ok(node, create_op("/x", b"", CreateMode::Persistent)));
 
     // Make the slow node start a snapshot that takes a long time to write.
     world.make_sluggish(Some(slow));
@@ -244,12 +244,12 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     world.make_sluggish(None);
 
     // Let it fall so far behind that the leader has to send it a snapshot.
-    set_cut(&world, slow, true);
+    set_isolated(&world, slow, true);
     for _ in 0..100 {
         write(&mut world);
     }
     world.pass(1_000);
-    set_cut(&world, slow, false);
+    set_isolated(&world, slow, false);
     world.until("it has caught up", |world| zxid(world, slow) == zxid(world, through));
     assert!(is_writing(&world), "it was too quick");
 
@@ -266,7 +266,7 @@ fn register(world: &mut World, through: NodeId, session: SessionId, address: &st
     let (host, port) = address.split_once(':').expect("an address has a port");
     let data = format!(r#"{{"host":"{host}","port":{port}}}"#);
     let path = format!("/services/web/providers/{address}");
-    let op = create(&path, data.as_bytes(), CreateMode::Ephemeral);
+    let op = create_op(&path, data.as_bytes(), CreateMode::Ephemeral);
 
     let response = world.run_on(through, move |node| async move {
         node.submit(Request::new(session, Vec::new(), op)).await
@@ -277,10 +277,12 @@ fn register(world: &mut World, through: NodeId, session: SessionId, address: &st
 
 #[test]
 fn only_the_provider_whose_port_refuses_connections_is_dead_before_its_session_expires() {
-    let mut world = calm(8);
-    let (old, through, _) = cast(&world);
+    let mut world = start_settled(8);
+    let (old, through, _) = leader_and_followers(&world);
     for folder in ["/services", "/services/web", "/services/web/providers"] {
-        world.run_on(through, |node| done(node, create(folder, b"", CreateMode::Persistent)));
+        world.run_on(through, |node| {
+            submit_ok(node, create_op(folder, b"", CreateMode::Persistent))
+        });
     }
 
     let addresses = ["10.0.0.7:80", "10.0.0.8:80", "10.0.0.9:80"];

@@ -18,7 +18,7 @@ use rand::{Rng, SeedableRng};
 use roost::blocking;
 use roost::clock::Clock;
 use roost::limits::CONTAINER_EMPTY_MS;
-use roost::node::testing::{CommitTime, Memory};
+use roost::node::testing::{CommitTime, MemoryStorage};
 use roost::node::{Node, NodeOptions};
 use roost::peer::Secret;
 use roost::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
@@ -37,13 +37,13 @@ pub(crate) const STEP_US: u64 = 1_000;
 const WALL_MS: u64 = 1_700_000_000_000;
 
 /// The offset added to a node's id to get the network address of its clone.
-const COPY: NodeId = 100;
+const COPY_ADDRESS_OFFSET: NodeId = 100;
 
 /// A cell that receives the output of a task on a node.
 pub(crate) type Slot<T> = Arc<Mutex<Option<T>>>;
 
 /// A node's disks: its log and its snapshots.
-type Copied = (MemoryDisk, MemoryDisks);
+type Disks = (MemoryDisk, MemoryDisks);
 
 /// The settings that differ between simulations.
 #[derive(Clone)]
@@ -78,7 +78,7 @@ impl Default for Setup {
 }
 
 /// A node's disks, which survive a crash, and the node itself while it is running.
-struct Place {
+struct NodeSlot {
     disk: MemoryDisk,
     snapshots: MemoryDisks,
     starts: u64,
@@ -132,26 +132,26 @@ pub(crate) struct World {
     pub(crate) links: Links,
     pub(crate) ports: Ports,
     setup: Setup,
-    turns: Arc<Turns>,
-    places: BTreeMap<NodeId, Place>,
+    scheduling: Arc<Scheduling>,
+    slots: BTreeMap<NodeId, NodeSlot>,
     /// Processes that run from a copy of a node's disks, by node id.
-    copies: BTreeMap<NodeId, Place>,
+    copies: BTreeMap<NodeId, NodeSlot>,
 
     /// The number of copies started so far.
-    copied: u64,
+    copies_started: u64,
 }
 
 /// The node ids that determine how long blocking work takes.
-struct Turns {
+struct Scheduling {
     /// The node that is currently being stepped.
-    present: AtomicU64,
+    current: AtomicU64,
     /// The node whose blocking work is slow, or `NodeId::MAX` for none.
     sluggish: AtomicU64,
 }
 
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns { present: AtomicU64::new(0), sluggish: AtomicU64::new(NodeId::MAX) }
+impl Default for Scheduling {
+    fn default() -> Scheduling {
+        Scheduling { current: AtomicU64::new(0), sluggish: AtomicU64::new(NodeId::MAX) }
     }
 }
 
@@ -160,10 +160,10 @@ impl World {
     pub(crate) fn start(seed: u64, setup: Setup) -> World {
         let mut random = StdRng::seed_from_u64(seed ^ 0x776f_726b);
         let work_us = setup.work_us;
-        let turns = Arc::new(Turns::default());
+        let turns = Arc::new(Scheduling::default());
         let shared_turns = turns.clone();
         blocking::simulate(Box::new(move || {
-            if shared_turns.present.load(Relaxed) == shared_turns.sluggish.load(Relaxed) {
+            if shared_turns.current.load(Relaxed) == shared_turns.sluggish.load(Relaxed) {
                 return Duration::from_micros(work_us * 2_500);
             }
             let is_slow = random.random_range(0..20) == 0;
@@ -178,10 +178,10 @@ impl World {
             links: Links::new(seed),
             ports: Ports::default(),
             setup,
-            turns,
-            places: BTreeMap::new(),
+            scheduling: turns,
+            slots: BTreeMap::new(),
             copies: BTreeMap::new(),
-            copied: 0,
+            copies_started: 0,
         };
 
         let ids = 1..=world.setup.nodes;
@@ -210,12 +210,12 @@ impl World {
 
     /// Returns the ids of all nodes, running or not.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
-        self.places.keys().copied().collect()
+        self.slots.keys().copied().collect()
     }
 
     /// Starts a node from the current contents of its disks. It needs a few steps to join in.
     pub(crate) fn boot(&mut self, id: NodeId) {
-        let place = self.places.entry(id).or_insert_with(|| Place {
+        let place = self.slots.entry(id).or_insert_with(|| NodeSlot {
             disk: MemoryDisk::new(),
             snapshots: MemoryDisks::new(),
             starts: 0,
@@ -224,9 +224,9 @@ impl World {
         assert!(place.running.is_none(), "node {id} runs already");
         place.starts += 1;
 
-        self.links.refuse_silenced(id);
-        let running = self.run(id, id, &self.places[&id]);
-        self.places.get_mut(&id).expect("it is there").running = Some(running);
+        self.links.reset_hanging_connections(id);
+        let running = self.spawn_process(id, id, &self.slots[&id]);
+        self.slots.get_mut(&id).expect("it is there").running = Some(running);
     }
 
     /// Starts a second process at another address, from a copy of a node's current disks.
@@ -235,51 +235,51 @@ impl World {
     }
 
     /// Starts a second process at another address, from an earlier copy of a node's disks.
-    pub(crate) fn boot_copy_with(&mut self, id: NodeId, (disk, snapshots): Copied) {
+    pub(crate) fn boot_copy_with(&mut self, id: NodeId, (disk, snapshots): Disks) {
         self.end_copy(id);
-        self.copied += 1;
-        let mut copy = Place { disk, snapshots, starts: self.copied, running: None };
-        copy.running = Some(self.run(id, id + COPY, &copy));
+        self.copies_started += 1;
+        let mut copy = NodeSlot { disk, snapshots, starts: self.copies_started, running: None };
+        copy.running = Some(self.spawn_process(id, id + COPY_ADDRESS_OFFSET, &copy));
         self.copies.insert(id, copy);
     }
 
     /// Kills the copy of a node, if there is one.
     pub(crate) fn end_copy(&mut self, id: NodeId) {
         if self.copies.contains_key(&id) {
-            self.links.leave(id + COPY, false);
+            self.links.disconnect_node(id + COPY_ADDRESS_OFFSET, false);
             self.copies.remove(&id);
         }
     }
 
     /// Returns the startup result of each copy that has finished starting, by node id.
     pub(crate) fn copies(&self) -> BTreeMap<NodeId, Result<Node, String>> {
-        let started = |(id, copy): (&NodeId, &Place)| Some((*id, copy.started()?));
+        let started = |(id, copy): (&NodeId, &NodeSlot)| Some((*id, copy.started()?));
         self.copies.iter().filter_map(started).collect()
     }
 
     /// Returns a copy of a node's disks.
-    pub(crate) fn disk_of(&self, id: NodeId) -> Copied {
-        let place = &self.places[&id];
+    pub(crate) fn disk_of(&self, id: NodeId) -> Disks {
+        let place = &self.slots[&id];
         (place.disk.copied(), place.snapshots.copied())
     }
 
     /// Replaces the disks of a stopped node.
-    pub(crate) fn replace_disk(&mut self, id: NodeId, (disk, snapshots): Copied) {
-        let place = self.places.get_mut(&id).expect("the node exists");
+    pub(crate) fn replace_disk(&mut self, id: NodeId, (disk, snapshots): Disks) {
+        let place = self.slots.get_mut(&id).expect("the node exists");
         assert!(place.running.is_none(), "node {id} runs");
         (place.disk, place.snapshots) = (disk, snapshots);
     }
 
     /// Returns why a node failed to start or has stopped, if it did.
-    pub(crate) fn refusal(&self, id: NodeId) -> Option<String> {
-        match self.places[&id].started()? {
+    pub(crate) fn failure_reason(&self, id: NodeId) -> Option<String> {
+        match self.slots[&id].started()? {
             Ok(node) => node.fatal(),
             Err(reason) => Some(reason),
         }
     }
 
     /// Starts a process for the node `id` at the network address `address`.
-    fn run(&self, id: NodeId, address: NodeId, place: &Place) -> Running {
+    fn spawn_process(&self, id: NodeId, address: NodeId, place: &NodeSlot) -> Running {
         let seed = self.seed << 16 | address << 12 | place.starts;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without I/O can be made");
@@ -289,9 +289,9 @@ impl World {
         };
 
         let started: Slot<Result<Node, String>> = Slot::default();
-        let starting = start(StartOf {
+        let starting = start(StartParams {
             id,
-            at: address,
+            address,
             seed,
             setup: self.setup.clone(),
             links: self.links.clone(),
@@ -313,18 +313,18 @@ impl World {
 
     /// Returns whether a node is running, even if it is still starting.
     pub(crate) fn is_up(&self, id: NodeId) -> bool {
-        self.places[&id].running.is_some()
+        self.slots[&id].running.is_some()
     }
 
     /// Returns how often a node has been started. Requests to an earlier incarnation never get a
     /// response.
     pub(crate) fn starts(&self, id: NodeId) -> u64 {
-        self.places[&id].starts
+        self.slots[&id].starts
     }
 
     /// Returns a node if it is running and has finished starting.
     pub(crate) fn node(&self, id: NodeId) -> Option<Node> {
-        let started = self.places[&id].started()?;
+        let started = self.slots[&id].started()?;
         Some(started.unwrap_or_else(|reason| panic!("node {id} does not start: {reason}")))
     }
 
@@ -332,8 +332,8 @@ impl World {
     /// If `power` is set, this is a power failure, and the node's connections hang until it
     /// restarts. Otherwise, they are closed.
     pub(crate) fn crash(&mut self, id: NodeId, kept: usize, power: bool) {
-        self.links.leave(id, power);
-        let place = self.places.get_mut(&id).expect("the node exists");
+        self.links.disconnect_node(id, power);
+        let place = self.slots.get_mut(&id).expect("the node exists");
         drop(place.running.take());
         place.disk.crash(kept);
         place.snapshots.crash(kept);
@@ -341,7 +341,7 @@ impl World {
 
     /// Stops stepping a node.
     pub(crate) fn pause(&mut self, id: NodeId) {
-        if let Some(running) = &mut self.places.get_mut(&id).expect("the node exists").running {
+        if let Some(running) = &mut self.slots.get_mut(&id).expect("the node exists").running {
             running.paused = true;
         }
     }
@@ -350,7 +350,7 @@ impl World {
     /// Otherwise it stood still, as on a suspended machine.
     pub(crate) fn resume(&mut self, id: NodeId, clock_advanced: bool) {
         let now_us = self.now_us;
-        let Some(running) = &mut self.places.get_mut(&id).expect("the node exists").running else {
+        let Some(running) = &mut self.slots.get_mut(&id).expect("the node exists").running else {
             return;
         };
         if !std::mem::replace(&mut running.paused, false) {
@@ -368,17 +368,17 @@ impl World {
     /// Makes all blocking work that the node `id` starts from now on slow. `None` restores normal
     /// speed.
     pub(crate) fn make_sluggish(&self, id: Option<NodeId>) {
-        self.turns.sluggish.store(id.unwrap_or(NodeId::MAX), Relaxed);
+        self.scheduling.sluggish.store(id.unwrap_or(NodeId::MAX), Relaxed);
     }
 
     /// Returns whether a node is paused.
     pub(crate) fn is_paused(&self, id: NodeId) -> bool {
-        self.places[&id].running.as_ref().is_some_and(|running| running.paused)
+        self.slots[&id].running.as_ref().is_some_and(|running| running.paused)
     }
 
     /// Shifts a node's wall clock by `ms`.
     pub(crate) fn jump_wall(&self, id: NodeId, ms: i64) {
-        if let Some(running) = &self.places[&id].running {
+        if let Some(running) = &self.slots[&id].running {
             running.clock.jump_wall(ms);
         }
     }
@@ -388,13 +388,13 @@ impl World {
         self.now_us += STEP_US;
         self.links.advance(self.now_us);
 
-        let mut order: Vec<(&NodeId, &Place)> = self.places.iter().chain(&self.copies).collect();
+        let mut order: Vec<(&NodeId, &NodeSlot)> = self.slots.iter().chain(&self.copies).collect();
         order.shuffle(&mut self.random);
         for (id, place) in order {
             if let Some(running) = &place.running
                 && !running.paused
             {
-                self.turns.present.store(*id, Relaxed);
+                self.scheduling.current.store(*id, Relaxed);
                 let until = running.origin + Duration::from_micros(self.now_us - running.booted_us);
                 running.runtime.block_on(async { tokio::time::sleep_until(until).await });
             }
@@ -430,7 +430,7 @@ impl World {
         let result_slot: Slot<T> = slot.clone();
         let work = work(node);
 
-        let running = self.places[&id].running.as_ref().expect("the node runs");
+        let running = self.slots[&id].running.as_ref().expect("the node runs");
         running.runtime.spawn(async move {
             let outcome = work.await;
             *result_slot.lock() = Some(outcome);
@@ -462,7 +462,7 @@ impl World {
     }
 }
 
-impl Place {
+impl NodeSlot {
     /// Returns the startup result, or `None` if the node is down or still starting.
     fn started(&self) -> Option<Result<Node, String>> {
         self.running.as_ref()?.started.lock().clone()
@@ -478,10 +478,10 @@ impl Running {
 }
 
 /// Everything that is needed to start one node.
-struct StartOf {
+struct StartParams {
     id: NodeId,
     /// The node's network address.
-    at: NodeId,
+    address: NodeId,
     seed: u64,
     setup: Setup,
     links: Links,
@@ -491,8 +491,8 @@ struct StartOf {
     snapshots: MemoryDisks,
 }
 
-async fn start(params: StartOf) -> Result<Node, String> {
-    let net = params.links.at(params.at);
+async fn start(params: StartParams) -> Result<Node, String> {
+    let net = params.links.for_node(params.address);
     let acceptor = net.listen("").await.map_err(|err| err.to_string())?;
 
     let random = Mutex::new(StdRng::seed_from_u64(params.seed ^ 0x6469_736b));
@@ -509,7 +509,7 @@ async fn start(params: StartOf) -> Result<Node, String> {
         secret: Secret::new(b"the secret of these tests"),
         net,
         acceptor,
-        storage: Arc::new(Memory {
+        storage: Arc::new(MemoryStorage {
             disk: params.disk,
             snapshots: params.snapshots,
             commit_time: Some(commit_time),

@@ -6,7 +6,7 @@ use roost::zk::Section;
 use serde_json::{Value, json};
 
 use crate::client::{Client, children, cluster, create, get, open_server, section, set};
-use crate::words::ask;
+use crate::words::send_word;
 
 /// Each command of ZooKeeper's AdminServer with its aliases, and the fields of its response in
 /// ZooKeeper 3.8.0.
@@ -135,9 +135,9 @@ async fn the_responses_reflect_the_server_state() {
     let leader = cluster.leader().await;
     let (address, server) = open_server(&cluster, leader, section()).await;
     let mut client = Client::new(address).await;
-    client.ask(create("/w", 1)).await.unwrap();
-    client.ask(get("/w", true)).await.unwrap();
-    client.ask(children("/", true)).await.unwrap();
+    client.call(create("/w", 1)).await.unwrap();
+    client.call(get("/w", true)).await.unwrap();
+    client.call(children("/", true)).await.unwrap();
     let session = client.session.0;
 
     assert_eq!(server.command("conf", &[])["client_port"], address.port());
@@ -187,16 +187,16 @@ async fn the_responses_reflect_the_server_state() {
     server.command("crst", &[]);
     assert_eq!(server.command("cons", &[])["connections"][0]["packets_received"], 0);
     assert!(server.command("srvr", &[])["server_stats"]["packets_received"].as_u64() >= Some(3));
-    client.ask(set("/w", "x")).await.unwrap();
+    client.call(set("/w", "x")).await.unwrap();
     server.command("srst", &[]);
     assert_eq!(server.command("srvr", &[])["server_stats"]["packets_received"], 0);
     assert_eq!(server.command("cons", &[])["connections"][0]["packets_received"], 1);
-    client.ask(Request::CloseSession).await.unwrap();
+    client.call(Request::CloseSession).await.unwrap();
 }
 
 /// The metrics that Grafana dashboard 10465 and the alerts in ZooKeeper's manual use, except those
 /// about the JVM, plus others that people commonly alert on.
-const ON_DASHBOARDS: [&str; 61] = [
+const DASHBOARD_METRICS: [&str; 61] = [
     "approximate_data_size",
     "auth_failed_count",
     "avg_latency",
@@ -266,9 +266,9 @@ async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
     let leader = cluster.leader().await;
     let (address, server) = open_server(&cluster, leader, section()).await;
     let mut client = Client::new(address).await;
-    client.ask(create("/m", 0)).await.unwrap();
-    client.ask(get("/m", true)).await.unwrap();
-    client.ask(set("/m", "x")).await.unwrap();
+    client.call(create("/m", 0)).await.unwrap();
+    client.call(get("/m", true)).await.unwrap();
+    client.call(set("/m", "x")).await.unwrap();
 
     let gauges = server.gauges();
     let value = |name: &str| {
@@ -278,7 +278,7 @@ async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
         found[0]
     };
 
-    for name in ON_DASHBOARDS {
+    for name in DASHBOARD_METRICS {
         assert!(value(name).is_finite());
     }
     for (name, min) in [
@@ -296,13 +296,13 @@ async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
         assert!(value(name) >= min, "{name}: {}", value(name));
     }
 
-    let mntr = ask(address, "mntr").await;
+    let mntr = send_word(address, "mntr").await;
     let mntr_names: BTreeSet<&str> = mntr
         .lines()
         .filter_map(|line| line.strip_prefix("zk_")?.split_once('\t'))
         .map(|(name, _)| name)
         .collect();
-    for name in ON_DASHBOARDS {
+    for name in DASHBOARD_METRICS {
         // `mntr` names summaries with a `sum_` or `cnt_` prefix instead of a suffix.
         let name = match (
             name.strip_suffix("_sum"),
@@ -328,13 +328,13 @@ async fn the_max_list_size_covers_multi_reads() {
         gauges.iter().find(|gauge| gauge.0 == "max_list_response_size").unwrap().1 as usize
     };
 
-    client.ask(get("/", false)).await.unwrap();
+    client.call(get("/", false)).await.unwrap();
     assert_eq!(longest(), 0, "data is no list");
 
     let Request::Read(list) = children("/", false) else { unreachable!("it reads") };
     for count in [1, 10, 100] {
         let several = Request::MultiRead(Ops(vec![list.clone(); count]));
-        client.ask(several).await.unwrap();
+        client.call(several).await.unwrap();
         assert!(longest() > count * "zookeeper".len(), "{count} lists: {}", longest());
     }
 }

@@ -13,7 +13,7 @@ const POLICY: &str = r#"{"set_by":"a test","reason":"no strangers","pattern":"/d
     "allow":[{"id":"hall","who":["anyone"],"host":["peer"]}]}"#;
 const NO_AUTH: i32 = -102;
 
-fn made(path: &str, data: &str, flags: i32) -> WriteOp {
+fn create_op(path: &str, data: &str, flags: i32) -> WriteOp {
     WriteOp::Create(Create::open(path, data.as_bytes(), flags))
 }
 
@@ -33,23 +33,23 @@ async fn a_provider_with_an_address_that_is_not_allowed_is_not_registered() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     for path in ["/roost", "/roost/policies", "/roost/policies/admission"] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
     for path in ["/dubbo", "/dubbo/Demo", "/dubbo/Demo/providers"] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
-    let policy = made("/roost/policies/admission/dubbo", POLICY, 0);
-    client.ask(Request::Write(policy)).await.unwrap();
+    let policy = create_op("/roost/policies/admission/dubbo", POLICY, 0);
+    client.call(Request::Write(policy)).await.unwrap();
 
-    let good = Request::Write(made(&provider("127.0.0.1"), "", 1));
-    let bad = || made(&provider("10.9.9.9"), "", 1);
-    client.ask(good).await.unwrap();
-    assert_eq!(client.ask(Request::Write(bad())).await, Err(NO_AUTH));
-    let multi = Ops(vec![made("/dubbo/other", "", 0), bad()]);
+    let good = Request::Write(create_op(&provider("127.0.0.1"), "", 1));
+    let bad = || create_op(&provider("10.9.9.9"), "", 1);
+    client.call(good).await.unwrap();
+    assert_eq!(client.call(Request::Write(bad())).await, Err(NO_AUTH));
+    let multi = Ops(vec![create_op("/dubbo/other", "", 0), bad()]);
     let rejected = Response::failed_multi(2, 1, Code::NoAuth);
-    assert_eq!(client.ask(Request::Multi(multi)).await, Ok(rejected));
+    assert_eq!(client.call(Request::Multi(multi)).await, Ok(rejected));
 
-    let listed = client.ask(children("/dubbo/Demo/providers", false)).await;
+    let listed = client.call(children("/dubbo/Demo/providers", false)).await;
     let only = provider("127.0.0.1").rsplit('/').next().unwrap().to_owned();
     assert_eq!(listed, Ok(Response::Names(vec![only])));
     assert!(cluster.node(1).local().get("/dubbo/other").is_none(), "a multi is all or nothing");
@@ -71,17 +71,17 @@ async fn a_client_that_may_not_subscribe_to_a_list_cannot_watch_it_with_any_requ
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     for path in ["/roost", "/roost/policies", "/roost/policies/admission"] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
 
     let list = "/dubbo/Demo/providers";
     for path in ["/dubbo", "/dubbo/Demo", list] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
     let policy = "/roost/policies/admission/readers";
-    client.ask(Request::Write(made(policy, READERS, 0))).await.unwrap();
+    client.call(Request::Write(create_op(policy, READERS, 0))).await.unwrap();
     let entry = provider("127.0.0.1");
-    client.ask(Request::Write(made(&entry, "", 1))).await.unwrap();
+    client.call(Request::Write(create_op(&entry, "", 1))).await.unwrap();
 
     let watch_requests = || {
         let one_shot = [children(list, true), get(&entry, true), exists(&entry, true)];
@@ -89,7 +89,7 @@ async fn a_client_that_may_not_subscribe_to_a_list_cannot_watch_it_with_any_requ
         one_shot.into_iter().chain(persistent)
     };
     for request in watch_requests() {
-        assert_eq!(client.ask(request.clone()).await, Err(NO_AUTH), "{request:?}");
+        assert_eq!(client.call(request.clone()).await, Err(NO_AUTH), "{request:?}");
     }
 
     // Restoring watches does not bypass the policy. The client only keeps the watches that it is
@@ -100,10 +100,10 @@ async fn a_client_that_may_not_subscribe_to_a_list_cannot_watch_it_with_any_requ
         exist: vec![],
         child: vec![list.to_owned(), "/dubbo".to_owned()],
     };
-    client.ask(Request::SetWatches(restored)).await.unwrap();
+    client.call(Request::SetWatches(restored)).await.unwrap();
     assert_eq!(cluster.node(1).watching().watch_counts(), (1, 1, 1));
-    assert!(client.ask(children(list, false)).await.is_ok(), "to look once is not to follow");
-    client.ask(delete(&entry)).await.unwrap();
+    assert!(client.call(children(list, false)).await.is_ok(), "to look once is not to follow");
+    client.call(delete(&entry)).await.unwrap();
     assert_eq!(client.events, []);
 
     let audited = |result: &'static str| {
@@ -115,12 +115,12 @@ async fn a_client_that_may_not_subscribe_to_a_list_cannot_watch_it_with_any_requ
 
     // In observe mode, the same requests succeed and are only audited.
     let observing = READERS.replacen('{', r#"{"mode":"observe","#, 1);
-    client.ask(set(policy, &observing)).await.unwrap();
-    client.ask(Request::Write(made(&entry, "", 1))).await.unwrap();
+    client.call(set(policy, &observing)).await.unwrap();
+    client.call(Request::Write(create_op(&entry, "", 1))).await.unwrap();
     for request in watch_requests() {
-        assert!(client.ask(request.clone()).await.is_ok(), "{request:?}");
+        assert!(client.call(request.clone()).await.is_ok(), "{request:?}");
     }
-    client.ask(delete(&entry)).await.unwrap();
+    client.call(delete(&entry)).await.unwrap();
     assert!(client.events.iter().any(|(.., path)| path == list), "{:?}", client.events);
     assert_eq!(audited("observed").len(), watch_requests().count());
 }
@@ -143,7 +143,10 @@ async fn policy_changes_through_either_api_are_audited_on_every_node_with_the_sa
     let policy: serde_json::Value = serde_json::from_str(POLICY).unwrap();
     let done = http.set_policy("admission", "over-http", &policy).await.unwrap();
     let mut client = Client::new(servers[0]).await;
-    client.ask(Request::Write(made("/roost/policies/admission/over-zk", POLICY, 0))).await.unwrap();
+    client
+        .call(Request::Write(create_op("/roost/policies/admission/over-zk", POLICY, 0)))
+        .await
+        .unwrap();
     let zxid = cluster.settled().await;
 
     let all = [1, 2, 3].map(|id| audit(&cluster, id, |line| line.op != "restore"));

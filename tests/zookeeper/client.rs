@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use roost::interface::Common;
+use roost::interface::CommonSettings;
 use roost::jute::{
     AddWatch, ConnectRequest, ConnectResponse, Create, EventType, PathWatch, ReadOp, Request,
     Response, WriteOp,
@@ -47,8 +47,12 @@ pub(crate) async fn open_server(
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let data_dir = "data".to_owned();
-            let common =
-                Common { data_dir, tick_ms: 50, timeouts_ms: (500, 60_000), ..Common::default() };
+            let common = CommonSettings {
+                data_dir,
+                tick_ms: 50,
+                timeouts_ms: (500, 60_000),
+                ..CommonSettings::default()
+            };
             let server = zk::ZkServer::new(node, section, common, address);
             tokio::spawn(zk::serve(listener, server.clone(), CancellationToken::new()));
             (address, server)
@@ -92,14 +96,14 @@ impl Client {
     /// without responding.
     pub(crate) async fn connect(server: SocketAddr, hello: ConnectRequest) -> Option<Client> {
         let opening = Connection::connect(server, &hello);
-        let connection = until_closed(in_time("the server answers", opening).await)?;
+        let connection = unless_closed(in_time("the server answers", opening).await)?;
         let ConnectResponse { session, password, timeout_ms, .. } = connection.session.clone();
         Some(Client { connection, session, password, timeout_ms, events: Vec::new() })
     }
 
     /// Returns the handshake that resumes this session on another connection.
-    pub(crate) fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
-        self.connection.session.again(last_zxid_seen)
+    pub(crate) fn reconnect_request(&self, last_zxid_seen: i64) -> ConnectRequest {
+        self.connection.session.resume_request(last_zxid_seen)
     }
 
     /// Pipelines `requests` without waiting for their replies.
@@ -112,13 +116,13 @@ impl Client {
 
     /// Returns the next frame, or `None` once the connection is closed.
     pub(crate) async fn raw_frame(&mut self) -> Option<BytesMut> {
-        until_closed(in_time("the server sends something", self.connection.frame()).await)
+        unless_closed(in_time("the server sends something", self.connection.frame()).await)
     }
 
     /// Returns the next message, or `None` once the connection is closed. Replies must arrive in
     /// request order.
     pub(crate) async fn next(&mut self) -> Option<Message> {
-        until_closed(in_time("the server sends something", self.connection.next()).await)
+        unless_closed(in_time("the server sends something", self.connection.next()).await)
     }
 
     /// Returns the next reply with its zxid, and stores any events before it in `events`.
@@ -132,7 +136,7 @@ impl Client {
     }
 
     /// Sends a request and returns its result.
-    pub(crate) async fn ask(&mut self, request: Request) -> Result<Response, i32> {
+    pub(crate) async fn call(&mut self, request: Request) -> Result<Response, i32> {
         self.send(&[request]).await;
         self.reply().await.1
     }
@@ -149,7 +153,7 @@ impl Client {
     }
 
     /// Reads until the server closes the connection, and returns all remaining messages.
-    pub(crate) async fn rest(&mut self) -> Vec<Message> {
+    pub(crate) async fn read_to_end(&mut self) -> Vec<Message> {
         let mut rest = Vec::new();
         while let Some(message) = self.next().await {
             rest.push(message);
@@ -160,7 +164,7 @@ impl Client {
 
 /// Returns the value that was read, or `None` if the connection was closed. Panics on malformed
 /// data.
-fn until_closed<T>(read: io::Result<T>) -> Option<T> {
+fn unless_closed<T>(read: io::Result<T>) -> Option<T> {
     if let Err(error) = &read {
         assert_ne!(error.kind(), io::ErrorKind::InvalidData, "{error}");
     }
@@ -179,20 +183,20 @@ pub(crate) fn set(path: &str, data: &str) -> Request {
     Request::Write(WriteOp::set(path, data.as_bytes(), -1))
 }
 
-fn wanted(path: &str, watch: bool) -> PathWatch {
+fn path_watch(path: &str, watch: bool) -> PathWatch {
     PathWatch { path: path.to_owned(), watch }
 }
 
 pub(crate) fn get(path: &str, watch: bool) -> Request {
-    Request::Read(ReadOp::GetData(wanted(path, watch)))
+    Request::Read(ReadOp::GetData(path_watch(path, watch)))
 }
 
 pub(crate) fn exists(path: &str, watch: bool) -> Request {
-    Request::Exists(wanted(path, watch))
+    Request::Exists(path_watch(path, watch))
 }
 
 pub(crate) fn children(path: &str, watch: bool) -> Request {
-    Request::Read(ReadOp::GetChildren(wanted(path, watch)))
+    Request::Read(ReadOp::GetChildren(path_watch(path, watch)))
 }
 
 pub(crate) fn add_watch(path: &str, mode: i32) -> Request {

@@ -16,7 +16,7 @@ const SUBSCRIBERS: &str = r#"{"set_by":"a test","reason":"only the shop","patter
 const EPHEMERAL: i32 = 1;
 const RECURSIVE: i32 = 1;
 const NO_NODE: i32 = -101;
-const AUTH: i32 = -102;
+const NO_AUTH: i32 = -102;
 
 fn write(path: &str, data: &str, flags: i32) -> Request {
     Request::Write(WriteOp::Create(Create::open(path, data.as_bytes(), flags)))
@@ -30,12 +30,12 @@ async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
 
     let mut provider = Client::new(servers[0]).await;
     let mut consumer = Client::new(servers[0]).await;
-    provider.ask(create("/services", 0)).await.unwrap();
-    provider.ask(create("/services/web", 0)).await.unwrap();
+    provider.call(create("/services", 0)).await.unwrap();
+    provider.call(create("/services/web", 0)).await.unwrap();
     // Curator's caches add this watch before they read.
-    consumer.ask(add_watch("/services/web", RECURSIVE)).await.unwrap();
-    provider.ask(create("/services/web/providers", 0)).await.unwrap();
-    provider.ask(write("/services/web/providers/a", PROVIDER, EPHEMERAL)).await.unwrap();
+    consumer.call(add_watch("/services/web", RECURSIVE)).await.unwrap();
+    provider.call(create("/services/web/providers", 0)).await.unwrap();
+    provider.call(write("/services/web/providers/a", PROVIDER, EPHEMERAL)).await.unwrap();
 
     let (_, kind, path) = consumer.event().await;
     assert_eq!((kind, path.as_str()), (EventType::NodeCreated, "/services/web/a"));
@@ -44,32 +44,32 @@ async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
         other => panic!("names were expected: {other:?}"),
     };
 
-    assert_eq!(names(consumer.ask(children("/services/web", true)).await), ["a"]);
-    assert_eq!(names(consumer.ask(children("/services/web/a", false)).await), [""; 0]);
-    let (text, found) = read(consumer.ask(get("/services/web/a", true)).await);
+    assert_eq!(names(consumer.call(children("/services/web", true)).await), ["a"]);
+    assert_eq!(names(consumer.call(children("/services/web/a", false)).await), [""; 0]);
+    let (text, found) = read(consumer.call(get("/services/web/a", true)).await);
     assert!(text.contains(r#""address":"10.0.0.5""#), "{text}");
-    assert_eq!(found, stat(consumer.ask(exists("/services/web/a", false)).await));
-    assert_eq!(names(consumer.ask(children("/services/web/providers", false)).await), ["a"]);
-    assert_eq!(consumer.ask(delete("/services/web/a")).await, Err(AUTH));
+    assert_eq!(found, stat(consumer.call(exists("/services/web/a", false)).await));
+    assert_eq!(names(consumer.call(children("/services/web/providers", false)).await), ["a"]);
+    assert_eq!(consumer.call(delete("/services/web/a")).await, Err(NO_AUTH));
 
-    provider.ask(delete("/services/web/providers/a")).await.unwrap();
+    provider.call(delete("/services/web/providers/a")).await.unwrap();
     let events = [consumer.event().await, consumer.event().await];
     let events = events.map(|(_, kind, path)| (kind, path));
     assert_eq!(events[0], (EventType::NodeDeleted, "/services/web/a".to_owned()));
     assert_eq!(events[1], (EventType::NodeChildrenChanged, "/services/web".to_owned()));
 
-    provider.ask(delete("/services/web")).await.unwrap();
+    provider.call(delete("/services/web")).await.unwrap();
     assert!(node.local().get("/services/web").is_none(), "it goes with its empty directory");
 
     // Delete the znodes in one multi, like zkCli's `deleteall`.
     for path in ["/services/web", "/services/web/providers"] {
-        provider.ask(create(path, 0)).await.unwrap();
+        provider.call(create(path, 0)).await.unwrap();
     }
     let ops = ["/services/web", "/services"].map(|path| match delete(path) {
         Request::Write(op) => op,
         other => unreachable!("{other:?}"),
     });
-    let Ok(Response::Results(Ops(results))) = provider.ask(Request::Multi(Ops(ops.into()))).await
+    let Ok(Response::Results(Ops(results))) = provider.call(Request::Multi(Ops(ops.into()))).await
     else {
         panic!("a multi has results")
     };
@@ -83,27 +83,27 @@ async fn consumers_that_use_curator_count_as_subscribers_and_policies_apply_to_t
     until("the view", || node.local().has(Feature::CuratorView).then_some(())).await;
     let mut client = Client::new(servers[0]).await;
     for path in ["/services", "/services/web", "/services/web/providers"] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
 
-    client.ask(children("/services/web", true)).await.unwrap();
+    client.call(children("/services/web", true)).await.unwrap();
     let providers = ZnodePath::parse("/services/web/providers").unwrap();
-    let subscribers = node.watching().followers(&providers).await.all;
+    let subscribers = node.watching().child_subscribers(&providers).await.all;
     let sessions: Vec<_> = subscribers.iter().map(|subscriber| subscriber.session).collect();
     assert_eq!(sessions, [Some(client.session)]);
 
     for path in ["/roost", "/roost/policies", "/roost/policies/admission"] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
-    client.ask(write("/roost/policies/admission/shop", SUBSCRIBERS, 0)).await.unwrap();
-    assert_eq!(client.ask(children("/services/web", true)).await, Err(AUTH));
-    client.ask(children("/services/web", false)).await.unwrap();
+    client.call(write("/roost/policies/admission/shop", SUBSCRIBERS, 0)).await.unwrap();
+    assert_eq!(client.call(children("/services/web", true)).await, Err(NO_AUTH));
+    client.call(children("/services/web", false)).await.unwrap();
 }
 
 /// Returns the types of the events that `client` has received since the last call.
 async fn received(client: &mut Client) -> Vec<EventType> {
     // A response always follows all earlier events, so this flushes them.
-    client.ask(exists("/", false)).await.unwrap();
+    client.call(exists("/", false)).await.unwrap();
     client.events.drain(..).map(|(_, kind, _)| kind).collect()
 }
 
@@ -118,7 +118,7 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
 
     let mut owner = Client::new(servers[0]).await;
     for path in ["/services", "/services/web", "/services/web/providers"] {
-        owner.ask(create(path, 0)).await.unwrap();
+        owner.call(create(path, 0)).await.unwrap();
     }
     let session = owner.session;
     let set_dead = async |dead| {
@@ -133,19 +133,19 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
 
     let mut cache = Client::new(servers[0]).await;
     let mut reader = Client::new(servers[0]).await;
-    owner.ask(write(PATH, PROVIDER, EPHEMERAL)).await.unwrap();
-    cache.ask(add_watch("/services/web/providers", RECURSIVE)).await.unwrap();
-    reader.ask(get(PATH, true)).await.unwrap();
-    owner.ask(get(PATH, true)).await.unwrap();
+    owner.call(write(PATH, PROVIDER, EPHEMERAL)).await.unwrap();
+    cache.call(add_watch("/services/web/providers", RECURSIVE)).await.unwrap();
+    reader.call(get(PATH, true)).await.unwrap();
+    owner.call(get(PATH, true)).await.unwrap();
 
     set_dead(true).await;
     assert_eq!(received(&mut cache).await, [NodeDeleted]);
     assert_eq!(received(&mut reader).await, [NodeDeleted]);
-    assert_eq!(reader.ask(exists(PATH, true)).await, Err(NO_NODE));
+    assert_eq!(reader.call(exists(PATH, true)).await, Err(NO_NODE));
     assert_eq!(received(&mut owner).await, []);
 
     // While the instance is hidden, only its owner is notified of changes.
-    owner.ask(set(PATH, PROVIDER)).await.unwrap();
+    owner.call(set(PATH, PROVIDER)).await.unwrap();
     assert_eq!(received(&mut owner).await, [NodeDataChanged]);
 
     set_dead(false).await;
@@ -155,9 +155,9 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
     // The real deletion is not reported a second time, and does not consume a watch for the
     // creation.
     set_dead(true).await;
-    assert_eq!(reader.ask(exists(PATH, true)).await, Err(NO_NODE));
-    owner.ask(delete(PATH)).await.unwrap();
-    owner.ask(write(PATH, PROVIDER, EPHEMERAL)).await.unwrap();
+    assert_eq!(reader.call(exists(PATH, true)).await, Err(NO_NODE));
+    owner.call(delete(PATH)).await.unwrap();
+    owner.call(write(PATH, PROVIDER, EPHEMERAL)).await.unwrap();
     assert_eq!(received(&mut cache).await, [NodeDeleted, NodeCreated]);
     assert_eq!(received(&mut reader).await, [NodeCreated]);
 }

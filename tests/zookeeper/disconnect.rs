@@ -19,10 +19,10 @@ async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
     let (cluster, servers) = cluster(3).await;
     let mut admin = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick", "/slow"] {
-        admin.ask(create(path, 0)).await.unwrap();
+        admin.call(create(path, 0)).await.unwrap();
     }
-    admin.ask(policy(POLICY)).await.unwrap();
-    assert!(admin.ask(set("/roost/policies/disconnect/quick", "{}")).await.is_err(), "no policy");
+    admin.call(policy(POLICY)).await.unwrap();
+    assert!(admin.call(set("/roost/policies/disconnect/quick", "{}")).await.is_err(), "no policy");
     cluster.settled().await;
 
     // After a node has stalled for a second, it ignores disconnects for a while. Retry if that
@@ -32,7 +32,7 @@ async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
         let connect = async |server: usize, path: &str| {
             let mut client =
                 Client::connect(servers[server], ConnectRequest::new(TIMEOUT_MS)).await.unwrap();
-            client.ask(create(&format!("{path}-{round}-{server}"), 1)).await.unwrap();
+            client.call(create(&format!("{path}-{round}-{server}"), 1)).await.unwrap();
             client
         };
 
@@ -46,7 +46,7 @@ async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
         let moved = connect(1, "/quick/back").await;
         let sessions: Vec<_> = quick.iter().map(|client| client.session).collect();
         let slow_session = slow.session;
-        let hello = moved.again(0);
+        let hello = moved.reconnect_request(0);
         drop(quick);
         drop(moved);
         let mut moved = Client::connect(servers[2], hello).await.unwrap();
@@ -61,8 +61,8 @@ async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
         // timeout, it would have expired before them.
         let is_early = cluster.node(1).local().session(slow_session).is_some();
         if is_early {
-            moved.ask(set("/quick", "the one that came back lives")).await.unwrap();
-            slow.ask(set("/slow", "and the one that stayed")).await.unwrap();
+            moved.call(set("/quick", "the one that came back lives")).await.unwrap();
+            slow.call(set("/slow", "and the one that stayed")).await.unwrap();
             return;
         }
     }
@@ -73,9 +73,9 @@ async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
     let (cluster, servers) = cluster(1).await;
     let mut admin = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick"] {
-        admin.ask(create(path, 0)).await.unwrap();
+        admin.call(create(path, 0)).await.unwrap();
     }
-    admin.ask(policy(&POLICY.replacen('{', r#"{"mode":"observe","#, 1))).await.unwrap();
+    admin.call(policy(&POLICY.replacen('{', r#"{"mode":"observe","#, 1))).await.unwrap();
 
     let audit_line = || {
         let lines = cluster.node(1).access().audit_after(0, usize::MAX);
@@ -87,13 +87,13 @@ async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
     let mut attempt = 0;
     let line = loop {
         let mut client = Client::connect(servers[0], ConnectRequest::new(1_000)).await.unwrap();
-        client.ask(create(&format!("/quick/{attempt}"), 1)).await.unwrap();
+        client.call(create(&format!("/quick/{attempt}"), 1)).await.unwrap();
         sessions.push(client.session.to_string());
         let grace_ms = roost::node::grace_ms(&cluster.node(1).local(), client.session);
         assert_eq!(grace_ms, None);
         drop(client);
         // Make another request, so that the server notices the disconnect in the meantime.
-        admin.ask(set("/quick", "x")).await.unwrap();
+        admin.call(set("/quick", "x")).await.unwrap();
         if let Some(line) = audit_line() {
             break line;
         }
@@ -110,16 +110,16 @@ async fn a_policy_for_instances_does_not_shorten_a_session_with_a_lock() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick"] {
-        client.ask(create(path, 0)).await.unwrap();
+        client.call(create(path, 0)).await.unwrap();
     }
-    client.ask(policy(POLICY)).await.unwrap();
+    client.call(policy(POLICY)).await.unwrap();
 
     let session = client.session;
     let grace_ms = || roost::node::grace_ms(&cluster.node(1).local(), session);
 
-    client.ask(create("/quick/one", 1)).await.unwrap();
+    client.call(create("/quick/one", 1)).await.unwrap();
     assert_eq!(grace_ms(), Some(200));
 
-    client.ask(create("/lock", 1)).await.unwrap();
+    client.call(create("/lock", 1)).await.unwrap();
     assert_eq!(grace_ms(), None);
 }

@@ -40,22 +40,24 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
         let mut client =
             Client::connect(server_of(cut_off), ConnectRequest::new(60_000)).await.unwrap();
         let path = format!("/lock-{cut_off}");
-        client.ask(create(&path, 1)).await.unwrap();
+        client.call(create(&path, 1)).await.unwrap();
 
         cluster.isolate(cut_off);
-        let remaining = tokio::time::timeout(PATIENCE / 2, client.rest()).await;
+        let remaining = tokio::time::timeout(PATIENCE / 2, client.read_to_end()).await;
         assert_eq!(remaining.expect("the connection is closed"), []);
 
         let mut resumed = in_time("another node takes it", async {
             loop {
-                if let Some(resumed) = Client::connect(server_of(other), client.again(0)).await {
+                if let Some(resumed) =
+                    Client::connect(server_of(other), client.reconnect_request(0)).await
+                {
                     break resumed;
                 }
             }
         })
         .await;
         assert_eq!(resumed.session, client.session);
-        assert!(resumed.ask(exists(&path, false)).await.is_ok(), "it still has its lock");
+        assert!(resumed.call(exists(&path, false)).await.is_ok(), "it still has its lock");
 
         cluster.rejoin(cut_off);
         cluster.settled().await;

@@ -25,12 +25,12 @@ async fn an_invalid_frame_length_closes_the_connection() {
         let mut client = Client::new(server).await;
         client.send(&[exists("/", false)]).await;
         client.connection.push_raw(&length.to_be_bytes());
-        assert_eq!(client.rest().await.len(), 1, "what came before is answered: {length}");
+        assert_eq!(client.read_to_end().await.len(), 1, "what came before is answered: {length}");
     }
 
     let mut client = Client::new(server).await;
     let request = Request::Write(WriteOp::Create(Create::open("/l", &[7; 9_900], 0)));
-    assert_eq!(client.ask(request).await, Ok(Response::Path("/l".to_owned())));
+    assert_eq!(client.call(request).await, Ok(Response::Path("/l".to_owned())));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,8 +46,8 @@ async fn connections_per_address_are_limited_and_closing_one_frees_its_slot() {
     assert!(Client::connect(server, ConnectRequest::new(10_000)).await.is_none());
 
     let mut last = clients.pop().unwrap();
-    last.ask(Request::CloseSession).await.unwrap();
-    assert_eq!(last.rest().await, []);
+    last.call(Request::CloseSession).await.unwrap();
+    assert_eq!(last.read_to_end().await, []);
     crate::harness::eventually("its place is free", async || {
         Client::connect(server, ConnectRequest::new(10_000)).await
     })
@@ -65,21 +65,21 @@ async fn watches_over_the_connection_or_node_limit_are_rejected_without_disconne
     let full = Err(errors::SYSTEM_ERROR);
 
     for path in ["/a", "/b", "/c"] {
-        assert_eq!(first.ask(exists(path, true)).await, absent);
+        assert_eq!(first.call(exists(path, true)).await, absent);
     }
-    assert_eq!(first.ask(exists("/d", true)).await, full, "its own bound");
-    assert_eq!(first.ask(exists("/d", false)).await, absent);
+    assert_eq!(first.call(exists("/d", true)).await, full, "its own bound");
+    assert_eq!(first.call(exists("/d", false)).await, absent);
 
     for path in ["/a", "/b"] {
-        assert_eq!(second.ask(exists(path, true)).await, absent);
+        assert_eq!(second.call(exists(path, true)).await, absent);
     }
-    assert_eq!(second.ask(exists("/c", true)).await, full, "the bound of the node");
-    assert_eq!(second.ask(add_watch("/c", 0)).await, full);
+    assert_eq!(second.call(exists("/c", true)).await, full, "the bound of the node");
+    assert_eq!(second.call(add_watch("/c", 0)).await, full);
 
     // A watch that has fired frees its slot.
-    second.ask(create("/a", 0)).await.unwrap();
-    assert_eq!(second.ask(exists("/c", true)).await, absent);
-    assert_eq!(first.ask(exists("/d", true)).await, absent);
+    second.call(create("/a", 0)).await.unwrap();
+    assert_eq!(second.call(exists("/c", true)).await, absent);
+    assert_eq!(first.call(exists("/d", true)).await, absent);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,35 +92,35 @@ async fn a_limit_of_0_allows_any_number_of_connections_per_address() {
         clients.push(Client::new(server).await);
     }
     for client in &mut clients {
-        assert!(client.ask(exists("/", false)).await.is_ok());
+        assert!(client.call(exists("/", false)).await.is_ok());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_list_of_names_is_sent_and_its_size_is_measured() {
     const COUNT: usize = 20_000;
-    const AT_ONCE: usize = 1_000;
+    const BATCH_SIZE: usize = 1_000;
 
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/big", 0)).await.unwrap();
-    for from in (0..COUNT).step_by(AT_ONCE) {
-        let ops = (from..from + AT_ONCE).map(|n| match create(&format!("/big/{n:010}"), 0) {
+    client.call(create("/big", 0)).await.unwrap();
+    for from in (0..COUNT).step_by(BATCH_SIZE) {
+        let ops = (from..from + BATCH_SIZE).map(|n| match create(&format!("/big/{n:010}"), 0) {
             Request::Write(op) => op,
             other => panic!("{other:?}"),
         });
-        client.ask(Request::Multi(Ops(ops.collect()))).await.unwrap();
+        client.call(Request::Multi(Ops(ops.collect()))).await.unwrap();
     }
 
     let list = Request::GetChildren2(PathWatch { path: "/big".to_owned(), watch: true });
-    let Ok(Response::NamesStat(NamesStat { names, stat })) = client.ask(list).await else {
+    let Ok(Response::NamesStat(NamesStat { names, stat })) = client.call(list).await else {
         panic!("names")
     };
     assert_eq!((names.len(), stat.num_children as usize), (COUNT, COUNT));
-    client.ask(delete("/big/0000000000")).await.unwrap();
+    client.call(delete("/big/0000000000")).await.unwrap();
     assert_eq!(client.events.len(), 1);
 
-    let mntr = crate::words::ask(servers[0], "mntr").await;
+    let mntr = crate::words::send_word(servers[0], "mntr").await;
     let longest = mntr.lines().find_map(|line| line.strip_prefix("zk_max_list_response_size\t"));
     assert!(longest.unwrap().parse::<usize>().unwrap() > COUNT * 14, "{mntr}");
 }
@@ -130,14 +130,14 @@ async fn a_slow_reader_gets_backpressure_and_loses_nothing() {
     const ROUNDS: usize = 2_000;
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/slow", 0)).await.unwrap();
-    client.ask(Request::Write(WriteOp::set("/slow", &[1; 20_000], -1))).await.unwrap();
+    client.call(create("/slow", 0)).await.unwrap();
+    client.call(Request::Write(WriteOp::set("/slow", &[1; 20_000], -1))).await.unwrap();
 
     // This produces 40 MB of replies, more than the socket and the server will buffer.
     client.send(&vec![crate::client::get("/slow", false); ROUNDS]).await;
     let mut other = Client::new(servers[0]).await;
     for n in 0..50 {
-        other.ask(set("/slow", &n.to_string())).await.unwrap();
+        other.call(set("/slow", &n.to_string())).await.unwrap();
     }
 
     for _ in 0..ROUNDS {
@@ -154,8 +154,8 @@ async fn deferred_reads_resume_as_soon_as_the_output_buffer_has_capacity() {
 
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
-    client.ask(create("/some", 0)).await.unwrap();
-    client.ask(set("/some", &"x".repeat(DATA_BYTES))).await.unwrap();
+    client.call(create("/some", 0)).await.unwrap();
+    client.call(set("/some", &"x".repeat(DATA_BYTES))).await.unwrap();
 
     // Send a few more reads than fit in the buffer, with no later request that could wake the
     // connection.
@@ -175,15 +175,15 @@ async fn deferred_reads_resume_as_soon_as_the_output_buffer_has_capacity() {
 async fn the_session_of_a_client_that_never_reads_its_replies_expires() {
     let (_cluster, servers) = cluster(1).await;
     let mut other = Client::new(servers[0]).await;
-    other.ask(create("/large", 0)).await.unwrap();
-    other.ask(set("/large", &"x".repeat(100_000))).await.unwrap();
+    other.call(create("/large", 0)).await.unwrap();
+    other.call(set("/large", &"x".repeat(100_000))).await.unwrap();
 
     let mut stuck = Client::connect(servers[0], ConnectRequest::new(500)).await.unwrap();
-    stuck.ask(create("/lock", 1)).await.unwrap();
+    stuck.call(create("/lock", 1)).await.unwrap();
     // This produces 60 MB of replies, more than the socket and the server will buffer.
     stuck.send(&vec![crate::client::get("/large", false); 600]).await;
     crate::harness::eventually("its lock is free", async || {
-        other.ask(exists("/lock", false)).await.err()
+        other.call(exists("/lock", false)).await.err()
     })
     .await;
     drop(stuck);
@@ -203,7 +203,7 @@ async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     let server = servers[cut_off as usize - 1];
     let mut client = Client::connect(server, ConnectRequest::new(60_000)).await.unwrap();
     let mut other = Client::connect(server, ConnectRequest::new(60_000)).await.unwrap();
-    client.ask(create("/large", 0)).await.unwrap();
+    client.call(create("/large", 0)).await.unwrap();
 
     cluster.isolate(cut_off);
     let requests = vec![Request::Write(WriteOp::set("/large", &[7; BYTES], -1)); COUNT];
@@ -216,7 +216,7 @@ async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     let mut accepted = 0;
     let mut rounds = 0;
     while rounds < ROUNDS {
-        assert!(other.ask(exists("/", false)).await.is_ok());
+        assert!(other.call(exists("/", false)).await.is_ok());
         let waiting = cluster.node(cut_off).monitoring().writes_waiting();
         rounds = if accepted == waiting && waiting > 0 { rounds + 1 } else { 0 };
         accepted = waiting;
@@ -242,14 +242,14 @@ async fn a_client_with_too_many_identities_is_rejected() {
 
     // The client's address already counts as one identity.
     for n in 1..ZK_IDENTITIES_MAX {
-        assert_eq!(client.ask(user(n)).await, Ok(Response::Empty));
+        assert_eq!(client.call(user(n)).await, Ok(Response::Empty));
     }
-    assert_eq!(client.ask(user(ZK_IDENTITIES_MAX)).await, Err(Code::AuthFailed.number()));
-    assert_eq!(client.rest().await, []);
+    assert_eq!(client.call(user(ZK_IDENTITIES_MAX)).await, Err(Code::AuthFailed.number()));
+    assert_eq!(client.read_to_end().await, []);
 }
 
 /// The error codes for an invalid request.
-const REFUSED: [Code; 3] = [Code::MarshallingError, Code::Unimplemented, Code::BadArguments];
+const REJECTIONS: [Code; 3] = [Code::MarshallingError, Code::Unimplemented, Code::BadArguments];
 
 /// A node survives any input, and rejected requests never reach the log.
 #[tokio::test(flavor = "multi_thread")]
@@ -261,7 +261,7 @@ async fn hostile_bytes_are_rejected() {
 
     let (cluster, servers) = cluster(1).await;
     let mut good = Client::new(servers[0]).await;
-    good.ask(create("/good", 0)).await.unwrap();
+    good.call(create("/good", 0)).await.unwrap();
     let state = || {
         let node = cluster.node(1);
         (node.local().zxid(), node.cluster().local_status().last_log)
@@ -305,7 +305,7 @@ async fn hostile_bytes_are_rejected() {
         if let Some(reply) = client.raw_frame().await {
             assert!(reply.len() >= 16, "a reply has a header");
             let err = i32::from_be_bytes(reply[12..16].try_into().unwrap());
-            if REFUSED.map(Code::number).contains(&err) {
+            if REJECTIONS.map(Code::number).contains(&err) {
                 rejected += 1;
                 assert_eq!(state(), before, "opcode {opcode} with {bytes:?}");
             }
@@ -319,7 +319,7 @@ async fn hostile_bytes_are_rejected() {
     }
 
     assert!(rejected > 50, "only {rejected} were refused");
-    assert!(good.ask(exists("/good", false)).await.is_ok());
+    assert!(good.call(exists("/good", false)).await.is_ok());
     let tree = cluster.node(1).local();
     assert_eq!(tree.digest(), tree.recomputed_digest());
 }
@@ -331,7 +331,7 @@ async fn a_request_that_does_not_parse_is_rejected_without_disconnecting() {
     // The path's length prefix exceeds the frame.
     client.connection.push_body(opcodes::GET_DATA, |writer| writer.length(1_000));
     assert_eq!(client.reply().await.1, Err(Code::MarshallingError.number()));
-    assert!(client.ask(exists("/", false)).await.is_ok());
+    assert!(client.call(exists("/", false)).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -339,10 +339,10 @@ async fn an_oversized_multi_read_is_rejected_without_disconnecting() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     let large = Create::open("/large", &[7; 900_000], 0);
-    client.ask(Request::Write(WriteOp::Create(large))).await.unwrap();
+    client.call(Request::Write(WriteOp::Create(large))).await.unwrap();
 
     let reads = |count| Request::MultiRead(Ops(vec![ReadOp::data("/large"); count]));
-    assert!(client.ask(reads(5)).await.is_ok());
-    assert_eq!(client.ask(reads(30)).await, Err(Code::BadArguments.number()));
-    assert!(client.ask(exists("/large", false)).await.is_ok());
+    assert!(client.call(reads(5)).await.is_ok());
+    assert_eq!(client.call(reads(30)).await, Err(Code::BadArguments.number()));
+    assert!(client.call(exists("/large", false)).await.is_ok());
 }

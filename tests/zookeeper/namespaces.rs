@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use roost::identity::digest_of;
+use roost::identity::generate_digest;
 use roost::interface::Commands;
 use roost::jute::{
     AddWatch, Auth, ClientInfo, Create, CreateTtl, DecodeError, OpResult, Ops, PathVersion,
@@ -20,7 +20,7 @@ use crate::client::{
     Client, children, cluster, create, delete, get, open, open_server, section, set,
 };
 use crate::harness::Cluster;
-use crate::words::ask;
+use crate::words::send_word;
 
 const NO_AUTH: i32 = -102;
 const UNIMPLEMENTED: i32 = -6;
@@ -30,44 +30,44 @@ const SERVICE: &str = "/ns/b/services/hidden-service";
 const LIST: &str = "/ns/b/services/hidden-service/providers";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
 /// The operations after which the server closes the connection.
-const LAST: [i32; 3] = [opcodes::CHECK, opcodes::DELETE_CONTAINER, opcodes::CLOSE_SESSION];
+const CLOSING_OPS: [i32; 3] = [opcodes::CHECK, opcodes::DELETE_CONTAINER, opcodes::CLOSE_SESSION];
 
 /// Builds a request that authenticates as `name`, whose password is also `name`.
-fn proof(name: &str) -> Request {
+fn auth_request(name: &str) -> Request {
     let auth = Some(Data::new(format!("{name}:{name}").as_bytes()));
     Request::Auth(Auth { kind: 0, scheme: "digest".to_owned(), auth })
 }
 
 /// Connects as the client that has access to the namespace `name`.
-async fn member(server: SocketAddr, name: &str) -> Client {
+async fn connect_as(server: SocketAddr, name: &str) -> Client {
     let mut client = Client::new(server).await;
-    client.ask(proof(name)).await.unwrap();
+    client.call(auth_request(name)).await.unwrap();
     client
 }
 
 /// Returns an ACL that gives only the creator access.
-fn own() -> Vec<Acl> {
+fn creator_acl() -> Vec<Acl> {
     let id = AclId::new("auth", "");
     vec![Acl { perms: Perms::ALL, id }]
 }
 
-fn made(path: &str, flags: i32) -> Create {
+fn private_znode(path: &str, flags: i32) -> Create {
     let path = path.to_owned();
     let data = Some(Data::new(b"hidden-data"));
-    Create { path, data, acl: own(), flags }
+    Create { path, data, acl: creator_acl(), flags }
 }
 
-fn closed(path: &str, flags: i32) -> Request {
-    Request::Write(WriteOp::Create(made(path, flags)))
+fn create_private(path: &str, flags: i32) -> Request {
+    Request::Write(WriteOp::Create(private_znode(path, flags)))
 }
 
 /// Starts a node with the namespaces `a` and `b`. Each is accessible to only one client, and has a
 /// service with one instance.
-async fn two() -> (Arc<Cluster>, SocketAddr, Client, Client) {
+async fn start_two_namespaces() -> (Arc<Cluster>, SocketAddr, Client, Client) {
     let (cluster, servers) = cluster(1).await;
-    let mut a = member(servers[0], "a").await;
-    let mut b = member(servers[0], "b").await;
-    a.ask(create("/ns", 0)).await.unwrap();
+    let mut a = connect_as(servers[0], "a").await;
+    let mut b = connect_as(servers[0], "b").await;
+    a.call(create("/ns", 0)).await.unwrap();
 
     for (client, name, service, instance) in
         [(&mut a, "a", "service", "instance"), (&mut b, "b", "hidden-service", "hidden-instance")]
@@ -75,9 +75,9 @@ async fn two() -> (Arc<Cluster>, SocketAddr, Client, Client) {
         let mut path = "/ns".to_owned();
         for part in [name, "services", service, "providers"] {
             path = format!("{path}/{part}");
-            client.ask(closed(&path, 0)).await.unwrap();
+            client.call(create_private(&path, 0)).await.unwrap();
         }
-        client.ask(closed(&format!("{path}/{instance}"), 1)).await.unwrap();
+        client.call(create_private(&format!("{path}/{instance}"), 1)).await.unwrap();
     }
 
     (cluster, servers[0], a, b)
@@ -89,10 +89,10 @@ fn writes() -> Vec<WriteOp> {
     let version = |path: &str| PathVersion { path: path.to_owned(), version: -1 };
     let data = Some(Data::new(b"x"));
     vec![
-        WriteOp::Create(made(&new, 0)),
-        WriteOp::Create2(made(&new, 1)),
-        WriteOp::CreateContainer(made(&new, 4)),
-        WriteOp::CreateTtl(CreateTtl { create: made(&new, 5), ttl_ms: 1_000 }),
+        WriteOp::Create(private_znode(&new, 0)),
+        WriteOp::Create2(private_znode(&new, 1)),
+        WriteOp::CreateContainer(private_znode(&new, 4)),
+        WriteOp::CreateTtl(CreateTtl { create: private_znode(&new, 5), ttl_ms: 1_000 }),
         WriteOp::Delete(version(INSTANCE)),
         WriteOp::SetData(SetData { path: INSTANCE.to_owned(), data, version: -1 }),
         WriteOp::Check(version(INSTANCE)),
@@ -101,7 +101,7 @@ fn writes() -> Vec<WriteOp> {
 
 /// Returns every kind of request about namespace `b`, each with the result that a client without
 /// access must get.
-fn asked() -> Vec<(Request, Result<Response, i32>)> {
+fn cases() -> Vec<(Request, Result<Response, i32>)> {
     let no_auth = || Err(NO_AUTH);
     let path_watch = |path: &str, watch| PathWatch { path: path.to_owned(), watch };
     let text = |path: &str| path.to_owned();
@@ -134,7 +134,7 @@ fn asked() -> Vec<(Request, Result<Response, i32>)> {
             }
         }
         rows.push((Request::GetAcl(text(path)), no_auth()));
-        let acl = SetAcl { path: text(path), acl: own(), version: -1 };
+        let acl = SetAcl { path: text(path), acl: creator_acl(), version: -1 };
         rows.push((Request::SetAcl(acl), no_auth()));
         rows.push((Request::GetAllChildrenNumber(text(path)), no_auth()));
         rows.push((Request::GetEphemerals(text(path)), Ok(Response::Names(Vec::new()))));
@@ -175,7 +175,7 @@ fn asked() -> Vec<(Request, Result<Response, i32>)> {
     // These only echo what the client sent.
     rows.push((Request::Sync(text(LIST)), Ok(Response::Path(text(LIST)))));
     rows.push((Request::Ping, Ok(Response::Empty)));
-    rows.push((proof("a"), Ok(Response::Empty)));
+    rows.push((auth_request("a"), Ok(Response::Empty)));
     let identity = |scheme: &str, user: &str| ClientInfo { scheme: text(scheme), user: text(user) };
     let known = vec![identity("ip", "127.0.0.1"), identity("digest", "a")];
     rows.push((Request::WhoAmI, Ok(Response::Identities(known))));
@@ -191,7 +191,7 @@ fn asked() -> Vec<(Request, Result<Response, i32>)> {
 }
 
 /// Returns the opcode of `request` and, for a multi, that of its first operation.
-fn key(request: &Request) -> (i32, Option<i32>) {
+fn opcode_key(request: &Request) -> (i32, Option<i32>) {
     let inner = match request {
         Request::Multi(Ops(ops)) => ops.first().map(|op| Request::Write(op.clone()).opcode()),
         Request::MultiRead(Ops(ops)) => ops.first().map(|op| Request::Read(op.clone()).opcode()),
@@ -222,22 +222,22 @@ fn known_ops() -> BTreeSet<(i32, Option<i32>)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_operation_reveals_a_namespace_to_a_client_without_access() {
-    let (_cluster, server, mut a, mut b) = two().await;
+    let (_cluster, server, mut a, mut b) = start_two_namespaces().await;
     assert_eq!(
-        b.ask(children(LIST, true)).await,
+        b.call(children(LIST, true)).await,
         Ok(Response::Names(vec!["hidden-instance".into()]))
     );
 
-    let rows = asked();
-    let covered: BTreeSet<_> = rows.iter().map(|(request, _)| key(request)).collect();
+    let rows = cases();
+    let covered: BTreeSet<_> = rows.iter().map(|(request, _)| opcode_key(request)).collect();
     assert_eq!(known_ops(), covered, "each op there is has a row, and each row an op");
 
     for (request, expected) in rows {
         let description = format!("{request:?}");
-        let result = if LAST.contains(&request.opcode()) {
-            member(server, "a").await.ask(request).await
+        let result = if CLOSING_OPS.contains(&request.opcode()) {
+            connect_as(server, "a").await.call(request).await
         } else {
-            a.ask(request).await
+            a.call(request).await
         };
         let result = result.map(|response| match response {
             Response::Token(_) => Response::Empty,
@@ -248,35 +248,35 @@ async fn no_operation_reveals_a_namespace_to_a_client_without_access() {
 
     // `a` now has all the watches that it asked for, but only `b` may see changes in namespace `b`.
     let other = format!("{LIST}/hidden-other");
-    b.ask(set(INSTANCE, "hidden-data")).await.unwrap();
-    b.ask(closed(&other, 0)).await.unwrap();
-    b.ask(delete(&other)).await.unwrap();
-    let mut visitor = member(server, "b").await;
-    visitor.ask(closed(&other, 1)).await.unwrap();
-    visitor.ask(Request::CloseSession).await.unwrap();
-    b.ask(delete(INSTANCE)).await.unwrap();
-    b.ask(closed("/ns/b/more", 0)).await.unwrap();
+    b.call(set(INSTANCE, "hidden-data")).await.unwrap();
+    b.call(create_private(&other, 0)).await.unwrap();
+    b.call(delete(&other)).await.unwrap();
+    let mut visitor = connect_as(server, "b").await;
+    visitor.call(create_private(&other, 1)).await.unwrap();
+    visitor.call(Request::CloseSession).await.unwrap();
+    b.call(delete(INSTANCE)).await.unwrap();
+    b.call(create_private("/ns/b/more", 0)).await.unwrap();
     assert!(b.events.iter().any(|(.., path)| path == LIST), "its watch is still its own");
 
-    a.ask(set("/ns/a/services", "x")).await.unwrap();
-    a.ask(Request::Sync("/".to_owned())).await.unwrap();
+    a.call(set("/ns/a/services", "x")).await.unwrap();
+    a.call(Request::Sync("/".to_owned())).await.unwrap();
     let paths: Vec<&str> = a.events.iter().map(|(.., path)| path.as_str()).collect();
     assert_eq!(paths, ["/ns/a/services"], "by its watches of all that is below the root");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn words_and_commands_hide_a_namespace_from_clients_without_access() {
-    let (cluster, all_words, mut a, mut b) = two().await;
+    let (cluster, all_words, mut a, mut b) = start_two_namespaces().await;
     let words = WORDS_DEFAULT.to_vec();
     let (default_words, server) = open_server(&cluster, 1, Section { words, ..section() }).await;
 
     for client in [&mut a, &mut b] {
         client
-            .ask(Request::AddWatch(AddWatch { path: INSTANCE.to_owned(), mode: 0 }))
+            .call(Request::AddWatch(AddWatch { path: INSTANCE.to_owned(), mode: 0 }))
             .await
             .unwrap();
     }
-    b.ask(get(INSTANCE, true)).await.unwrap();
+    b.call(get(INSTANCE, true)).await.unwrap();
 
     let leaks_secret = |text: &str| SECRETS.iter().any(|secret| text.contains(secret));
     let words = [
@@ -285,15 +285,15 @@ async fn words_and_commands_hide_a_namespace_from_clients_without_access() {
     ];
     assert_eq!(words.len(), parse_words(&["*".to_owned()]).unwrap().len(), "all there are");
     for word in words {
-        let output = ask(default_words, word).await;
+        let output = send_word(default_words, word).await;
         assert!(!leaks_secret(&output), "{word}: {output}");
         // These commands show clients' paths if the operator enables them.
         let shows_paths = ["dump", "wchc", "wchp"].contains(&word);
-        assert_eq!(leaks_secret(&ask(all_words, word).await), shows_paths, "{word}");
+        assert_eq!(leaks_secret(&send_word(all_words, word).await), shows_paths, "{word}");
     }
 
     let id = |name: &str| {
-        vec![AclId { scheme: "digest".to_owned(), id: digest_of(&format!("{name}:{name}")) }]
+        vec![AclId { scheme: "digest".to_owned(), id: generate_digest(&format!("{name}:{name}")) }]
     };
     let commands = server.command("", &[])["commands"].as_array().unwrap().clone();
     for name in commands.iter().map(|name| name.as_str().unwrap()) {
@@ -312,33 +312,33 @@ async fn words_and_commands_hide_a_namespace_from_clients_without_access() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_exhausted_quota_does_not_affect_other_namespaces() {
-    let (cluster, _, mut a, mut b) = two().await;
+    let (cluster, _, mut a, mut b) = start_two_namespaces().await;
     let server = open(&cluster, 1, section()).await;
     let mut operator = Client::new(server).await;
     for path in ["/zookeeper/quota/ns", "/zookeeper/quota/ns/b"] {
-        operator.ask(create(path, 0)).await.unwrap();
+        operator.call(create(path, 0)).await.unwrap();
     }
 
     // The namespace already has five znodes, including its root, with 11 bytes each.
     let limits = "count=-1,bytes=-1=;byteHardLimit=80;countHardLimit=6";
     let path = "/zookeeper/quota/ns/b/zookeeper_limits";
-    operator.ask(create(path, 0)).await.unwrap();
-    operator.ask(set(path, limits)).await.unwrap();
+    operator.call(create(path, 0)).await.unwrap();
+    operator.call(set(path, limits)).await.unwrap();
 
     let quota_exceeded = Code::QuotaExceeded.number();
     assert_eq!(quota_exceeded, -125);
-    assert!(b.ask(closed("/ns/b/sixth", 0)).await.is_ok());
-    assert_eq!(b.ask(closed("/ns/b/seventh", 0)).await, Err(quota_exceeded));
-    let multi = Request::Multi(Ops(vec![WriteOp::Create(made("/ns/b/seventh", 0))]));
+    assert!(b.call(create_private("/ns/b/sixth", 0)).await.is_ok());
+    assert_eq!(b.call(create_private("/ns/b/seventh", 0)).await, Err(quota_exceeded));
+    let multi = Request::Multi(Ops(vec![WriteOp::Create(private_znode("/ns/b/seventh", 0))]));
     let rejected = Response::failed_multi(1, 0, Code::QuotaExceeded);
-    assert_eq!(b.ask(multi).await, Ok(rejected));
-    assert_eq!(b.ask(set("/ns/b/sixth", &"x".repeat(60))).await, Err(quota_exceeded));
+    assert_eq!(b.call(multi).await, Ok(rejected));
+    assert_eq!(b.call(set("/ns/b/sixth", &"x".repeat(60))).await, Err(quota_exceeded));
 
     for n in 0..10 {
-        assert!(a.ask(closed(&format!("/ns/a/{n}"), 0)).await.is_ok(), "{n}");
+        assert!(a.call(create_private(&format!("/ns/a/{n}"), 0)).await.is_ok(), "{n}");
     }
-    assert!(a.ask(set("/ns/a/0", &"x".repeat(1_000))).await.is_ok());
+    assert!(a.call(set("/ns/a/0", &"x".repeat(1_000))).await.is_ok());
 
-    assert!(b.ask(delete("/ns/b/sixth")).await.is_ok());
-    assert!(b.ask(closed("/ns/b/seventh", 0)).await.is_ok(), "there is room again");
+    assert!(b.call(delete("/ns/b/sixth")).await.is_ok());
+    assert!(b.call(create_private("/ns/b/seventh", 0)).await.is_ok(), "there is room again");
 }

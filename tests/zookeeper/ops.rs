@@ -17,7 +17,7 @@ fn check(path: &str, version: i32) -> WriteOp {
     WriteOp::Check(PathVersion { path: path.to_owned(), version })
 }
 
-fn write(request: Request) -> WriteOp {
+fn into_write_op(request: Request) -> WriteOp {
     match request {
         Request::Write(op) => op,
         other => panic!("no write: {other:?}"),
@@ -35,14 +35,14 @@ async fn only_valid_combinations_of_flags_and_ttl_are_created() {
             let path = format!("/k{flags}-{ttl_ms}-");
             let create = znode(&(path.clone() + "ttl"), flags);
             let created =
-                client.ask(Request::Write(WriteOp::CreateTtl(CreateTtl { create, ttl_ms }))).await;
+                client.call(Request::Write(WriteOp::CreateTtl(CreateTtl { create, ttl_ms }))).await;
             let is_valid = matches!(flags, 5 | 6) && (1..1 << 40).contains(&ttl_ms);
             assert_eq!(created.is_ok(), is_valid, "flags {flags}, {ttl_ms} ms: {created:?}");
             if !is_valid {
                 assert_eq!(created, bad);
             }
 
-            let plain = client.ask(create_with(&path, flags)).await;
+            let plain = client.call(create_with(&path, flags)).await;
             assert_eq!(plain.is_ok(), (0..=4).contains(&flags), "flags {flags}: {plain:?}");
             if flags == 4 {
                 let znode = cluster.node(1).local().get(&path).expect("it was made").lifetime();
@@ -50,7 +50,7 @@ async fn only_valid_combinations_of_flags_and_ttl_are_created() {
             }
 
             let container = znode(&(path + "container"), flags);
-            let created = client.ask(Request::Write(WriteOp::CreateContainer(container))).await;
+            let created = client.call(Request::Write(WriteOp::CreateContainer(container))).await;
             assert_eq!(created.is_ok(), flags == 4, "a container with flags {flags}: {created:?}");
         }
     }
@@ -77,8 +77,14 @@ async fn only_valid_combinations_of_flags_and_ttl_are_created_in_a_multi() {
         }
 
         for (op, is_valid) in cases {
-            let ops = vec![write(create("/before", 0)), op.clone(), write(delete("/before"))];
-            let Ok(response) = client.ask(Request::Multi(Ops(ops))).await else { panic!("{op:?}") };
+            let ops = vec![
+                into_write_op(create("/before", 0)),
+                op.clone(),
+                into_write_op(delete("/before")),
+            ];
+            let Ok(response) = client.call(Request::Multi(Ops(ops))).await else {
+                panic!("{op:?}")
+            };
             assert_eq!(response != failed, is_valid, "{op:?}: {response:?}");
             if is_valid {
                 let Response::Results(Ops(results)) = response else { panic!("results") };
@@ -101,13 +107,13 @@ async fn a_multi_succeeds_or_identifies_the_failed_operation() {
     let mut client = Client::new(servers[0]).await;
 
     let ops = vec![
-        write(create("/m", 0)),
+        into_write_op(create("/m", 0)),
         WriteOp::Create2(znode("/m/s-", 2)),
-        write(set("/m", "x")),
+        into_write_op(set("/m", "x")),
         check("/m", 1),
-        write(delete("/m/s-0000000000")),
+        into_write_op(delete("/m/s-0000000000")),
     ];
-    let Ok(Response::Results(Ops(results))) = client.ask(Request::Multi(Ops(ops))).await else {
+    let Ok(Response::Results(Ops(results))) = client.call(Request::Multi(Ops(ops))).await else {
         panic!("results")
     };
 
@@ -117,17 +123,29 @@ async fn a_multi_succeeds_or_identifies_the_failed_operation() {
     );
     assert!(matches!(&results[2], OpResult::DataSet(stat) if stat.version == 1));
     assert_eq!(results[3..], [OpResult::Checked, OpResult::Deleted]);
-    assert_eq!(client.ask(Request::Multi(Ops(vec![]))).await, Ok(Response::Results(Ops(vec![]))));
+    assert_eq!(client.call(Request::Multi(Ops(vec![]))).await, Ok(Response::Results(Ops(vec![]))));
 
     let before = cluster.node(1).local().digest();
     for (ops, codes) in [
-        (vec![write(create("/n", 0)), check("/m", 9), write(delete("/m"))], [0, -103, -2]),
-        (vec![write(delete("/none")), check("/m", 1), write(delete("/m"))], [-101, -2, -2]),
-        (vec![write(create("/n", 0)), write(create("/bad/", 0)), check("/m", 1)], [0, -8, -2]),
-        (vec![write(create("/n", 0)), write(create("/n2", 9)), check("/m", 1)], [0, -8, -2]),
+        (
+            vec![into_write_op(create("/n", 0)), check("/m", 9), into_write_op(delete("/m"))],
+            [0, -103, -2],
+        ),
+        (
+            vec![into_write_op(delete("/none")), check("/m", 1), into_write_op(delete("/m"))],
+            [-101, -2, -2],
+        ),
+        (
+            vec![into_write_op(create("/n", 0)), into_write_op(create("/bad/", 0)), check("/m", 1)],
+            [0, -8, -2],
+        ),
+        (
+            vec![into_write_op(create("/n", 0)), into_write_op(create("/n2", 9)), check("/m", 1)],
+            [0, -8, -2],
+        ),
     ] {
         let failed = Response::Results(Ops(codes.map(OpResult::Failed).to_vec()));
-        assert_eq!(client.ask(Request::Multi(Ops(ops))).await, Ok(failed));
+        assert_eq!(client.call(Request::Multi(Ops(ops))).await, Ok(failed));
     }
     assert!(cluster.node(1).local().get("/n").is_none());
     assert_ne!(cluster.node(1).local().digest(), before, "refused transactions count");
@@ -137,8 +155,8 @@ async fn a_multi_succeeds_or_identifies_the_failed_operation() {
 async fn a_multi_read_uses_one_state_and_its_reads_fail_independently() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/r", 0)).await.unwrap();
-    client.ask(create("/r/c", 1)).await.unwrap();
+    client.call(create("/r", 0)).await.unwrap();
+    client.call(create("/r/c", 1)).await.unwrap();
 
     let read = |request| match request {
         Request::Read(op) => op,
@@ -146,23 +164,24 @@ async fn a_multi_read_uses_one_state_and_its_reads_fail_independently() {
     };
     let ops: Vec<ReadOp> =
         vec![read(get("/r", false)), read(get("/none", false)), read(children("/r", false))];
-    let Ok(Response::Results(Ops(results))) = client.ask(Request::MultiRead(Ops(ops))).await else {
+    let Ok(Response::Results(Ops(results))) = client.call(Request::MultiRead(Ops(ops))).await
+    else {
         panic!("results")
     };
     assert!(matches!(&results[0], OpResult::Data(read) if read.stat.num_children == 1));
     assert_eq!(results[1], OpResult::Failed(-101));
     assert_eq!(results[2], OpResult::Children(vec!["c".to_owned()]));
 
-    let number = client.ask(Request::GetAllChildrenNumber("/".to_owned())).await;
+    let number = client.call(Request::GetAllChildrenNumber("/".to_owned())).await;
     assert_eq!(number, Ok(Response::Number(5)));
-    let own = client.ask(Request::GetEphemerals("/r".to_owned())).await;
+    let own = client.call(Request::GetEphemerals("/r".to_owned())).await;
     assert_eq!(own, Ok(Response::Names(vec!["/r/c".to_owned()])));
 
-    let Ok(Response::Identities(known)) = client.ask(Request::WhoAmI).await else {
+    let Ok(Response::Identities(known)) = client.call(Request::WhoAmI).await else {
         panic!("identities")
     };
     assert_eq!((known[0].scheme.as_str(), known[0].user.as_str()), ("ip", "127.0.0.1"));
-    let Ok(Response::Acl(open)) = client.ask(Request::GetAcl("/r".to_owned())).await else {
+    let Ok(Response::Acl(open)) = client.call(Request::GetAcl("/r".to_owned())).await else {
         panic!("a list")
     };
     assert_eq!(open.acl, [Acl::everyone(Perms::ALL)]);
@@ -175,7 +194,7 @@ async fn unsupported_requests_get_an_error_and_may_close_the_connection() {
     for request in [Request::Write(check("/", -1)), Request::DeleteContainer("/".to_owned())] {
         let mut client = Client::new(servers[0]).await;
         client.send(&[exists("/", false), request.clone(), exists("/", false)]).await;
-        let rest = client.rest().await;
+        let rest = client.read_to_end().await;
         assert_eq!(rest.len(), 2, "{request:?}: {rest:?}");
         let rejected = Message::Reply { xid: 2, zxid: -1, result: Err(unimplemented) };
         assert_eq!(rest[1], rejected, "{request:?}");
@@ -183,8 +202,8 @@ async fn unsupported_requests_get_an_error_and_may_close_the_connection() {
 
     let mut client = Client::new(servers[0]).await;
     let wrong = roost::jute::Auth { kind: 0, scheme: "none".to_owned(), auth: None };
-    assert_eq!(client.ask(Request::Auth(wrong)).await, Err(Code::AuthFailed.number()));
-    assert_eq!(client.rest().await, []);
+    assert_eq!(client.call(Request::Auth(wrong)).await, Err(Code::AuthFailed.number()));
+    assert_eq!(client.read_to_end().await, []);
 
     let mut client = Client::new(servers[0]).await;
     let reconfig = roost::jute::Reconfig {
@@ -194,24 +213,24 @@ async fn unsupported_requests_get_an_error_and_may_close_the_connection() {
         config_id: -1,
     };
     let disabled = Err(errors::RECONFIG_DISABLED);
-    assert_eq!(client.ask(Request::Reconfig(reconfig.clone())).await, disabled);
+    assert_eq!(client.call(Request::Reconfig(reconfig.clone())).await, disabled);
 
     // If reconfiguration is enabled, a malformed request is reported before a missing permission.
     let server = open(&cluster, 1, Section { reconfig: true, ..section() }).await;
     let mut client = Client::new(server).await;
     let denied = Err(Code::NoAuth.number());
-    assert_eq!(client.ask(Request::Reconfig(reconfig.clone())).await, denied);
+    assert_eq!(client.call(Request::Reconfig(reconfig.clone())).await, denied);
     let unreadable = roost::jute::Reconfig { leaving: Some("one".to_owned()), ..reconfig };
     let malformed = Err(Code::BadArguments.number());
-    assert_eq!(client.ask(Request::Reconfig(unreadable)).await, malformed);
+    assert_eq!(client.call(Request::Reconfig(unreadable)).await, malformed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_has_the_same_stat_on_every_node() {
     let (cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/everywhere", 0)).await.unwrap();
-    let (_, written_stat) = data(client.ask(get("/everywhere", false)).await);
+    client.call(create("/everywhere", 0)).await.unwrap();
+    let (_, written_stat) = data(client.call(get("/everywhere", false)).await);
     let tree = cluster.settled().await;
     assert_eq!(tree.get("/everywhere").unwrap().stat(), written_stat);
 }

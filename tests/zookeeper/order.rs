@@ -20,7 +20,7 @@ async fn a_read_sees_the_writes_before_it_and_not_those_after_it() {
     for server in servers {
         let mut client = Client::new(server).await;
         let path = format!("/order-{}", client.session.0);
-        client.ask(create(&path, 0)).await.unwrap();
+        client.call(create(&path, 0)).await.unwrap();
 
         let requests: Vec<Request> = (0..PIPELINED)
             .flat_map(|n| [set(&path, &n.to_string()), get(&path, false), get(&path, false)])
@@ -40,7 +40,7 @@ async fn a_read_sees_the_writes_before_it_and_not_those_after_it() {
 async fn the_zxids_of_replies_do_not_go_back_when_writes_follow_a_sync_without_waiting() {
     let (_cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/z", 0)).await.unwrap();
+    client.call(create("/z", 0)).await.unwrap();
 
     let mut last = 0;
     for _ in 0..PIPELINED {
@@ -63,11 +63,11 @@ async fn an_event_comes_before_the_reply_of_its_own_write_and_before_any_reply_t
 
 pub(crate) async fn check_own_events((_cluster, servers): Servers) {
     let mut client = Client::new(servers[1]).await;
-    client.ask(create("/e", 0)).await.unwrap();
+    client.call(create("/e", 0)).await.unwrap();
 
     for n in 0..50 {
-        client.ask(get("/e", true)).await.unwrap();
-        client.ask(children("/e", true)).await.unwrap();
+        client.call(get("/e", true)).await.unwrap();
+        client.call(children("/e", true)).await.unwrap();
         let child = format!("/e/{n}");
         client.send(&[set("/e", "x"), create(&child, 0), get("/e", false)]).await;
 
@@ -103,7 +103,7 @@ async fn a_read_and_the_watch_that_it_sets_are_atomic() {
 pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
     const WRITES: usize = 600;
     let mut first = Client::new(servers[0]).await;
-    first.ask(create("/m", 0)).await.unwrap();
+    first.call(create("/m", 0)).await.unwrap();
 
     let mut writers = JoinSet::new();
     for server in servers.iter().copied().cycle().take(4) {
@@ -127,7 +127,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
             let mut watcher = Client::new(server).await;
             let mut seen = Vec::new();
             loop {
-                let (_, read) = data(watcher.ask(get("/m", true)).await);
+                let (_, read) = data(watcher.call(get("/m", true)).await);
                 if read.version == 4 * WRITES as i32 {
                     return seen;
                 }
@@ -159,9 +159,9 @@ async fn zxids_of_replies_and_events_never_go_back() {
 
 pub(crate) async fn check_zxids((_cluster, servers): Servers) {
     let mut other = Client::new(servers[2]).await;
-    other.ask(create("/z", 0)).await.unwrap();
+    other.call(create("/z", 0)).await.unwrap();
     let mut client = Client::new(servers[0]).await;
-    client.ask(crate::client::add_watch("/z", 1)).await.unwrap();
+    client.call(crate::client::add_watch("/z", 1)).await.unwrap();
 
     let writing = tokio::spawn(async move {
         for _ in 0..20 {
@@ -219,7 +219,7 @@ async fn a_ping_is_answered_while_writes_wait_for_a_leader() {
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[follower as usize - 1]).await;
-    client.ask(create("/p", 0)).await.unwrap();
+    client.call(create("/p", 0)).await.unwrap();
 
     cluster.isolate(follower);
     client.send(&[set("/p", "x"), Request::Ping]).await;

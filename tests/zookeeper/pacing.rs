@@ -6,24 +6,24 @@ use roost::jute::{EventType, Ops, Request, Response, WatcherKind, WriteOp, error
 use crate::client::{Client, Message, add_watch, children, cluster_with, create, exists, get, set};
 use crate::harness::Setup;
 
-fn held(window_ms: u64) -> Setup {
+fn with_window(window_ms: u64) -> Setup {
     Setup { window_ms: Some(window_ms), ..Setup::default() }
 }
 
 /// A window that is longer than any test.
-const FOR_EVER_MS: u64 = 3_600_000;
+const FOREVER_MS: u64 = 3_600_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_event_is_not_flushed_by_pings_but_precedes_any_reply_that_could_reveal_it() {
-    let (_cluster, servers) = cluster_with(1, held(FOR_EVER_MS)).await;
+    let (_cluster, servers) = cluster_with(1, with_window(FOREVER_MS)).await;
     let mut client = Client::new(servers[0]).await;
     let mut other = Client::new(servers[0]).await;
-    other.ask(create("/h", 0)).await.unwrap();
-    client.ask(create("/own", 0)).await.unwrap();
+    other.call(create("/h", 0)).await.unwrap();
+    client.call(create("/own", 0)).await.unwrap();
 
     // A client's first event is never delayed.
-    client.ask(get("/h", true)).await.unwrap();
-    other.ask(set("/h", "first")).await.unwrap();
+    client.call(get("/h", true)).await.unwrap();
+    other.call(set("/h", "first")).await.unwrap();
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
 
     let revealing = [
@@ -36,23 +36,23 @@ async fn a_held_event_is_not_flushed_by_pings_but_precedes_any_reply_that_could_
         get("/none", false),
         add_watch("/other", 0),
         add_watch("/h", 7),
-        Request::CheckWatches(of_data("/h")),
-        Request::RemoveWatches(of_data("/h")),
+        Request::CheckWatches(data_watch("/h")),
+        Request::RemoveWatches(data_watch("/h")),
         create("no path", 0),
-        Request::Multi(Ops(vec![no_path()])),
+        Request::Multi(Ops(vec![invalid_create()])),
         Request::CloseSession,
     ];
     for request in revealing {
         check_held(&mut client, &mut other, request).await;
     }
-    assert_eq!(client.rest().await, []);
+    assert_eq!(client.read_to_end().await, []);
 }
 
-fn of_data(path: &str) -> WatcherKind {
+fn data_watch(path: &str) -> WatcherKind {
     WatcherKind { path: path.to_owned(), kind: 2 }
 }
 
-fn no_path() -> WriteOp {
+fn invalid_create() -> WriteOp {
     match create("no path", 0) {
         Request::Write(op) => op,
         other => panic!("{other:?}"),
@@ -61,27 +61,27 @@ fn no_path() -> WriteOp {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_watch_sends_no_more_events_and_a_missing_one_has_already_fired() {
-    let (_cluster, servers) = cluster_with(1, held(FOR_EVER_MS)).await;
+    let (_cluster, servers) = cluster_with(1, with_window(FOREVER_MS)).await;
     let mut client = Client::new(servers[0]).await;
     let mut other = Client::new(servers[0]).await;
-    other.ask(create("/h", 0)).await.unwrap();
-    client.ask(add_watch("/h", 0)).await.unwrap();
-    other.ask(set("/h", "first")).await.unwrap();
+    other.call(create("/h", 0)).await.unwrap();
+    client.call(add_watch("/h", 0)).await.unwrap();
+    other.call(set("/h", "first")).await.unwrap();
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
 
     // This event is held back.
-    other.ask(set("/h", "second")).await.unwrap();
+    other.call(set("/h", "second")).await.unwrap();
     let persistent = WatcherKind { path: "/h".to_owned(), kind: 4 };
     client.send(&[Request::RemoveWatches(persistent)]).await;
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
     assert_eq!(client.reply().await.1, Ok(Response::Empty));
 
-    other.ask(set("/h", "third")).await.unwrap();
-    client.ask(get("/h", true)).await.unwrap();
+    other.call(set("/h", "third")).await.unwrap();
+    client.call(get("/h", true)).await.unwrap();
     assert_eq!(client.events, [], "it was removed");
 
-    other.ask(set("/h", "fourth")).await.unwrap();
-    client.send(&[Request::CheckWatches(of_data("/h"))]).await;
+    other.call(set("/h", "fourth")).await.unwrap();
+    client.send(&[Request::CheckWatches(data_watch("/h"))]).await;
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
     assert_eq!(client.reply().await.1, Err(errors::NO_WATCHER));
 }
@@ -89,7 +89,7 @@ async fn a_removed_watch_sends_no_more_events_and_a_missing_one_has_already_fire
 /// Causes a held event, and checks that it survives pings but arrives before the reply to
 /// `request`.
 async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
-    client.ask(get("/h", true)).await.unwrap();
+    client.call(get("/h", true)).await.unwrap();
     other.send(&[set("/h", "again")]).await;
     let (changed, outcome) = other.reply().await;
     outcome.unwrap();
@@ -125,20 +125,20 @@ async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_event_is_sent_when_the_window_ends_without_any_request() {
-    let (_cluster, servers) = cluster_with(1, held(100)).await;
+    let (_cluster, servers) = cluster_with(1, with_window(100)).await;
     let mut client = Client::new(servers[0]).await;
     let mut other = Client::new(servers[0]).await;
-    other.ask(create("/h", 0)).await.unwrap();
+    other.call(create("/h", 0)).await.unwrap();
     for _ in 0..5 {
-        client.ask(get("/h", true)).await.unwrap();
-        other.ask(set("/h", "x")).await.unwrap();
+        client.call(get("/h", true)).await.unwrap();
+        other.call(set("/h", "x")).await.unwrap();
         assert_eq!(client.event().await.1, EventType::NodeDataChanged);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ordering_guarantees_hold_while_events_are_held_back() {
-    super::order::check_own_events(cluster_with(3, held(30)).await).await;
-    super::order::check_reads_and_watches(cluster_with(3, held(10)).await).await;
-    super::order::check_zxids(cluster_with(3, held(30)).await).await;
+    super::order::check_own_events(cluster_with(3, with_window(30)).await).await;
+    super::order::check_reads_and_watches(cluster_with(3, with_window(10)).await).await;
+    super::order::check_zxids(cluster_with(3, with_window(30)).await).await;
 }

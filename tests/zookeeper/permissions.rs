@@ -13,7 +13,7 @@ use roost::types::{Acl, CreateMode, Data, Op, Perms, SessionId, ZnodePath};
 use serde_json::{Value, json};
 
 use crate::client::{Client, children, cluster, create, get, open, section};
-use crate::words::ask;
+use crate::words::send_word;
 
 const NO_AUTH: i32 = -102;
 const AUTH_FAILED: i32 = -115;
@@ -55,7 +55,7 @@ async fn remove(node: &Node, path: &str) {
 
 /// Creates one user per permission, granted on `/**`, and turns on required authentication. Each
 /// user's password is its name repeated twice.
-async fn lock(node: Node) {
+async fn require_auth(node: Node) {
     for (name, right) in NAMES.into_iter().zip(Right::ALL) {
         let password = format!("{name}{name}");
         let md5 = sasl_hash(name, &password);
@@ -79,21 +79,21 @@ fn digest(name: &str, password: &str) -> Request {
 async fn a_client_is_notified_of_missed_changes_when_it_regains_permission() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/a", 0)).await.unwrap();
+    client.call(create("/a", 0)).await.unwrap();
 
     for round in 0..2 {
-        client.ask(children("/a", true)).await.unwrap();
+        client.call(children("/a", true)).await.unwrap();
         if round == 0 {
-            cluster.on(1, lock).await;
+            cluster.on(1, require_auth).await;
         } else {
             put(&cluster.node(1), access::LOGINS, json!({ "required": true })).await;
         }
 
-        let mut writer = log_in(servers[0], Some("writer")).await;
-        writer.ask(create(&format!("/a/{round}"), 0)).await.unwrap();
+        let mut writer = connect_as(servers[0], Some("writer")).await;
+        writer.call(create(&format!("/a/{round}"), 0)).await.unwrap();
         // The client learns nothing in the meantime, and has to set a rejected watch again later.
         if round == 1 {
-            assert_eq!(client.ask(children("/a", true)).await, Err(NO_AUTH));
+            assert_eq!(client.call(children("/a", true)).await, Err(NO_AUTH));
         }
         assert_eq!(client.events, []);
 
@@ -101,35 +101,35 @@ async fn a_client_is_notified_of_missed_changes_when_it_regains_permission() {
         let (_, kind, path) = client.event().await;
         assert_eq!((kind, &*path), (EventType::NodeChildrenChanged, "/a"));
     }
-    assert_eq!(client.rest().await, [], "so that it comes back and asks again");
+    assert_eq!(client.read_to_end().await, [], "so that it comes back and asks again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_that_are_set_again_without_the_permission_are_not_forgotten() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/a", 0)).await.unwrap();
-    cluster.on(1, lock).await;
+    client.call(create("/a", 0)).await.unwrap();
+    cluster.on(1, require_auth).await;
 
     let data = vec![];
     let exist = vec![];
     let child = vec!["/a".to_owned()];
     let restored = SetWatches { relative_zxid: i64::MAX, data, exist, child };
-    client.ask(Request::SetWatches(restored)).await.unwrap();
+    client.call(Request::SetWatches(restored)).await.unwrap();
     remove(&cluster.node(1), access::LOGINS).await;
     assert_eq!(client.event().await.2, "/a");
 }
 
-async fn log_in(server: SocketAddr, name: Option<&str>) -> Client {
+async fn connect_as(server: SocketAddr, name: Option<&str>) -> Client {
     let mut client = Client::new(server).await;
     if let Some(name) = name {
-        assert!(client.ask(digest(name, &format!("{name}{name}"))).await.is_ok(), "{name}");
+        assert!(client.call(digest(name, &format!("{name}{name}"))).await.is_ok(), "{name}");
     }
     client
 }
 
 /// Returns the minimum permission that `request` needs, or `None` if it needs none.
-fn least(request: &Request) -> Option<Right> {
+fn required_right(request: &Request) -> Option<Right> {
     match request {
         Request::Write(WriteOp::Create(create)) if create.flags == 1 => Some(Right::Register),
         Request::Write(WriteOp::Check(_)) => None,
@@ -210,7 +210,7 @@ fn requests() -> Vec<Request> {
 }
 
 /// Returns whether `result` rejects a request, or part of it, for lack of permission.
-fn is_refused(result: &Result<Response, i32>) -> bool {
+fn is_denied(result: &Result<Response, i32>) -> bool {
     match result {
         Err(code) => *code == NO_AUTH,
         Ok(Response::Results(results)) => format!("{results:?}").contains(&format!("({NO_AUTH})")),
@@ -222,8 +222,8 @@ fn is_refused(result: &Result<Response, i32>) -> bool {
 async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
     let (cluster, servers) = cluster(1).await;
     let mut first = Client::new(servers[0]).await;
-    first.ask(create("/a", 0)).await.unwrap();
-    cluster.on(1, lock).await;
+    first.call(create("/a", 0)).await.unwrap();
+    cluster.on(1, require_auth).await;
     let section = roost::zk::Section { reconfig: true, ..section() };
     let server = open(&cluster, 1, section).await;
 
@@ -238,9 +238,9 @@ async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
     let roles = NAMES.into_iter().zip(Right::ALL).map(|(name, right)| (Some(name), Some(right)));
     let mut mismatches = Vec::new();
     for (name, right) in [(None, None)].into_iter().chain(roles) {
-        let mut client = log_in(server, name).await;
+        let mut client = connect_as(server, name).await;
         for request in requests() {
-            let is_allowed = least(&request)
+            let is_allowed = required_right(&request)
                 .is_none_or(|least| right.is_some_and(|granted| granted.includes(least)));
             let description = format!("{request:?}");
 
@@ -252,14 +252,14 @@ async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
                     Some(_) => {}
                 }
             };
-            if reply.as_ref().is_some_and(is_refused) == is_allowed {
+            if reply.as_ref().is_some_and(is_denied) == is_allowed {
                 mismatches.push(format!("{name:?}: {description}: {reply:?}"));
             }
 
             // Some requests close the connection, so reconnect if necessary.
             client.send(&[Request::Ping]).await;
             if client.next().await.is_none() {
-                client = log_in(server, name).await;
+                client = connect_as(server, name).await;
             }
         }
     }
@@ -269,11 +269,11 @@ async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_password_closes_the_connection_and_four_letter_words_need_authentication() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, lock).await;
+    cluster.on(1, require_auth).await;
     for (name, password) in [("reader", "wrong"), ("nobody", "nobodynobody")] {
         let mut client = Client::new(servers[0]).await;
-        assert_eq!(client.ask(digest(name, password)).await, Err(AUTH_FAILED));
-        assert!(client.rest().await.is_empty());
+        assert_eq!(client.call(digest(name, password)).await, Err(AUTH_FAILED));
+        assert!(client.read_to_end().await.is_empty());
     }
 
     // A request that is pipelined after the credentials waits until they have been verified.
@@ -281,12 +281,12 @@ async fn a_wrong_password_closes_the_connection_and_four_letter_words_need_authe
     client.send(&[digest("reader", "readerreader"), get("/", false)]).await;
     assert!(client.reply().await.1.is_ok() && client.reply().await.1.is_ok());
 
-    assert_eq!(ask(servers[0], "ruok").await, "imok");
+    assert_eq!(send_word(servers[0], "ruok").await, "imok");
     for word in [
         "conf", "cons", "crst", "dirs", "dump", "envi", "hash", "isro", "mntr", "srst", "srvr",
         "stat", "wchc", "wchp", "wchs",
     ] {
-        let response = ask(servers[0], word).await;
+        let response = send_word(servers[0], word).await;
         assert_eq!(
             response,
             format!("{word} is not executed because this cluster requires a login.\n")
@@ -298,27 +298,27 @@ async fn a_wrong_password_closes_the_connection_and_four_letter_words_need_authe
 async fn a_watch_stops_firing_once_its_permission_is_lost() {
     let (cluster, servers) = cluster(1).await;
     let mut first = Client::new(servers[0]).await;
-    first.ask(create("/a", 0)).await.unwrap();
-    first.ask(get("/a", true)).await.unwrap();
+    first.call(create("/a", 0)).await.unwrap();
+    first.call(get("/a", true)).await.unwrap();
 
-    cluster.on(1, lock).await;
-    let mut writer = log_in(servers[0], Some("writer")).await;
-    writer.ask(get("/a", true)).await.unwrap();
-    writer.ask(crate::client::set("/a", "x")).await.unwrap();
+    cluster.on(1, require_auth).await;
+    let mut writer = connect_as(servers[0], Some("writer")).await;
+    writer.call(get("/a", true)).await.unwrap();
+    writer.call(crate::client::set("/a", "x")).await.unwrap();
     assert_eq!(writer.event().await.2, "/a");
 
-    assert_eq!(first.ask(Request::Ping).await, Ok(Response::Empty));
+    assert_eq!(first.call(Request::Ping).await, Ok(Response::Empty));
     assert_eq!(first.events, [], "it has never logged in");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_provider_creates_the_parents_of_its_registration_as_curator_does() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, lock).await;
-    let mut provider = log_in(servers[0], Some("provider")).await;
+    cluster.on(1, require_auth).await;
+    let mut provider = connect_as(servers[0], Some("provider")).await;
     let mut make = async |path: &str, data: &str, flags: i32| {
         let create = Create::open(path, data.as_bytes(), flags);
-        provider.ask(Request::Write(WriteOp::Create(create))).await
+        provider.call(Request::Write(WriteOp::Create(create))).await
     };
 
     // Curator writes its own address into each parent znode.
@@ -335,7 +335,7 @@ async fn a_provider_creates_the_parents_of_its_registration_as_curator_does() {
 }
 
 /// Builds the response to a SASL DIGEST-MD5 challenge for the given user.
-fn sasl_answer(challenge: Result<Response, i32>, name: &str, password: &str) -> Request {
+fn sasl_response(challenge: Result<Response, i32>, name: &str, password: &str) -> Request {
     let Ok(Response::Token(Some(challenge))) = challenge else { panic!("{challenge:?}") };
     let challenge = String::from_utf8(challenge.to_vec()).unwrap();
     let nonce = challenge.split("nonce=\"").nth(1).unwrap().split('"').next().unwrap();
@@ -356,20 +356,22 @@ fn sasl_answer(challenge: Result<Response, i32>, name: &str, password: &str) -> 
     Request::Sasl(Some(Data::new(token.as_bytes())))
 }
 
-async fn log_in_by_sasl(server: SocketAddr, name: &str, password: &str) -> (Client, bool) {
+async fn connect_with_sasl(server: SocketAddr, name: &str, password: &str) -> (Client, bool) {
     let mut client = Client::new(server).await;
-    let challenge = client.ask(Request::Sasl(None)).await;
-    let result = client.ask(sasl_answer(challenge, name, password)).await;
+    let challenge = client.call(Request::Sasl(None)).await;
+    let result = client.call(sasl_response(challenge, name, password)).await;
     (client, result.is_ok())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sasl_accepts_the_right_password_while_wrong_ones_wait() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, lock).await;
-    let guesses = [(); 3].map(|()| tokio::spawn(log_in_by_sasl(servers[0], "writer", "a guess")));
-    let (mut client, is_authenticated) = log_in_by_sasl(servers[0], "writer", "writerwriter").await;
-    assert!(is_authenticated && client.ask(create("/a", 0)).await.is_ok());
+    cluster.on(1, require_auth).await;
+    let guesses =
+        [(); 3].map(|()| tokio::spawn(connect_with_sasl(servers[0], "writer", "a guess")));
+    let (mut client, is_authenticated) =
+        connect_with_sasl(servers[0], "writer", "writerwriter").await;
+    assert!(is_authenticated && client.call(create("/a", 0)).await.is_ok());
     for guess in guesses {
         assert!(!guess.await.unwrap().1);
     }
@@ -378,11 +380,11 @@ async fn sasl_accepts_the_right_password_while_wrong_ones_wait() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_user_closes_its_connections_even_if_the_name_is_reused() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, lock).await;
+    cluster.on(1, require_auth).await;
     for is_replaced in [true, false] {
-        let mut other = log_in(servers[0], Some("administrator")).await;
-        let mut client = log_in(servers[0], Some("writer")).await;
-        client.ask(get("/", true)).await.unwrap();
+        let mut other = connect_as(servers[0], Some("administrator")).await;
+        let mut client = connect_as(servers[0], Some("writer")).await;
+        client.call(get("/", true)).await.unwrap();
 
         let user = format!("{}/writer", access::USERS);
         cluster
@@ -395,8 +397,8 @@ async fn deleting_a_user_closes_its_connections_even_if_the_name_is_reused() {
             })
             .await;
 
-        other.ask(crate::client::set("/", "x")).await.unwrap();
+        other.call(crate::client::set("/", "x")).await.unwrap();
         client.send(&[get("/", false)]).await;
-        assert_eq!(client.rest().await, [], "it gets neither an event nor an answer");
+        assert_eq!(client.read_to_end().await, [], "it gets neither an event nor an answer");
     }
 }

@@ -13,17 +13,17 @@ use crate::harness::{Setup, eventually, until};
 async fn a_session_moves_to_another_node_and_its_old_connection_is_closed() {
     let (cluster, servers) = cluster(3).await;
     let mut old = Client::new(servers[0]).await;
-    old.ask(create("/moving", 1)).await.unwrap();
-    let mut new = Client::connect(servers[1], old.again(0)).await.unwrap();
+    old.call(create("/moving", 1)).await.unwrap();
+    let mut new = Client::connect(servers[1], old.reconnect_request(0)).await.unwrap();
     assert_eq!(new.session, old.session);
 
     // Whether the write is rejected or the connection closes first, there is no reply and nothing
     // is written.
     old.send(&[set("/moving", "through the old connection")]).await;
-    assert_eq!(old.rest().await, []);
+    assert_eq!(old.read_to_end().await, []);
 
-    assert_eq!(data(new.ask(get("/moving", false)).await).0, "data");
-    new.ask(set("/moving", "through the new one")).await.unwrap();
+    assert_eq!(data(new.call(get("/moving", false)).await).0, "data");
+    new.call(set("/moving", "through the new one")).await.unwrap();
     assert_eq!(cluster.settled().await.ephemerals(new.session).count(), 1);
 }
 
@@ -34,7 +34,7 @@ async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_s
 
     let (cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/owned", 1)).await.unwrap();
+    client.call(create("/owned", 1)).await.unwrap();
 
     let cut_off = cluster.leader().await;
     cluster.isolate(cut_off);
@@ -44,7 +44,7 @@ async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_s
     })
     .await;
 
-    for hello in [ConnectRequest::new(30_000), client.again(0)] {
+    for hello in [ConnectRequest::new(30_000), client.reconnect_request(0)] {
         let connecting = Client::connect(servers[cut_off as usize - 1], hello);
         let result = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
         assert!(result.expect("the node closes the connection at once").is_none());
@@ -81,9 +81,9 @@ async fn a_node_with_infrequent_leader_heartbeats_serves_new_clients() {
 async fn reconnecting_to_the_same_node_replaces_the_old_connection() {
     let (_cluster, servers) = cluster(1).await;
     let mut old = Client::new(servers[0]).await;
-    let mut new = Client::connect(servers[0], old.again(0)).await.unwrap();
-    assert_eq!(old.rest().await, []);
-    new.ask(create("/again", 1)).await.unwrap();
+    let mut new = Client::connect(servers[0], old.reconnect_request(0)).await.unwrap();
+    assert_eq!(old.read_to_end().await, []);
+    new.call(create("/again", 1)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,10 +102,10 @@ async fn a_wrong_password_is_treated_like_an_expired_session() {
         let mut rejected = Client::connect(servers[0], hello).await.unwrap();
         assert_eq!((rejected.timeout_ms, rejected.session), (0, SessionId::NONE));
         assert_eq!(rejected.password.as_deref(), Some(&[0; 16][..]));
-        assert_eq!(rejected.rest().await, []);
+        assert_eq!(rejected.read_to_end().await, []);
     }
 
-    assert!(Client::connect(servers[0], owner.again(0)).await.unwrap().timeout_ms > 0);
+    assert!(Client::connect(servers[0], owner.reconnect_request(0)).await.unwrap().timeout_ms > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,9 +114,9 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
     for round in 0..3 {
         let mut owner = Client::connect(servers[round], ConnectRequest::new(500)).await.unwrap();
         let path = format!("/dying-{round}");
-        owner.ask(create(&path, 1)).await.unwrap();
+        owner.call(create(&path, 1)).await.unwrap();
         let session = owner.session;
-        let hello = owner.again(0);
+        let hello = owner.reconnect_request(0);
 
         // The client sends no heartbeats, so the session expires.
         until("the session ends on some node", || {
@@ -124,7 +124,7 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
             nodes.iter().any(|node| node.local().session(session).is_none()).then_some(())
         })
         .await;
-        assert_eq!(owner.rest().await, [], "the connection of an expired session is closed");
+        assert_eq!(owner.read_to_end().await, [], "the connection of an expired session is closed");
 
         for (index, server) in servers.iter().enumerate() {
             let expired = Client::connect(*server, hello.clone()).await.unwrap();
@@ -139,7 +139,7 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
 async fn pings_keep_a_session_alive_and_it_survives_a_lost_connection() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::connect(servers[0], ConnectRequest::new(2_000)).await.unwrap();
-    client.ask(create("/alive", 1)).await.unwrap();
+    client.call(create("/alive", 1)).await.unwrap();
 
     // Ping for three times the session timeout. With twenty pings per timeout, the test tolerates
     // long delays.
@@ -149,13 +149,13 @@ async fn pings_keep_a_session_alive_and_it_survives_a_lost_connection() {
         assert!(matches!(client.next().await, Some(Message::Reply { .. })));
     }
 
-    let hello = client.again(0);
+    let hello = client.reconnect_request(0);
     drop(client);
     let mut client = Client::connect(servers[0], hello).await.unwrap();
-    assert!(client.ask(exists("/alive", false)).await.is_ok());
+    assert!(client.call(exists("/alive", false)).await.is_ok());
 
-    assert_eq!(client.ask(Request::CloseSession).await, Ok(Response::Empty));
-    assert_eq!(client.rest().await, []);
+    assert_eq!(client.call(Request::CloseSession).await, Ok(Response::Empty));
+    assert_eq!(client.read_to_end().await, []);
     assert!(cluster.node(1).local().get("/alive").is_none());
 }
 
@@ -165,7 +165,7 @@ async fn a_leader_crash_loses_neither_the_connection_nor_a_request() {
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[follower as usize - 1]).await;
-    client.ask(create("/f", 0)).await.unwrap();
+    client.call(create("/f", 0)).await.unwrap();
 
     let requests: Vec<Request> = (0..400).map(|_| create("/f/n-", 2)).collect();
     client.send(&requests[..100]).await;
@@ -178,7 +178,7 @@ async fn a_leader_crash_loses_neither_the_connection_nor_a_request() {
         assert_eq!(result, Ok(Response::Path(format!("/f/n-{n:010}"))));
     }
 
-    let Ok(Response::Names(names)) = client.ask(children("/f", false)).await else {
+    let Ok(Response::Names(names)) = client.call(children("/f", false)).await else {
         panic!("the names of the children")
     };
     assert_eq!(names.len(), 400, "each once");
@@ -190,7 +190,7 @@ async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_
     let leader = cluster.leader().await;
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[leader as usize - 1]).await;
-    client.ask(create("/seen", 0)).await.unwrap();
+    client.call(create("/seen", 0)).await.unwrap();
 
     cluster.isolate(lagging);
     client.send(&[set("/seen", "late")]).await;
@@ -198,13 +198,13 @@ async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_
     assert!((cluster.node(lagging).local().zxid().0 as i64) < seen);
 
     let server = servers[lagging as usize - 1];
-    let connecting = tokio::spawn(Client::connect(server, client.again(seen)));
+    let connecting = tokio::spawn(Client::connect(server, client.reconnect_request(seen)));
     cluster.rejoin(lagging);
     let mut resumed = connecting.await.unwrap().expect("it is welcome once the node has caught up");
-    assert_eq!(data(resumed.ask(get("/seen", false)).await).0, "late");
+    assert_eq!(data(resumed.call(get("/seen", false)).await).0, "late");
 
     // A zxid that this cluster has never reached must come from another cluster.
-    assert!(Client::connect(server, resumed.again(seen + 1_000_000)).await.is_none());
+    assert!(Client::connect(server, resumed.reconnect_request(seen + 1_000_000)).await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,7 +216,7 @@ async fn a_node_without_a_leader_for_longer_than_the_timeout_disconnects_its_cli
         Client::connect(servers[cut_off as usize - 1], ConnectRequest::new(1_000)).await.unwrap();
 
     cluster.isolate(cut_off);
-    assert_eq!(client.rest().await, []);
+    assert_eq!(client.read_to_end().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -226,11 +226,11 @@ async fn a_read_after_a_sync_sees_all_acknowledged_writes() {
     let slow = (1..=3).find(|id| *id != leader).unwrap();
     let mut writer = Client::new(servers[leader as usize - 1]).await;
     let mut reader = Client::new(servers[slow as usize - 1]).await;
-    writer.ask(create("/s", 0)).await.unwrap();
+    writer.call(create("/s", 0)).await.unwrap();
 
     cluster.delay(leader, slow, Duration::from_millis(30));
     for n in 0..20 {
-        writer.ask(set("/s", &n.to_string())).await.unwrap();
+        writer.call(set("/s", &n.to_string())).await.unwrap();
         reader.send(&[Request::Sync("/s".to_owned()), get("/s", false)]).await;
         assert_eq!(reader.reply().await.1, Ok(Response::Path("/s".to_owned())));
         assert_eq!(data(reader.reply().await.1).0, n.to_string());
@@ -241,19 +241,19 @@ async fn a_read_after_a_sync_sees_all_acknowledged_writes() {
 async fn a_restarted_node_resumes_the_sessions_of_its_clients() {
     let (cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
-    client.ask(create("/kept", 1)).await.unwrap();
+    client.call(create("/kept", 1)).await.unwrap();
 
     cluster.crash(1, 0).await;
-    assert_eq!(client.rest().await, []);
+    assert_eq!(client.read_to_end().await, []);
     cluster.boot(1).await;
     let server = open(&cluster, 1, section()).await;
 
-    let hello = client.again(0);
+    let hello = client.reconnect_request(0);
     let mut resumed =
         eventually("the node takes it back", async || Client::connect(server, hello.clone()).await)
             .await;
     assert_eq!(resumed.session, client.session);
-    resumed.ask(set("/kept", "still mine")).await.unwrap();
+    resumed.call(set("/kept", "still mine")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -262,14 +262,14 @@ async fn a_held_session_resumes_unchanged() {
     let node = cluster.node(1);
     let mut first = Client::new(servers[0]).await;
     for folder in ["/services", "/services/web"] {
-        first.ask(create(folder, 0)).await.unwrap();
+        first.call(create(folder, 0)).await.unwrap();
     }
 
     let mut providers = Vec::new();
     for index in 1..=2 {
         let mut provider = Client::connect(servers[0], ConnectRequest::new(500)).await.unwrap();
         let path = format!("/services/web/10.0.0.{index}:80");
-        provider.ask(create(&path, 1)).await.unwrap();
+        provider.call(create(&path, 1)).await.unwrap();
         providers.push((provider, path));
     }
 
@@ -282,11 +282,11 @@ async fn a_held_session_resumes_unchanged() {
     let created = node.local().get(&path).unwrap().stat().czxid;
 
     let session = provider.session;
-    let hello = provider.again(0);
+    let hello = provider.reconnect_request(0);
     drop(provider);
     let mut provider = Client::connect(servers[0], hello).await.unwrap();
     assert_eq!(provider.session, session);
-    assert!(provider.ask(exists(&path, false)).await.is_ok());
+    assert!(provider.call(exists(&path, false)).await.is_ok());
     let tree = node.local();
     assert_eq!((tree.get(&path).unwrap().stat().czxid, tree.suspect_count()), (created, 0));
 }

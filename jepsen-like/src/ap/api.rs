@@ -27,19 +27,19 @@ use tokio::sync::watch;
 
 use super::record::{Change, Instance, Key};
 use super::replica::{Pull, Push};
-use super::serve::{Node, Shown};
+use super::serve::{Node, View};
 
 /// The allowed range of session timeouts, which matches roost's.
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
-type Answer<T> = Result<T, Refused>;
+type ApiResult<T> = Result<T, ApiError>;
 
 /// An error response in the format of roost's API: the status, the error code and the message.
-struct Refused(StatusCode, &'static str, String);
+struct ApiError(StatusCode, &'static str, String);
 
-impl IntoResponse for Refused {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let Refused(status, code, message) = self;
+        let ApiError(status, code, message) = self;
         let refusal = Refusal { code: code.into(), message, ..Refusal::default() };
         (status, Json(refusal)).into_response()
     }
@@ -56,19 +56,19 @@ pub(super) fn router(node: Arc<Node>) -> Router {
         .route("/v1/services/{name}/providers/{id}", delete(deregister))
         .route("/v1/services/{name}/subscribe", get(subscribe))
         .route("/v1/watch", get(watch_path))
-        .route("/healthz", get(healthy))
-        .route("/readyz", get(healthy))
+        .route("/healthz", get(health))
+        .route("/readyz", get(health))
         .route("/ap/push", post(push))
         .route("/ap/pull", post(pull))
         .with_state(node)
 }
 
-async fn healthy(State(node): State<Arc<Node>>) -> Response {
-    Json(json!({ "status": "ok", "zxid": node.shown().borrow().version })).into_response()
+async fn health(State(node): State<Arc<Node>>) -> Response {
+    Json(json!({ "status": "ok", "zxid": node.watch_view().borrow().version })).into_response()
 }
 
 async fn push(State(node): State<Arc<Node>>, Json(pushes): Json<Vec<Push>>) -> StatusCode {
-    node.with(|replica, now| {
+    node.with_replica(|replica, now| {
         for push in pushes {
             replica.receive(push, now);
         }
@@ -76,24 +76,27 @@ async fn push(State(node): State<Arc<Node>>, Json(pushes): Json<Vec<Push>>) -> S
     StatusCode::NO_CONTENT
 }
 
-async fn pull(State(node): State<Arc<Node>>, Json(pull): Json<Pull>) -> Answer<Response> {
-    let pulled = node.with(|replica, now| replica.answer(&pull, now));
+async fn pull(State(node): State<Arc<Node>>, Json(pull): Json<Pull>) -> ApiResult<Response> {
+    let pulled = node.with_replica(|replica, now| replica.handle_pull(&pull, now));
     let wrong_form =
-        || Refused(StatusCode::CONFLICT, "refused", "this node is of the other form".into());
+        || ApiError(StatusCode::CONFLICT, "refused", "this node is of the other form".into());
     Ok(Json(pulled.ok_or_else(wrong_form)?).into_response())
 }
 
 #[derive(Deserialize)]
-struct Opening {
+struct OpenSessionRequest {
     timeout_ms: u64,
 }
 
-async fn open_session(State(node): State<Arc<Node>>, Json(request): Json<Opening>) -> Response {
+async fn open_session(
+    State(node): State<Arc<Node>>,
+    Json(request): Json<OpenSessionRequest>,
+) -> Response {
     let timeout_ms = request.timeout_ms.clamp(*TIMEOUT_MS.start(), *TIMEOUT_MS.end());
 
     // The node id and 56 random bits make the session id unique without coordination.
     let session = format!("{:#018x}", u64::from(node.id) << 56 | rand::random::<u64>() >> 8);
-    node.with(|replica, now| replica.leases.hear(&session, timeout_ms, now.ms));
+    node.with_replica(|replica, now| replica.leases.record_heartbeat(&session, timeout_ms, now.ms));
 
     let token = format!("{session}.ap");
     let opened = OpenedSession { session, token, timeout_ms, zxid: version(&node) };
@@ -101,41 +104,42 @@ async fn open_session(State(node): State<Arc<Node>>, Json(request): Json<Opening
 }
 
 fn version(node: &Node) -> u64 {
-    node.shown().borrow().version
+    node.watch_view().borrow().version
 }
 
 /// Records a heartbeat for the request's session and returns its id and timeout. Fails if the token
 /// is missing or malformed, or if the session is unknown or has expired.
-fn heard(node: &Node, headers: &HeaderMap) -> Answer<(String, u64)> {
+fn touch_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
     let token = headers.get("Roost-Session").and_then(|token| token.to_str().ok());
     let bad_request =
-        |reason: &str| Refused(StatusCode::BAD_REQUEST, "bad_arguments", reason.into());
+        |reason: &str| ApiError(StatusCode::BAD_REQUEST, "bad_arguments", reason.into());
     let token = token.ok_or_else(|| bad_request("the header Roost-Session is missing"))?;
     let (session, _) =
         token.split_once('.').ok_or_else(|| bad_request("the token is malformed"))?;
 
-    let timeout_ms = node.with(|replica, now| {
+    let timeout_ms = node.with_replica(|replica, now| {
         let timeout_ms = replica.leases.timeout_ms(session, now.ms);
-        timeout_ms.inspect(|timeout_ms| replica.leases.hear(session, *timeout_ms, now.ms))
+        timeout_ms
+            .inspect(|timeout_ms| replica.leases.record_heartbeat(session, *timeout_ms, now.ms))
     });
     let expired = || {
         let reason = format!("this node has not heard of session {session} in time");
-        Refused(StatusCode::GONE, "session_expired", reason)
+        ApiError(StatusCode::GONE, "session_expired", reason)
     };
     Ok((session.to_owned(), timeout_ms.ok_or_else(expired)?))
 }
 
-async fn renew_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> Answer<Response> {
-    let (session, timeout_ms) = heard(&node, &headers)?;
+async fn renew_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> ApiResult<Response> {
+    let (session, timeout_ms) = touch_session(&node, &headers)?;
     Ok(Json(RenewedSession { session, timeout_ms, next_renew_ms: None }).into_response())
 }
 
-async fn close_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> Answer<Response> {
-    let (session, _) = heard(&node, &headers)?;
+async fn close_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> ApiResult<Response> {
+    let (session, _) = touch_session(&node, &headers)?;
 
-    let pushes = node.with(|replica, now| {
-        let keys = replica.of_session(&session);
-        replica.leases.end(&session);
+    let pushes = node.with_replica(|replica, now| {
+        let keys = replica.keys_of_session(&session);
+        replica.leases.remove(&session);
         let removals = keys.into_iter().map(|key| Change { key, instance: None });
         removals.map(|change| replica.publish(change, now)).collect::<Vec<_>>()
     });
@@ -152,8 +156,8 @@ async fn register(
     Path(name): Path<String>,
     headers: HeaderMap,
     Json(registration): Json<Registration>,
-) -> Answer<Response> {
-    let (session, timeout_ms) = heard(&node, &headers)?;
+) -> ApiResult<Response> {
+    let (session, timeout_ms) = touch_session(&node, &headers)?;
 
     let Registration { id, host, port, weight, metadata, status, .. } = registration;
     let id = id.unwrap_or_else(|| format!("{host}:{port}"));
@@ -169,7 +173,7 @@ async fn register(
 
     let key: Key = (name.clone(), id.clone());
     let change = Change { key, instance: Some(instance) };
-    let push = node.with(|replica, now| replica.publish(change, now));
+    let push = node.with_replica(|replica, now| replica.publish(change, now));
     node.bus.push(&push);
 
     let path = format!("/services/{name}/providers/{id}");
@@ -178,7 +182,7 @@ async fn register(
 }
 
 #[derive(Deserialize)]
-struct Force {
+struct DeregisterQuery {
     #[serde(default)]
     force: bool,
 }
@@ -186,19 +190,19 @@ struct Force {
 async fn deregister(
     State(node): State<Arc<Node>>,
     Path(key): Path<Key>,
-    Query(Force { force }): Query<Force>,
+    Query(DeregisterQuery { force }): Query<DeregisterQuery>,
     headers: HeaderMap,
-) -> Answer<Response> {
-    let session = if force { None } else { Some(heard(&node, &headers)?.0) };
+) -> ApiResult<Response> {
+    let session = if force { None } else { Some(touch_session(&node, &headers)?.0) };
 
-    let push = node.with(|replica, now| {
+    let push = node.with_replica(|replica, now| {
         let Some(instance) = replica.get(&key) else {
             let reason = format!("{} has no provider {}", key.0, key.1);
-            return Err(Refused(StatusCode::NOT_FOUND, "no_node", reason));
+            return Err(ApiError(StatusCode::NOT_FOUND, "no_node", reason));
         };
         if session.is_some_and(|session| session != instance.session) {
             let reason = format!("it belongs to session {}", instance.session);
-            return Err(Refused(StatusCode::FORBIDDEN, "no_auth", reason));
+            return Err(ApiError(StatusCode::FORBIDDEN, "no_auth", reason));
         }
         Ok(replica.publish(Change { key, instance: None }, now))
     })?;
@@ -208,7 +212,7 @@ async fn deregister(
 }
 
 async fn services(State(node): State<Arc<Node>>) -> Response {
-    let shown = node.shown().borrow().clone();
+    let shown = node.watch_view().borrow().clone();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for (name, _) in shown.list.keys() {
         *counts.entry(name).or_default() += 1;
@@ -224,8 +228,8 @@ async fn services(State(node): State<Arc<Node>>) -> Response {
 }
 
 async fn service(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Response {
-    let shown = node.shown().borrow().clone();
-    let providers = of_service(&shown, &name).map(|(id, instance)| Provider {
+    let shown = node.watch_view().borrow().clone();
+    let providers = service_instances(&shown, &name).map(|(id, instance)| Provider {
         id: id.clone(),
         host: instance.host.clone(),
         port: instance.port,
@@ -244,8 +248,8 @@ async fn service(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Res
 }
 
 /// Iterates over the ids and instances of the service `name`.
-fn of_service<'a>(
-    shown: &'a Shown,
+fn service_instances<'a>(
+    shown: &'a View,
     name: &'a str,
 ) -> impl Iterator<Item = (&'a String, &'a Instance)> {
     shown
@@ -256,36 +260,36 @@ fn of_service<'a>(
 }
 
 async fn subscribe(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Response {
-    stream_of(&node, name)
+    subscription_response(&node, name)
 }
 
 #[derive(Deserialize)]
-struct Watched {
+struct WatchQuery {
     watch: String,
 }
 
 /// Serves a service subscription that is requested through roost's generic watch endpoint.
 async fn watch_path(
     State(node): State<Arc<Node>>,
-    Query(Watched { watch }): Query<Watched>,
-) -> Answer<Response> {
+    Query(WatchQuery { watch }): Query<WatchQuery>,
+) -> ApiResult<Response> {
     let name = watch.strip_prefix("children_data:/services/");
     let name = name.and_then(|rest| rest.strip_suffix("/providers"));
     let message = "only children_data:/services/<name>/providers can be watched here";
-    let unsupported = || Refused(StatusCode::BAD_REQUEST, "unimplemented", message.into());
-    Ok(stream_of(&node, name.ok_or_else(unsupported)?.to_owned()))
+    let unsupported = || ApiError(StatusCode::BAD_REQUEST, "unimplemented", message.into());
+    Ok(subscription_response(&node, name.ok_or_else(unsupported)?.to_owned()))
 }
 
 /// The state of one subscriber's event stream.
 struct Subscription {
     name: String,
-    shown: watch::Receiver<Arc<Shown>>,
+    shown: watch::Receiver<Arc<View>>,
     /// The instances that the subscriber was last sent, or `None` before the initial snapshot.
-    told: Option<BTreeMap<String, Instance>>,
+    sent: Option<BTreeMap<String, Instance>>,
 }
 
-fn stream_of(node: &Node, name: String) -> Response {
-    let subscription = Subscription { name, shown: node.shown(), told: None };
+fn subscription_response(node: &Node, name: String) -> Response {
+    let subscription = Subscription { name, shown: node.watch_view(), sent: None };
     Sse::new(events(subscription)).keep_alive(KeepAlive::default()).into_response()
 }
 
@@ -295,12 +299,12 @@ fn events(subscription: Subscription) -> impl Stream<Item = Result<SseEvent, Inf
     stream::unfold(subscription, |mut subscription| async move {
         loop {
             // Send the initial snapshot immediately. After that, wait for a change.
-            if subscription.told.is_some() && subscription.shown.changed().await.is_err() {
+            if subscription.sent.is_some() && subscription.shown.changed().await.is_err() {
                 return None;
             }
 
             let shown = subscription.shown.borrow_and_update().clone();
-            if let Some(event) = subscription.next(&shown) {
+            if let Some(event) = subscription.next_event(&shown) {
                 return Some((Ok(event), subscription));
             }
         }
@@ -310,15 +314,15 @@ fn events(subscription: Subscription) -> impl Stream<Item = Result<SseEvent, Inf
 impl Subscription {
     /// Returns the event that brings the subscriber up to date with `view`, or `None` if it already
     /// is.
-    fn next(&mut self, view: &Shown) -> Option<SseEvent> {
+    fn next_event(&mut self, view: &View) -> Option<SseEvent> {
         let zxid = view.version;
-        let current: BTreeMap<String, Instance> = of_service(view, &self.name)
+        let current: BTreeMap<String, Instance> = service_instances(view, &self.name)
             .map(|(id, instance)| (id.clone(), instance.clone()))
             .collect();
         let parent = format!("/services/{}/providers", self.name);
         let path = |id: &str| format!("{parent}/{id}");
 
-        let before = self.told.replace(current.clone());
+        let before = self.sent.replace(current.clone());
         let (event, data) = match before {
             None => {
                 let znodes = current.iter().map(|(id, instance)| WatchedZnode {
@@ -333,7 +337,7 @@ impl Subscription {
                 ("snapshot", serde_json::to_string(&Snapshot { zxid, watches }))
             }
             Some(before) => {
-                let changes = difference(&before, &current, path);
+                let changes = diff_instances(&before, &current, path);
                 if changes.is_empty() {
                     return None;
                 }
@@ -356,7 +360,7 @@ fn payload(instance: &Instance) -> Payload {
 
 /// Returns the changes that turn `before` into `after`. `path` maps an instance id to its znode
 /// path.
-fn difference(
+fn diff_instances(
     before: &BTreeMap<String, Instance>,
     after: &BTreeMap<String, Instance>,
     path: impl Fn(&str) -> String,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::replica::{Pulled, Push};
+use super::replica::{PullResponse, Push};
 use super::serve::Node;
 
 /// The maximum number of queued pushes per peer. Further pushes are dropped, and the next pull
@@ -15,12 +15,12 @@ use super::serve::Node;
 const PUSHES_MAX: usize = 1_024;
 /// The maximum number of pushes in one request.
 const BATCH_MAX: usize = 256;
-const PULL_EVERY: Duration = Duration::from_secs(1);
+const PULL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node forwards the heartbeats that it has received to its peers. This is several
 /// times per minimum session timeout.
-const HEARD_EVERY: Duration = Duration::from_millis(250);
-const EXPIRE_EVERY: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_millis(1_000);
+const HEARTBEAT_FORWARD_INTERVAL: Duration = Duration::from_millis(250);
+const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The outgoing queues to the peers.
 #[derive(Debug, Default)]
@@ -39,10 +39,10 @@ impl Bus {
 }
 
 /// Each peer's address and the receiving end of its queue, which [`start`] drains.
-pub(super) type Ends = Vec<(String, mpsc::Receiver<Push>)>;
+pub(super) type PeerQueues = Vec<(String, mpsc::Receiver<Push>)>;
 
 /// Creates a bus to `peers`, and the queues to pass to [`start`].
-pub(super) fn bus(peers: &[String]) -> (Bus, Ends) {
+pub(super) fn new_bus(peers: &[String]) -> (Bus, PeerQueues) {
     let (senders, queues) = peers
         .iter()
         .map(|peer| {
@@ -54,20 +54,20 @@ pub(super) fn bus(peers: &[String]) -> (Bus, Ends) {
 }
 
 /// Spawns the tasks that push, pull and expire sessions. They run until the process exits.
-pub(super) fn start(node: &Arc<Node>, queues: Ends) -> Result<(), String> {
-    let http = reqwest::Client::builder().timeout(PATIENCE).no_proxy().build();
+pub(super) fn start(node: &Arc<Node>, queues: PeerQueues) -> Result<(), String> {
+    let http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).no_proxy().build();
     let http = http.map_err(|err| format!("cannot make an HTTP client: {err}"))?;
 
     for (peer, pushes) in queues {
-        tokio::spawn(send(http.clone(), format!("http://{peer}/ap/push"), pushes));
-        tokio::spawn(fetch(Arc::clone(node), http.clone(), format!("http://{peer}")));
+        tokio::spawn(push_loop(http.clone(), format!("http://{peer}/ap/push"), pushes));
+        tokio::spawn(pull_loop(Arc::clone(node), http.clone(), format!("http://{peer}")));
     }
-    tokio::spawn(tell_heard(Arc::clone(node)));
-    tokio::spawn(expire(Arc::clone(node)));
+    tokio::spawn(forward_heartbeats(Arc::clone(node)));
+    tokio::spawn(expire_loop(Arc::clone(node)));
     Ok(())
 }
 
-async fn send(http: reqwest::Client, url: String, mut pushes: mpsc::Receiver<Push>) {
+async fn push_loop(http: reqwest::Client, url: String, mut pushes: mpsc::Receiver<Push>) {
     let mut batch = Vec::new();
     while pushes.recv_many(&mut batch, BATCH_MAX).await > 0 {
         // Failed pushes are not retried, as on any bus without persistence.
@@ -76,43 +76,43 @@ async fn send(http: reqwest::Client, url: String, mut pushes: mpsc::Receiver<Pus
     }
 }
 
-async fn fetch(node: Arc<Node>, http: reqwest::Client, peer: String) {
-    let mut ticks = interval(PULL_EVERY);
+async fn pull_loop(node: Arc<Node>, http: reqwest::Client, peer: String) {
+    let mut ticks = interval(PULL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
         ticks.tick().await;
 
-        let pull = node.with(|replica, _| replica.pull());
+        let pull = node.with_replica(|replica, _| replica.pull());
         let response = http.post(format!("{peer}/ap/pull")).json(&pull).send().await;
         let Ok(response) = response else { continue };
-        let Ok(pulled) = response.json::<Pulled>().await else { continue };
+        let Ok(pulled) = response.json::<PullResponse>().await else { continue };
 
         // Apply what the peer sent, and push back whatever it lacks.
-        let missing = node.with(|replica, now| replica.take(pulled, now));
+        let missing = node.with_replica(|replica, now| replica.apply_pull(pulled, now));
         if !missing.is_empty() {
             let _ = http.post(format!("{peer}/ap/push")).json(&missing).send().await;
         }
     }
 }
 
-async fn tell_heard(node: Arc<Node>) {
-    let mut ticks = interval(HEARD_EVERY);
+async fn forward_heartbeats(node: Arc<Node>) {
+    let mut ticks = interval(HEARTBEAT_FORWARD_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let heartbeats = node.with(|replica, _| replica.leases.take_direct());
+        let heartbeats = node.with_replica(|replica, _| replica.leases.take_direct());
         if !heartbeats.is_empty() {
             node.bus.push(&Push::Heard(heartbeats));
         }
     }
 }
 
-async fn expire(node: Arc<Node>) {
-    let mut ticks = interval(EXPIRE_EVERY);
+async fn expire_loop(node: Arc<Node>) {
+    let mut ticks = interval(EXPIRE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        node.with(|replica, now| replica.expire(now));
+        node.with_replica(|replica, now| replica.expire(now));
     }
 }

@@ -13,7 +13,7 @@ use super::record::{Change, Instance, Key};
 const TOMBSTONE_MS: u64 = 10 * 60 * 1_000;
 /// Timestamps further in the future than this are rejected, so that a node with a wrong clock
 /// cannot win forever.
-const AHEAD_MS_MAX: u64 = 60 * 1_000;
+const CLOCK_SKEW_MS_MAX: u64 = 60 * 1_000;
 
 /// A hybrid logical clock timestamp: a wall time that never decreases, a counter within that
 /// millisecond, and the node id. Timestamps are unique and respect causal order.
@@ -87,7 +87,7 @@ impl Careful {
     /// whether the record was applied.
     pub(super) fn merge(&mut self, record: Record, wall_ms: u64) -> bool {
         let Record { stamp, change: Change { key, instance } } = record;
-        if stamp.wall_ms > wall_ms.saturating_add(AHEAD_MS_MAX) {
+        if stamp.wall_ms > wall_ms.saturating_add(CLOCK_SKEW_MS_MAX) {
             return false;
         }
 
@@ -146,7 +146,7 @@ impl Careful {
     }
 
     /// Drops old tombstones, and old instances that are no longer visible.
-    pub(super) fn collect(&mut self, wall_ms: u64, is_visible: impl Fn(&Instance) -> bool) {
+    pub(super) fn collect_garbage(&mut self, wall_ms: u64, is_visible: impl Fn(&Instance) -> bool) {
         self.records.retain(|_, (stamp, instance)| {
             let is_old = stamp.wall_ms.saturating_add(TOMBSTONE_MS) < wall_ms;
             !is_old || instance.as_ref().is_some_and(&is_visible)
@@ -161,7 +161,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::super::replica::tests::change;
-    use super::{AHEAD_MS_MAX, Careful, Record, TOMBSTONE_MS};
+    use super::{CLOCK_SKEW_MS_MAX, Careful, Record, TOMBSTONE_MS};
 
     fn ids(node: &Careful) -> Vec<String> {
         node.list().map(|((_, id), _)| id.clone()).collect()
@@ -210,7 +210,7 @@ mod tests {
     fn a_stamp_from_the_far_future_is_rejected() {
         let mut a = Careful::new(1);
         let mut b = Careful::new(2);
-        let record = a.publish(change("1", true), 100 + AHEAD_MS_MAX + 1);
+        let record = a.publish(change("1", true), 100 + CLOCK_SKEW_MS_MAX + 1);
         assert!(!b.merge(record.clone(), 100));
         assert!(b.merge(record, 101));
     }
@@ -222,13 +222,13 @@ mod tests {
         a.publish(change("2", true), 100);
         a.publish(change("2", false), 100);
 
-        a.collect(100 + TOMBSTONE_MS, |_| false);
+        a.collect_garbage(100 + TOMBSTONE_MS, |_| false);
         assert_eq!(a.summary().len(), 2);
 
-        a.collect(101 + TOMBSTONE_MS, |_| true);
+        a.collect_garbage(101 + TOMBSTONE_MS, |_| true);
         assert_eq!(a.summary().len(), 1);
 
-        a.collect(101 + TOMBSTONE_MS, |_| false);
+        a.collect_garbage(101 + TOMBSTONE_MS, |_| false);
         assert!(a.summary().is_empty());
     }
 

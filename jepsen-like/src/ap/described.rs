@@ -20,7 +20,7 @@ pub(super) struct Message {
 /// The response to a request for everything newer than a given version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Newer {
+pub(super) enum CatchUp {
     /// The missing messages, in order.
     Messages(Vec<Message>),
     /// The whole list, because the missing messages are no longer retained.
@@ -47,7 +47,7 @@ impl Described {
     /// Applies a local change and returns the message to send to the peers.
     pub(super) fn publish(&mut self, change: Change) -> Message {
         let message = Message { version: self.version + 1, change };
-        self.replay(message.clone());
+        self.apply(message.clone());
         message
     }
 
@@ -56,12 +56,12 @@ impl Described {
     pub(super) fn receive(&mut self, message: Message) -> bool {
         let is_newer = message.version > self.version;
         if is_newer {
-            self.replay(message);
+            self.apply(message);
         }
         is_newer
     }
 
-    fn replay(&mut self, message: Message) {
+    fn apply(&mut self, message: Message) {
         self.version = message.version;
         let Change { key, instance } = message.change.clone();
         match instance {
@@ -76,32 +76,32 @@ impl Described {
     }
 
     /// Returns what a node at `version` is missing, judging by version numbers alone.
-    pub(super) fn newer_than(&self, version: u64) -> Newer {
+    pub(super) fn newer_than(&self, version: u64) -> CatchUp {
         let is_retained = match self.messages.front() {
             Some(oldest) => oldest.version <= version + 1,
             None => self.version <= version,
         };
         if is_retained {
             let newer = self.messages.iter().filter(|message| message.version > version);
-            return Newer::Messages(newer.cloned().collect());
+            return CatchUp::Messages(newer.cloned().collect());
         }
 
         let list = self
             .list
             .iter()
             .map(|(key, instance)| Change { key: key.clone(), instance: Some(instance.clone()) });
-        Newer::All { version: self.version, list: list.collect() }
+        CatchUp::All { version: self.version, list: list.collect() }
     }
 
     /// Applies a peer's response from [`newer_than`](Described::newer_than).
-    pub(super) fn catch_up(&mut self, newer: Newer) {
+    pub(super) fn catch_up(&mut self, newer: CatchUp) {
         match newer {
-            Newer::Messages(messages) => {
+            CatchUp::Messages(messages) => {
                 for message in messages {
                     self.receive(message);
                 }
             }
-            Newer::All { version, list } if version > self.version => {
+            CatchUp::All { version, list } if version > self.version => {
                 self.version = version;
                 self.messages.clear();
                 self.list = list
@@ -109,13 +109,13 @@ impl Described {
                     .filter_map(|change| Some((change.key, change.instance?)))
                     .collect();
             }
-            Newer::All { .. } => {}
+            CatchUp::All { .. } => {}
         }
     }
 
     /// Removes an instance whose lease has expired on this node. Expiry is local to each node and
     /// is not replicated.
-    pub(super) fn forget(&mut self, key: &Key) {
+    pub(super) fn evict(&mut self, key: &Key) {
         self.list.remove(key);
     }
 }
@@ -123,7 +123,7 @@ impl Described {
 #[cfg(test)]
 mod tests {
     use super::super::replica::tests::change;
-    use super::{Described, MESSAGES_MAX, Newer};
+    use super::{CatchUp, Described, MESSAGES_MAX};
 
     #[test]
     fn with_one_publisher_a_node_that_missed_messages_catches_up() {
@@ -170,9 +170,9 @@ mod tests {
         for n in 0..=MESSAGES_MAX {
             a.publish(change(&(n % 10).to_string(), true));
         }
-        assert!(matches!(a.newer_than(1), Newer::Messages(_)));
+        assert!(matches!(a.newer_than(1), CatchUp::Messages(_)));
         let all = a.newer_than(0);
-        assert!(matches!(all, Newer::All { .. }));
+        assert!(matches!(all, CatchUp::All { .. }));
 
         let mut b = Described::default();
         b.catch_up(all);

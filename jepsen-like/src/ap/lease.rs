@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
     timeout_ms: u64,
-    heard_ms: u64,
+    last_heartbeat_ms: u64,
     /// Whether the client sent a heartbeat to this node since the last [`Leases::take_direct`].
     is_direct: bool,
 }
@@ -19,24 +19,32 @@ pub(super) struct Leases {
 
 impl Leases {
     /// Records a heartbeat that the client sent to this node.
-    pub(super) fn hear(&mut self, session: &str, timeout_ms: u64, now_ms: u64) {
-        let lease = Lease { timeout_ms, heard_ms: now_ms, is_direct: true };
+    pub(super) fn record_heartbeat(&mut self, session: &str, timeout_ms: u64, now_ms: u64) {
+        let lease = Lease { timeout_ms, last_heartbeat_ms: now_ms, is_direct: true };
         self.leases.insert(session.to_owned(), lease);
     }
 
-    /// Records a heartbeat that a peer received `ago_ms` ago. Never overrides a more recent
-    /// heartbeat.
-    pub(super) fn hear_of(&mut self, session: &str, timeout_ms: u64, ago_ms: u64, now_ms: u64) {
+    /// Records a heartbeat that a peer received `heartbeat_age_ms` ago. Never overrides a more
+    /// recent heartbeat.
+    pub(super) fn record_remote_heartbeat(
+        &mut self,
+        session: &str,
+        timeout_ms: u64,
+        ago_ms: u64,
+        now_ms: u64,
+    ) {
         let heard_ms = now_ms.saturating_sub(ago_ms);
         let lease = self.leases.entry(session.to_owned());
-        let lease = lease.or_insert(Lease { timeout_ms, heard_ms, is_direct: false });
-        lease.heard_ms = lease.heard_ms.max(heard_ms);
+        let lease =
+            lease.or_insert(Lease { timeout_ms, last_heartbeat_ms: heard_ms, is_direct: false });
+        lease.last_heartbeat_ms = lease.last_heartbeat_ms.max(heard_ms);
     }
 
     /// Returns the timeout of `session`, or `None` if it is unknown or has expired.
     pub(super) fn timeout_ms(&self, session: &str, now_ms: u64) -> Option<u64> {
         let lease = self.leases.get(session)?;
-        (now_ms < lease.heard_ms.saturating_add(lease.timeout_ms)).then_some(lease.timeout_ms)
+        (now_ms < lease.last_heartbeat_ms.saturating_add(lease.timeout_ms))
+            .then_some(lease.timeout_ms)
     }
 
     /// Returns whether `session` is known and has not expired.
@@ -45,8 +53,10 @@ impl Leases {
     }
 
     /// Returns the time since the last heartbeat of `session`, or `u64::MAX` if it is unknown.
-    pub(super) fn ago_ms(&self, session: &str, now_ms: u64) -> u64 {
-        self.leases.get(session).map_or(u64::MAX, |lease| now_ms.saturating_sub(lease.heard_ms))
+    pub(super) fn heartbeat_age_ms(&self, session: &str, now_ms: u64) -> u64 {
+        self.leases
+            .get(session)
+            .map_or(u64::MAX, |lease| now_ms.saturating_sub(lease.last_heartbeat_ms))
     }
 
     /// Returns the sessions, with their timeouts, that sent a heartbeat to this node since the last
@@ -61,14 +71,14 @@ impl Leases {
         direct
     }
 
-    pub(super) fn end(&mut self, session: &str) {
+    pub(super) fn remove(&mut self, session: &str) {
         self.leases.remove(session);
     }
 
     /// Removes expired sessions, except those for which `is_needed` returns true.
-    pub(super) fn collect(&mut self, now_ms: u64, is_needed: impl Fn(&str) -> bool) {
+    pub(super) fn collect_garbage(&mut self, now_ms: u64, is_needed: impl Fn(&str) -> bool) {
         self.leases.retain(|session, lease| {
-            now_ms < lease.heard_ms.saturating_add(lease.timeout_ms) || is_needed(session)
+            now_ms < lease.last_heartbeat_ms.saturating_add(lease.timeout_ms) || is_needed(session)
         });
     }
 }
@@ -80,11 +90,11 @@ mod tests {
     #[test]
     fn a_lease_lasts_its_timeout_from_the_latest_heartbeat() {
         let mut leases = Leases::default();
-        leases.hear("a", 100, 1_000);
-        leases.hear_of("a", 100, 50, 1_000);
+        leases.record_heartbeat("a", 100, 1_000);
+        leases.record_remote_heartbeat("a", 100, 50, 1_000);
         assert!(leases.is_alive("a", 1_099) && !leases.is_alive("a", 1_100));
 
-        leases.hear_of("a", 100, 10, 1_110);
+        leases.record_remote_heartbeat("a", 100, 10, 1_110);
         assert!(leases.is_alive("a", 1_199));
         assert!(!leases.is_alive("b", 0));
     }
@@ -92,12 +102,15 @@ mod tests {
     #[test]
     fn direct_heartbeats_are_forwarded_once_and_remote_ones_never() {
         let mut leases = Leases::default();
-        leases.hear("a", 100, 1_000);
-        leases.hear_of("b", 100, 0, 1_000);
+        leases.record_heartbeat("a", 100, 1_000);
+        leases.record_remote_heartbeat("b", 100, 0, 1_000);
         assert_eq!(leases.take_direct(), [("a".to_owned(), 100)]);
         assert!(leases.take_direct().is_empty());
 
-        leases.collect(1_100, |session| session == "b");
-        assert_eq!((leases.ago_ms("a", 1_100), leases.ago_ms("b", 1_100)), (u64::MAX, 100));
+        leases.collect_garbage(1_100, |session| session == "b");
+        assert_eq!(
+            (leases.heartbeat_age_ms("a", 1_100), leases.heartbeat_age_ms("b", 1_100)),
+            (u64::MAX, 100)
+        );
     }
 }

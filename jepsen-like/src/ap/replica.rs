@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::careful::{Careful, Difference, Record, Summary};
-use super::described::{Described, Message, Newer};
+use super::described::{CatchUp, Described, Message};
 use super::lease::Leases;
 use super::record::{Change, Instance, Key};
 
@@ -52,8 +52,8 @@ pub(super) enum Pull {
 
 /// The response to a [`Pull`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Pulled {
-    answer: Answer,
+pub(super) struct PullResponse {
+    answer: PullResult,
     /// For each returned instance: its session, the session's timeout, and the age of its last
     /// heartbeat, both in milliseconds.
     heard: Vec<(String, u64, u64)>,
@@ -61,8 +61,8 @@ pub(super) struct Pulled {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Answer {
-    Newer(Newer),
+enum PullResult {
+    Newer(CatchUp),
     Difference(Difference),
     Same,
 }
@@ -91,7 +91,7 @@ impl Replica {
 
     /// Returns the instances that clients can see, which are those whose sessions have not expired
     /// on this node.
-    pub(super) fn shown(&self, now: Now) -> BTreeMap<Key, Instance> {
+    pub(super) fn visible_instances(&self, now: Now) -> BTreeMap<Key, Instance> {
         let is_alive = |instance: &Instance| self.leases.is_alive(&instance.session, now.ms);
         match &self.replication {
             Replication::Described(described) => {
@@ -113,7 +113,7 @@ impl Replica {
     }
 
     /// Returns the keys of the instances that belong to `session`.
-    pub(super) fn of_session(&self, session: &str) -> Vec<Key> {
+    pub(super) fn keys_of_session(&self, session: &str) -> Vec<Key> {
         let in_session = |instance: &Instance| instance.session == session;
         match &self.replication {
             Replication::Described(described) => {
@@ -140,19 +140,19 @@ impl Replica {
         match (&mut self.replication, push) {
             (_, Push::Heard(sessions)) => {
                 for (session, timeout_ms) in sessions {
-                    self.leases.hear_of(&session, timeout_ms, 0, now.ms);
+                    self.leases.record_remote_heartbeat(&session, timeout_ms, 0, now.ms);
                 }
             }
             (Replication::Described(described), Push::Message(message)) => {
                 let instance = message.change.instance.clone();
                 if described.receive(message) {
-                    self.hear_of_new(instance, now);
+                    self.record_registration(instance, now);
                 }
             }
             (Replication::Careful(careful), Push::Record(record)) => {
                 let instance = record.change.instance.clone();
                 if careful.merge(record, now.wall_ms) {
-                    self.hear_of_new(instance, now);
+                    self.record_registration(instance, now);
                 }
             }
             _ => {}
@@ -160,9 +160,9 @@ impl Replica {
     }
 
     /// Treats a registration as a heartbeat of its session.
-    fn hear_of_new(&mut self, instance: Option<Instance>, now: Now) {
+    fn record_registration(&mut self, instance: Option<Instance>, now: Now) {
         if let Some(instance) = instance {
-            self.leases.hear_of(&instance.session, instance.timeout_ms, 0, now.ms);
+            self.leases.record_remote_heartbeat(&instance.session, instance.timeout_ms, 0, now.ms);
         }
     }
 
@@ -177,16 +177,16 @@ impl Replica {
     }
 
     /// Responds to a peer's pull. Returns `None` if the peer runs the other variant.
-    pub(super) fn answer(&self, pull: &Pull, now: Now) -> Option<Pulled> {
+    pub(super) fn handle_pull(&self, pull: &Pull, now: Now) -> Option<PullResponse> {
         let answer = match (&self.replication, pull) {
             (Replication::Described(described), Pull::Newer(version)) => {
-                Answer::Newer(described.newer_than(*version))
+                PullResult::Newer(described.newer_than(*version))
             }
             (Replication::Careful(careful), Pull::Compare { digest, summary }) => {
                 if careful.digest() == *digest {
-                    Answer::Same
+                    PullResult::Same
                 } else {
-                    Answer::Difference(careful.difference(summary))
+                    PullResult::Difference(careful.difference(summary))
                 }
             }
             _ => return None,
@@ -195,39 +195,39 @@ impl Replica {
         // Attach the heartbeats of the returned instances, so that the peer can tell which are
         // alive.
         let changes: Vec<&Change> = match &answer {
-            Answer::Newer(Newer::Messages(messages)) => {
+            PullResult::Newer(CatchUp::Messages(messages)) => {
                 messages.iter().map(|message| &message.change).collect()
             }
-            Answer::Newer(Newer::All { list, .. }) => list.iter().collect(),
-            Answer::Difference(difference) => {
+            PullResult::Newer(CatchUp::All { list, .. }) => list.iter().collect(),
+            PullResult::Difference(difference) => {
                 difference.give.iter().map(|record| &record.change).collect()
             }
-            Answer::Same => Vec::new(),
+            PullResult::Same => Vec::new(),
         };
         let heard = changes
             .into_iter()
             .filter_map(|change| change.instance.as_ref())
             .map(|instance| {
-                let ago_ms = self.leases.ago_ms(&instance.session, now.ms);
+                let ago_ms = self.leases.heartbeat_age_ms(&instance.session, now.ms);
                 (instance.session.clone(), instance.timeout_ms, ago_ms)
             })
             .collect();
 
-        Some(Pulled { answer, heard })
+        Some(PullResponse { answer, heard })
     }
 
     /// Applies the response to a pull, and returns the changes that the peer lacks.
-    pub(super) fn take(&mut self, pulled: Pulled, now: Now) -> Vec<Push> {
+    pub(super) fn apply_pull(&mut self, pulled: PullResponse, now: Now) -> Vec<Push> {
         for (session, timeout_ms, ago_ms) in &pulled.heard {
-            self.leases.hear_of(session, *timeout_ms, *ago_ms, now.ms);
+            self.leases.record_remote_heartbeat(session, *timeout_ms, *ago_ms, now.ms);
         }
 
         match (&mut self.replication, pulled.answer) {
-            (Replication::Described(described), Answer::Newer(newer)) => {
+            (Replication::Described(described), PullResult::Newer(newer)) => {
                 described.catch_up(newer);
                 Vec::new()
             }
-            (Replication::Careful(careful), Answer::Difference(difference)) => {
+            (Replication::Careful(careful), PullResult::Difference(difference)) => {
                 for record in difference.give {
                     careful.merge(record, now.wall_ms);
                 }
@@ -248,15 +248,17 @@ impl Replica {
                 let list = described.list().iter().filter(|(_, instance)| is_expired(instance));
                 let expired: Vec<Key> = list.map(|(key, _)| key.clone()).collect();
                 for key in &expired {
-                    described.forget(key);
+                    described.evict(key);
                 }
-                leases.collect(now.ms, |_| false);
+                leases.collect_garbage(now.ms, |_| false);
             }
             Replication::Careful(careful) => {
-                careful.collect(now.wall_ms, |instance| leases.is_alive(&instance.session, now.ms));
+                careful.collect_garbage(now.wall_ms, |instance| {
+                    leases.is_alive(&instance.session, now.ms)
+                });
                 let needed: std::collections::BTreeSet<&str> =
                     careful.list().map(|(_, instance)| instance.session.as_str()).collect();
-                leases.collect(now.ms, |session| needed.contains(session));
+                leases.collect_garbage(now.ms, |session| needed.contains(session));
             }
         }
     }
@@ -293,13 +295,13 @@ pub(super) mod tests {
     fn pair(form: Form) -> (Replica, Replica) {
         let mut a = Replica::new(form, 1);
         let b = Replica::new(form, 2);
-        a.leases.hear("s1", 1_000, 0);
+        a.leases.record_heartbeat("s1", 1_000, 0);
         (a, b)
     }
 
     fn pull(to: &mut Replica, from: &mut Replica, time: Now) {
-        let pulled = from.answer(&to.pull(), time).unwrap();
-        for push in to.take(pulled, time) {
+        let pulled = from.handle_pull(&to.pull(), time).unwrap();
+        for push in to.apply_pull(pulled, time) {
             from.receive(push, time);
         }
     }
@@ -310,11 +312,14 @@ pub(super) mod tests {
             let (mut a, mut b) = pair(form);
             a.publish(change("1", true), now(0));
             pull(&mut b, &mut a, now(500));
-            assert_eq!(b.shown(now(999)), a.shown(now(999)), "{form:?}");
-            assert!(b.shown(now(1_000)).is_empty(), "the lease counts from where it was heard");
+            assert_eq!(b.visible_instances(now(999)), a.visible_instances(now(999)), "{form:?}");
+            assert!(
+                b.visible_instances(now(1_000)).is_empty(),
+                "the lease counts from where it was heard"
+            );
 
             b.receive(super::Push::Heard(vec![("s1".into(), 1_000)]), now(900));
-            assert_eq!(b.shown(now(1_899)).len(), 1);
+            assert_eq!(b.visible_instances(now(1_899)).len(), 1);
         }
     }
 
@@ -327,14 +332,14 @@ pub(super) mod tests {
 
             // `b` is partitioned, while the provider keeps sending heartbeats to `a`.
             b.expire(now(2_000));
-            assert!(b.shown(now(2_000)).is_empty());
+            assert!(b.visible_instances(now(2_000)).is_empty());
 
-            a.leases.hear("s1", 1_000, 2_500);
+            a.leases.record_heartbeat("s1", 1_000, 2_500);
             let heartbeats = super::Push::Heard(a.leases.take_direct());
             b.receive(heartbeats, now(2_500));
             pull(&mut b, &mut a, now(2_600));
-            assert_eq!(b.shown(now(2_600)).len(), expected, "{form:?}");
-            assert_eq!(a.shown(now(2_600)).len(), 1);
+            assert_eq!(b.visible_instances(now(2_600)).len(), expected, "{form:?}");
+            assert_eq!(a.visible_instances(now(2_600)).len(), 1);
         }
     }
 
@@ -345,8 +350,8 @@ pub(super) mod tests {
 
         let mut other = Replica::new(Form::Described, 2);
         other.receive(push, now(0));
-        assert!(other.shown(now(0)).is_empty());
-        assert_eq!(other.answer(&a.pull(), now(0)), None);
+        assert!(other.visible_instances(now(0)).is_empty());
+        assert_eq!(other.handle_pull(&a.pull(), now(0)), None);
         assert!(matches!(other.pull(), Pull::Newer(0)));
     }
 }

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::api;
-use super::bus::{Bus, bus, start};
+use super::bus::{Bus, new_bus, start};
 use super::record::{Instance, Key};
 use super::replica::{Form, Now, Replica};
 use crate::clock::{Clock, wall_ms};
@@ -28,7 +28,7 @@ pub struct Options {
 
 /// A snapshot of the instances that a node serves to clients.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct View {
     /// Incremented whenever `list` changes. Local to this node.
     pub(super) version: u64,
     pub(super) list: BTreeMap<Key, Instance>,
@@ -40,23 +40,23 @@ pub(super) struct Node {
     pub(super) id: u8,
     pub(super) bus: Bus,
     replica: Mutex<Replica>,
-    shown: watch::Sender<Arc<Shown>>,
+    view: watch::Sender<Arc<View>>,
     clock: Clock,
 }
 
 impl Node {
     /// Runs `f` on the locked replica, then notifies subscribers if the visible instances changed.
-    pub(super) fn with<T>(&self, f: impl FnOnce(&mut Replica, Now) -> T) -> T {
+    pub(super) fn with_replica<T>(&self, f: impl FnOnce(&mut Replica, Now) -> T) -> T {
         // Ignore poisoning: every step leaves the replica consistent, even if a request panics.
         let mut replica = self.replica.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Now { ms: self.clock.now_ms(), wall_ms: wall_ms() };
         let result = f(&mut replica, now);
 
-        let list = replica.shown(now);
-        self.shown.send_if_modified(|shown| {
+        let list = replica.visible_instances(now);
+        self.view.send_if_modified(|shown| {
             let has_changed = shown.list != list;
             if has_changed {
-                *shown = Arc::new(Shown { version: shown.version + 1, list });
+                *shown = Arc::new(View { version: shown.version + 1, list });
             }
             has_changed
         });
@@ -65,9 +65,9 @@ impl Node {
     }
 
     /// Refreshes the view and returns a receiver for it.
-    pub(super) fn shown(&self) -> watch::Receiver<Arc<Shown>> {
-        self.with(|_, _| ());
-        self.shown.subscribe()
+    pub(super) fn watch_view(&self) -> watch::Receiver<Arc<View>> {
+        self.with_replica(|_, _| ());
+        self.view.subscribe()
     }
 }
 
@@ -78,12 +78,12 @@ pub async fn serve(options: Options) -> Result<(), String> {
         .await
         .map_err(|err| format!("cannot listen on {listen}: {err}"))?;
 
-    let (bus, queues) = bus(&peers);
+    let (bus, queues) = new_bus(&peers);
     let node = Arc::new(Node {
         id: node,
         bus,
         replica: Mutex::new(Replica::new(form, node)),
-        shown: watch::Sender::new(Arc::default()),
+        view: watch::Sender::new(Arc::default()),
         clock: Clock::start(),
     });
     start(&node, queues)?;

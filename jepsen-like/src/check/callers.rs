@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::life::Lives;
-use super::registry::{CURVE_STEP_US, Distribution, Frame, Held, list_at};
-use crate::history::registry::{End, Event, Noted};
+use super::life::Lifecycles;
+use super::registry::{CURVE_STEP_US, ConsumerLists, Distribution, RunInfo, list_at};
+use crate::history::registry::{Event, StopReason, TimedEvent};
 
 /// The impact on callers. Times are in milliseconds. A problem that persists at the end of the run
 /// is counted up to that point.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Callers {
+pub struct CallerImpact {
     /// How long consumers kept listing a crashed provider.
     pub crashed_ms: Distribution,
     /// How long consumers kept listing a hung provider, which accepts connections but does not
@@ -32,22 +32,28 @@ pub struct Callers {
     pub calls_without_living: u64,
 }
 
-pub(super) fn measure(events: &[Noted], lives: &Lives, lists: &Held<'_>, frame: &Frame) -> Callers {
-    let mut callers = Callers::default();
-    let stale_durations = |end| Distribution::of(stays_listed(lives, lists, frame, end));
+pub(super) fn measure(
+    events: &[TimedEvent],
+    lives: &Lifecycles,
+    lists: &ConsumerLists<'_>,
+    frame: &RunInfo,
+) -> CallerImpact {
+    let mut callers = CallerImpact::default();
+    let stale_durations =
+        |end| Distribution::new(stale_listing_durations(lives, lists, frame, end));
     (callers.crashed_ms, callers.hung_ms) =
-        (stale_durations(End::Crashed), stale_durations(End::Hung));
-    callers.missing_ms = Distribution::of(missing(lives, lists, frame));
+        (stale_durations(StopReason::Crashed), stale_durations(StopReason::Hung));
+    callers.missing_ms = Distribution::new(missing_durations(lives, lists, frame));
 
-    let different = different(lists, frame);
+    let different = divergence_durations(lists, frame);
     let pairs = u64::from(frame.consumers) * u64::from(frame.consumers.saturating_sub(1)) / 2;
     let total_ms = pairs as f64 * frame.end_us.saturating_sub(frame.start_us) as f64 / 1e3;
     callers.different_percent = different.iter().sum::<f64>() * 100.0 / total_ms.max(1.0);
-    callers.different_ms = Distribution::of(different);
+    callers.different_ms = Distribution::new(different);
 
-    for Noted { what, .. } in events {
+    for TimedEvent { what, .. } in events {
         let Event::Called { consumer, start_us, first, any, provider } = what else { continue };
-        let is_dead = lives.get(provider).is_some_and(|life| !life.works(*start_us));
+        let is_dead = lives.get(provider).is_some_and(|life| !life.is_serving(*start_us));
         callers.calls_to_dead += u64::from(!first && is_dead);
 
         let list = list_at(lists, *consumer, *start_us);
@@ -61,7 +67,12 @@ pub(super) fn measure(events: &[Noted], lives: &Lives, lists: &Held<'_>, frame: 
 
 /// Returns how long, in milliseconds, each consumer kept listing each provider that ended in the
 /// way `wanted`. Consumers that did not list the provider when it ended are skipped.
-fn stays_listed(lives: &Lives, lists: &Held<'_>, frame: &Frame, wanted: End) -> Vec<f64> {
+fn stale_listing_durations(
+    lives: &Lifecycles,
+    lists: &ConsumerLists<'_>,
+    frame: &RunInfo,
+    wanted: StopReason,
+) -> Vec<f64> {
     let mut durations = Vec::new();
     for (id, life) in lives {
         let Some((down_us, end)) = life.down else { continue };
@@ -85,7 +96,7 @@ fn stays_listed(lives: &Lives, lists: &Held<'_>, frame: &Frame, wanted: End) -> 
 
 /// Returns the length in milliseconds of each period in which a consumer lacked a provider that had
 /// to be listed.
-fn missing(lives: &Lives, lists: &Held<'_>, frame: &Frame) -> Vec<f64> {
+fn missing_durations(lives: &Lifecycles, lists: &ConsumerLists<'_>, frame: &RunInfo) -> Vec<f64> {
     let step_ms = CURVE_STEP_US as f64 / 1e3;
     let mut spans = Vec::new();
 
@@ -112,7 +123,7 @@ fn missing(lives: &Lives, lists: &Held<'_>, frame: &Frame) -> Vec<f64> {
 
 /// Returns the length in milliseconds of each period in which two consumers had different lists,
 /// over all pairs of consumers.
-fn different(lists: &Held<'_>, frame: &Frame) -> Vec<f64> {
+fn divergence_durations(lists: &ConsumerLists<'_>, frame: &RunInfo) -> Vec<f64> {
     let mut spans = Vec::new();
     let empty = BTreeSet::new();
 
@@ -146,26 +157,32 @@ fn different(lists: &Held<'_>, frame: &Frame) -> Vec<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::registry::tests::{SECOND, at, frame, held, measured, provider};
-    use super::Callers;
-    use crate::history::registry::{End, Event};
+    use super::super::registry::tests::{
+        SECOND, cached_list, event_at, frame, measure_sorted, provider,
+    };
+    use super::CallerImpact;
+    use crate::history::registry::{Event, StopReason};
 
-    fn called(second: u64, provider: &str, any: bool) -> crate::history::registry::Noted {
+    fn called(second: u64, provider: &str, any: bool) -> crate::history::registry::TimedEvent {
         let provider = provider.to_owned();
         let start_us = second * SECOND;
-        at(second, Event::Called { consumer: 0, start_us, first: false, any, provider })
+        event_at(second, Event::Called { consumer: 0, start_us, first: false, any, provider })
     }
 
-    fn callers(events: Vec<Vec<crate::history::registry::Noted>>) -> Callers {
-        measured(events.concat()).callers
+    fn callers(events: Vec<Vec<crate::history::registry::TimedEvent>>) -> CallerImpact {
+        measure_sorted(events.concat()).callers
     }
 
     #[test]
     fn dead_providers_count_until_they_leave_the_list_or_until_the_end() {
-        let down = |second, id: &str, end| at(second, Event::Down { provider: id.into(), end });
-        let ends =
-            vec![down(5, "a", End::Crashed), down(6, "b", End::Hung), down(7, "c", End::Left)];
-        let lists = vec![held(2, &["a", "b", "c"]), held(9, &["b", "c"])];
+        let down =
+            |second, id: &str, end| event_at(second, Event::Down { provider: id.into(), end });
+        let ends = vec![
+            down(5, "a", StopReason::Crashed),
+            down(6, "b", StopReason::Hung),
+            down(7, "c", StopReason::Left),
+        ];
+        let lists = vec![cached_list(2, &["a", "b", "c"]), cached_list(9, &["b", "c"])];
         let lives = [provider("a"), provider("b"), provider("c")].concat();
 
         let callers = callers(vec![lives, ends, lists]);
@@ -175,7 +192,12 @@ mod tests {
 
     #[test]
     fn each_absence_of_a_live_provider_is_counted_separately() {
-        let lists = vec![held(2, &["a"]), held(5, &[]), held(7, &["a"]), held(19, &[])];
+        let lists = vec![
+            cached_list(2, &["a"]),
+            cached_list(5, &[]),
+            cached_list(7, &["a"]),
+            cached_list(19, &[]),
+        ];
         assert_eq!(callers(vec![provider("a"), lists]).missing_ms.values, [1_000.0, 2_000.0]);
     }
 
@@ -183,14 +205,14 @@ mod tests {
     fn lists_differ_from_the_first_change_to_the_one_that_makes_them_equal() {
         let other = |second, list: &[&str]| {
             let providers = list.iter().map(|id| (*id).to_owned()).collect();
-            at(second, Event::Held { consumer: 1, providers })
+            event_at(second, Event::Held { consumer: 1, providers })
         };
         let mut frame = frame();
         frame.consumers = 2;
         let events = [
-            held(2, &["a"]),
+            cached_list(2, &["a"]),
             other(3, &["a"]),
-            held(10, &["a", "b"]),
+            cached_list(10, &["a", "b"]),
             other(14, &["a", "b"]),
             other(18, &[]),
         ];
@@ -202,8 +224,8 @@ mod tests {
 
     #[test]
     fn a_failed_call_is_blamed_on_a_list_with_a_dead_provider_or_without_a_live_one() {
-        let down = at(5, Event::Down { provider: "a".into(), end: End::Crashed });
-        let lists = vec![held(2, &["a", "b"]), held(10, &["a"]), down];
+        let down = event_at(5, Event::Down { provider: "a".into(), end: StopReason::Crashed });
+        let lists = vec![cached_list(2, &["a", "b"]), cached_list(10, &["a"]), down];
         let lives = [provider("a"), provider("b")].concat();
         // The first call goes to a live provider, so its failure is blamed on the network.
         let calls = vec![called(4, "a", false), called(6, "a", true), called(11, "", false)];

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use super::registry::{CURVE_STEP_US, Frame};
-use crate::history::registry::{Answered, Asked, End, Event, Noted};
+use super::registry::{CURVE_STEP_US, RunInfo};
+use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, TimedEvent};
 
 /// The lifecycle of one provider.
 #[derive(Default)]
-pub(super) struct Life {
+pub(super) struct Lifecycle {
     pub(super) up_us: Option<u64>,
-    pub(super) down: Option<(u64, End)>,
+    pub(super) down: Option<(u64, StopReason)>,
     /// The send and acknowledgement times of each successful registration and renewal.
-    kept: Vec<(u64, u64)>,
+    renewals: Vec<(u64, u64)>,
     /// The send and response times of each successful ping.
-    pinged: Vec<(u64, u64)>,
+    pings: Vec<(u64, u64)>,
     /// When the first registration was acknowledged.
     pub(super) registered_us: Option<u64>,
     /// When a deregistration was first sent.
@@ -26,29 +26,29 @@ pub(super) struct Life {
     freed_us: Option<u64>,
 }
 
-impl Life {
+impl Lifecycle {
     /// Returns whether the provider is serving calls at `at_us`.
-    pub(super) fn works(&self, at_us: u64) -> bool {
+    pub(super) fn is_serving(&self, at_us: u64) -> bool {
         self.up_us.is_some_and(|up| up <= at_us) && self.down.is_none_or(|(down, _)| at_us < down)
     }
 
     /// Returns whether the registry has guaranteed that the provider is listed at `at_us`.
-    pub(super) fn must_be_listed(&self, at_us: u64, frame: &Frame) -> bool {
-        let is_current = is_within(at_us, frame.timeout_us);
+    pub(super) fn must_be_listed(&self, at_us: u64, frame: &RunInfo) -> bool {
+        let is_current = covers(at_us, frame.timeout_us);
 
         // Even an isolated ZooKeeper node responds to pings, so a ping only counts once the cluster
         // has had time to recover from the last fault.
         let settled_us = frame.healed_us.saturating_add(2 * frame.timeout_us);
         let is_valid_ping = |ping: &(u64, u64)| ping.0 >= settled_us && is_current(ping);
 
-        self.is_member(at_us)
-            && (self.kept.iter().any(&is_current) || self.pinged.iter().any(is_valid_ping))
+        self.is_registered(at_us)
+            && (self.renewals.iter().any(&is_current) || self.pings.iter().any(is_valid_ping))
     }
 
     /// Returns whether the provider is serving and registered at `at_us`, regardless of the state
     /// of its session.
-    fn is_member(&self, at_us: u64) -> bool {
-        self.works(at_us)
+    fn is_registered(&self, at_us: u64) -> bool {
+        self.is_serving(at_us)
             && self.registered_us.is_some_and(|registered| registered <= at_us)
             && self.leaving_us.is_none_or(|leaving| at_us < leaving)
             && self.freed_us.is_none_or(|freed| at_us < freed)
@@ -56,7 +56,7 @@ impl Life {
 
     /// Returns whether the provider had to be listed throughout the last session timeout of the
     /// run, which is long enough for every consumer to learn about it.
-    pub(super) fn must_be_listed_at_the_end(&self, frame: &Frame) -> bool {
+    pub(super) fn must_be_listed_at_the_end(&self, frame: &RunInfo) -> bool {
         let from_us = frame.end_us.saturating_sub(frame.timeout_us);
         let mut moments = (from_us..=frame.end_us).step_by(CURVE_STEP_US as usize);
         moments.all(|at_us| self.must_be_listed(at_us, frame))
@@ -65,17 +65,17 @@ impl Life {
 
 /// Returns a predicate that tells whether a renewal, given by its send and acknowledgement times,
 /// keeps the session alive at `at_us`.
-fn is_within(at_us: u64, timeout_us: u64) -> impl Fn(&(u64, u64)) -> bool {
+fn covers(at_us: u64, timeout_us: u64) -> impl Fn(&(u64, u64)) -> bool {
     move |&(sent, acknowledged)| acknowledged <= at_us && at_us < sent.saturating_add(timeout_us)
 }
 
 /// The lifecycles of all providers, by id.
-pub(super) type Lives = BTreeMap<String, Life>;
+pub(super) type Lifecycles = BTreeMap<String, Lifecycle>;
 
 /// Reconstructs the lifecycles of all providers from the history of a run.
-pub(super) fn lives(events: &[Noted]) -> Lives {
-    let mut lives = Lives::new();
-    for Noted { at_us, what } in events {
+pub(super) fn lifecycles(events: &[TimedEvent]) -> Lifecycles {
+    let mut lives = Lifecycles::new();
+    for TimedEvent { at_us, what } in events {
         match what {
             Event::Up { provider } => {
                 lives.entry(provider.clone()).or_default().up_us = Some(*at_us);
@@ -86,18 +86,18 @@ pub(super) fn lives(events: &[Noted]) -> Lives {
             }
             Event::Asked { what, provider, start_us, result, .. } if !provider.is_empty() => {
                 let life = lives.entry(provider.clone()).or_default();
-                let succeeded = *result == Answered::Ok;
+                let succeeded = *result == RequestOutcome::Ok;
                 match what {
-                    Asked::Register if succeeded => {
+                    RequestKind::Register if succeeded => {
                         life.registered_us = life.registered_us.or(Some(*at_us));
-                        life.kept.push((*start_us, *at_us));
+                        life.renewals.push((*start_us, *at_us));
                     }
-                    Asked::Renew if succeeded => life.kept.push((*start_us, *at_us)),
-                    Asked::Ping if succeeded => life.pinged.push((*start_us, *at_us)),
-                    Asked::Free if *result == Answered::Unknown => {
+                    RequestKind::Renew if succeeded => life.renewals.push((*start_us, *at_us)),
+                    RequestKind::Ping if succeeded => life.pings.push((*start_us, *at_us)),
+                    RequestKind::Free if *result == RequestOutcome::Unknown => {
                         life.freed_us = life.freed_us.or(Some(*start_us));
                     }
-                    Asked::Deregister => {
+                    RequestKind::Deregister => {
                         life.leaving_us = life.leaving_us.or(Some(*start_us));
                         life.left_us = life.left_us.or(succeeded.then_some(*at_us));
                     }

@@ -16,11 +16,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Verdict, shown};
+use super::{Verdict, format_time};
 
 /// One acquisition of the lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
+pub struct Acquisition {
     /// The client process that held the lock.
     pub process: u32,
     /// The zxid that created the znode.
@@ -40,18 +40,18 @@ pub struct Holding {
     pub released_zxid: Option<u64>,
 }
 
-impl Holding {
+impl Acquisition {
     /// Returns the time until which the holder may rely on the lock.
-    pub(super) fn believed_until_us(&self) -> u64 {
+    pub(super) fn valid_until_us(&self) -> u64 {
         let lease = self.renewed_us.saturating_add(self.timeout_us);
         self.release_sent_us.map_or(lease, |sent| sent.min(lease))
     }
 }
 
 /// Checks the module's three rules against all acquisitions of one lock.
-pub fn check(holdings: &[Holding]) -> Verdict {
+pub fn check(holdings: &[Acquisition]) -> Verdict {
     let mut violations = Vec::new();
-    let mut sorted: Vec<&Holding> = holdings.iter().collect();
+    let mut sorted: Vec<&Acquisition> = holdings.iter().collect();
     sorted.sort_by_key(|holding| holding.czxid);
 
     for pair in sorted.windows(2) {
@@ -66,11 +66,11 @@ pub fn check(holdings: &[Holding]) -> Verdict {
         if b.granted_us < a.asked_us {
             violations.push(format!("{next} was granted the lock before {holder} asked for it"));
         }
-        if b.granted_us < a.believed_until_us() {
+        if b.granted_us < a.valid_until_us() {
             violations.push(format!(
                 "{next} was given the lock by {}, while {holder} could believe in it until {}",
-                shown(b.granted_us),
-                shown(a.believed_until_us())
+                format_time(b.granted_us),
+                format_time(a.valid_until_us())
             ));
         }
         if a.released_zxid.is_some_and(|zxid| zxid >= b.czxid) {
@@ -79,16 +79,16 @@ pub fn check(holdings: &[Holding]) -> Verdict {
         }
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Holding, check};
+    use super::{Acquisition, check};
     use crate::check::Verdict;
 
-    fn holding(process: u32, czxid: u64, granted_us: u64) -> Holding {
-        Holding {
+    fn holding(process: u32, czxid: u64, granted_us: u64) -> Acquisition {
+        Acquisition {
             process,
             czxid,
             asked_us: granted_us - 1,
@@ -102,8 +102,11 @@ mod tests {
 
     #[test]
     fn consecutive_holders_are_accepted() {
-        let first =
-            Holding { release_sent_us: Some(50), released_zxid: Some(12), ..holding(1, 10, 20) };
+        let first = Acquisition {
+            release_sent_us: Some(50),
+            released_zxid: Some(12),
+            ..holding(1, 10, 20)
+        };
         // The second holder dies, and the third acquires the lock after that lease has expired.
         assert_eq!(check(&[first, holding(2, 13, 52), holding(3, 20, 152)]), Verdict::Ok);
     }
@@ -111,7 +114,7 @@ mod tests {
     #[test]
     fn a_second_holder_within_the_lease_of_the_first_is_rejected() {
         assert!(check(&[holding(1, 10, 20), holding(2, 13, 118)]).is_violated());
-        let renewed = Holding { renewed_us: 60, ..holding(1, 10, 20) };
+        let renewed = Acquisition { renewed_us: 60, ..holding(1, 10, 20) };
         assert!(check(&[renewed, holding(2, 13, 125)]).is_violated());
     }
 
@@ -123,8 +126,11 @@ mod tests {
 
     #[test]
     fn a_release_after_the_next_acquisition_is_rejected() {
-        let late =
-            Holding { release_sent_us: Some(110), released_zxid: Some(14), ..holding(1, 10, 20) };
+        let late = Acquisition {
+            release_sent_us: Some(110),
+            released_zxid: Some(14),
+            ..holding(1, 10, 20)
+        };
         assert!(check(&[late, holding(2, 13, 200)]).is_violated());
     }
 }

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::lock::Holding;
-use super::{Verdict, shown};
+use super::lock::Acquisition;
+use super::{Verdict, format_time};
 
 /// If two successful probes are further apart than this, the cluster may have lost its quorum in
 /// between.
@@ -36,7 +36,7 @@ pub struct Claim {
     /// When the last request of the session ended, in µs.
     pub silent_from_us: u64,
     /// Set if the client got the lock.
-    pub holding: Option<Holding>,
+    pub holding: Option<Acquisition>,
     /// When the release was acknowledged, in µs.
     pub released_us: Option<u64>,
 }
@@ -105,7 +105,7 @@ pub fn check_intact(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
 
     for claim in claims {
         let Some(holding) = &claim.holding else { continue };
-        let until_us = holding.believed_until_us();
+        let until_us = holding.valid_until_us();
         let missing = sightings_of(claim, sightings).find(|sighting| {
             let is_held = sighting.start_us > holding.granted_us && sighting.end_us < until_us;
             is_held && !sighting.entries.contains_key(&claim.value)
@@ -115,8 +115,8 @@ pub fn check_intact(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
                 "{}: {} was missing at {}, but its holder could rely on it until {}",
                 claim.lock,
                 claim.value,
-                shown(sighting.end_us),
-                shown(until_us)
+                format_time(sighting.end_us),
+                format_time(until_us)
             ));
         }
     }
@@ -131,7 +131,7 @@ pub fn check_intact(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
         }
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 /// Checks that no entry exists after its release, and that no entry is created twice.
@@ -149,14 +149,14 @@ pub fn check_released(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
                     "{}: {} was back at {}, with czxid {czxid}",
                     claim.lock,
                     claim.value,
-                    shown(sighting.end_us)
+                    format_time(sighting.end_us)
                 ));
                 break;
             }
         }
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 /// Checks that the entries of silent clients disappear on time.
@@ -186,9 +186,9 @@ pub fn check_liveness(
                 "{}: {} was still there at {}; its client fell silent at {}, so it was due at {}",
                 claim.lock,
                 claim.value,
-                shown(last_seen.start_us),
-                shown(claim.silent_from_us),
-                shown(deadline_us)
+                format_time(last_seen.start_us),
+                format_time(claim.silent_from_us),
+                format_time(deadline_us)
             ));
         } else if sightings_of(claim, sightings).last() == Some(last_seen) {
             let reason = format!("{}: the run ended before {} was due", claim.lock, claim.value);
@@ -196,7 +196,7 @@ pub fn check_liveness(
         }
     }
 
-    Verdict::of(violations).and(undecided)
+    Verdict::from_violations(violations).and(undecided)
 }
 
 /// Returns the time by which the entry of a claim must be gone.
@@ -236,7 +236,7 @@ mod tests {
 
     /// A lock that is granted at 10, and whose client stops heartbeats at 50. The timeout is 100.
     fn claim() -> Claim {
-        let holding = Holding {
+        let holding = Acquisition {
             process: 1,
             czxid: 7,
             asked_us: 5,

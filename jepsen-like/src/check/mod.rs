@@ -23,9 +23,9 @@
 //!
 //! All checkers follow the same rules. An operation with an unknown outcome may or may not have
 //! taken effect, whichever favours the server. A checker that exhausts its budget returns
-//! [`Verdict::Unknown`], never `Ok`. Budgets count steps rather than time, so a history gets the
-//! same verdict on every machine. A history with too little activity is also [`Verdict::Unknown`]:
-//! see [`check_activity`].
+//! [`Verdict::RouteError`], never `Ok`. Budgets count steps rather than time, so a history gets the
+//! same verdict on every machine. A history with too little activity is also
+//! [`Verdict::RouteError`]: see [`check_activity`].
 
 pub mod callers;
 mod life;
@@ -45,12 +45,12 @@ pub mod witness;
 use serde::{Deserialize, Serialize};
 
 use crate::history::Request;
-use crate::history::registry::Answered;
+use crate::history::registry::RequestOutcome;
 
 /// The maximum number of violations in a verdict. The first ones are the most useful.
-const DESCRIBED_MAX: usize = 20;
+const VIOLATIONS_MAX: usize = 20;
 /// With fewer requests per second during faults, a run says nothing about those faults.
-const DURING_PER_SECOND_MIN: u64 = 1;
+const REQUESTS_PER_FAULT_SECOND_MIN: u64 = 1;
 
 /// The result of checking a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,13 +66,13 @@ pub enum Verdict {
 
 impl Verdict {
     /// Returns `Ok` if `violations` is empty, or else `Violated` with the first few of them.
-    pub fn of(mut violations: Vec<String>) -> Verdict {
+    pub fn from_violations(mut violations: Vec<String>) -> Verdict {
         if violations.is_empty() {
             return Verdict::Ok;
         }
 
-        let more = violations.len().saturating_sub(DESCRIBED_MAX);
-        violations.truncate(DESCRIBED_MAX);
+        let more = violations.len().saturating_sub(VIOLATIONS_MAX);
+        violations.truncate(VIOLATIONS_MAX);
         if more > 0 {
             violations.push(format!("and {more} more"));
         }
@@ -85,7 +85,7 @@ impl Verdict {
         match (self, other) {
             (Verdict::Violated(mut a), Verdict::Violated(b)) => {
                 a.extend(b);
-                Verdict::of(a)
+                Verdict::from_violations(a)
             }
             (violated @ Verdict::Violated(_), _) | (_, violated @ Verdict::Violated(_)) => violated,
             (verdict @ Verdict::Unknown(_), _) | (Verdict::Ok, verdict) => verdict,
@@ -105,14 +105,14 @@ impl Verdict {
 
 /// The minimum activity that a run needs for its verdicts to be meaningful.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Demand {
+pub struct ActivityRequirement {
     /// The minimum number of requests that got a response.
     pub answered_min: usize,
     /// The start and end of each fault, in µs.
     pub bands: Vec<(u64, u64)>,
 }
 
-impl Demand {
+impl ActivityRequirement {
     /// Returns the total time during which at least one fault was active.
     fn faulty_us(&self) -> u64 {
         let mut bands = self.bands.clone();
@@ -133,11 +133,12 @@ impl Demand {
 /// Returns `Unknown` if too few requests got a response, if fewer than one request per second
 /// started during faults, or if at least a fifth of all outcomes are unknown, in which case almost
 /// any history would pass.
-pub fn enough(requests: &[Request], requirement: &Demand) -> Verdict {
+pub fn check_activity(requests: &[Request], requirement: &ActivityRequirement) -> Verdict {
     let count = |predicate: &dyn Fn(&Request) -> bool| {
         requests.iter().filter(|request| predicate(request)).count()
     };
-    let answered = count(&|request| matches!(request.result, Answered::Ok | Answered::Refused));
+    let answered =
+        count(&|request| matches!(request.result, RequestOutcome::Ok | RequestOutcome::Refused));
     if answered < requirement.answered_min {
         return Verdict::Unknown(format!("only {answered} requests were answered: too few to say"));
     }
@@ -146,13 +147,13 @@ pub fn enough(requests: &[Request], requirement: &Demand) -> Verdict {
         |&(from, until): &(u64, u64), request: &Request| (from..until).contains(&request.start_us);
     let during = count(&|request| requirement.bands.iter().any(|band| is_in(band, request)));
     let faulty_s = requirement.faulty_us() / 1_000_000;
-    if (during as u64) < faulty_s * DURING_PER_SECOND_MIN {
+    if (during as u64) < faulty_s * REQUESTS_PER_FAULT_SECOND_MIN {
         return Verdict::Unknown(format!(
             "only {during} requests began in the {faulty_s} s of faults: too few to say"
         ));
     }
 
-    let unknown = count(&|request| request.result == Answered::Unknown);
+    let unknown = count(&|request| request.result == RequestOutcome::Unknown);
     if unknown * 5 >= requests.len().max(1) {
         let total = requests.len();
         return Verdict::Unknown(format!(
@@ -164,7 +165,7 @@ pub fn enough(requests: &[Request], requirement: &Demand) -> Verdict {
 }
 
 /// Formats a time in microseconds for a violation message.
-fn shown(us: u64) -> String {
+fn format_time(us: u64) -> String {
     match us {
         u64::MAX => "the end".into(),
         _ => format!("{}.{:03} s", us / 1_000_000, us / 1_000 % 1_000),
@@ -173,11 +174,11 @@ fn shown(us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Demand, Verdict, enough};
+    use super::{ActivityRequirement, Verdict, check_activity};
     use crate::history::Request;
-    use crate::history::registry::Answered;
+    use crate::history::registry::RequestOutcome;
 
-    fn requests(outcomes: &[(u64, Answered)]) -> Vec<Request> {
+    fn requests(outcomes: &[(u64, RequestOutcome)]) -> Vec<Request> {
         outcomes
             .iter()
             .map(|&(second, result)| Request { start_us: second * 1_000_000, result })
@@ -186,15 +187,15 @@ mod tests {
 
     #[test]
     fn a_run_with_too_little_activity_is_inconclusive() {
-        let demand = Demand { answered_min: 2, bands: Vec::new() };
-        let is_inconclusive = |outcomes: &[(u64, Answered)]| {
-            matches!(enough(&requests(outcomes), &demand), Verdict::Unknown(_))
+        let demand = ActivityRequirement { answered_min: 2, bands: Vec::new() };
+        let is_inconclusive = |outcomes: &[(u64, RequestOutcome)]| {
+            matches!(check_activity(&requests(outcomes), &demand), Verdict::Unknown(_))
         };
-        let ok = Answered::Ok;
-        let failed = Answered::Failed;
-        let unknown = Answered::Unknown;
+        let ok = RequestOutcome::Ok;
+        let failed = RequestOutcome::Failed;
+        let unknown = RequestOutcome::Unknown;
 
-        assert!(!is_inconclusive(&[(0, ok), (0, Answered::Refused)]));
+        assert!(!is_inconclusive(&[(0, ok), (0, RequestOutcome::Refused)]));
         assert!(is_inconclusive(&[(0, ok), (0, failed), (0, unknown)]));
         assert!(is_inconclusive(&[(0, ok), (0, ok), (0, ok), (0, ok), (0, unknown)]));
         assert!(!is_inconclusive(&[(0, ok), (0, ok), (0, ok), (0, ok), (0, failed), (0, unknown)]));
@@ -205,10 +206,10 @@ mod tests {
         let second = |from: u64, until: u64| (from * 1_000_000, until * 1_000_000);
         // Two overlapping faults and a separate one: five seconds in total.
         let bands = vec![second(3, 5), second(2, 4), second(8, 10)];
-        let demand = Demand { answered_min: 1, bands };
+        let demand = ActivityRequirement { answered_min: 1, bands };
         let verdict_for = |seconds: &[u64]| {
-            let all: Vec<_> = seconds.iter().map(|second| (*second, Answered::Ok)).collect();
-            enough(&requests(&all), &demand)
+            let all: Vec<_> = seconds.iter().map(|second| (*second, RequestOutcome::Ok)).collect();
+            check_activity(&requests(&all), &demand)
         };
 
         assert!(verdict_for(&[2, 3, 4, 8, 9]).is_ok());
@@ -218,7 +219,7 @@ mod tests {
 
     #[test]
     fn the_worst_verdict_wins() {
-        let violated = || Verdict::of(vec!["x".into()]);
+        let violated = || Verdict::from_violations(vec!["x".into()]);
         let unknown = || Verdict::Unknown("y".into());
         assert_eq!(violated().and(unknown()), violated());
         assert_eq!(Verdict::Ok.and(unknown()), unknown());

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
-use crate::history::kv::{KvAnswer, KvOp};
+use crate::history::kv::{KvOp, KvResponse};
 
 /// Checks that the zxids in the responses to each of `processes` never decrease.
 pub fn check(history: &[KvOp], processes: &BTreeSet<u32>) -> Verdict {
@@ -21,10 +21,10 @@ pub fn check(history: &[KvOp], processes: &BTreeSet<u32>) -> Verdict {
 
     for op in ops {
         let Some(
-            KvAnswer::Read { zxid, .. }
-            | KvAnswer::ReadAll { zxid, .. }
-            | KvAnswer::Done { zxid, .. },
-        ) = op.answer()
+            KvResponse::Read { zxid, .. }
+            | KvResponse::ReadAll { zxid, .. }
+            | KvResponse::Done { zxid, .. },
+        ) = op.response()
         else {
             continue;
         };
@@ -39,7 +39,7 @@ pub fn check(history: &[KvOp], processes: &BTreeSet<u32>) -> Verdict {
         *seen = (*seen).max(*zxid);
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 #[cfg(test)]
@@ -47,11 +47,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::check;
-    use crate::history::kv::{KvAnswer, KvCall, KvOp};
+    use crate::history::kv::{KvCall, KvOp, KvResponse};
     use crate::history::{Op, Outcome};
 
     fn read(process: u32, node: u8, start: u64, zxid: u64) -> KvOp {
-        let outcome = Outcome::Ok(KvAnswer::Read { zxid, seen: None });
+        let outcome = Outcome::Ok(KvResponse::Read { zxid, seen: None });
         let call = KvCall::ReadStale { key: "/a".into() };
         Op { process, node, start_us: start, end_us: start + 1, call, outcome }
     }

@@ -4,14 +4,14 @@
 //! This check does not use zxids, so it is independent of `witness`. Runs in O(n).
 
 use super::Verdict;
-use crate::history::kv::{KvAnswer, KvCall, KvOp};
+use crate::history::kv::{KvCall, KvOp, KvResponse};
 
 /// Checks that in every read of several znodes, either all have the same value or none exists.
 pub fn check(history: &[KvOp]) -> Verdict {
     let mut violations = Vec::new();
     for op in history {
-        let (KvCall::ReadAll { keys }, Some(KvAnswer::ReadAll { zxid, seen })) =
-            (&op.call, op.answer())
+        let (KvCall::ReadAll { keys }, Some(KvResponse::ReadAll { zxid, seen })) =
+            (&op.call, op.response())
         else {
             continue;
         };
@@ -25,13 +25,13 @@ pub fn check(history: &[KvOp]) -> Verdict {
             ));
         }
     }
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 #[cfg(test)]
 mod tests {
     use super::check;
-    use crate::history::kv::{KvAnswer, KvCall, Seen};
+    use crate::history::kv::{KvCall, KvResponse, Seen};
     use crate::history::{Op, Outcome};
 
     #[test]
@@ -39,7 +39,7 @@ mod tests {
         let read = |values: [Option<u64>; 2]| {
             let seen = values
                 .map(|value| value.map(|value| Seen { value, version: 1, czxid: 1, mzxid: 2 }));
-            let outcome = Outcome::Ok(KvAnswer::ReadAll { zxid: 3, seen: seen.to_vec() });
+            let outcome = Outcome::Ok(KvResponse::ReadAll { zxid: 3, seen: seen.to_vec() });
             let call = KvCall::ReadAll { keys: vec!["/a".into(), "/b".into()] };
             check(&[Op { process: 1, node: 1, start_us: 0, end_us: 1, call, outcome }])
         };

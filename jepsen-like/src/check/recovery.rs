@@ -51,7 +51,7 @@ pub fn check(recoveries: &[Recovery]) -> Verdict {
         }
     }
 
-    Verdict::of(violations.into_values().collect())
+    Verdict::from_violations(violations.into_values().collect())
 }
 
 #[cfg(test)]

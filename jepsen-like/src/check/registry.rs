@@ -33,16 +33,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::callers::{self, Callers};
-use super::life::{Life, Lives, lives};
-use crate::history::registry::{Answered, Asked, End, Event, Noted};
+use super::callers::{self, CallerImpact};
+use super::life::{Lifecycle, Lifecycles, lifecycles};
+use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, TimedEvent};
 
 /// The sampling interval of the curves.
 pub const CURVE_STEP_US: u64 = 250_000;
 
 /// The timing and size of a run, which are needed to interpret its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Frame {
+pub struct RunInfo {
     /// When the workload started.
     pub start_us: u64,
     /// When the last fault ended.
@@ -66,7 +66,7 @@ pub struct Distribution {
 
 impl Distribution {
     /// Creates a distribution from unsorted samples.
-    pub fn of(mut values: Vec<f64>) -> Distribution {
+    pub fn new(mut values: Vec<f64>) -> Distribution {
         values.sort_by(f64::total_cmp);
         Distribution { values }
     }
@@ -86,10 +86,10 @@ impl Distribution {
 }
 
 /// The requests of one second: how many got a response, and the total.
-pub type Answers = (u32, u32);
+pub type ResponseCounts = (u32, u32);
 
 /// Per-second response counts for each node or site, keyed by its number.
-pub type Strips = BTreeMap<u8, Vec<Answers>>;
+pub type Availability = BTreeMap<u8, Vec<ResponseCounts>>;
 
 /// The measurements of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -119,20 +119,20 @@ pub struct Measures {
     /// Ghosts that some consumer still lists at the end.
     pub ghosts_at_end: Vec<String>,
     /// The availability of writes, by node.
-    pub writes: Strips,
+    pub writes: Availability,
     /// The availability of list requests, by node.
-    pub lists: Strips,
+    pub lists: Availability,
     /// The availability of subscribe requests, by node.
-    pub subscribes: Strips,
+    pub subscribes: Availability,
     /// The availability of writes, by client site, whichever nodes the clients used.
     #[serde(default)]
-    pub site_writes: Strips,
+    pub site_writes: Availability,
     /// The availability of list requests, by client site.
     #[serde(default)]
-    pub site_lists: Strips,
+    pub site_lists: Availability,
     /// The availability of subscribe requests, by client site.
     #[serde(default)]
-    pub site_subscribes: Strips,
+    pub site_subscribes: Availability,
     /// The time from the end of the last fault until all nodes were correct, or `None` if they did
     /// not converge during the run.
     pub converged_ms: Option<f64>,
@@ -144,33 +144,33 @@ pub struct Measures {
     pub detection_ms: Distribution,
     /// The impact on callers.
     #[serde(default)]
-    pub callers: Callers,
+    pub callers: CallerImpact,
 }
 
 /// Computes all measurements from the history of a run.
-pub fn measure(events: &[Noted], frame: &Frame) -> Measures {
-    let lives = lives(events);
-    let held = held(events);
+pub fn measure(events: &[TimedEvent], frame: &RunInfo) -> Measures {
+    let lives = lifecycles(events);
+    let held = consumer_lists(events);
 
     let mut measures = Measures::default();
-    calls(events, frame, &mut measures);
-    curves(&lives, &held, frame, &mut measures);
-    stale_reads(events, &lives, frame, &mut measures);
-    at_the_end(&lives, &held, frame, &mut measures);
-    availability(events, frame, &mut measures);
-    measures.converged_ms = convergence(events, &lives, frame);
-    delays(&lives, &held, frame, &mut measures);
+    measure_calls(events, frame, &mut measures);
+    measure_curves(&lives, &held, frame, &mut measures);
+    measure_stale_reads(events, &lives, frame, &mut measures);
+    measure_final_state(&lives, &held, frame, &mut measures);
+    measure_availability(events, frame, &mut measures);
+    measures.converged_ms = measure_convergence(events, &lives, frame);
+    measure_delays(&lives, &held, frame, &mut measures);
     measures.callers = callers::measure(events, &lives, &held, frame);
 
     measures
 }
 
 /// The successive lists of each consumer, each with the time at which the consumer got it.
-pub(super) type Held<'a> = BTreeMap<u32, Vec<(u64, &'a BTreeSet<String>)>>;
+pub(super) type ConsumerLists<'a> = BTreeMap<u32, Vec<(u64, &'a BTreeSet<String>)>>;
 
-fn held(events: &[Noted]) -> Held<'_> {
-    let mut held = Held::new();
-    for Noted { at_us, what } in events {
+fn consumer_lists(events: &[TimedEvent]) -> ConsumerLists<'_> {
+    let mut held = ConsumerLists::new();
+    for TimedEvent { at_us, what } in events {
         if let Event::Held { consumer, providers } = what {
             held.entry(*consumer).or_default().push((*at_us, providers));
         }
@@ -179,31 +179,36 @@ fn held(events: &[Noted]) -> Held<'_> {
 }
 
 /// Returns the number of one-second buckets in the run.
-fn seconds(frame: &Frame) -> usize {
+fn bucket_count(frame: &RunInfo) -> usize {
     (frame.end_us.saturating_sub(frame.start_us) / 1_000_000) as usize + 1
 }
 
 /// Returns the one-second bucket that `at_us` falls into.
-fn second_of(at_us: u64, frame: &Frame) -> usize {
+fn bucket_index(at_us: u64, frame: &RunInfo) -> usize {
     let second = (at_us.saturating_sub(frame.start_us) / 1_000_000) as usize;
-    second.min(seconds(frame) - 1)
+    second.min(bucket_count(frame) - 1)
 }
 
-fn calls(events: &[Noted], frame: &Frame, measures: &mut Measures) {
-    measures.calls_by_second = vec![(0, 0, 0); seconds(frame)];
-    for Noted { what, .. } in events {
+fn measure_calls(events: &[TimedEvent], frame: &RunInfo, measures: &mut Measures) {
+    measures.calls_by_second = vec![(0, 0, 0); bucket_count(frame)];
+    for TimedEvent { what, .. } in events {
         let Event::Called { start_us, first, any, .. } = what else { continue };
         measures.calls += 1;
         measures.failed_first += u64::from(!first);
         measures.failed_all += u64::from(!any);
 
-        let second = &mut measures.calls_by_second[second_of(*start_us, frame)];
+        let second = &mut measures.calls_by_second[bucket_index(*start_us, frame)];
         *second = (second.0 + 1, second.1 + u32::from(!first), second.2 + u32::from(!any));
     }
 }
 
 /// Samples the mean number of ghosts and missing providers per consumer.
-fn curves(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
+fn measure_curves(
+    lives: &Lifecycles,
+    held: &ConsumerLists<'_>,
+    frame: &RunInfo,
+    measures: &mut Measures,
+) {
     let consumers = f64::from(frame.consumers.max(1));
     let mut at_us = frame.start_us;
     while at_us < frame.end_us {
@@ -212,8 +217,9 @@ fn curves(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures
         for consumer in 0..frame.consumers {
             let list = list_at(held, consumer, at_us);
             let is_listed = |id: &String| list.is_some_and(|list| list.contains(id));
-            ghosts += lives.iter().filter(|(id, life)| is_listed(id) && !life.works(at_us)).count();
-            let is_required = |life: &Life| life.must_be_listed(at_us, frame);
+            ghosts +=
+                lives.iter().filter(|(id, life)| is_listed(id) && !life.is_serving(at_us)).count();
+            let is_required = |life: &Lifecycle| life.must_be_listed(at_us, frame);
             missing +=
                 lives.iter().filter(|(id, life)| is_required(life) && !is_listed(id)).count();
         }
@@ -230,7 +236,7 @@ fn curves(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures
 
 /// Returns the list that `consumer` had at `at_us`, or `None` if it had none yet.
 pub(super) fn list_at<'a>(
-    held: &Held<'a>,
+    held: &ConsumerLists<'a>,
     consumer: u32,
     at_us: u64,
 ) -> Option<&'a BTreeSet<String>> {
@@ -239,9 +245,14 @@ pub(super) fn list_at<'a>(
     after.checked_sub(1).map(|index| lists[index].1)
 }
 
-fn stale_reads(events: &[Noted], lives: &Lives, frame: &Frame, measures: &mut Measures) {
+fn measure_stale_reads(
+    events: &[TimedEvent],
+    lives: &Lifecycles,
+    frame: &RunInfo,
+    measures: &mut Measures,
+) {
     let mut staleness = Vec::new();
-    for Noted { at_us, what } in events {
+    for TimedEvent { at_us, what } in events {
         let Event::Listed { consumer: Some(_), start_us, providers, .. } = what else { continue };
         measures.reads += 1;
 
@@ -259,11 +270,16 @@ fn stale_reads(events: &[Noted], lives: &Lives, frame: &Frame, measures: &mut Me
         }
     }
 
-    measures.staleness_ms = Distribution::of(staleness);
+    measures.staleness_ms = Distribution::new(staleness);
 }
 
 /// Finds the lost providers and the ghosts in the consumers' final lists.
-fn at_the_end(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
+fn measure_final_state(
+    lives: &Lifecycles,
+    held: &ConsumerLists<'_>,
+    frame: &RunInfo,
+    measures: &mut Measures,
+) {
     let lists: Vec<_> =
         (0..frame.consumers).map(|consumer| list_at(held, consumer, frame.end_us)).collect();
 
@@ -273,14 +289,14 @@ fn at_the_end(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Meas
         if life.must_be_listed_at_the_end(frame) && !lists.iter().all(is_listed) {
             measures.lost.push(id.clone());
         }
-        if !life.works(frame.end_us) && lists.iter().any(is_listed) {
+        if !life.is_serving(frame.end_us) && lists.iter().any(is_listed) {
             measures.ghosts_at_end.push(id.clone());
         }
     }
 }
 
-fn availability(events: &[Noted], frame: &Frame, measures: &mut Measures) {
-    let empty = vec![(0, 0); seconds(frame)];
+fn measure_availability(events: &[TimedEvent], frame: &RunInfo, measures: &mut Measures) {
+    let empty = vec![(0, 0); bucket_count(frame)];
     let Measures { writes, lists, subscribes, site_writes, site_lists, site_subscribes, .. } =
         measures;
     let kinds = [(writes, site_writes), (lists, site_lists), (subscribes, site_subscribes)];
@@ -292,30 +308,30 @@ fn availability(events: &[Noted], frame: &Frame, measures: &mut Measures) {
         (by_node, by_site)
     });
 
-    for Noted { what, .. } in events {
+    for TimedEvent { what, .. } in events {
         let Event::Asked { node, site, what, start_us, result, .. } = what else { continue };
         let (by_node, by_site) = match what {
-            Asked::List => (&mut *lists.0, &mut *lists.1),
-            Asked::Subscribe => (&mut *subscribes.0, &mut *subscribes.1),
+            RequestKind::List => (&mut *lists.0, &mut *lists.1),
+            RequestKind::Subscribe => (&mut *subscribes.0, &mut *subscribes.1),
             what if what.is_write() => (&mut *writes.0, &mut *writes.1),
             _ => continue,
         };
 
         for buckets in [by_node.get_mut(node), by_site.get_mut(site)].into_iter().flatten() {
-            let (answered, total) = &mut buckets[second_of(*start_us, frame)];
+            let (answered, total) = &mut buckets[bucket_index(*start_us, frame)];
             *total += 1;
-            *answered += u32::from(matches!(result, Answered::Ok | Answered::Refused));
+            *answered += u32::from(matches!(result, RequestOutcome::Ok | RequestOutcome::Refused));
         }
     }
 }
 
 /// Returns the milliseconds from the end of the last fault until the observer saw a correct list on
 /// every node for the rest of the run.
-fn convergence(events: &[Noted], lives: &Lives, frame: &Frame) -> Option<f64> {
+fn measure_convergence(events: &[TimedEvent], lives: &Lifecycles, frame: &RunInfo) -> Option<f64> {
     let mut correct_since: BTreeMap<u8, Option<u64>> =
         (1..=frame.nodes).map(|node| (node, None)).collect();
 
-    for Noted { at_us, what } in events {
+    for TimedEvent { at_us, what } in events {
         let Event::Listed { node, consumer: None, start_us, providers } = what else { continue };
         if *start_us < frame.healed_us || *at_us > frame.end_us {
             continue;
@@ -342,7 +358,12 @@ fn convergence(events: &[Noted], lives: &Lives, frame: &Frame) -> Option<f64> {
 }
 
 /// Measures how long consumers take to see a registration and to detect a crash.
-fn delays(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
+fn measure_delays(
+    lives: &Lifecycles,
+    held: &ConsumerLists<'_>,
+    frame: &RunInfo,
+    measures: &mut Measures,
+) {
     let mut notified = Vec::new();
     let mut detected = Vec::new();
     for (id, life) in lives {
@@ -363,7 +384,7 @@ fn delays(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures
 
             if list_at(held, consumer, life.down.map_or(0, |(down, _)| down))
                 .is_some_and(|list| list.contains(id))
-                && let Some((down, End::Crashed)) = life.down
+                && let Some((down, StopReason::Crashed)) = life.down
             {
                 let later = lists.iter().filter(|(at_us, _)| *at_us > down);
                 let gone = later.clone().find(|(_, list)| !list.contains(id));
@@ -374,8 +395,8 @@ fn delays(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures
         }
     }
 
-    measures.notification_ms = Distribution::of(notified);
-    measures.detection_ms = Distribution::of(detected);
+    measures.notification_ms = Distribution::new(notified);
+    measures.detection_ms = Distribution::new(detected);
 }
 
 #[cfg(test)]

@@ -16,11 +16,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Verdict, shown};
+use super::{Verdict, format_time};
 
 /// The history of one session: its client's requests, and all observations of its znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionLife {
+pub struct SessionHistory {
     /// The session id.
     pub session: String,
     /// The session timeout.
@@ -37,13 +37,13 @@ pub struct SessionEvent {
     /// When the response arrived.
     pub end_us: u64,
     /// What the response revealed about the session.
-    pub said: Said,
+    pub said: Observation,
 }
 
 /// What a response reveals about a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Said {
+pub enum Observation {
     /// The session was opened or renewed, which guarantees it a full timeout.
     Alive,
     /// A renewal was sent, but guarantees nothing: either the response carries no guarantee, or
@@ -59,40 +59,42 @@ pub enum Said {
     ZnodeGone,
 }
 
-impl SessionLife {
+impl SessionHistory {
     /// Returns the time until which the session was guaranteed to live, based on the acknowledged
     /// renewals that were sent by `before_us`. Closing the session ends the guarantee.
-    fn lives_until_us(&self, before_us: u64) -> u64 {
+    fn guaranteed_until_us(&self, before_us: u64) -> u64 {
         let renewals = self
             .events
             .iter()
-            .filter(|event| event.said == Said::Alive && event.start_us <= before_us);
+            .filter(|event| event.said == Observation::Alive && event.start_us <= before_us);
         let until = renewals.map(|event| event.start_us + self.timeout_us).max().unwrap_or(0);
 
-        let closed = self.events.iter().filter(|event| event.said == Said::Closed);
+        let closed = self.events.iter().filter(|event| event.said == Observation::Closed);
         closed.map(|event| event.start_us).min().map_or(until, |closed| until.min(closed))
     }
 }
 
 /// Checks the two safety rules: "never early" and "gone once reported".
-pub fn check(lives: &[SessionLife]) -> Verdict {
+pub fn check(lives: &[SessionHistory]) -> Verdict {
     let mut violations = Vec::new();
     for life in lives {
         let mut expired_us: Option<u64> = None;
         for event in &life.events {
-            let until = life.lives_until_us(event.end_us);
+            let until = life.guaranteed_until_us(event.end_us);
             let session = &life.session;
-            let at = shown(event.end_us);
+            let at = format_time(event.end_us);
 
             match event.said {
-                Said::Expired | Said::ZnodeGone if event.end_us < until => {
+                Observation::Expired | Observation::ZnodeGone if event.end_us < until => {
                     violations.push(format!(
                         "session {session}: {:?} was answered at {at}, but it lives at least until {}",
                         event.said,
-                        shown(until)
+                        format_time(until)
                     ));
                 }
-                Said::ZnodeThere if expired_us.is_some_and(|expired| expired < event.start_us) => {
+                Observation::ZnodeThere
+                    if expired_us.is_some_and(|expired| expired < event.start_us) =>
+                {
                     violations.push(format!(
                         "session {session}: its znode was found at {at}, after it was said to have expired"
                     ));
@@ -100,46 +102,49 @@ pub fn check(lives: &[SessionLife]) -> Verdict {
                 _ => {}
             }
 
-            if event.said == Said::Expired {
+            if event.said == Observation::Expired {
                 expired_us = Some(expired_us.unwrap_or(event.end_us));
             }
         }
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 /// Checks the third rule: a znode is gone within the session timeout plus `grace_us`, counted from
 /// the session's last request or from `healed_us`, whichever is later.
-pub fn gone_in_time(lives: &[SessionLife], healed_us: u64, grace_us: u64) -> Verdict {
+pub fn check_liveness(lives: &[SessionHistory], healed_us: u64, grace_us: u64) -> Verdict {
     let mut violations = Vec::new();
     for life in lives {
         let requests = life.events.iter().filter(|event| {
-            matches!(event.said, Said::Alive | Said::PerhapsRenewed | Said::Closed)
+            matches!(
+                event.said,
+                Observation::Alive | Observation::PerhapsRenewed | Observation::Closed
+            )
         });
         let last_us = requests.map(|event| event.end_us).max().unwrap_or(0).max(healed_us);
         let due_us = last_us + life.timeout_us + grace_us;
 
-        let seen = life.events.iter().filter(|event| event.said == Said::ZnodeThere);
+        let seen = life.events.iter().filter(|event| event.said == Observation::ZnodeThere);
         if let Some(late) = seen.map(|event| event.start_us).max().filter(|at_us| *at_us > due_us) {
             violations.push(format!(
                 "session {}: its znode was found at {}, although it had to be gone at {}",
                 life.session,
-                shown(late),
-                shown(due_us)
+                format_time(late),
+                format_time(due_us)
             ));
         }
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 /// Returns the total time for which znodes were still found after their session's timeout plus
 /// `grace_us`.
-pub fn ghost_us(lives: &[SessionLife], grace_us: u64) -> u64 {
-    let ghost = |life: &SessionLife| {
-        let due = life.lives_until_us(u64::MAX) + grace_us;
-        let seen = life.events.iter().filter(|event| event.said == Said::ZnodeThere);
+pub fn ghost_us(lives: &[SessionHistory], grace_us: u64) -> u64 {
+    let ghost = |life: &SessionHistory| {
+        let due = life.guaranteed_until_us(u64::MAX) + grace_us;
+        let seen = life.events.iter().filter(|event| event.said == Observation::ZnodeThere);
         seen.map(|event| event.start_us.saturating_sub(due)).max().unwrap_or(0)
     };
     lives.iter().map(ghost).sum()
@@ -147,64 +152,88 @@ pub fn ghost_us(lives: &[SessionLife], grace_us: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Said, SessionEvent, SessionLife, check, ghost_us, gone_in_time};
+    use super::{Observation, SessionEvent, SessionHistory, check, check_liveness, ghost_us};
     use crate::check::Verdict;
 
-    fn life(events: &[(u64, u64, Said)]) -> SessionLife {
+    fn life(events: &[(u64, u64, Observation)]) -> SessionHistory {
         let event = |&(start_us, end_us, said)| SessionEvent { start_us, end_us, said };
         let events = events.iter().map(event).collect();
-        SessionLife { session: "0x1".into(), timeout_us: 100, events }
+        SessionHistory { session: "0x1".into(), timeout_us: 100, events }
     }
 
     #[test]
     fn a_session_that_lives_long_enough_is_accepted() {
         let silent = life(&[
-            (0, 5, Said::Alive),
-            (50, 55, Said::Alive),
-            (140, 145, Said::ZnodeThere),
-            (149, 151, Said::Expired),
-            (152, 153, Said::ZnodeGone),
+            (0, 5, Observation::Alive),
+            (50, 55, Observation::Alive),
+            (140, 145, Observation::ZnodeThere),
+            (149, 151, Observation::Expired),
+            (152, 153, Observation::ZnodeGone),
         ]);
-        let closed =
-            life(&[(0, 5, Said::Alive), (10, 12, Said::Closed), (13, 14, Said::ZnodeGone)]);
+        let closed = life(&[
+            (0, 5, Observation::Alive),
+            (10, 12, Observation::Closed),
+            (13, 14, Observation::ZnodeGone),
+        ]);
         assert_eq!(check(&[silent, closed]), Verdict::Ok);
     }
 
     #[test]
     fn an_early_expiry_is_rejected() {
-        assert!(check(&[life(&[(0, 5, Said::Alive), (90, 99, Said::Expired)])]).is_violated());
-        let renewed = [(0, 5, Said::Alive), (50, 60, Said::Alive), (120, 130, Said::ZnodeGone)];
+        assert!(
+            check(&[life(&[(0, 5, Observation::Alive), (90, 99, Observation::Expired)])])
+                .is_violated()
+        );
+        let renewed = [
+            (0, 5, Observation::Alive),
+            (50, 60, Observation::Alive),
+            (120, 130, Observation::ZnodeGone),
+        ];
         assert!(check(&[life(&renewed)]).is_violated());
     }
 
     #[test]
     fn a_znode_that_is_found_after_the_reported_expiry_is_rejected() {
-        let bad = [(0, 5, Said::Alive), (100, 110, Said::Expired), (111, 112, Said::ZnodeThere)];
+        let bad = [
+            (0, 5, Observation::Alive),
+            (100, 110, Observation::Expired),
+            (111, 112, Observation::ZnodeThere),
+        ];
         assert!(check(&[life(&bad)]).is_violated());
     }
 
     #[test]
     fn a_ghost_is_measured_from_the_end_of_the_grace() {
-        let late = [life(&[(0, 5, Said::Alive), (190, 191, Said::ZnodeThere)])];
+        let late = [life(&[(0, 5, Observation::Alive), (190, 191, Observation::ZnodeThere)])];
         assert_eq!((ghost_us(&late, 20), ghost_us(&late, 95)), (70, 0));
     }
 
     #[test]
     fn the_deadline_counts_from_the_last_request_or_the_last_fault() {
-        let late = [life(&[(0, 5, Said::Alive), (190, 191, Said::ZnodeThere)])];
-        assert_eq!(gone_in_time(&late, 0, 85), Verdict::Ok);
-        assert!(gone_in_time(&late, 0, 84).is_violated());
-        assert_eq!(gone_in_time(&late, 70, 20), Verdict::Ok, "a fault held it up");
+        let late = [life(&[(0, 5, Observation::Alive), (190, 191, Observation::ZnodeThere)])];
+        assert_eq!(check_liveness(&late, 0, 85), Verdict::Ok);
+        assert!(check_liveness(&late, 0, 84).is_violated());
+        assert_eq!(check_liveness(&late, 70, 20), Verdict::Ok, "a fault held it up");
 
-        let renewed =
-            [(0, 5, Said::Alive), (60, 70, Said::PerhapsRenewed), (190, 191, Said::ZnodeThere)];
-        assert_eq!(gone_in_time(&[life(&renewed)], 0, 20), Verdict::Ok, "it may have been renewed");
+        let renewed = [
+            (0, 5, Observation::Alive),
+            (60, 70, Observation::PerhapsRenewed),
+            (190, 191, Observation::ZnodeThere),
+        ];
+        assert_eq!(
+            check_liveness(&[life(&renewed)], 0, 20),
+            Verdict::Ok,
+            "it may have been renewed"
+        );
     }
 
     #[test]
     fn an_unconfirmed_renewal_does_not_extend_the_guarantee() {
-        let early =
-            [(0, 5, Said::Alive), (60, 70, Said::PerhapsRenewed), (101, 102, Said::Expired)];
+        let early = [
+            (0, 5, Observation::Alive),
+            (60, 70, Observation::PerhapsRenewed),
+            (101, 102, Observation::Expired),
+        ];
         assert_eq!(check(&[life(&early)]), Verdict::Ok);
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Verdict, shown};
+use super::{Verdict, format_time};
 use crate::history::{Op, Outcome};
 
 /// An add operation. `call` is the element's value, which is unique in the run. The response has
@@ -42,12 +42,12 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
         .collect();
 
     // Deleted elements must stay deleted.
-    for op in removes.iter().filter(|op| op.answer().is_some()) {
+    for op in removes.iter().filter(|op| op.response().is_some()) {
         if found.contains_key(&op.call) {
             violations.push(format!(
                 "{} was deleted, acknowledged at {}, and is there",
                 op.call,
-                shown(op.end_us)
+                format_time(op.end_us)
             ));
         }
     }
@@ -60,7 +60,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
         if !matches!(op.outcome, Outcome::Failed(_)) {
             attempted.insert(op.call);
         }
-        let Some(added) = op.answer() else { continue };
+        let Some(added) = op.response() else { continue };
         if let Some(earlier) = names.insert(&added.name, op) {
             violations.push(format!(
                 "{} was given twice, for {} and for {}",
@@ -75,7 +75,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
                 "{} with {} was acknowledged at {} and is lost",
                 added.name,
                 op.call,
-                shown(op.end_us)
+                format_time(op.end_us)
             )),
             Some(value) if *value != op.call => {
                 violations.push(format!("{} holds {value} instead of {}", added.name, op.call));
@@ -105,7 +105,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
         }
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ pub fn check(rounds: &[Round]) -> Verdict {
             violations.entry(&round.name).or_insert(format!("{}: {violation}", round.name));
         }
     }
-    Verdict::of(violations.into_values().collect())
+    Verdict::from_violations(violations.into_values().collect())
 }
 
 fn check_round(steps: &[Step]) -> Result<(), String> {

@@ -35,7 +35,7 @@ pub type Value = Option<u64>;
 
 /// A write to a watched path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Written {
+pub struct WatchedWrite {
     /// The path that was written.
     pub path: String,
     /// The new value. Values are unique in a run.
@@ -47,7 +47,7 @@ pub struct Written {
 /// One message in a subscriber's stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Told {
+pub enum Notification {
     /// The state of all watched paths at a zxid.
     Snapshot {
         /// The zxid of the state.
@@ -77,7 +77,7 @@ pub enum Told {
 }
 
 /// Everything that is known about the writes to the watched paths.
-struct Truth<'a> {
+struct WriteLog<'a> {
     /// Acknowledged writes, by zxid.
     known: BTreeMap<u64, Vec<(&'a str, Value)>>,
 
@@ -89,9 +89,9 @@ struct Truth<'a> {
 }
 
 /// Checks the module's five rules. All `streams` watch the same paths.
-pub fn check(writes: &[Written], streams: &[Vec<Told>]) -> Verdict {
+pub fn check(writes: &[WatchedWrite], streams: &[Vec<Notification>]) -> Verdict {
     let mut truth =
-        Truth { known: BTreeMap::new(), unknown: Vec::new(), revealed: BTreeMap::new() };
+        WriteLog { known: BTreeMap::new(), unknown: Vec::new(), revealed: BTreeMap::new() };
     for write in writes {
         match write.zxid {
             Some(zxid) => {
@@ -105,30 +105,30 @@ pub fn check(writes: &[Written], streams: &[Vec<Told>]) -> Verdict {
     for (index, stream) in streams.iter().enumerate() {
         let mut report =
             |violation: String| violations.push(format!("subscriber {index}: {violation}"));
-        truth.follow(stream, &mut report);
+        truth.check_changes(stream, &mut report);
     }
 
     // The remaining rules need a second pass, once all streams have revealed their unknown writes.
     for (index, stream) in streams.iter().enumerate() {
         let mut report =
             |violation: String| violations.push(format!("subscriber {index}: {violation}"));
-        truth.compare_snapshots(stream, &mut report);
-        truth.find_gaps(stream, &mut report);
+        truth.check_snapshots(stream, &mut report);
+        truth.check_gaps(stream, &mut report);
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 /// Returns the state that results from applying `stream`, or `None` if it has no snapshot since the
 /// last reset.
-pub fn replay(stream: &[Told]) -> Option<BTreeMap<String, u64>> {
+pub fn replay(stream: &[Notification]) -> Option<BTreeMap<String, u64>> {
     let mut state: Option<BTreeMap<String, u64>> = None;
     for notification in stream {
         match notification {
-            Told::Snapshot { values, .. } => state = Some(values.clone()),
-            Told::Reset => state = None,
-            Told::Progress { .. } | Told::CatchUp { .. } => {}
-            Told::Change { changes, .. } => {
+            Notification::Snapshot { values, .. } => state = Some(values.clone()),
+            Notification::Reset => state = None,
+            Notification::Progress { .. } | Notification::CatchUp { .. } => {}
+            Notification::Change { changes, .. } => {
                 let Some(state) = &mut state else { continue };
                 for (path, value) in changes {
                     match value {
@@ -143,7 +143,7 @@ pub fn replay(stream: &[Told]) -> Option<BTreeMap<String, u64>> {
 }
 
 /// Checks that replaying each stream yields `tree`, the final state.
-pub fn arrived(streams: &[Vec<Told>], tree: &BTreeMap<String, u64>) -> Verdict {
+pub fn check_converged(streams: &[Vec<Notification>], tree: &BTreeMap<String, u64>) -> Verdict {
     let mut violations = Vec::new();
     for (index, stream) in streams.iter().enumerate() {
         let state = replay(stream);
@@ -152,50 +152,54 @@ pub fn arrived(streams: &[Vec<Told>], tree: &BTreeMap<String, u64>) -> Verdict {
                 .push(format!("subscriber {index} ended with {state:?}, the tree with {tree:?}"));
         }
     }
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 /// Checks that a watch can always resume and never goes backwards. This needs no knowledge of the
 /// writes.
 ///
 /// gRPC's etcd resolver stops permanently if its revision is reported as compacted.
-pub fn check_resumable(stream: &[Told]) -> Verdict {
+pub fn check_resumable(stream: &[Notification]) -> Verdict {
     let mut violations = Vec::new();
     let mut last = 0;
 
     for notification in stream {
         match notification {
-            Told::Reset => violations.push(format!("the watch could not resume after {last}")),
-            Told::Change { zxid, .. } if *zxid <= last => {
+            Notification::Reset => {
+                violations.push(format!("the watch could not resume after {last}"))
+            }
+            Notification::Change { zxid, .. } if *zxid <= last => {
                 violations.push(format!("zxid {zxid} was told after {last}"));
             }
-            Told::Snapshot { zxid, .. } | Told::Change { zxid, .. } | Told::Progress { zxid } => {
+            Notification::Snapshot { zxid, .. }
+            | Notification::Change { zxid, .. }
+            | Notification::Progress { zxid } => {
                 last = *zxid;
             }
-            Told::CatchUp { .. } => {}
+            Notification::CatchUp { .. } => {}
         }
     }
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
-impl Truth<'_> {
+impl WriteLog<'_> {
     /// Checks rules 1, 3 and 5.
-    fn follow(&mut self, stream: &[Told], report: &mut impl FnMut(String)) {
+    fn check_changes(&mut self, stream: &[Notification], report: &mut impl FnMut(String)) {
         let mut last: Option<u64> = None;
         for notification in stream {
             match notification {
-                Told::Snapshot { zxid, .. } => last = Some(*zxid),
-                Told::Reset => last = None,
-                Told::CatchUp { .. } => {}
-                Told::Progress { zxid } => {
+                Notification::Snapshot { zxid, .. } => last = Some(*zxid),
+                Notification::Reset => last = None,
+                Notification::CatchUp { .. } => {}
+                Notification::Progress { zxid } => {
                     last = last.max(Some(*zxid));
                 }
-                Told::Change { zxid, changes } => {
+                Notification::Change { zxid, changes } => {
                     if last.is_some_and(|last| *zxid <= last) {
                         report(format!("zxid {zxid} was told again, or late, after {last:?}"));
                     }
                     last = Some(*zxid);
-                    self.explain(*zxid, changes, report);
+                    self.check_change(*zxid, changes, report);
                 }
             }
         }
@@ -203,7 +207,12 @@ impl Truth<'_> {
 
     /// Checks that some write explains the `changes` that were delivered for `zxid`. If that write
     /// had an unknown outcome, records it as revealed.
-    fn explain(&mut self, zxid: u64, changes: &[(String, Value)], report: &mut impl FnMut(String)) {
+    fn check_change(
+        &mut self,
+        zxid: u64,
+        changes: &[(String, Value)],
+        report: &mut impl FnMut(String),
+    ) {
         let received: Vec<(&str, Value)> =
             changes.iter().map(|(path, value)| (path.as_str(), *value)).collect();
 
@@ -225,9 +234,9 @@ impl Truth<'_> {
     }
 
     /// Checks rule 4.
-    fn compare_snapshots(&self, stream: &[Told], report: &mut impl FnMut(String)) {
+    fn check_snapshots(&self, stream: &[Notification], report: &mut impl FnMut(String)) {
         for notification in stream {
-            let Told::Snapshot { zxid, values } = notification else { continue };
+            let Notification::Snapshot { zxid, values } = notification else { continue };
 
             // Replay all writes up to the snapshot's zxid.
             let mut expected: BTreeMap<&str, Value> = BTreeMap::new();
@@ -258,25 +267,25 @@ impl Truth<'_> {
     }
 
     /// Checks rule 2.
-    fn find_gaps(&self, stream: &[Told], report: &mut impl FnMut(String)) {
+    fn check_gaps(&self, stream: &[Notification], report: &mut impl FnMut(String)) {
         let mut since: Option<u64> = None;
         let mut catch_up_zxid = 0;
         for notification in stream {
             let (upto, is_change) = match notification {
-                Told::Snapshot { zxid, .. } => {
+                Notification::Snapshot { zxid, .. } => {
                     since = Some(*zxid);
                     continue;
                 }
-                Told::Reset => {
+                Notification::Reset => {
                     since = None;
                     continue;
                 }
-                Told::CatchUp { zxid } => {
+                Notification::CatchUp { zxid } => {
                     catch_up_zxid = *zxid;
                     continue;
                 }
-                Told::Change { zxid, .. } => (*zxid, true),
-                Told::Progress { zxid } => (*zxid, false),
+                Notification::Change { zxid, .. } => (*zxid, true),
+                Notification::Progress { zxid } => (*zxid, false),
             };
 
             // Any write between the previous message and this one was skipped. A change delivers
@@ -318,59 +327,61 @@ impl Truth<'_> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Told, Value, Written, arrived, check, check_resumable};
+    use super::{Notification, Value, WatchedWrite, check, check_converged, check_resumable};
     use crate::check::Verdict;
 
-    fn put(path: &str, zxid: u64) -> Told {
-        Told::Change { zxid, changes: vec![(path.into(), Some(zxid))] }
+    fn put(path: &str, zxid: u64) -> Notification {
+        Notification::Change { zxid, changes: vec![(path.into(), Some(zxid))] }
     }
 
-    fn start() -> Told {
-        Told::Snapshot { zxid: 1, values: BTreeMap::new() }
+    fn start() -> Notification {
+        Notification::Snapshot { zxid: 1, values: BTreeMap::new() }
     }
 
     #[test]
     fn a_catch_up_may_leave_out_only_values_that_were_replaced_by_then() {
-        let writes = [("a", 2), ("b", 3), ("a", 4)].map(|(path, zxid)| Written {
+        let writes = [("a", 2), ("b", 3), ("a", 4)].map(|(path, zxid)| WatchedWrite {
             path: path.into(),
             value: Some(zxid),
             zxid: Some(zxid),
         });
-        let judge = |rest: &[Told]| check(&writes, &[[&[start()], rest].concat()]);
+        let judge = |rest: &[Notification]| check(&writes, &[[&[start()], rest].concat()]);
 
-        assert!(judge(&[Told::CatchUp { zxid: 4 }, put("b", 3), put("a", 4)]).is_ok());
+        assert!(judge(&[Notification::CatchUp { zxid: 4 }, put("b", 3), put("a", 4)]).is_ok());
         assert!(judge(&[put("b", 3), put("a", 4)]).is_violated());
-        assert!(judge(&[Told::CatchUp { zxid: 3 }, put("b", 3), put("a", 4)]).is_violated());
-        assert!(judge(&[Told::CatchUp { zxid: 4 }, put("a", 4)]).is_violated());
+        assert!(
+            judge(&[Notification::CatchUp { zxid: 3 }, put("b", 3), put("a", 4)]).is_violated()
+        );
+        assert!(judge(&[Notification::CatchUp { zxid: 4 }, put("a", 4)]).is_violated());
     }
 
     #[test]
     fn a_watch_that_is_compacted_or_goes_back_is_not_resumable() {
         assert!(check_resumable(&[start(), put("a", 2), put("a", 5)]).is_ok());
-        assert!(check_resumable(&[start(), put("a", 2), Told::Reset]).is_violated());
+        assert!(check_resumable(&[start(), put("a", 2), Notification::Reset]).is_violated());
         assert!(check_resumable(&[start(), put("a", 5), put("a", 5)]).is_violated());
     }
 
-    fn write(path: &str, value: Value, zxid: Option<u64>) -> Written {
-        Written { path: path.into(), value, zxid }
+    fn write(path: &str, value: Value, zxid: Option<u64>) -> WatchedWrite {
+        WatchedWrite { path: path.into(), value, zxid }
     }
 
-    fn change(zxid: u64, path: &str, value: Value) -> Told {
-        Told::Change { zxid, changes: vec![(path.into(), value)] }
+    fn change(zxid: u64, path: &str, value: Value) -> Notification {
+        Notification::Change { zxid, changes: vec![(path.into(), value)] }
     }
 
-    fn snapshot(zxid: u64, values: &[(&str, u64)]) -> Told {
+    fn snapshot(zxid: u64, values: &[(&str, u64)]) -> Notification {
         let values = values.iter().map(|(path, value)| ((*path).to_owned(), *value));
-        Told::Snapshot { zxid, values: BTreeMap::from_iter(values) }
+        Notification::Snapshot { zxid, values: BTreeMap::from_iter(values) }
     }
 
-    fn three() -> Vec<Written> {
+    fn three_writes() -> Vec<WatchedWrite> {
         let write = |path, value, zxid| write(path, value, Some(zxid));
         vec![write("/a", Some(1), 5), write("/b", Some(2), 6), write("/a", None, 8)]
     }
 
-    fn one(stream: Vec<Told>) -> Verdict {
-        check(&three(), &[stream])
+    fn check_stream(stream: Vec<Notification>) -> Verdict {
+        check(&three_writes(), &[stream])
     }
 
     #[test]
@@ -380,26 +391,26 @@ mod tests {
             change(5, "/a", Some(1)),
             change(6, "/b", Some(2)),
             change(8, "/a", None),
-            Told::Progress { zxid: 9 },
+            Notification::Progress { zxid: 9 },
         ];
-        assert_eq!(one(whole), Verdict::Ok);
+        assert_eq!(check_stream(whole), Verdict::Ok);
 
         let reset = vec![
             snapshot(5, &[("/a", 1)]),
-            Told::Reset,
+            Notification::Reset,
             snapshot(8, &[("/b", 2)]),
-            Told::Progress { zxid: 9 },
+            Notification::Progress { zxid: 9 },
         ];
-        assert_eq!(one(reset), Verdict::Ok);
+        assert_eq!(check_stream(reset), Verdict::Ok);
     }
 
     #[test]
     fn gaps_duplicates_and_invented_changes_are_rejected() {
         let first = || vec![snapshot(4, &[]), change(5, "/a", Some(1))];
-        let with = |more: Vec<Told>| one([first(), more].concat());
+        let with = |more: Vec<Notification>| check_stream([first(), more].concat());
 
         assert!(with(vec![change(8, "/a", None)]).is_violated(), "a gap");
-        assert!(with(vec![Told::Progress { zxid: 6 }]).is_violated(), "a gap at the end");
+        assert!(with(vec![Notification::Progress { zxid: 6 }]).is_violated(), "a gap at the end");
         assert!(with(vec![change(5, "/a", Some(1))]).is_violated(), "a double");
         assert!(with(vec![change(6, "/b", Some(3))]).is_violated(), "another value");
         let foreign = vec![change(6, "/b", Some(2)), change(7, "/b", Some(9))];
@@ -408,8 +419,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_misses_a_write_is_rejected() {
-        assert!(one(vec![snapshot(6, &[("/a", 1)])]).is_violated());
-        assert!(one(vec![snapshot(8, &[("/a", 1), ("/b", 2)])]).is_violated());
+        assert!(check_stream(vec![snapshot(6, &[("/a", 1)])]).is_violated());
+        assert!(check_stream(vec![snapshot(8, &[("/a", 1), ("/b", 2)])]).is_violated());
     }
 
     #[test]
@@ -417,7 +428,7 @@ mod tests {
         let writes = [write("/a", Some(1), Some(5)), write("/a", Some(2), None)];
         let stream = |zxid| vec![snapshot(5, &[("/a", 1)]), change(zxid, "/a", Some(2))];
         assert_eq!(check(&writes, &[stream(6), stream(6)]), Verdict::Ok);
-        let silent = vec![snapshot(5, &[("/a", 1)]), Told::Progress { zxid: 7 }];
+        let silent = vec![snapshot(5, &[("/a", 1)]), Notification::Progress { zxid: 7 }];
         assert!(check(&writes, &[stream(6), silent]).is_violated());
     }
 
@@ -426,8 +437,10 @@ mod tests {
         let tree = BTreeMap::from([("/b".to_owned(), 2)]);
         let whole =
             vec![snapshot(5, &[("/a", 1)]), change(6, "/b", Some(2)), change(8, "/a", None)];
-        assert_eq!(arrived(std::slice::from_ref(&whole), &tree), Verdict::Ok);
-        assert!(arrived(&[whole[..2].to_vec()], &tree).is_violated());
-        assert!(arrived(&[[whole, vec![Told::Reset]].concat()], &tree).is_violated());
+        assert_eq!(check_converged(std::slice::from_ref(&whole), &tree), Verdict::Ok);
+        assert!(check_converged(&[whole[..2].to_vec()], &tree).is_violated());
+        assert!(
+            check_converged(&[[whole, vec![Notification::Reset]].concat()], &tree).is_violated()
+        );
     }
 }

@@ -19,9 +19,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use super::{Verdict, shown};
+use super::{Verdict, format_time};
 use crate::history::Outcome;
-use crate::history::kv::{KvAnswer, KvCall, KvOp, Refusal};
+use crate::history::kv::{KvCall, KvOp, KvResponse, Rejection};
 
 /// How many configurations to search per key before giving up with an unknown verdict.
 const BUDGET: usize = 2_000_000;
@@ -57,7 +57,7 @@ impl Action {
         }
     }
 
-    fn only_observes(self) -> bool {
+    fn is_read_only(self) -> bool {
         matches!(self, Action::Saw(_) | Action::SawSome | Action::SawOther(_))
     }
 }
@@ -86,12 +86,12 @@ pub fn check(history: &[KvOp]) -> Verdict {
 
     let mut verdict = Verdict::Ok;
     for (key, steps) in keys {
-        verdict = verdict.and(match decide(&steps, BUDGET) {
-            Found::Order => Verdict::Ok,
-            Found::Nothing(reason) => {
-                Verdict::of(vec![format!("{key} is not linearizable: {reason}")])
+        verdict = verdict.and(match linearize(&steps, BUDGET) {
+            SearchResult::Linearizable => Verdict::Ok,
+            SearchResult::NotLinearizable(reason) => {
+                Verdict::from_violations(vec![format!("{key} is not linearizable: {reason}")])
             }
-            Found::BudgetSpent => Verdict::Unknown(format!(
+            SearchResult::BudgetExhausted => Verdict::Unknown(format!(
                 "{key}: no order was found within {BUDGET} configurations, and none was excluded"
             )),
         });
@@ -109,15 +109,15 @@ fn actions(op: &KvOp) -> Vec<(&str, Action)> {
     };
 
     match (&op.call, response) {
-        (KvCall::Read { key }, Some(KvAnswer::Read { seen, .. })) => {
+        (KvCall::Read { key }, Some(KvResponse::Read { seen, .. })) => {
             vec![(key, Action::Saw(seen.map(|seen| seen.value)))]
         }
-        (KvCall::ReadAll { keys }, Some(KvAnswer::ReadAll { seen, .. })) => {
+        (KvCall::ReadAll { keys }, Some(KvResponse::ReadAll { seen, .. })) => {
             let saw = seen.iter().map(|seen| Action::Saw(seen.map(|seen| seen.value)));
             keys.iter().map(String::as_str).zip(saw).collect()
         }
         (KvCall::ReadStale { .. }, _) => Vec::new(),
-        (call, Some(KvAnswer::Refused(refusal))) => refused(call, *refusal),
+        (call, Some(KvResponse::Refused(refusal))) => rejection_actions(call, *refusal),
         (KvCall::Read { .. } | KvCall::ReadAll { .. }, _) => Vec::new(),
         (KvCall::Create { key, value }, _) => vec![(key, Action::Create(*value))],
         (KvCall::Set { key, value }, _) => vec![(key, Action::Set(*value))],
@@ -130,18 +130,18 @@ fn actions(op: &KvOp) -> Vec<(&str, Action)> {
 }
 
 /// Returns what the rejection of `call` reveals about its key.
-fn refused(call: &KvCall, refusal: Refusal) -> Vec<(&str, Action)> {
+fn rejection_actions(call: &KvCall, refusal: Rejection) -> Vec<(&str, Action)> {
     match (call, refusal) {
-        (KvCall::Cas { key, from, .. }, Refusal::BadVersion) => {
+        (KvCall::Cas { key, from, .. }, Rejection::BadVersion) => {
             vec![(key, Action::SawOther(*from))]
         }
-        (KvCall::Create { key, .. }, Refusal::NodeExists) => vec![(key, Action::SawSome)],
+        (KvCall::Create { key, .. }, Rejection::NodeExists) => vec![(key, Action::SawSome)],
         (
             KvCall::Read { key }
             | KvCall::Set { key, .. }
             | KvCall::Delete { key }
             | KvCall::Cas { key, .. },
-            Refusal::NoNode,
+            Rejection::NoNode,
         ) => {
             vec![(key, Action::Saw(None))]
         }
@@ -155,7 +155,7 @@ fn refused(call: &KvCall, refusal: Refusal) -> Vec<(&str, Action)> {
 /// The first attempt omits unknown writes whose values were never observed. They may never have
 /// happened, so an order without them is valid. They are included only if that attempt fails,
 /// because they can make the search much slower.
-fn decide(steps: &[Step], budget: usize) -> Found {
+fn linearize(steps: &[Step], budget: usize) -> SearchResult {
     let seen: BTreeSet<u64> = steps
         .iter()
         .filter_map(|step| match step.action {
@@ -174,25 +174,25 @@ fn decide(steps: &[Step], budget: usize) -> Found {
     let needed: Vec<Step> = steps.iter().copied().filter(is_needed).collect();
 
     match search(&needed, budget) {
-        Found::Order => Found::Order,
+        SearchResult::Linearizable => SearchResult::Linearizable,
         _ if needed.len() < steps.len() => search(steps, budget),
         other => other,
     }
 }
 
-enum Found {
-    Order,
-    Nothing(String),
-    BudgetSpent,
+enum SearchResult {
+    Linearizable,
+    NotLinearizable(String),
+    BudgetExhausted,
 }
 
 /// The calls and returns that have not been linearized yet, as a doubly linked list in a fixed
 /// array. The first and last entries are sentinels.
 struct Events {
     /// For each entry, the index of its step and whether it is the step's return.
-    what: Vec<(usize, bool)>,
+    entries: Vec<(usize, bool)>,
     next: Vec<usize>,
-    before: Vec<usize>,
+    prev: Vec<usize>,
     /// For each step, the position of its return, if it has one.
     returns: Vec<Option<usize>>,
 }
@@ -222,38 +222,38 @@ impl Events {
 
         let next = (1..=what.len()).collect();
         let before = (0..what.len()).map(|position| position.saturating_sub(1)).collect();
-        Events { what, next, before, returns }
+        Events { entries: what, next, prev: before, returns }
     }
 
     fn end(&self) -> usize {
-        self.what.len() - 1
+        self.entries.len() - 1
     }
 
     fn unlink(&mut self, position: usize) {
-        let prev = self.before[position];
+        let prev = self.prev[position];
         let next = self.next[position];
         self.next[prev] = next;
-        self.before[next] = prev;
+        self.prev[next] = prev;
     }
 
     fn relink(&mut self, position: usize) {
-        let prev = self.before[position];
+        let prev = self.prev[position];
         let next = self.next[position];
         self.next[prev] = position;
-        self.before[next] = position;
+        self.prev[next] = position;
     }
 
     /// Removes a call and its return from the list.
     fn take(&mut self, call: usize) {
         self.unlink(call);
-        if let Some(position) = self.returns[self.what[call].0] {
+        if let Some(position) = self.returns[self.entries[call].0] {
             self.unlink(position);
         }
     }
 
     /// Undoes the most recent `take`.
     fn put_back(&mut self, call: usize) {
-        if let Some(position) = self.returns[self.what[call].0] {
+        if let Some(position) = self.returns[self.entries[call].0] {
             self.relink(position);
         }
         self.relink(call);
@@ -261,7 +261,7 @@ impl Events {
 }
 
 /// Runs the depth-first search, visiting at most `budget` configurations.
-fn search(steps: &[Step], budget: usize) -> Found {
+fn search(steps: &[Step], budget: usize) -> SearchResult {
     let mut events = Events::new(steps);
     let mut state: Option<u64> = None;
     let mut linearized_hash: u128 = 0;
@@ -274,7 +274,7 @@ fn search(steps: &[Step], budget: usize) -> Found {
     let mut position = events.next[0];
 
     while remaining > 0 {
-        let (index, is_return) = events.what[position];
+        let (index, is_return) = events.entries[position];
 
         // A call: linearize it if it is legal and leads to a new configuration, or else skip it.
         if !is_return {
@@ -285,7 +285,7 @@ fn search(steps: &[Step], budget: usize) -> Found {
                     ^ hash(!after.map_or(0, |value| value << 1 | 1));
                 if visited.insert(key) {
                     if visited.len() > budget {
-                        return Found::BudgetSpent;
+                        return SearchResult::BudgetExhausted;
                     }
 
                     stack.push((position, state));
@@ -309,30 +309,33 @@ fn search(steps: &[Step], budget: usize) -> Found {
         // Backtrack up to and including the most recent write.
         loop {
             let Some((call, before)) = stack.pop() else {
-                return Found::Nothing(why(steps, stuck));
+                return SearchResult::NotLinearizable(describe_failure(steps, stuck));
             };
-            let undone = events.what[call].0;
+            let undone = events.entries[call].0;
             events.put_back(call);
             (state, linearized_hash) = (before, linearized_hash ^ hash(undone as u64));
             remaining += usize::from(steps[undone].end_us.is_some());
             position = events.next[call];
-            if !steps[undone].action.only_observes() {
+            if !steps[undone].action.is_read_only() {
                 break;
             }
         }
     }
 
-    Found::Order
+    SearchResult::Linearizable
 }
 
-fn why(steps: &[Step], (explained, index, state): (usize, usize, Option<u64>)) -> String {
+fn describe_failure(
+    steps: &[Step],
+    (explained, index, state): (usize, usize, Option<u64>),
+) -> String {
     let step = &steps[index];
     format!(
         "process {} from {} to {} {:?}, which no order explains; the longest one explains {explained} of {} ops and \
          leaves the value {state:?}",
         step.process,
-        shown(step.start_us),
-        shown(step.end_us.unwrap_or(u64::MAX)),
+        format_time(step.start_us),
+        format_time(step.end_us.unwrap_or(u64::MAX)),
         step.action,
         steps.len(),
     )

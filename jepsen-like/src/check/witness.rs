@@ -27,9 +27,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr;
 
-use super::{Verdict, shown};
+use super::{Verdict, format_time};
 use crate::history::Outcome;
-use crate::history::kv::{KvAnswer, KvCall, KvOp, Seen};
+use crate::history::kv::{KvCall, KvOp, KvResponse, Seen};
 
 /// The effect of a write operation on one key.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ struct Write<'a> {
     value: Option<u64>,
     creates: bool,
     /// The version that a conditional write expected.
-    demands: Option<i32>,
+    expected_version: Option<i32>,
     /// The resulting version, as reported by the server.
     version: Option<i32>,
 }
@@ -48,12 +48,12 @@ struct Write<'a> {
 /// Checks the module's four rules. `history` must include the creation of its znodes, because an
 /// operation on any other znode counts as a violation.
 pub fn check(history: &[KvOp]) -> Verdict {
-    let mut violations = real_time(history);
+    let mut violations = check_real_time(history);
 
     // Rule 1: index the acknowledged writes by zxid.
     let mut writes: BTreeMap<u64, Vec<Write<'_>>> = BTreeMap::new();
     for op in history {
-        if let Outcome::Ok(KvAnswer::Done { zxid, version }) = op.outcome {
+        if let Outcome::Ok(KvResponse::Done { zxid, version }) = op.outcome {
             if let Some(earlier) = writes.get(&zxid) {
                 violations.push(format!(
                     "zxid {zxid} was given to {} and to {}",
@@ -62,7 +62,7 @@ pub fn check(history: &[KvOp]) -> Verdict {
                 ));
                 continue;
             }
-            let parts = parts(op, version);
+            let parts = split_write(op, version);
             if !parts.is_empty() {
                 writes.insert(zxid, parts);
             }
@@ -81,35 +81,37 @@ pub fn check(history: &[KvOp]) -> Verdict {
     }
 
     for op in history {
-        reads_fit(op, &timelines, &unknown_deletes, &mut violations);
+        check_read(op, &timelines, &unknown_deletes, &mut violations);
     }
 
-    Verdict::of(violations)
+    Verdict::from_violations(violations)
 }
 
 fn describe(op: &KvOp) -> String {
-    let start = shown(op.start_us);
-    let end = shown(op.end_us);
+    let start = format_time(op.start_us);
+    let end = format_time(op.end_us);
     format!("{:?} of process {} at node {} ({start} to {end})", op.call, op.process, op.node)
 }
 
 /// Returns the zxid of the response to `op` and whether `op` is a write. Returns `None` if
 /// real-time order does not apply to the operation.
-fn ordered(op: &KvOp) -> Option<(u64, bool)> {
-    match (&op.call, op.answer()?) {
-        (KvCall::ReadStale { .. }, _) | (_, KvAnswer::Refused(_)) => None,
-        (_, KvAnswer::Done { zxid, .. }) => Some((*zxid, true)),
-        (_, KvAnswer::Read { zxid, .. } | KvAnswer::ReadAll { zxid, .. }) => Some((*zxid, false)),
+fn order_of(op: &KvOp) -> Option<(u64, bool)> {
+    match (&op.call, op.response()?) {
+        (KvCall::ReadStale { .. }, _) | (_, KvResponse::Refused(_)) => None,
+        (_, KvResponse::Done { zxid, .. }) => Some((*zxid, true)),
+        (_, KvResponse::Read { zxid, .. } | KvResponse::ReadAll { zxid, .. }) => {
+            Some((*zxid, false))
+        }
     }
 }
 
 /// Checks rule 2 by sweeping over the operations in start order, while tracking the highest zxid
 /// among those that have already ended.
-fn real_time(history: &[KvOp]) -> Vec<String> {
+fn check_real_time(history: &[KvOp]) -> Vec<String> {
     let mut violations = Vec::new();
     let all: Vec<(&KvOp, u64, bool)> = history
         .iter()
-        .filter_map(|op| ordered(op).map(|(zxid, is_write)| (op, zxid, is_write)))
+        .filter_map(|op| order_of(op).map(|(zxid, is_write)| (op, zxid, is_write)))
         .collect();
 
     let mut by_start = all.clone();
@@ -143,13 +145,13 @@ fn real_time(history: &[KvOp]) -> Vec<String> {
 }
 
 /// Splits a write operation into its effects on each key.
-fn parts(op: &KvOp, version: Option<i32>) -> Vec<Write<'_>> {
+fn split_write(op: &KvOp, version: Option<i32>) -> Vec<Write<'_>> {
     let write = |key, value, creates, expected_version| Write {
         op,
         key,
         value,
         creates,
-        demands: expected_version,
+        expected_version,
         version,
     };
     match &op.call {
@@ -165,15 +167,15 @@ fn parts(op: &KvOp, version: Option<i32>) -> Vec<Write<'_>> {
 }
 
 /// Returns each existing znode that `op` read, with its key.
-fn seen(op: &KvOp) -> Vec<(&str, Seen)> {
-    match (&op.call, op.answer()) {
+fn observations(op: &KvOp) -> Vec<(&str, Seen)> {
+    match (&op.call, op.response()) {
         (
             KvCall::Read { key } | KvCall::ReadStale { key },
-            Some(KvAnswer::Read { seen: Some(seen), .. }),
+            Some(KvResponse::Read { seen: Some(seen), .. }),
         ) => {
             vec![(key, *seen)]
         }
-        (KvCall::ReadAll { keys }, Some(KvAnswer::ReadAll { seen, .. })) => {
+        (KvCall::ReadAll { keys }, Some(KvResponse::ReadAll { seen, .. })) => {
             let existing = keys.iter().zip(seen).filter_map(|(key, seen)| Some((key, (*seen)?)));
             existing.map(|(key, seen)| (key.as_str(), seen)).collect()
         }
@@ -199,7 +201,7 @@ fn place_unknown<'a>(
     let mut unknown: BTreeMap<(&str, u64), &KvOp> = BTreeMap::new();
     let mut unseen: BTreeMap<&str, Unseen> = BTreeMap::new();
     for op in history.iter().filter(|op| op.is_unknown()) {
-        for part in parts(op, None) {
+        for part in split_write(op, None) {
             unseen.entry(part.key).or_default().count += 1;
             if let Some(value) = part.value {
                 unknown.insert((part.key, value), op);
@@ -209,11 +211,11 @@ fn place_unknown<'a>(
 
     // A read of an unknown write's value reveals the write's zxid.
     for op in history {
-        for (key, seen) in seen(op) {
+        for (key, seen) in observations(op) {
             let Some(write) = unknown.get(&(key, seen.value)) else { continue };
             match writes.get_mut(&seen.mzxid) {
                 Some(known) if std::ptr::eq(known[0].op, *write) => {
-                    note_version(known, key, seen.version);
+                    record_version(known, key, seen.version);
                 }
                 Some(known) => violations.push(format!(
                     "{} saw {} of zxid {}, which was another write: {}",
@@ -223,11 +225,11 @@ fn place_unknown<'a>(
                     describe(known[0].op)
                 )),
                 None => {
-                    for part in parts(write, None) {
+                    for part in split_write(write, None) {
                         unseen.entry(part.key).and_modify(|unseen| unseen.count -= 1);
                     }
-                    let mut placed = parts(write, None);
-                    note_version(&mut placed, key, seen.version);
+                    let mut placed = split_write(write, None);
+                    record_version(&mut placed, key, seen.version);
                     writes.insert(seen.mzxid, placed);
                 }
             }
@@ -243,13 +245,13 @@ fn place_unknown<'a>(
 
     // A value may be overwritten before anyone reads it, but `czxid` still reveals when the key was
     // created.
-    for (key, seen) in history.iter().flat_map(seen) {
+    for (key, seen) in history.iter().flat_map(observations) {
         let created = unknown.range((key, 0)..=(key, u64::MAX)).next();
         let Some((&(key, value), &op)) = created else { continue };
         if let Entry::Vacant(place) = writes.entry(seen.czxid) {
             unknown.remove(&(key, value));
             unseen.entry(key).and_modify(|unseen| unseen.count -= 1);
-            place.insert(parts(op, None));
+            place.insert(split_write(op, None));
         }
     }
 
@@ -262,7 +264,7 @@ fn place_unknown<'a>(
 
 /// Records the version that a read observed for `key`. An unknown write has no response to take it
 /// from.
-fn note_version(parts: &mut [Write<'_>], key: &str, version: i32) {
+fn record_version(parts: &mut [Write<'_>], key: &str, version: i32) {
     for part in parts.iter_mut().filter(|part| part.key == key) {
         part.version = Some(version);
     }
@@ -303,7 +305,7 @@ fn replay<'a>(
                 }
                 (Some(value), Some(existing)) => {
                     let next = existing.version + 1;
-                    let required = part.demands.map(|version| version + 1);
+                    let required = part.expected_version.map(|version| version + 1);
                     let version = part.version.or(required).unwrap_or(next);
                     let is_possible = (next..=next + slack).contains(&version)
                         && required.is_none_or(|required| required == version);
@@ -313,8 +315,10 @@ fn replay<'a>(
                     Some(Seen { value, version, czxid: existing.czxid, mzxid: zxid })
                 }
                 (Some(value), None) => {
-                    let version =
-                        part.version.or(part.demands.map(|expected| expected + 1)).unwrap_or(1);
+                    let version = part
+                        .version
+                        .or(part.expected_version.map(|expected| expected + 1))
+                        .unwrap_or(1);
                     let is_created =
                         unseen.created_from_us.is_some_and(|from_us| from_us < part.op.end_us);
                     if !is_created || !(1..=slack).contains(&version) {
@@ -333,7 +337,7 @@ fn replay<'a>(
 
 /// Checks rule 4 for one operation. `unknown_deletes` has the start of each key's earliest unknown
 /// delete.
-fn reads_fit(
+fn check_read(
     op: &KvOp,
     timelines: &Timelines<'_>,
     unknown_deletes: &BTreeMap<&str, u64>,
@@ -355,11 +359,14 @@ fn reads_fit(
         }
     };
 
-    match (&op.call, op.answer()) {
-        (KvCall::Read { key } | KvCall::ReadStale { key }, Some(KvAnswer::Read { zxid, seen })) => {
+    match (&op.call, op.response()) {
+        (
+            KvCall::Read { key } | KvCall::ReadStale { key },
+            Some(KvResponse::Read { zxid, seen }),
+        ) => {
             check_key(key, *zxid, *seen);
         }
-        (KvCall::ReadAll { keys }, Some(KvAnswer::ReadAll { zxid, seen })) => {
+        (KvCall::ReadAll { keys }, Some(KvResponse::ReadAll { zxid, seen })) => {
             for (key, seen) in keys.iter().zip(seen) {
                 check_key(key, *zxid, *seen);
             }

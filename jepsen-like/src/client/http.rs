@@ -13,11 +13,11 @@ use roost::client::{Client, Error, ReadOptions, WatchFilter, WatchKind};
 use tokio::sync::mpsc;
 
 use super::{
-    Address, Claiming, News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble,
-    name, number, providers_path, site, unsupported,
+    Address, ChildList, ClaimMode, Providers, Reply, RequestError, Session, Subscription,
+    TargetClient, Update, base_name, parse_site, parse_value, providers_path, unsupported,
 };
 use crate::check::set::Added;
-use crate::history::kv::{KvAnswer, KvCall, Refusal, Seen};
+use crate::history::kv::{KvCall, KvResponse, Rejection, Seen};
 
 /// An HTTP client for a single node.
 #[derive(Clone, Debug)]
@@ -42,11 +42,11 @@ impl HttpClient {
         HttpClient { has_services: true, ..self }
     }
 
-    fn within(&self, session: &Session) -> Client {
+    fn in_session(&self, session: &Session) -> Client {
         self.client.with_session(&token(session))
     }
 
-    async fn carry_out(&self, call: &KvCall, seen_zxid: u64) -> Result<KvAnswer, Error> {
+    async fn execute(&self, call: &KvCall, seen_zxid: u64) -> Result<KvResponse, Error> {
         let client = &self.client;
         let stale = match seen_zxid {
             0 => ReadOptions::Stale,
@@ -60,27 +60,28 @@ impl HttpClient {
                 let data = value.to_string().into_bytes();
                 let create = Create { path: key.clone(), data, ..Create::default() };
                 let created = client.create(&create).await?;
-                Ok(KvAnswer::Done { zxid: created.zxid, version: Some(created.stat.version) })
+                Ok(KvResponse::Done { zxid: created.zxid, version: Some(created.stat.version) })
             }
             KvCall::Set { key, value } => set(client, key, *value, None).await,
             KvCall::Cas { key, version, to, .. } => set(client, key, *to, Some(*version)).await,
             KvCall::Delete { key } => {
                 let deleted = client.delete(key, None).await?;
-                Ok(KvAnswer::Done { zxid: deleted.zxid, version: None })
+                Ok(KvResponse::Done { zxid: deleted.zxid, version: None })
             }
             KvCall::SetAll { writes } => set_all(client, writes).await,
             KvCall::ReadAll { keys } => {
                 // Listing the parent's children with their data reads all keys from the same state.
                 let first = keys.first().map_or("/", String::as_str);
-                let parent = &first[..first.len() - name(first).len() - 1];
+                let parent = &first[..first.len() - base_name(first).len() - 1];
                 let linearizable = ReadOptions::Linearizable;
                 let children = client.children(parent, true, true, linearizable).await?;
 
                 let seen = keys.iter().map(|key| {
-                    let child = children.children.iter().find(|child| child.name == name(key))?;
-                    seen(&child.payload, child.stat.as_ref()?)
+                    let child =
+                        children.children.iter().find(|child| child.name == base_name(key))?;
+                    to_seen(&child.payload, child.stat.as_ref()?)
                 });
-                Ok(KvAnswer::ReadAll { zxid: children.zxid, seen: seen.collect() })
+                Ok(KvResponse::ReadAll { zxid: children.zxid, seen: seen.collect() })
             }
         }
     }
@@ -91,23 +92,23 @@ fn token(session: &Session) -> String {
 }
 
 /// Classifies an error by whether the request may have taken effect.
-fn trouble(error: &Error, is_write: bool) -> Trouble {
+fn classify_error(error: &Error, is_write: bool) -> RequestError {
     let reason = error.to_string();
     match error.code() {
-        "no_node" => return Trouble::Refused(Refusal::NoNode),
-        "node_exists" => return Trouble::Refused(Refusal::NodeExists),
-        "bad_version" => return Trouble::Refused(Refusal::BadVersion),
-        "session_expired" => return Trouble::Expired,
+        "no_node" => return RequestError::Refused(Rejection::NoNode),
+        "node_exists" => return RequestError::Refused(Rejection::NodeExists),
+        "bad_version" => return RequestError::Refused(Rejection::BadVersion),
+        "session_expired" => return RequestError::Expired,
         _ => {}
     }
 
     match error {
         // The request was throttled before it had any effect.
-        Error::Refused(refusal) if refusal.status == 429 => Trouble::Failed(reason),
-        Error::Refused(refusal) if refusal.status < 500 => Trouble::Denied(reason),
-        Error::Refused(refusal) if refusal.code == "no_leader" => Trouble::Failed(reason),
-        Error::Unreachable(_) | Error::Invalid(_) => Trouble::Failed(reason),
-        _ => Trouble::unanswered(is_write, reason),
+        Error::Refused(refusal) if refusal.status == 429 => RequestError::Failed(reason),
+        Error::Refused(refusal) if refusal.status < 500 => RequestError::Denied(reason),
+        Error::Refused(refusal) if refusal.code == "no_leader" => RequestError::Failed(reason),
+        Error::Unreachable(_) | Error::Invalid(_) => RequestError::Failed(reason),
+        _ => RequestError::no_response(is_write, reason),
     }
 }
 
@@ -115,13 +116,13 @@ fn is_read(call: &KvCall) -> bool {
     matches!(call, KvCall::Read { .. } | KvCall::ReadStale { .. } | KvCall::ReadAll { .. })
 }
 
-async fn read(client: &Client, key: &str, options: ReadOptions) -> Result<KvAnswer, Error> {
+async fn read(client: &Client, key: &str, options: ReadOptions) -> Result<KvResponse, Error> {
     let znode = client.get(key, options).await?;
-    Ok(KvAnswer::Read { zxid: znode.zxid, seen: seen(&znode.payload, &znode.stat) })
+    Ok(KvResponse::Read { zxid: znode.zxid, seen: to_seen(&znode.payload, &znode.stat) })
 }
 
-fn seen(payload: &Payload, stat: &Stat) -> Option<Seen> {
-    let value = number(payload.0.as_deref()?);
+fn to_seen(payload: &Payload, stat: &Stat) -> Option<Seen> {
+    let value = parse_value(payload.0.as_deref()?);
     Some(Seen { value, version: stat.version, czxid: stat.czxid, mzxid: stat.mzxid })
 }
 
@@ -130,12 +131,12 @@ async fn set(
     key: &str,
     value: u64,
     version: Option<i32>,
-) -> Result<KvAnswer, Error> {
+) -> Result<KvResponse, Error> {
     let changed = client.set(key, value.to_string().into_bytes(), version).await?;
-    Ok(KvAnswer::Done { zxid: changed.zxid, version: Some(changed.stat.version) })
+    Ok(KvResponse::Done { zxid: changed.zxid, version: Some(changed.stat.version) })
 }
 
-async fn set_all(client: &Client, writes: &[(String, u64)]) -> Result<KvAnswer, Error> {
+async fn set_all(client: &Client, writes: &[(String, u64)]) -> Result<KvResponse, Error> {
     let op = |(path, value): &(String, u64)| MultiOp::Set {
         path: path.clone(),
         payload: Payload(Some(value.to_string().into_bytes())),
@@ -148,48 +149,48 @@ async fn set_all(client: &Client, writes: &[(String, u64)]) -> Result<KvAnswer, 
         response.results.iter().map(|result| result.stat.as_ref().map(|stat| stat.version));
     let first = versions.next().flatten();
     let version = first.filter(|_| versions.all(|version| version == first));
-    Ok(KvAnswer::Done { zxid: response.zxid, version })
+    Ok(KvResponse::Done { zxid: response.zxid, version })
 }
 
 /// Forwards the events of a znode watch to `sender` until the stream fails.
-async fn follow(
+async fn forward_watch(
     client: Client,
     parent: String,
     since: Option<u64>,
-    sender: mpsc::Sender<Reply<News>>,
-) -> Trouble {
+    sender: mpsc::Sender<Reply<Update>>,
+) -> RequestError {
     let filter = WatchFilter { kind: WatchKind::ChildrenData, path: parent.clone() };
     let mut watch = client.watch(&[filter], since);
     loop {
         let update = match watch.next().await {
-            Ok(event) => news(event, &parent),
-            Err(error) => return trouble(&error, false),
+            Ok(event) => watch_update(event, &parent),
+            Err(error) => return classify_error(&error, false),
         };
         if sender.send(Ok(update)).await.is_err() {
-            return Trouble::Failed("nobody listens".into());
+            return RequestError::Failed("nobody listens".into());
         }
     }
 }
 
 /// Forwards the events of a service subscription to `sender` until the stream fails.
-async fn follow_service(
+async fn forward_service_watch(
     client: Client,
     service: String,
-    sender: mpsc::Sender<Reply<News>>,
-) -> Trouble {
+    sender: mpsc::Sender<Reply<Update>>,
+) -> RequestError {
     let mut watch = client.watch_services(&[WatchedService { name: service, since: None }]);
     loop {
         let update = match watch.next().await {
-            Ok(event) => service_news(event),
-            Err(error) => return trouble(&error, false),
+            Ok(event) => service_update(event),
+            Err(error) => return classify_error(&error, false),
         };
         if sender.send(Ok(update)).await.is_err() {
-            return Trouble::Failed("nobody listens".into());
+            return RequestError::Failed("nobody listens".into());
         }
     }
 }
 
-fn service_news(event: ServiceEvent) -> News {
+fn service_update(event: ServiceEvent) -> Update {
     let data = |instance: Instance| {
         let data = serde_json::json!({ "port": instance.port, "metadata": instance.metadata });
         (instance.id, data.to_string().into_bytes())
@@ -198,25 +199,26 @@ fn service_news(event: ServiceEvent) -> News {
     match event {
         ServiceEvent::Snapshot(list) => {
             let children = list.upsert.into_iter().map(data).collect();
-            News::Snapshot(State { zxid: list.to, children })
+            Update::Snapshot(ChildList { zxid: list.to, children })
         }
         ServiceEvent::Delta(delta) => {
-            let removed = delta.remove.iter().map(|path| (name(path).to_owned(), None));
+            let removed = delta.remove.iter().map(|path| (base_name(path).to_owned(), None));
             let upserted = delta.upsert.into_iter().map(data).map(|(id, data)| (id, Some(data)));
-            News::Change { zxid: delta.to, changes: removed.chain(upserted).collect() }
+            Update::Change { zxid: delta.to, changes: removed.chain(upserted).collect() }
         }
-        ServiceEvent::Reset(_) | ServiceEvent::Refused(_) => News::Reset,
-        ServiceEvent::Progress { zxid } => News::Progress(zxid),
+        ServiceEvent::Reset(_) | ServiceEvent::Refused(_) => Update::Reset,
+        ServiceEvent::Progress { zxid } => Update::Progress(zxid),
     }
 }
 
-fn news(event: WatchEvent, parent: &str) -> News {
+fn watch_update(event: WatchEvent, parent: &str) -> Update {
     match event {
         WatchEvent::Snapshot(snapshot) => {
             let znodes = snapshot.watches.into_iter().flat_map(|watch| watch.znodes);
-            let children = znodes
-                .map(|znode| (name(&znode.path).to_owned(), znode.payload.0.unwrap_or_default()));
-            News::Snapshot(State { zxid: snapshot.zxid, children: children.collect() })
+            let children = znodes.map(|znode| {
+                (base_name(&znode.path).to_owned(), znode.payload.0.unwrap_or_default())
+            });
+            Update::Snapshot(ChildList { zxid: snapshot.zxid, children: children.collect() })
         }
         WatchEvent::Change(change) => {
             // If the parent did not exist initially, its own creation is reported too. Skip that
@@ -225,12 +227,12 @@ fn news(event: WatchEvent, parent: &str) -> News {
             let changes = children.map(|change| {
                 let is_deleted = change.kind == ChangeKind::Deleted;
                 let data = (!is_deleted).then(|| change.payload.0.unwrap_or_default());
-                (name(&change.path).to_owned(), data)
+                (base_name(&change.path).to_owned(), data)
             });
-            News::Change { zxid: change.zxid, changes: changes.collect() }
+            Update::Change { zxid: change.zxid, changes: changes.collect() }
         }
-        WatchEvent::Reset(_) => News::Reset,
-        WatchEvent::Progress { zxid } => News::Progress(zxid),
+        WatchEvent::Reset(_) => Update::Reset,
+        WatchEvent::Progress { zxid } => Update::Progress(zxid),
     }
 }
 
@@ -243,17 +245,17 @@ impl TargetClient for HttpClient {
         async move {
             let create = Create { path: path.to_owned(), parents: true, ..Create::default() };
             match self.client.create(&create).await {
-                Err(error) if !error.is("node_exists") => Err(trouble(&error, true)),
+                Err(error) if !error.is("node_exists") => Err(classify_error(&error, true)),
                 _ => Ok(()),
             }
         }
         .boxed()
     }
 
-    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvAnswer>> {
+    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvResponse>> {
         async move {
-            let result = self.carry_out(call, seen_zxid).await;
-            result.map_err(|error| trouble(&error, !is_read(call)))
+            let result = self.execute(call, seen_zxid).await;
+            result.map_err(|error| classify_error(&error, !is_read(call)))
         }
         .boxed()
     }
@@ -261,7 +263,7 @@ impl TargetClient for HttpClient {
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>> {
         async move {
             let opened = self.client.open_session(timeout_ms).await;
-            let opened = opened.map_err(|error| trouble(&error, true))?;
+            let opened = opened.map_err(|error| classify_error(&error, true))?;
             let secret = opened.token.into_bytes();
             Ok(Session { id: opened.session, secret, timeout_ms: opened.timeout_ms })
         }
@@ -271,7 +273,7 @@ impl TargetClient for HttpClient {
     fn renew<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<bool>> {
         async move {
             let renewed = self.client.renew_session(&token(session)).await;
-            renewed.map(|_| true).map_err(|error| trouble(&error, true))
+            renewed.map(|_| true).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
@@ -279,7 +281,7 @@ impl TargetClient for HttpClient {
     fn close<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<()>> {
         async move {
             let closed = self.client.close_session(&token(session)).await;
-            closed.map(|_| ()).map_err(|error| trouble(&error, true))
+            closed.map(|_| ()).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
@@ -289,16 +291,16 @@ impl TargetClient for HttpClient {
             let path = path.to_owned();
             let mode = Mode::Ephemeral;
             let create = Create { path, mode, ..Create::default() };
-            let created = self.within(session).create(&create).await;
-            created.map(|created| created.zxid).map_err(|error| trouble(&error, true))
+            let created = self.in_session(session).create(&create).await;
+            created.map(|created| created.zxid).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
 
     fn release<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>> {
         async move {
-            let deleted = self.within(session).delete(path, None).await;
-            deleted.map(|done| done.zxid).map_err(|error| trouble(&error, true))
+            let deleted = self.in_session(session).delete(path, None).await;
+            deleted.map(|done| done.zxid).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
@@ -308,9 +310,9 @@ impl TargetClient for HttpClient {
         session: &'a Session,
         path: &'a str,
         value: &'a str,
-        claiming: Claiming,
+        claiming: ClaimMode,
     ) -> BoxFuture<'a, Reply<Added>> {
-        if claiming == Claiming::Campaign {
+        if claiming == ClaimMode::Campaign {
             return unsupported("campaigns");
         }
 
@@ -318,13 +320,13 @@ impl TargetClient for HttpClient {
             path: path.to_owned(),
             data: value.into(),
             mode: Mode::Ephemeral,
-            sequential: claiming == Claiming::Sequential,
+            sequential: claiming == ClaimMode::Sequential,
             ..Create::default()
         };
         async move {
-            let created = self.within(session).create(&create).await;
-            let created = created.map_err(|error| trouble(&error, true))?;
-            Ok(Added { name: name(&created.path).to_owned(), zxid: created.zxid })
+            let created = self.in_session(session).create(&create).await;
+            let created = created.map_err(|error| classify_error(&error, true))?;
+            Ok(Added { name: base_name(&created.path).to_owned(), zxid: created.zxid })
         }
         .boxed()
     }
@@ -336,14 +338,14 @@ impl TargetClient for HttpClient {
         value: &'a str,
     ) -> BoxFuture<'a, Reply<()>> {
         if let Some(session) = session {
-            let claimed = self.claim(session, path, value, Claiming::Exclusive);
+            let claimed = self.claim(session, path, value, ClaimMode::Exclusive);
             return claimed.map(|reply| reply.map(drop)).boxed();
         }
 
         let create = Create { path: path.to_owned(), data: value.into(), ..Create::default() };
         async move {
             let created = self.client.create(&create).await;
-            created.map(drop).map_err(|error| trouble(&error, true))
+            created.map(drop).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
@@ -354,21 +356,21 @@ impl TargetClient for HttpClient {
             let data = value.to_string().into_bytes();
             let create = Create { path, data, sequential: true, ..Create::default() };
             let created = self.client.create(&create).await;
-            let created = created.map_err(|error| trouble(&error, true))?;
-            Ok(Added { name: name(&created.path).to_owned(), zxid: created.zxid })
+            let created = created.map_err(|error| classify_error(&error, true))?;
+            Ok(Added { name: base_name(&created.path).to_owned(), zxid: created.zxid })
         }
         .boxed()
     }
 
-    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<State>> {
+    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<ChildList>> {
         async move {
             let options = if is_stale { ReadOptions::Stale } else { ReadOptions::Linearizable };
             let response = self.client.children(parent, true, false, options).await;
-            let response = response.map_err(|error| trouble(&error, false))?;
+            let response = response.map_err(|error| classify_error(&error, false))?;
             let children = response.children.into_iter();
             let children =
                 children.map(|child| (child.name, child.payload.0.unwrap_or_default())).collect();
-            Ok(State { zxid: response.zxid, children })
+            Ok(ChildList { zxid: response.zxid, children })
         }
         .boxed()
     }
@@ -376,7 +378,7 @@ impl TargetClient for HttpClient {
     fn watch(&self, parent: &str, since: Option<u64>) -> Subscription {
         let client = self.client.clone();
         let parent = parent.to_owned();
-        Subscription::start(move |sender| follow(client, parent, since, sender))
+        Subscription::start(move |sender| forward_watch(client, parent, since, sender))
     }
 
     fn subscribe(&self, service: &str) -> Subscription {
@@ -385,7 +387,7 @@ impl TargetClient for HttpClient {
         }
         let client = self.client.clone();
         let service = service.to_owned();
-        Subscription::start(move |sender| follow_service(client, service, sender))
+        Subscription::start(move |sender| forward_service_watch(client, service, sender))
     }
 
     fn register<'a>(
@@ -395,8 +397,8 @@ impl TargetClient for HttpClient {
         provider: &'a Registration,
     ) -> BoxFuture<'a, Reply<()>> {
         async move {
-            let registered = self.within(session).register(service, provider).await;
-            registered.map(|_| ()).map_err(|error| trouble(&error, true))
+            let registered = self.in_session(session).register(service, provider).await;
+            registered.map(|_| ()).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
@@ -409,10 +411,10 @@ impl TargetClient for HttpClient {
     ) -> BoxFuture<'a, Reply<()>> {
         async move {
             let response = match session {
-                Some(session) => self.within(session).deregister(service, id, false).await,
+                Some(session) => self.in_session(session).deregister(service, id, false).await,
                 None => self.client.deregister(service, id, true).await,
             };
-            response.map(|_| ()).map_err(|error| trouble(&error, true))
+            response.map(|_| ()).map_err(|error| classify_error(&error, true))
         }
         .boxed()
     }
@@ -420,9 +422,9 @@ impl TargetClient for HttpClient {
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>> {
         async move {
             let response = self.client.service_with(service, ReadOptions::Stale).await;
-            let response = response.map_err(|error| trouble(&error, false))?;
+            let response = response.map_err(|error| classify_error(&error, false))?;
             let entry = |provider: roost::client::model::Provider| {
-                (provider.id, (provider.port, site(&provider.metadata)))
+                (provider.id, (provider.port, parse_site(&provider.metadata)))
             };
             let list: BTreeMap<String, Address> =
                 response.providers.into_iter().map(entry).collect();

@@ -32,7 +32,7 @@ mod zk;
 
 pub use etcd::EtcdClient;
 pub use http::HttpClient;
-pub use nacos::{NacosClient, Registered};
+pub use nacos::{NacosClient, SessionInstances};
 pub use zk::ZkClient;
 
 use std::collections::BTreeMap;
@@ -47,20 +47,20 @@ use tokio::task::JoinHandle;
 
 use crate::check::set::Added;
 use crate::history::Outcome;
-use crate::history::kv::{KvAnswer, KvCall, Refusal};
-use crate::history::registry::Answered;
+use crate::history::kv::{KvCall, KvResponse, Rejection};
+use crate::history::registry::RequestOutcome;
 
 /// How many updates a subscription buffers. When the buffer is full, it stops reading the stream.
-const NEWS_MAX: usize = 1_024;
+const UPDATES_MAX: usize = 1_024;
 
 /// The result of a request.
-pub type Reply<T> = Result<T, Trouble>;
+pub type Reply<T> = Result<T, RequestError>;
 
 /// Why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum RequestError {
     /// The current state did not allow the request. This reveals something about the state.
-    Refused(Refusal),
+    Refused(Rejection),
     /// The request's session has expired.
     Expired,
     /// A working node rejected the request for another reason. The request had no effect.
@@ -71,48 +71,48 @@ pub enum Trouble {
     Unknown(String),
 }
 
-impl Trouble {
+impl RequestError {
     /// Classifies a request that was sent but got no response. A write has an unknown outcome,
     /// while a read has simply failed.
-    pub fn unanswered(is_write: bool, reason: String) -> Trouble {
-        if is_write { Trouble::Unknown(reason) } else { Trouble::Failed(reason) }
+    pub fn no_response(is_write: bool, reason: String) -> RequestError {
+        if is_write { RequestError::Unknown(reason) } else { RequestError::Failed(reason) }
     }
 
     /// Returns whether the node responded at all.
-    pub fn is_answer(&self) -> bool {
-        matches!(self, Trouble::Refused(_) | Trouble::Expired | Trouble::Denied(_))
+    pub fn is_response(&self) -> bool {
+        matches!(self, RequestError::Refused(_) | RequestError::Expired | RequestError::Denied(_))
     }
 
     /// Converts the error to the outcome of an operation whose responses do not include rejections.
-    pub fn outcome<R>(&self) -> Outcome<R> {
+    pub fn to_outcome<R>(&self) -> Outcome<R> {
         match self {
-            Trouble::Unknown(reason) => Outcome::Unknown(reason.clone()),
+            RequestError::Unknown(reason) => Outcome::Unknown(reason.clone()),
             other => Outcome::Failed(other.to_string()),
         }
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trouble::Refused(refusal) => write!(f, "{refusal:?}"),
-            Trouble::Expired => f.write_str("the session has expired"),
-            Trouble::Denied(reason) | Trouble::Failed(reason) | Trouble::Unknown(reason) => {
-                f.write_str(reason)
-            }
+            RequestError::Refused(refusal) => write!(f, "{refusal:?}"),
+            RequestError::Expired => f.write_str("the session has expired"),
+            RequestError::Denied(reason)
+            | RequestError::Failed(reason)
+            | RequestError::Unknown(reason) => f.write_str(reason),
         }
     }
 }
 
-impl std::error::Error for Trouble {}
+impl std::error::Error for RequestError {}
 
 /// Classifies `reply` for the history of the registry workload.
-pub fn answered<T>(reply: &Reply<T>) -> Answered {
+pub fn classify_reply<T>(reply: &Reply<T>) -> RequestOutcome {
     match reply {
-        Ok(_) => Answered::Ok,
-        Err(Trouble::Failed(_)) => Answered::Failed,
-        Err(Trouble::Unknown(_)) => Answered::Unknown,
-        Err(_) => Answered::Refused,
+        Ok(_) => RequestOutcome::Ok,
+        Err(RequestError::Failed(_)) => RequestOutcome::Failed,
+        Err(RequestError::Unknown(_)) => RequestOutcome::Unknown,
+        Err(_) => RequestOutcome::Refused,
     }
 }
 
@@ -129,7 +129,7 @@ pub struct Session {
 
 /// A consistent snapshot of a znode's children and their data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct ChildList {
     /// The zxid of the snapshot.
     pub zxid: u64,
     /// The data of each child, by name.
@@ -138,9 +138,9 @@ pub struct State {
 
 /// A message from a subscription to the children of a znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum Update {
     /// All current children.
-    Snapshot(State),
+    Snapshot(ChildList),
     /// The changes made by one transaction.
     Change {
         /// The zxid of the transaction.
@@ -158,7 +158,7 @@ pub enum News {
 
 /// How a client creates its entry for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claiming {
+pub enum ClaimMode {
     /// At the path, if nothing exists there.
     Exclusive,
     /// At the path followed by a sequence number. etcd does not support this.
@@ -170,31 +170,31 @@ pub enum Claiming {
 /// A stream of updates, which ends with an error. Dropping it cancels the subscription.
 #[derive(Debug)]
 pub struct Subscription {
-    news: mpsc::Receiver<Reply<News>>,
+    updates: mpsc::Receiver<Reply<Update>>,
     task: JoinHandle<()>,
 }
 
 impl Subscription {
     /// Spawns the future that `stream` returns. The future sends updates until it fails, and then
     /// returns the error.
-    fn start<F>(stream: impl FnOnce(mpsc::Sender<Reply<News>>) -> F) -> Subscription
+    fn start<F>(stream: impl FnOnce(mpsc::Sender<Reply<Update>>) -> F) -> Subscription
     where
-        F: Future<Output = Trouble> + Send + 'static,
+        F: Future<Output = RequestError> + Send + 'static,
     {
-        let (sender, news) = mpsc::channel(NEWS_MAX);
+        let (sender, news) = mpsc::channel(UPDATES_MAX);
         let streaming = stream(sender.clone());
         let task = tokio::spawn(async move {
             let err = streaming.await;
             // Sending fails only if the subscription has been dropped.
             let _ = sender.send(Err(err)).await;
         });
-        Subscription { news, task }
+        Subscription { updates: news, task }
     }
 
     /// Returns the next update. This method is cancel safe.
-    pub async fn next(&mut self) -> Reply<News> {
-        let ended = || Err(Trouble::Failed("the subscription has ended".into()));
-        self.news.recv().await.unwrap_or_else(ended)
+    pub async fn next(&mut self) -> Reply<Update> {
+        let ended = || Err(RequestError::Failed("the subscription has ended".into()));
+        self.updates.recv().await.unwrap_or_else(ended)
     }
 }
 
@@ -213,7 +213,7 @@ pub trait TargetClient: Send + Sync {
     fn ensure<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Reply<()>>;
 
     /// Executes a register operation. A stale read must not return a state older than `seen_zxid`.
-    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvAnswer>>;
+    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvResponse>>;
 
     /// Opens a session.
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>>;
@@ -244,7 +244,7 @@ pub trait TargetClient: Send + Sync {
         _session: &'a Session,
         _path: &'a str,
         _value: &'a str,
-        _claiming: Claiming,
+        _claiming: ClaimMode,
     ) -> BoxFuture<'a, Reply<Added>> {
         unsupported("claim")
     }
@@ -275,7 +275,7 @@ pub trait TargetClient: Send + Sync {
     fn add<'a>(&'a self, parent: &'a str, value: u64) -> BoxFuture<'a, Reply<Added>>;
 
     /// Lists the children of `parent`. The read is linearizable unless `is_stale` is set.
-    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<State>>;
+    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<ChildList>>;
 
     /// Subscribes to the children of `parent` and their data. Resumes after the zxid `since` if the
     /// protocol supports that, and otherwise starts with a snapshot.
@@ -308,7 +308,8 @@ pub trait TargetClient: Send + Sync {
 }
 
 fn unsupported<'a, T>(request: &'static str) -> BoxFuture<'a, Reply<T>> {
-    async move { Err(Trouble::Denied(format!("this protocol does not support {request}"))) }.boxed()
+    async move { Err(RequestError::Denied(format!("this protocol does not support {request}"))) }
+        .boxed()
 }
 
 /// The providers of a service.
@@ -320,11 +321,11 @@ pub struct Providers {
     pub list: BTreeMap<String, Address>,
 }
 
-impl From<State> for Providers {
+impl From<ChildList> for Providers {
     /// Parses the znodes of a service's providers, skipping any other znodes.
-    fn from(state: State) -> Providers {
+    fn from(state: ChildList) -> Providers {
         let entries = state.children.into_iter();
-        let list = entries.filter_map(|(id, data)| Some((id, address(&data)?))).collect();
+        let list = entries.filter_map(|(id, data)| Some((id, parse_address(&data)?))).collect();
         Providers { zxid: state.zxid, list }
     }
 }
@@ -347,22 +348,22 @@ struct ProviderData {
 
 /// Parses a provider's address from the data of its znode. Returns `None` if the data does not
 /// describe a provider.
-pub fn address(data: &[u8]) -> Option<Address> {
+pub fn parse_address(data: &[u8]) -> Option<Address> {
     let data: ProviderData = serde_json::from_slice(data).ok()?;
-    Some((data.port, site(&data.metadata)))
+    Some((data.port, parse_site(&data.metadata)))
 }
 
-fn site(metadata: &BTreeMap<String, String>) -> u8 {
+fn parse_site(metadata: &BTreeMap<String, String>) -> u8 {
     metadata.get("site").and_then(|site| site.parse().ok()).unwrap_or(1)
 }
 
 /// Returns the last segment of `path`.
-fn name(path: &str) -> &str {
+fn base_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
 /// Parses a stored value. Invalid data becomes 0, which no workload writes, so the checkers notice
 /// it.
-pub fn number(data: &[u8]) -> u64 {
+pub fn parse_value(data: &[u8]) -> u64 {
     std::str::from_utf8(data).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }

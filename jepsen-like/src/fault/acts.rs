@@ -1,16 +1,16 @@
 //! Injects and reverts the faults that need more than cutting links and stopping processes.
 
 use super::evidence::Evidence;
-use super::freeze::until_stopped;
-use super::torment::{Standing, Torment};
+use super::freeze::wait_until_stopped;
+use super::torment::{Nemesis, RecoveryState};
 use super::{member, store};
 use crate::schedule::{Family, Fault};
 
-impl Torment<'_> {
+impl Nemesis<'_> {
     /// Injects the parts of `fault` that [`Nemesis::reconcile`] does not handle, and starts
     /// collecting evidence of its effect.
-    pub(super) fn act(&mut self, fault: &Fault) -> Result<Evidence, String> {
-        let node = one(fault);
+    pub(super) fn inject(&mut self, fault: &Fault) -> Result<Evidence, String> {
+        let node = target_node(fault);
         Ok(match fault {
             Fault::Kill(_) | Fault::KillAll => Evidence::Known(true),
             Fault::Pause(_) => {
@@ -18,19 +18,19 @@ impl Torment<'_> {
                     .nodes(self.schedule.nodes)
                     .into_iter()
                     .filter_map(|node| self.cluster.pid(node));
-                Evidence::Known(until_stopped(&pids.collect::<Vec<_>>()))
+                Evidence::Known(wait_until_stopped(&pids.collect::<Vec<_>>()))
             }
             Fault::FsyncFail(_) | Fault::FsyncSlow { .. } => {
-                self.trace(node);
+                self.apply_fsync_fault(node);
                 Evidence::Traced(node)
             }
             Fault::DiskFull(_) => Evidence::Known(self.rig.volume(node)?.fill()?),
             Fault::Leave(_) => {
-                let (others, id) = self.command_of(node)?;
+                let (others, id) = self.membership_context(node)?;
                 Evidence::Command(tokio::spawn(member::remove(others, id)))
             }
             Fault::Transfer(_) => {
-                let (others, id) = self.command_of(node)?;
+                let (others, id) = self.membership_context(node)?;
                 Evidence::Command(tokio::spawn(member::transfer(others, id)))
             }
             Fault::Copy(_) => {
@@ -40,7 +40,7 @@ impl Torment<'_> {
             Fault::Clock { .. } | Fault::Rate { .. } => Evidence::Clock(node),
             _ => match fault.family() {
                 Family::Network | Family::Slow | Family::Packet => {
-                    Evidence::of_links(fault, self.cluster, self.rig)
+                    Evidence::for_links(fault, self.cluster, self.rig)
                 }
                 // The evidence for these faults is collected when they end.
                 _ => Evidence::Known(false),
@@ -49,14 +49,14 @@ impl Torment<'_> {
     }
 
     /// Applies the most recent active fsync fault of `node`, if there is one.
-    pub(super) fn trace(&mut self, node: u8) {
+    pub(super) fn apply_fsync_fault(&mut self, node: u8) {
         let injection = |fault: &Fault| match fault {
             Fault::FsyncSlow { ms, .. } => Some(format!("delay_enter={}", ms * 1_000)),
             Fault::FsyncFail(_) => Some("error=EIO".to_owned()),
             _ => None,
         };
 
-        let on_node = self.active.values().filter(|active| one(&active.fault) == node);
+        let on_node = self.active.values().filter(|active| target_node(&active.fault) == node);
         let injection = on_node.rev().find_map(|active| injection(&active.fault));
 
         // Attaching fails if the node is just exiting, which is harmless.
@@ -73,8 +73,8 @@ impl Torment<'_> {
 
     /// Returns what a membership command about `node` needs: clients for the other nodes, and its
     /// member id.
-    fn command_of(&self, node: u8) -> Result<(Vec<roost::client::Client>, u64), String> {
-        Ok((member::others(self.cluster.places(), node)?, self.cluster.place(node)?.id))
+    fn membership_context(&self, node: u8) -> Result<(Vec<roost::client::Client>, u64), String> {
+        Ok((member::other_clients(self.cluster.places(), node)?, self.cluster.place(node)?.id))
     }
 
     /// If `fault` is a power cut, cuts the power of its nodes. All of them are frozen before the
@@ -92,18 +92,18 @@ impl Torment<'_> {
             self.cluster.pause(*node, true);
         }
         let pids: Vec<u32> = nodes.iter().filter_map(|node| self.cluster.pid(*node)).collect();
-        until_stopped(&pids);
+        wait_until_stopped(&pids);
 
         for node in nodes {
             // An overlapping fault may already have cut the power.
-            if !self.has_no_power(node) {
-                self.rig.volume(node)?.cut()?;
+            if !self.is_powered_off(node) {
+                self.rig.volume(node)?.cut_power()?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn has_no_power(&self, node: u8) -> bool {
+    pub(super) fn is_powered_off(&self, node: u8) -> bool {
         self.active.values().any(|active| {
             matches!(active.fault, Fault::PowerCut(_) | Fault::PowerCutAll)
                 && active.fault.nodes(self.schedule.nodes).contains(&node)
@@ -112,20 +112,20 @@ impl Torment<'_> {
 
     /// Reverts the parts of the fault of `step` that [`Nemesis::reconcile`] does not handle.
     /// Returns whether doing so produced evidence that the fault took effect.
-    pub(super) fn undo(&mut self, step: usize, fault: &Fault) -> Result<bool, String> {
-        let node = one(fault);
+    pub(super) fn revert(&mut self, step: usize, fault: &Fault) -> Result<bool, String> {
+        let node = target_node(fault);
         match fault {
             Fault::FsyncFail(_) | Fault::FsyncSlow { .. } => {
                 self.rig.untrace(node);
-                self.trace(node);
+                self.apply_fsync_fault(node);
             }
             Fault::DiskFull(_) => self.rig.volume(node)?.free(),
-            Fault::Copy(_) => self.cluster.end_copy(),
+            Fault::Copy(_) => self.cluster.stop_copy(),
             Fault::PowerCut(_) | Fault::PowerCutAll => {
                 let mut all_lost_data = true;
                 for node in fault.nodes(self.schedule.nodes) {
-                    if !self.has_no_power(node) {
-                        all_lost_data &= self.rig.volume(node)?.restart()?;
+                    if !self.is_powered_off(node) {
+                        all_lost_data &= self.rig.volume(node)?.restore_power()?;
                     }
                 }
                 return Ok(all_lost_data);
@@ -135,13 +135,13 @@ impl Torment<'_> {
                 if self.cluster.system().survives_wipe() {
                     self.cluster.wipe(node)?
                 } else {
-                    self.bring_back(node)?
+                    self.replace_node(node)?
                 }
                 return Ok(true);
             }
             Fault::Leave(_) => {
-                self.felled.remove(&node);
-                self.bring_back(node)?;
+                self.crashed.remove(&node);
+                self.replace_node(node)?;
             }
             Fault::Tear { .. } | Fault::Flip { .. } => return self.damage(step, fault, node),
             _ => {}
@@ -166,7 +166,7 @@ impl Torment<'_> {
         };
         result.map_err(|err| format!("{}: {err}", file.display()))?;
 
-        self.standing.insert(node, Standing::Damaged);
+        self.recovering.insert(node, RecoveryState::Damaged);
         Ok(true)
     }
 
@@ -178,7 +178,7 @@ impl Torment<'_> {
             return Ok(());
         }
 
-        let node = one(fault);
+        let node = target_node(fault);
         if is_rate {
             // Changing the rate would make the monotonic clock jump, so the process must restart.
             self.kill(node);
@@ -186,7 +186,7 @@ impl Torment<'_> {
 
         let mut ahead_ms = 0;
         let mut rate = 100;
-        for active in self.active.values().filter(|active| one(&active.fault) == node) {
+        for active in self.active.values().filter(|active| target_node(&active.fault) == node) {
             match active.fault {
                 Fault::Clock { ms, .. } => ahead_ms += ms,
                 Fault::Rate { percent, .. } => rate = percent,
@@ -199,6 +199,6 @@ impl Torment<'_> {
 
 /// Returns the node that a resolved single-node fault targets. Returns 0, which is not a valid
 /// node, if the fault has no node.
-fn one(fault: &Fault) -> u8 {
+fn target_node(fault: &Fault) -> u8 {
     fault.nodes(0).first().copied().unwrap_or(0)
 }

@@ -16,16 +16,16 @@ const LIBRARIES: [&str; 5] = [
     "/usr/local/lib/faketime/libfaketimeMT.so.1",
 ];
 /// How long a probe waits for a response.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the path of libfaketime, or `None` if it is not installed.
-pub(super) fn library() -> Option<&'static str> {
+pub(super) fn find_libfaketime() -> Option<&'static str> {
     LIBRARIES.into_iter().find(|path| Path::new(path).is_file())
 }
 
 /// Sends a raw HTTP health check to `addr`, and returns the response. Returns `None` after an error
 /// or a timeout.
-pub(super) async fn ask(addr: &str) -> Option<String> {
+pub(super) async fn probe_health(addr: &str) -> Option<String> {
     let request = "GET /healthz HTTP/1.1\r\nhost: probe\r\nconnection: close\r\n\r\n";
     let exchange = async {
         let mut stream = TcpStream::connect(addr).await.ok()?;
@@ -34,5 +34,5 @@ pub(super) async fn ask(addr: &str) -> Option<String> {
         stream.read_to_end(&mut response).await.ok()?;
         Some(String::from_utf8_lossy(&response).into_owned())
     };
-    timeout(PATIENCE, exchange).await.ok()?
+    timeout(PROBE_TIMEOUT, exchange).await.ok()?
 }

@@ -2,15 +2,15 @@
 
 use tokio::task::JoinHandle;
 
-use super::clock::ask;
+use super::clock::probe_health;
 use super::rig::Rig;
 use crate::clock::Clock;
-use crate::net::Tally;
+use crate::net::LinkStats;
 use crate::schedule::{End, Fault, Network};
 use crate::target::Cluster;
 
 /// If a random fault was expected to hit fewer segments than this, it may plausibly have hit none.
-const STROKES_EXPECTED_MIN: u64 = 5;
+const EXPECTED_HITS_MIN: u64 = 5;
 
 /// What was recorded when a fault started, to be evaluated just before it ends.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) enum Evidence {
     Slow { probe: JoinHandle<u64>, ms_min: u64, dial: Option<JoinHandle<u64>> },
     /// Links are hit at random. `hits` selects the relevant counter, and `before` has the initial
     /// number of segments that were hit and that could have been hit.
-    Chance { links: Vec<(End, End)>, hits: fn(Tally) -> u64, before: (u64, u64), percent: u64 },
+    Random { links: Vec<(End, End)>, hits: fn(LinkStats) -> u64, before: (u64, u64), percent: u64 },
     /// The node must have read its fake clock.
     Clock(u8),
     /// strace must have logged an intercepted sync of the node.
@@ -53,14 +53,14 @@ pub(super) enum Finding {
 
 impl Evidence {
     /// Starts collecting evidence for a link fault, which must be resolved and already in effect.
-    pub(super) fn of_links(fault: &Fault, cluster: &Cluster, rig: &Rig) -> Evidence {
-        let network = Network::under([fault], cluster.nodes());
-        let faulty: Vec<_> = network.ill().collect();
+    pub(super) fn for_links(fault: &Fault, cluster: &Cluster, rig: &Rig) -> Evidence {
+        let network = Network::with_faults([fault], cluster.nodes());
+        let faulty: Vec<_> = network.faulty_links().collect();
         let links: Vec<_> = faulty.iter().map(|(from, to, _)| (*from, *to)).collect();
 
         // Pick one affected client link and one affected link between nodes to probe.
         let clients = faulty.iter().filter_map(|(from, to, link)| match (from, to) {
-            (End::Site(site), End::Node(node)) => Some((cluster.client(*site, *node), *link)),
+            (End::Site(site), End::Node(node)) => Some((cluster.client_addr(*site, *node), *link)),
             _ => None,
         });
         let client = clients.into_iter().next();
@@ -70,11 +70,11 @@ impl Evidence {
         });
         let dial = between.and_then(|(from, to)| rig.dial(from, &to.host, to.peer));
 
-        let random = |percent: &u8, hits: fn(Tally) -> u64| {
-            let before = strokes_on(&links, hits, cluster);
+        let random = |percent: &u8, hits: fn(LinkStats) -> u64| {
+            let before = count_hits(&links, hits, cluster);
             let links = links.clone();
             let percent = u64::from(*percent);
-            Evidence::Chance { links, hits, before, percent }
+            Evidence::Random { links, hits, before, percent }
         };
 
         match fault {
@@ -82,7 +82,7 @@ impl Evidence {
                 let addr = client.map(|(addr, _)| addr).unwrap_or_default();
                 let probe = tokio::spawn(async move {
                     let clock = Clock::start();
-                    let response = ask(&addr).await;
+                    let response = probe_health(&addr).await;
                     response.map_or(0, |_| clock.now_ms())
                 });
                 let dial = dial.filter(|_| rig.has_switch()).map(|mut dial| {
@@ -96,11 +96,12 @@ impl Evidence {
             }
             Fault::Loss { percent, .. } => random(percent, |tally| tally.lost),
             Fault::Slow { .. } => random(&100, |tally| tally.queued),
-            Fault::Duplicate { percent, .. } => random(percent, |tally| tally.doubled),
-            Fault::Reorder { percent, .. } => random(percent, |tally| tally.overtaken),
+            Fault::Duplicate { percent, .. } => random(percent, |tally| tally.duplicated),
+            Fault::Reorder { percent, .. } => random(percent, |tally| tally.reordered),
             _ => {
-                let held = held(&links, cluster);
-                let probe = client.map(|(addr, _)| tokio::spawn(async move { ask(&addr).await }));
+                let held = total_held(&links, cluster);
+                let probe =
+                    client.map(|(addr, _)| tokio::spawn(async move { probe_health(&addr).await }));
                 let dial = dial.map(|mut dial| {
                     tokio::task::spawn_blocking(move || {
                         dial.status().is_ok_and(|status| status.success())
@@ -112,7 +113,7 @@ impl Evidence {
     }
 
     /// Evaluates the evidence. The fault must still be in effect.
-    pub(super) async fn judge(self, fault: &Fault, cluster: &Cluster, rig: &mut Rig) -> Finding {
+    pub(super) async fn evaluate(self, fault: &Fault, cluster: &Cluster, rig: &mut Rig) -> Finding {
         let seen = match self {
             Evidence::Known(seen) => seen,
             Evidence::Cut { links, held: before, probe, dial } => {
@@ -132,7 +133,7 @@ impl Evidence {
                         }
                         true
                     }
-                    None => held(&links, cluster) > before,
+                    None => total_held(&links, cluster) > before,
                 }
             }
             Evidence::Slow { probe, ms_min, dial } => {
@@ -147,10 +148,10 @@ impl Evidence {
                 }
                 is_late
             }
-            Evidence::Chance { links, hits, before, percent } => {
-                let (hit_count, exposed) = strokes_on(&links, hits, cluster);
+            Evidence::Random { links, hits, before, percent } => {
+                let (hit_count, exposed) = count_hits(&links, hits, cluster);
                 let expected = (exposed - before.1) * percent / 100;
-                hit_count > before.0 || expected < STROKES_EXPECTED_MIN
+                hit_count > before.0 || expected < EXPECTED_HITS_MIN
             }
             Evidence::Clock(node) => rig.has_read_clock(node),
             Evidence::Traced(node) => rig.has_traced(node),
@@ -166,14 +167,14 @@ impl Evidence {
 }
 
 /// Returns how much `links` have held back so far, in total.
-fn held(links: &[(End, End)], cluster: &Cluster) -> u64 {
-    links.iter().map(|(from, to)| cluster.links().tally(*from, *to).held).sum()
+fn total_held(links: &[(End, End)], cluster: &Cluster) -> u64 {
+    links.iter().map(|(from, to)| cluster.links().stats(*from, *to).held).sum()
 }
 
 /// Returns the number of segments on `links` that were hit, according to `hits`, and the number
 /// that could have been.
-fn strokes_on(links: &[(End, End)], hits: fn(Tally) -> u64, cluster: &Cluster) -> (u64, u64) {
-    let tallies = links.iter().map(|(from, to)| cluster.links().tally(*from, *to));
+fn count_hits(links: &[(End, End)], hits: fn(LinkStats) -> u64, cluster: &Cluster) -> (u64, u64) {
+    let tallies = links.iter().map(|(from, to)| cluster.links().stats(*from, *to));
     tallies.fold((0, 0), |(hit_count, exposed_count), tally| {
         (hit_count + hits(tally), exposed_count + tally.exposed)
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 const STOP_ATTEMPTS: u32 = 2_000;
 
 /// Waits until all threads of the processes `pids` have stopped. Returns `false` on timeout.
-pub(super) fn until_stopped(pids: &[u32]) -> bool {
+pub(super) fn wait_until_stopped(pids: &[u32]) -> bool {
     for _ in 0..STOP_ATTEMPTS {
         if !pids.iter().any(|pid| has_running_thread(*pid)) {
             return true;

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Net, clock, trace, volume};
 use crate::schedule::{Family, Fault, Schedule, Step};
-use crate::target::{Place, System};
+use crate::target::{Placement, System};
 
 /// The fault families that this machine can and cannot inject.
 #[derive(Clone, Debug)]
 pub struct Kit {
-    lacking: BTreeMap<Family, String>,
+    unsupported: BTreeMap<Family, String>,
 }
 
 impl Kit {
     /// Tests which of `families` work on this machine with the network `net`. Testing file systems
     /// takes about a second.
-    pub fn find(families: &BTreeSet<Family>, net: Net) -> Kit {
+    pub fn detect(families: &BTreeSet<Family>, net: Net) -> Kit {
         let mut lacking = BTreeMap::new();
         let mut file_systems = None;
 
@@ -31,13 +31,13 @@ impl Kit {
                     Net::Switch => None,
                     Net::Proxies | Net::Namespaces => Some("only --net switch does that".into()),
                 },
-                Family::Clock | Family::Rate => match clock::library() {
+                Family::Clock | Family::Rate => match clock::find_libfaketime() {
                     Some(_) => None,
                     None => Some("libfaketime is not installed".into()),
                 },
-                Family::Fsync => trace::lacking(&std::env::temp_dir()),
+                Family::Fsync => trace::unsupported_reason(&std::env::temp_dir()),
                 Family::Full | Family::Power => {
-                    file_systems.get_or_insert_with(volume::lacking).clone()
+                    file_systems.get_or_insert_with(volume::unsupported_reason).clone()
                 }
             };
             if let Some(reason) = reason {
@@ -45,12 +45,12 @@ impl Kit {
             }
         }
 
-        Kit { lacking }
+        Kit { unsupported: lacking }
     }
 
     /// Returns the unsupported families, each with the reason.
-    pub fn lacking(&self) -> &BTreeMap<Family, String> {
-        &self.lacking
+    pub fn unsupported(&self) -> &BTreeMap<Family, String> {
+        &self.unsupported
     }
 
     /// Checks that `schedule` can run against `system` on this machine. `place` is the location of
@@ -59,11 +59,11 @@ impl Kit {
         &self,
         schedule: &Schedule,
         system: &dyn System,
-        place: &Place,
+        place: &Placement,
     ) -> Result<(), String> {
-        let needed = schedule.needed();
+        let needed = schedule.used_families();
         if let Some((family, reason)) =
-            self.lacking.iter().find(|(family, _)| needed.contains(family))
+            self.unsupported.iter().find(|(family, _)| needed.contains(family))
         {
             return Err(format!("faults of the family {family} cannot be made: {reason}"));
         }

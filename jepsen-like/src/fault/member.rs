@@ -8,14 +8,14 @@ use roost::client::{Client, ReadOptions};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::target::Place;
+use crate::target::Placement;
 
 /// The timeout of one command. It must allow a learner to catch up.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns clients for all nodes other than `except`.
-pub(super) fn others(places: &[Place], except: u8) -> Result<Vec<Client>, String> {
+pub(super) fn other_clients(places: &[Placement], except: u8) -> Result<Vec<Client>, String> {
     let others = places.iter().filter(|place| place.node != except);
     others.map(|place| Ok(place.observer()?.with_timeout(COMMAND_TIMEOUT))).collect()
 }
@@ -24,12 +24,12 @@ pub(super) fn others(places: &[Place], except: u8) -> Result<Vec<Client>, String
 /// leader itself, this waits for its successor.
 pub(super) async fn remove(clients: Vec<Client>, id: u64) {
     for client in clients.iter().cycle() {
-        if seen(client).await.is_some_and(|cluster| role(&cluster, id).is_none()) {
+        if leader_view(client).await.is_some_and(|cluster| role(&cluster, id).is_none()) {
             return;
         }
         // The next iteration checks whether this worked.
         let _ = client.remove_member(id).await;
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -39,21 +39,21 @@ pub(super) async fn replace(clients: Vec<Client>, old: u64, new: Member) {
     for client in clients.iter().cycle() {
         // If the new member already leads, `leader_view` fails for all of `clients`.
         let leader = client.cluster().await.ok().and_then(|cluster| cluster.leader);
-        if leader == Some(new.node) && is_heard(client).await {
+        if leader == Some(new.node) && has_quorum(client).await {
             return;
         }
 
-        if let Some(cluster) = seen(client).await {
+        if let Some(cluster) = leader_view(client).await {
             let _ = match (role(&cluster, old), role(&cluster, new.node)) {
                 // A linearizable read proves that the leader has a quorum in the new configuration.
-                (None, Some("voter")) if is_heard(client).await => return,
+                (None, Some("voter")) if has_quorum(client).await => return,
                 (None, Some("voter")) => Ok(Value::Null),
                 (Some(_), _) => client.remove_member(old).await,
                 (None, None) => client.add_learner(&new).await,
                 (None, Some(_)) => client.promote(new.node).await,
             };
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -64,18 +64,18 @@ pub(super) async fn transfer(clients: Vec<Client>, id: u64) {
             return;
         }
         let _ = client.transfer_leader(id).await;
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Returns the cluster's membership if the node behind `client` is the leader.
-async fn seen(client: &Client) -> Option<Cluster> {
+async fn leader_view(client: &Client) -> Option<Cluster> {
     let cluster = client.cluster().await.ok()?;
     let is_leader = cluster.leader == Some(cluster.node) && !cluster.members.is_empty();
     is_leader.then_some(cluster)
 }
 
-async fn is_heard(client: &Client) -> bool {
+async fn has_quorum(client: &Client) -> bool {
     client.get("/", ReadOptions::Linearizable).await.is_ok()
 }
 

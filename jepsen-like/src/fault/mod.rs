@@ -53,13 +53,13 @@ mod volume;
 
 pub use kit::Kit;
 pub use rig::{Net, Rig};
-pub use torment::{Tormented, torment};
+pub use torment::{NemesisReport, run_nemesis};
 
 use serde::{Deserialize, Serialize};
 
 /// A fault that was injected, with its actual time span.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Band {
+pub struct FaultSpan {
     /// When the fault started, relative to the start of the workload.
     pub from_ms: u64,
     /// When the fault ended, relative to the start of the workload.

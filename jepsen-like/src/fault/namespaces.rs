@@ -15,7 +15,7 @@ use crate::net::{HOST, Links, Switch};
 use crate::schedule::{End, Link, Network};
 
 /// The number of networks that this process has created, which keeps their names unique.
-static MADE: AtomicU32 = AtomicU32::new(0);
+static NETWORKS_CREATED: AtomicU32 = AtomicU32::new(0);
 
 /// The network namespaces of a cluster's nodes. Dropping this deletes them, so their processes must
 /// have exited by then.
@@ -35,7 +35,7 @@ impl Namespaces {
     /// that follows those links, and otherwise by a bridge. Fails if a privilege or a tool is
     /// missing.
     pub(super) fn create(nodes: u8, switched: Option<&Links>) -> Result<Namespaces, String> {
-        let number = std::process::id() ^ (MADE.fetch_add(1, Ordering::Relaxed) << 20);
+        let number = std::process::id() ^ (NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed) << 20);
         // Interface names are limited to 15 characters.
         let name = format!("rj{:x}", number);
         let subnet = (128 + (number / 250 % 100) as u8, (number % 250) as u8);
@@ -48,10 +48,10 @@ impl Namespaces {
         match switched {
             None => run(&format!("ip link add {host_link} type bridge"))?,
             Some(_) => {
-                let port = namespaces.link(HOST);
+                let port = namespaces.veth_name(HOST);
                 run(&format!("ip link add {host_link} address {mac} type veth peer name {port}"))?;
                 run(&format!("ip link set {host_link} {ONE_SEGMENT}"))?;
-                run(&format!("ip link set {port} {SILENT} up"))?;
+                run(&format!("ip link set {port} {NO_ARP} up"))?;
             }
         }
         run(&format!("ip addr add 10.{high}.{low}.254/24 dev {host_link}"))?;
@@ -59,8 +59,8 @@ impl Namespaces {
 
         // Create and connect each node's namespace.
         for node in 1..=nodes {
-            let namespace = namespaces.space(node);
-            let link = namespaces.link(node);
+            let namespace = namespaces.namespace_name(node);
+            let link = namespaces.veth_name(node);
             let host = namespaces.host(node);
             run(&format!("ip netns add {namespace}"))?;
             let mac = self::mac(node);
@@ -71,10 +71,10 @@ impl Namespaces {
             match switched {
                 None => {
                     run(&format!("ip link set {link} master {host_link} up"))?;
-                    filter(&namespace, "")?;
+                    install_rules(&namespace, "")?;
                 }
                 Some(_) => {
-                    run(&format!("ip link set {link} {SILENT} up"))?;
+                    run(&format!("ip link set {link} {NO_ARP} up"))?;
                     run(&format!("ip -n {namespace} link set eth0 {ONE_SEGMENT}"))?;
                 }
             }
@@ -85,7 +85,8 @@ impl Namespaces {
         }
 
         if let Some(links) = switched {
-            let ports: Vec<_> = (HOST..=nodes).map(|port| (port, namespaces.link(port))).collect();
+            let ports: Vec<_> =
+                (HOST..=nodes).map(|port| (port, namespaces.veth_name(port))).collect();
             namespaces.switch = Some(Switch::start(&ports, links)?);
         }
         Ok(namespaces)
@@ -96,11 +97,11 @@ impl Namespaces {
         self.switch.is_some()
     }
 
-    fn space(&self, node: u8) -> String {
+    fn namespace_name(&self, node: u8) -> String {
         format!("{}-n{node}", self.name)
     }
 
-    fn link(&self, node: u8) -> String {
+    fn veth_name(&self, node: u8) -> String {
         format!("{}n{node}", self.name)
     }
 
@@ -111,7 +112,7 @@ impl Namespaces {
 
     /// Returns the command prefix that runs a command in the namespace of `node`.
     pub(super) fn prefix(&self, node: u8) -> Vec<String> {
-        vec!["nsenter".into(), format!("--net=/run/netns/{}", self.space(node))]
+        vec!["nsenter".into(), format!("--net=/run/netns/{}", self.namespace_name(node))]
     }
 
     /// Applies `network` to the links between nodes. A bridge ignores delays and bandwidth limits.
@@ -123,7 +124,7 @@ impl Namespaces {
 
         for node in 1..=self.nodes {
             let mut rules = String::new();
-            for (from, to, link) in network.ill() {
+            for (from, to, link) in network.faulty_links() {
                 if let End::Node(from) = from
                     && to == End::Node(node)
                 {
@@ -132,7 +133,7 @@ impl Namespaces {
             }
 
             if self.rules.get(&node) != Some(&rules) {
-                filter(&self.space(node), &rules)?;
+                install_rules(&self.namespace_name(node), &rules)?;
                 self.rules.insert(node, rules);
             }
         }
@@ -156,7 +157,7 @@ impl Drop for Namespaces {
         drop(self.switch.take());
         for node in 1..=self.nodes {
             // Deleting the namespace also deletes its veth pair.
-            let _ = run(&format!("ip netns del {}", self.space(node)));
+            let _ = run(&format!("ip netns del {}", self.namespace_name(node)));
         }
         let _ = run(&format!("ip link del {}", self.name));
     }
@@ -164,7 +165,7 @@ impl Drop for Namespaces {
 
 /// Keeps the switch's end of a veth pair from responding to ARP for this host, which has its own
 /// port.
-const SILENT: &str = "arp off";
+const NO_ARP: &str = "arp off";
 /// Disables segmentation offload, so that the switch sees individual packets.
 const ONE_SEGMENT: &str = "gso_max_segs 1";
 
@@ -174,7 +175,7 @@ fn mac(port: u8) -> String {
 }
 
 /// Atomically replaces all filter rules in `namespace`.
-fn filter(namespace: &str, rules: &str) -> Result<(), String> {
+fn install_rules(namespace: &str, rules: &str) -> Result<(), String> {
     let text = format!(
         "table ip chaos {{}}\ndelete table ip chaos\ntable ip chaos {{\nchain in {{\n\
          type filter hook input priority 0; policy accept;\n{rules}}}\n}}\n"
@@ -250,9 +251,9 @@ mod tests {
         String::from_utf8_lossy(&output.stderr).contains("refused")
     }
 
-    fn under(faults: &[&str]) -> Network {
+    fn network_with(faults: &[&str]) -> Network {
         let faults: Vec<Fault> = faults.iter().map(|fault| fault.parse().unwrap()).collect();
-        Network::under(&faults, 3)
+        Network::with_faults(&faults, 3)
     }
 
     #[test]
@@ -263,8 +264,8 @@ mod tests {
             assert!(reaches(&namespaces, 1, 2, false));
 
             for (faults, is_cut) in [(&["partition n1 | rest"][..], true), (&[], false)] {
-                links.set(under(faults));
-                namespaces.set(&under(faults)).unwrap();
+                links.set(network_with(faults));
+                namespaces.set(&network_with(faults)).unwrap();
                 for (from, to) in [(1, 2), (3, 1)] {
                     assert!(
                         reaches(&namespaces, from, to, is_cut) != is_cut,
@@ -278,12 +279,13 @@ mod tests {
 
     /// Runs `f` on a thread in the namespace of `node`. Sockets that it creates stay in that
     /// namespace.
-    fn at<T: Send + 'static>(
+    fn spawn_in<T: Send + 'static>(
         namespaces: &Namespaces,
         node: u8,
         f: impl FnOnce() -> T + Send + 'static,
     ) -> thread::JoinHandle<T> {
-        let namespace = File::open(format!("/run/netns/{}", namespaces.space(node))).unwrap();
+        let namespace =
+            File::open(format!("/run/netns/{}", namespaces.namespace_name(node))).unwrap();
         thread::spawn(move || {
             setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
             f()
@@ -292,10 +294,10 @@ mod tests {
 
     /// Sends `bytes` from node 1 to an echo server on node 2. Returns the echo, and the time to
     /// connect in milliseconds.
-    fn send(namespaces: &Namespaces, bytes: Vec<u8>) -> (Vec<u8>, u64) {
+    fn echo(namespaces: &Namespaces, bytes: Vec<u8>) -> (Vec<u8>, u64) {
         let host = namespaces.host(2);
         let listener =
-            at(namespaces, 2, move || TcpListener::bind((host, 0)).unwrap()).join().unwrap();
+            spawn_in(namespaces, 2, move || TcpListener::bind((host, 0)).unwrap()).join().unwrap();
         let addr = listener.local_addr().unwrap();
 
         let server = thread::spawn(move || {
@@ -305,7 +307,7 @@ mod tests {
             stream.write_all(&received).unwrap();
         });
 
-        let client = at(namespaces, 1, move || {
+        let client = spawn_in(namespaces, 1, move || {
             let clock = Clock::start();
             let mut stream = TcpStream::connect(addr).unwrap();
             let took_ms = clock.now_ms();
@@ -326,18 +328,18 @@ mod tests {
         let Some(namespaces) = create(Some(&links)) else { return };
         let bytes: Vec<u8> = (0..400_000_u32).map(|n| (n % 251) as u8).collect();
 
-        links.set(under(&[
+        links.set(network_with(&[
             "delay n1 5ms jitter 2ms",
             "loss n1 1%",
             "duplicate n2 10%",
             "reorder n1 20% 4ms",
         ]));
 
-        let (echoed, took_ms) = send(&namespaces, bytes.clone());
+        let (echoed, took_ms) = echo(&namespaces, bytes.clone());
         assert!(echoed == bytes, "{} bytes of {}", echoed.len(), bytes.len());
         assert!(took_ms >= 10, "there and back in {took_ms} ms");
 
-        let tally = links.tally(End::Node(1), End::Node(2));
-        assert!(tally.lost > 0 && tally.doubled > 0 && tally.overtaken > 0, "{tally:?}");
+        let tally = links.stats(End::Node(1), End::Node(2));
+        assert!(tally.lost > 0 && tally.duplicated > 0 && tally.reordered > 0, "{tally:?}");
     }
 }

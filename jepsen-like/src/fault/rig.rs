@@ -12,7 +12,7 @@ use super::volume::Volume;
 use super::{Kit, clock};
 use crate::net::Links;
 use crate::schedule::{Family, Network, Schedule};
-use crate::target::{Place, Surroundings, System};
+use crate::target::{NodeEnv, Placement, System};
 
 /// How the nodes are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -34,7 +34,7 @@ pub struct Rig {
     volumes: BTreeMap<u8, Volume>,
     /// Each node's libfaketime file.
     clocks: BTreeMap<u8, PathBuf>,
-    surroundings: BTreeMap<u8, Surroundings>,
+    surroundings: BTreeMap<u8, NodeEnv>,
     traces: BTreeMap<u8, Trace>,
     /// Nodes for which a finished trace had intercepted a sync.
     traced: BTreeSet<u8>,
@@ -53,10 +53,10 @@ impl Rig {
         net: Net,
         links: &Links,
     ) -> Result<Rig, String> {
-        let needed = schedule.needed();
-        let kit = Kit::find(&needed, net);
+        let needed = schedule.used_families();
+        let kit = Kit::detect(&needed, net);
         let rig_dir = dir.join("rig");
-        create(&rig_dir)?;
+        create_dir(&rig_dir)?;
 
         let mut rig = Rig {
             dir: rig_dir,
@@ -80,16 +80,15 @@ impl Rig {
             if let Some(namespaces) = &rig.namespaces {
                 let prefix = namespaces.prefix(node);
                 let host = Some(namespaces.host(node));
-                rig.surroundings
-                    .insert(node, Surroundings { prefix, host, ..Surroundings::default() });
+                rig.surroundings.insert(node, NodeEnv { prefix, host, ..NodeEnv::default() });
             }
 
-            let place = Place::below(dir, node);
+            let place = Placement::new(dir, node);
             kit.check(schedule, system, &place)?;
 
             if needed.contains(&Family::Full) || needed.contains(&Family::Power) {
                 let data_dir = system.data_dir(&place);
-                create(&data_dir)?;
+                create_dir(&data_dir)?;
                 let image = rig.dir.join(format!("n{node}.image"));
                 rig.volumes.insert(node, Volume::create(image, data_dir)?);
             }
@@ -102,7 +101,7 @@ impl Rig {
     }
 
     /// Returns the environment in which each node must be started.
-    pub fn surroundings(&self) -> BTreeMap<u8, Surroundings> {
+    pub fn surroundings(&self) -> BTreeMap<u8, NodeEnv> {
         self.surroundings.clone()
     }
 
@@ -120,7 +119,7 @@ impl Rig {
     /// faked.
     fn add_clock(&mut self, node: u8, is_monotonic_real: bool) -> Result<(), String> {
         let file = self.dir.join(format!("n{node}.time"));
-        let library = clock::library().ok_or("libfaketime is not installed")?;
+        let library = clock::find_libfaketime().ok_or("libfaketime is not installed")?;
         let mut environment = vec![
             ("LD_PRELOAD", library.to_owned()),
             ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
@@ -196,13 +195,13 @@ impl Rig {
     /// since the last call.
     pub(super) fn has_traced(&mut self, node: u8) -> bool {
         let was_traced = self.traced.remove(&node);
-        was_traced || self.traces.get(&node).is_some_and(Trace::has_acted)
+        was_traced || self.traces.get(&node).is_some_and(Trace::has_injected)
     }
 
     /// Stops intercepting the syncs of `node`. Call this before stopping or killing the process,
     /// which would otherwise depend on the tracer to release it.
     pub(super) fn untrace(&mut self, node: u8) {
-        if self.traces.remove(&node).is_some_and(|trace| trace.has_acted()) {
+        if self.traces.remove(&node).is_some_and(|trace| trace.has_injected()) {
             self.traced.insert(node);
         }
     }
@@ -213,6 +212,6 @@ impl Rig {
     }
 }
 
-fn create(dir: &Path) -> Result<(), String> {
+fn create_dir(dir: &Path) -> Result<(), String> {
     fs::create_dir_all(dir).map_err(|err| format!("{}: {err}", dir.display()))
 }

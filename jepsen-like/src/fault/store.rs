@@ -16,7 +16,7 @@ fn open(file: &Path) -> io::Result<File> {
 
 /// Returns the length of `file` without trailing zeros. Stores preallocate their files, so the file
 /// size overstates what was written.
-fn written(file: &File) -> io::Result<u64> {
+fn written_len(file: &File) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     let mut block = [0; BLOCK];
 
@@ -37,7 +37,7 @@ fn written(file: &File) -> io::Result<u64> {
 /// empty.
 pub(super) fn tear(path: &Path, bytes: u32) -> io::Result<()> {
     let file = open(path)?;
-    let end = written(&file)?;
+    let end = written_len(&file)?;
     if end == 0 {
         return Err(io::Error::other("nothing was written to it"));
     }
@@ -50,7 +50,7 @@ pub(super) fn tear(path: &Path, bytes: u32) -> io::Result<()> {
 /// offsets. Fails if the file cannot be modified or is empty.
 pub(super) fn flip(path: &Path, bits: u8, seed: u64) -> io::Result<Vec<u64>> {
     let file = open(path)?;
-    let end = written(&file)?;
+    let end = written_len(&file)?;
     if end == 0 {
         return Err(io::Error::other("nothing was written to it"));
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::{BLOCK, flip, tear};
 
     /// Creates a file with 100 bytes of data followed by many zeros.
-    fn file(dir: &tempfile::TempDir) -> std::path::PathBuf {
+    fn create_store(dir: &tempfile::TempDir) -> std::path::PathBuf {
         let path = dir.path().join("store");
         let mut bytes = vec![0; 3 * BLOCK];
         bytes[..100].fill(7);
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn tearing_truncates_the_written_data() {
         let dir = tempfile::tempdir().unwrap();
-        let path = file(&dir);
+        let path = create_store(&dir);
 
         tear(&path, 30).unwrap();
         assert_eq!(fs::read(&path).unwrap(), [7; 70]);
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn flipped_bits_are_in_the_written_data_and_depend_only_on_the_seed() {
         let dir = tempfile::tempdir().unwrap();
-        let path = file(&dir);
+        let path = create_store(&dir);
 
         let offsets = flip(&path, 3, 5).unwrap();
         assert!(offsets.iter().all(|offset| *offset < 100), "{offsets:?}");
@@ -118,6 +118,6 @@ mod tests {
         let changed = bytes[..100].iter().filter(|byte| **byte != 7).count();
         assert!(changed > 0 && changed <= 3 && bytes[100..].iter().all(|byte| *byte == 0));
 
-        assert_eq!(flip(&file(&dir), 3, 5).unwrap(), offsets);
+        assert_eq!(flip(&create_store(&dir), 3, 5).unwrap(), offsets);
     }
 }

@@ -8,39 +8,39 @@ use tokio::time::sleep;
 
 use super::evidence::{Evidence, Finding};
 use super::rig::Rig;
-use super::{Band, member};
+use super::{FaultSpan, member};
 use crate::clock::Clock;
-use crate::schedule::{Fault, Network, Schedule, resolve};
+use crate::schedule::{Fault, Network, Schedule, resolve_roles};
 use crate::target::Cluster;
 
 /// How early to look up the leader before a fault that targets a role, so that the fault starts on
 /// time.
-const LOOK_FOR_LEADER_MS: u64 = 500;
+const LEADER_LOOKUP_LEAD_MS: u64 = 500;
 /// How often to check on the nodes.
-const TEND_MS: u64 = 100;
+const SUPERVISE_INTERVAL_MS: u64 = 100;
 /// How long the nodes may take to recover after the last fault.
-const RETURN_MS_MAX: u64 = 60_000;
+const RECOVERY_MS_MAX: u64 = 60_000;
 /// How long after the end of a fatal fault a node may still exit because of it.
 const EXIT_MS_MAX: u64 = 5_000;
 /// Phrases in the error message of a node that refuses to open its store.
-const REFUSALS: [&str; 3] = ["lost its disk", "is damaged", "does not open"];
+const STORE_ERRORS: [&str; 3] = ["lost its disk", "is damaged", "does not open"];
 
 /// What the nemesis did and observed.
 #[derive(Debug, Default)]
-pub struct Tormented {
+pub struct NemesisReport {
     /// The injected faults, ordered by start time.
-    pub bands: Vec<Band>,
+    pub bands: Vec<FaultSpan>,
     /// Node behaviour that the faults do not justify.
-    pub breaches: Vec<String>,
+    pub violations: Vec<String>,
     /// Faults that ran on their own without an observable effect, or that demonstrably did not
     /// work.
-    pub unseen: Vec<String>,
+    pub ineffective: Vec<String>,
     /// The number of faults with an observed effect.
-    pub seen: usize,
+    pub effective: usize,
 }
 
 /// A fault that is currently in effect.
-pub(super) struct Active {
+pub(super) struct ActiveFault {
     pub(super) fault: Fault,
     from_ms: u64,
     /// Whether no other fault has overlapped with this one.
@@ -49,11 +49,11 @@ pub(super) struct Active {
 }
 
 /// The recovery state of a node whose store was lost or damaged.
-pub(super) enum Standing {
+pub(super) enum RecoveryState {
     /// The store was corrupted, so the node may refuse to open it.
     Damaged,
     /// The node is rejoining as a new member, driven by the given task.
-    Returning(JoinHandle<()>),
+    Rejoining(JoinHandle<()>),
 }
 
 /// Injects the faults of `schedule`. Returns once all of them have ended and every node has
@@ -61,12 +61,12 @@ pub(super) enum Standing {
 ///
 /// This blocks the current thread while it waits for file systems and processes. Fails if a fault
 /// cannot be injected.
-pub async fn torment(
+pub async fn run_nemesis(
     cluster: &mut Cluster,
     rig: &mut Rig,
     schedule: &Schedule,
     clock: Clock,
-) -> Result<Tormented, String> {
+) -> Result<NemesisReport, String> {
     let begins = schedule.steps.iter().enumerate().map(|(index, step)| (step.at_ms, true, index));
     let ends =
         schedule.steps.iter().enumerate().map(|(index, step)| (step.until_ms(), false, index));
@@ -74,29 +74,29 @@ pub async fn torment(
     // At equal times, ends sort before starts.
     changes.sort_unstable();
 
-    let mut nemesis = Torment {
+    let mut nemesis = Nemesis {
         cluster,
         rig,
         schedule,
         clock,
         active: BTreeMap::new(),
         paused: BTreeSet::new(),
-        felled: BTreeSet::new(),
+        crashed: BTreeSet::new(),
         fatal_until_ms: BTreeMap::new(),
-        standing: BTreeMap::new(),
-        result: Tormented::default(),
+        recovering: BTreeMap::new(),
+        result: NemesisReport::default(),
     };
 
     for (at_ms, is_begin, index) in changes {
         let step = &schedule.steps[index];
-        let has_role = step.fault != resolve(&step.fault, 0, schedule.nodes);
+        let has_role = step.fault != resolve_roles(&step.fault, 0, schedule.nodes);
         if is_begin && has_role {
-            nemesis.tend_until(at_ms.saturating_sub(LOOK_FOR_LEADER_MS)).await?;
+            nemesis.supervise_until(at_ms.saturating_sub(LEADER_LOOKUP_LEAD_MS)).await?;
             let leader = nemesis.cluster.leader().await;
-            nemesis.tend_until(at_ms).await?;
-            nemesis.begin(index, resolve(&step.fault, leader, schedule.nodes))?;
+            nemesis.supervise_until(at_ms).await?;
+            nemesis.begin(index, resolve_roles(&step.fault, leader, schedule.nodes))?;
         } else {
-            nemesis.tend_until(at_ms).await?;
+            nemesis.supervise_until(at_ms).await?;
             if is_begin {
                 nemesis.begin(index, step.fault.clone())?
             } else {
@@ -105,125 +105,127 @@ pub async fn torment(
         }
     }
 
-    nemesis.wait_for_all().await?;
+    nemesis.wait_for_recovery().await?;
     let mut result = std::mem::take(&mut nemesis.result);
     result.bands.sort_by_key(|band| band.from_ms);
     Ok(result)
 }
 
 /// The state of the nemesis during a run.
-pub(super) struct Torment<'a> {
+pub(super) struct Nemesis<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) rig: &'a mut Rig,
     pub(super) schedule: &'a Schedule,
     pub(super) clock: Clock,
     /// The faults in effect, by step index.
-    pub(super) active: BTreeMap<usize, Active>,
+    pub(super) active: BTreeMap<usize, ActiveFault>,
     paused: BTreeSet<u8>,
     /// Nodes that exited because of a fault that is still in effect.
-    pub(super) felled: BTreeSet<u8>,
+    pub(super) crashed: BTreeSet<u8>,
     /// When each node's last fatal fault ended.
     fatal_until_ms: BTreeMap<u8, u64>,
-    pub(super) standing: BTreeMap<u8, Standing>,
-    result: Tormented,
+    pub(super) recovering: BTreeMap<u8, RecoveryState>,
+    result: NemesisReport,
 }
 
-impl Drop for Torment<'_> {
+impl Drop for Nemesis<'_> {
     fn drop(&mut self) {
         // Detach however the run ended, because a traced process cannot be killed cleanly.
         self.rig.untrace_all();
     }
 }
 
-impl Torment<'_> {
+impl Nemesis<'_> {
     /// Supervises the nodes until `at_ms` on the run's clock.
-    async fn tend_until(&mut self, at_ms: u64) -> Result<(), String> {
+    async fn supervise_until(&mut self, at_ms: u64) -> Result<(), String> {
         loop {
-            self.tend()?;
+            self.supervise()?;
             let now_ms = self.clock.now_ms();
             if now_ms >= at_ms {
                 return Ok(());
             }
-            self.clock.sleep_until_ms(at_ms.min(now_ms + TEND_MS)).await;
+            self.clock.sleep_until_ms(at_ms.min(now_ms + SUPERVISE_INTERVAL_MS)).await;
         }
     }
 
     /// Waits until no node is recovering or may still exit because of a fault.
-    async fn wait_for_all(&mut self) -> Result<(), String> {
-        let until_ms = self.clock.now_ms() + RETURN_MS_MAX;
+    async fn wait_for_recovery(&mut self) -> Result<(), String> {
+        let until_ms = self.clock.now_ms() + RECOVERY_MS_MAX;
         loop {
-            self.tend()?;
-            self.trust().await?;
+            self.supervise()?;
+            self.clear_serving_nodes().await?;
 
             let now_ms = self.clock.now_ms();
             let may_exit = self.fatal_until_ms.values().any(|at_ms| now_ms < at_ms + EXIT_MS_MAX);
-            if self.standing.is_empty() && !may_exit {
+            if self.recovering.is_empty() && !may_exit {
                 return Ok(());
             }
 
             if now_ms >= until_ms {
-                for (node, state) in &self.standing {
+                for (node, state) in &self.recovering {
                     let problem = match state {
-                        Standing::Returning(task) => {
+                        RecoveryState::Rejoining(task) => {
                             task.abort();
                             "was no voter again"
                         }
-                        Standing::Damaged => "neither refused its store nor served",
+                        RecoveryState::Damaged => "neither refused its store nor served",
                     };
-                    let problem = format!("node {node} {problem} within {RETURN_MS_MAX} ms");
-                    self.result.breaches.push(problem);
+                    let problem = format!("node {node} {problem} within {RECOVERY_MS_MAX} ms");
+                    self.result.violations.push(problem);
                 }
                 return Ok(());
             }
 
-            sleep(Duration::from_millis(TEND_MS)).await;
+            sleep(Duration::from_millis(SUPERVISE_INTERVAL_MS)).await;
         }
     }
 
     /// Marks nodes as recovered if they serve despite a damaged store, which means that they found
     /// nothing missing.
-    async fn trust(&mut self) -> Result<(), String> {
-        let is_damaged = |node: &u8| matches!(self.standing.get(node), Some(Standing::Damaged));
+    async fn clear_serving_nodes(&mut self) -> Result<(), String> {
+        let is_damaged =
+            |node: &u8| matches!(self.recovering.get(node), Some(RecoveryState::Damaged));
         for node in (1..=self.schedule.nodes).filter(is_damaged).collect::<Vec<_>>() {
             if self.cluster.place(node)?.observer()?.digest().await.is_ok() {
-                self.standing.remove(&node);
+                self.recovering.remove(&node);
             }
         }
         Ok(())
     }
 
     /// Handles nodes that have exited on their own, and forgets those that have finished rejoining.
-    fn tend(&mut self) -> Result<(), String> {
-        self.standing.retain(|_, state| match state {
-            Standing::Damaged => true,
-            Standing::Returning(task) => !task.is_finished(),
+    fn supervise(&mut self) -> Result<(), String> {
+        self.recovering.retain(|_, state| match state {
+            RecoveryState::Damaged => true,
+            RecoveryState::Rejoining(task) => !task.is_finished(),
         });
 
-        for (node, reason) in self.cluster.ended() {
+        for (node, reason) in self.cluster.exited_nodes() {
             self.kill(node);
 
-            let is_fatal_for_node = |active: &Active| {
+            let is_fatal_for_node = |active: &ActiveFault| {
                 is_fatal(&active.fault) && active.fault.nodes(self.schedule.nodes).contains(&node)
             };
             let fault_end_ms = self.fatal_until_ms.get(&node);
             let is_recent =
                 fault_end_ms.is_some_and(|at_ms| self.clock.now_ms() < at_ms + EXIT_MS_MAX);
-            let is_store_error = REFUSALS.iter().any(|phrase| reason.contains(phrase));
+            let is_store_error = STORE_ERRORS.iter().any(|phrase| reason.contains(phrase));
 
             // An exit is legitimate during or just after a fatal fault, or if the node rejects a
             // damaged store.
             if self.active.values().any(is_fatal_for_node) {
-                self.felled.insert(node);
+                self.crashed.insert(node);
             } else if is_recent && !is_store_error {
                 self.cluster.start_node(node)?;
-            } else if is_store_error && matches!(self.standing.get(&node), Some(Standing::Damaged))
+            } else if is_store_error
+                && matches!(self.recovering.get(&node), Some(RecoveryState::Damaged))
             {
-                self.bring_back(node)?;
+                self.replace_node(node)?;
             } else {
-                self.result.breaches.push(format!("node {node} ended by itself: {reason}"));
+                self.result.violations.push(format!("node {node} ended by itself: {reason}"));
                 // A node that rejected its store would do so again, so it needs a new one.
                 if is_store_error {
-                    self.bring_back(node)?
+                    self.replace_node(node)?
                 } else {
                     self.cluster.start_node(node)?
                 }
@@ -233,22 +235,22 @@ impl Torment<'_> {
     }
 
     /// Restarts `node` with an empty disk and a new id, and starts replacing its old membership.
-    pub(super) fn bring_back(&mut self, node: u8) -> Result<(), String> {
+    pub(super) fn replace_node(&mut self, node: u8) -> Result<(), String> {
         self.kill(node);
         let old = self.cluster.place(node)?.id;
-        self.cluster.renew(node)?;
+        self.cluster.reset_identity(node)?;
         self.cluster.start_node(node)?;
 
         let new = self.cluster.place(node)?.member();
-        let others = member::others(self.cluster.places(), node)?;
+        let others = member::other_clients(self.cluster.places(), node)?;
         let task = tokio::spawn(member::replace(others, old, new));
-        self.standing.insert(node, Standing::Returning(task));
+        self.recovering.insert(node, RecoveryState::Rejoining(task));
         Ok(())
     }
 
     /// Returns why `fault` must be skipped, if it conflicts with an active fault or an ongoing
     /// recovery.
-    fn objection(&self, fault: &Fault) -> Option<String> {
+    fn skip_reason(&self, fault: &Fault) -> Option<String> {
         let loses_data = |fault: &Fault| {
             matches!(
                 fault,
@@ -259,13 +261,15 @@ impl Torment<'_> {
         let nodes = fault.nodes(self.schedule.nodes);
 
         if loses_data(fault)
-            && let Some((node, _)) =
-                self.standing.iter().find(|(_, state)| matches!(state, Standing::Returning(_)))
+            && let Some((node, _)) = self
+                .recovering
+                .iter()
+                .find(|(_, state)| matches!(state, RecoveryState::Rejoining(_)))
         {
             return Some(format!("node {node} is not back yet"));
         }
 
-        for Active { fault: other, .. } in self.active.values() {
+        for ActiveFault { fault: other, .. } in self.active.values() {
             let shares_node = !other.nodes(self.schedule.nodes).is_disjoint(&nodes);
             let is_masked = loses_data(fault) && is_power_cut(other)
                 || is_power_cut(fault) && loses_data(other);
@@ -285,9 +289,9 @@ impl Torment<'_> {
 
     fn begin(&mut self, index: usize, fault: Fault) -> Result<(), String> {
         let from_ms = self.clock.now_ms();
-        if let Some(reason) = self.objection(&fault) {
+        if let Some(reason) = self.skip_reason(&fault) {
             let fault = format!("{fault} (passed over: {reason})");
-            self.result.bands.push(Band { from_ms, until_ms: from_ms, fault });
+            self.result.bands.push(FaultSpan { from_ms, until_ms: from_ms, fault });
             return Ok(());
         }
 
@@ -298,12 +302,13 @@ impl Torment<'_> {
 
         self.cut_power(&fault)?;
         let evidence = Evidence::Known(false);
-        self.active.insert(index, Active { fault: fault.clone(), from_ms, is_alone, evidence });
+        self.active
+            .insert(index, ActiveFault { fault: fault.clone(), from_ms, is_alone, evidence });
         self.set_clocks(&fault)?;
         self.reconcile()?;
 
         // Evidence can only be collected once the fault is in effect.
-        let evidence = self.act(&fault)?;
+        let evidence = self.inject(&fault)?;
         if let Some(active) = self.active.get_mut(&index) {
             active.evidence = evidence;
         }
@@ -312,21 +317,22 @@ impl Torment<'_> {
 
     async fn end(&mut self, index: usize) -> Result<(), String> {
         // A skipped fault never started.
-        let Some(Active { fault, from_ms, is_alone, evidence }) = self.active.remove(&index) else {
+        let Some(ActiveFault { fault, from_ms, is_alone, evidence }) = self.active.remove(&index)
+        else {
             return Ok(());
         };
 
-        let mut finding = evidence.judge(&fault, self.cluster, self.rig).await;
-        if self.undo(index, &fault)? {
+        let mut finding = evidence.evaluate(&fault, self.cluster, self.rig).await;
+        if self.revert(index, &fault)? {
             finding = Finding::Seen;
         }
         match finding {
-            Finding::Seen => self.result.seen += 1,
+            Finding::Seen => self.result.effective += 1,
             Finding::Unseen if is_alone => {
-                self.result.unseen.push(format!("`{fault}` at {from_ms} ms"));
+                self.result.ineffective.push(format!("`{fault}` at {from_ms} ms"));
             }
             Finding::Unseen => {}
-            Finding::Broken(reason) => self.result.unseen.push(reason),
+            Finding::Broken(reason) => self.result.ineffective.push(reason),
         }
 
         let until_ms = self.clock.now_ms();
@@ -334,7 +340,7 @@ impl Torment<'_> {
             let nodes = fault.nodes(self.schedule.nodes).into_iter();
             self.fatal_until_ms.extend(nodes.map(|node| (node, until_ms)));
         }
-        self.result.bands.push(Band { from_ms, until_ms, fault: fault.to_string() });
+        self.result.bands.push(FaultSpan { from_ms, until_ms, fault: fault.to_string() });
 
         self.set_clocks(&fault)?;
         self.reconcile()
@@ -344,24 +350,24 @@ impl Torment<'_> {
     fn reconcile(&mut self) -> Result<(), String> {
         let nodes = self.schedule.nodes;
         let faults = || self.active.values().map(|active| &active.fault);
-        let network = Network::under(faults(), nodes);
+        let network = Network::with_faults(faults(), nodes);
         self.rig.set_links(&network)?;
         self.cluster.links().set(network);
 
         let affected_by = |predicate: fn(&Fault) -> bool| {
             faults().filter(|fault| predicate(fault)).flat_map(|fault| fault.nodes(nodes)).collect()
         };
-        let down: BTreeSet<u8> = affected_by(is_down);
+        let down: BTreeSet<u8> = affected_by(keeps_down);
         let paused: BTreeSet<u8> = affected_by(|fault| matches!(fault, Fault::Pause(_)));
         let fatal: BTreeSet<u8> = affected_by(is_fatal);
-        self.felled.retain(|node| fatal.contains(node));
+        self.crashed.retain(|node| fatal.contains(node));
 
         for node in 1..=nodes {
-            let should_run = !down.contains(&node) && !self.felled.contains(&node);
+            let should_run = !down.contains(&node) && !self.crashed.contains(&node);
             match (should_run, self.cluster.pid(node).is_some()) {
                 (true, false) => {
                     self.cluster.start_node(node)?;
-                    self.trace(node);
+                    self.apply_fsync_fault(node);
                     self.cluster.pause(node, paused.contains(&node));
                 }
                 (false, true) => self.kill(node),
@@ -383,7 +389,7 @@ fn is_fatal(fault: &Fault) -> bool {
 }
 
 /// Returns whether `fault` keeps its nodes down while it is in effect.
-fn is_down(fault: &Fault) -> bool {
+fn keeps_down(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::Kill(_)

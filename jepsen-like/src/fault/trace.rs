@@ -15,11 +15,11 @@ use nix::unistd::Pid;
 const SYNCS: &str = "fsync,fdatasync,sync_file_range";
 
 /// How long strace may take to report that it has attached.
-const ATTACH_PATIENCE: Duration = Duration::from_secs(10);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times to poll for strace to detach after SIGTERM. After that it is killed, which also
 /// releases the process.
 const DETACH_ATTEMPTS: u32 = 200;
-const DETACH_PAUSE: Duration = Duration::from_millis(10);
+const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running strace. Dropping it detaches from the process, which then continues normally.
 #[derive(Debug)]
@@ -48,12 +48,12 @@ impl Trace {
         let stderr = trace.child.stderr.take().ok_or("strace has no stderr")?;
 
         // The first line reports either that strace has attached or why it could not.
-        let line = first_line(stderr).recv_timeout(ATTACH_PATIENCE).unwrap_or_default();
+        let line = first_line(stderr).recv_timeout(ATTACH_TIMEOUT).unwrap_or_default();
         if line.contains("attached") { Ok(trace) } else { Err(format!("strace: {line}")) }
     }
 
     /// Returns whether strace has failed or delayed a sync.
-    pub(super) fn has_acted(&self) -> bool {
+    pub(super) fn has_injected(&self) -> bool {
         let text = fs::read_to_string(&self.output).unwrap_or_default();
         text.contains("(INJECTED)") || text.contains("(DELAYED)")
     }
@@ -83,7 +83,7 @@ impl Drop for Trace {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return;
             }
-            thread::sleep(DETACH_PAUSE);
+            thread::sleep(DETACH_POLL_INTERVAL);
         }
 
         // strace is stuck waiting for the process to stop. Killing it makes the kernel detach the
@@ -94,7 +94,7 @@ impl Drop for Trace {
 }
 
 /// Tries to trace a test process, and returns the reason if that does not work on this machine.
-pub(super) fn lacking(dir: &Path) -> Option<String> {
+pub(super) fn unsupported_reason(dir: &Path) -> Option<String> {
     let sleep = Command::new("sleep").arg("60").spawn();
     let mut sleep = match sleep {
         Ok(sleep) => sleep,
@@ -117,21 +117,21 @@ mod tests {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
 
-    use super::{Trace, lacking};
+    use super::{Trace, unsupported_reason};
 
     /// A process that syncs a file for each line of input and prints the result. For the line
     /// `fork`, it forks a child first.
-    struct Syncing {
+    struct SyncProcess {
         process: Child,
-        ask: ChildStdin,
-        answers: Lines<BufReader<ChildStdout>>,
+        stdin: ChildStdin,
+        stdout: Lines<BufReader<ChildStdout>>,
     }
 
-    impl Syncing {
+    impl SyncProcess {
         /// Starts the process. If tracing does not work on this machine, prints why and returns
         /// `None`.
-        fn start(dir: &Path) -> Option<Syncing> {
-            if let Some(reason) = lacking(dir) {
+        fn start(dir: &Path) -> Option<SyncProcess> {
+            if let Some(reason) = unsupported_reason(dir) {
                 // Write directly to stderr, bypassing the test harness's output capture.
                 let _ = writeln!(std::io::stderr(), "SKIPPED: nothing can be traced ({reason})");
                 return None;
@@ -147,20 +147,20 @@ mod tests {
             let mut process = perl.spawn().unwrap();
             let stdin = process.stdin.take().unwrap();
             let stdout = process.stdout.take().unwrap();
-            Some(Syncing { process, ask: stdin, answers: BufReader::new(stdout).lines() })
+            Some(SyncProcess { process, stdin, stdout: BufReader::new(stdout).lines() })
         }
 
         fn sync(&mut self, word: &str) -> String {
-            writeln!(self.ask, "{word}").unwrap();
-            self.answers.next().unwrap().unwrap()
+            writeln!(self.stdin, "{word}").unwrap();
+            self.stdout.next().unwrap().unwrap()
         }
 
-        fn fails(&self, dir: &Path) -> Trace {
+        fn fail_syncs(&self, dir: &Path) -> Trace {
             Trace::attach(self.process.id(), Some("error=EIO"), dir.join("trace")).unwrap()
         }
 
-        fn end(self) {
-            let Syncing { mut process, ask: stdin, .. } = self;
+        fn finish(self) {
+            let SyncProcess { mut process, stdin, .. } = self;
             drop(stdin);
             assert!(process.wait().unwrap().success());
         }
@@ -169,32 +169,32 @@ mod tests {
     #[test]
     fn syncs_fail_only_while_the_process_is_traced() {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut syncing) = Syncing::start(dir.path()) else { return };
+        let Some(mut syncing) = SyncProcess::start(dir.path()) else { return };
         assert_eq!(syncing.sync("sync"), "ok");
 
-        let trace = syncing.fails(dir.path());
-        assert!(!trace.has_acted());
+        let trace = syncing.fail_syncs(dir.path());
+        assert!(!trace.has_injected());
         // strace logs a line for each child, so this also checks that its stderr is drained.
         for _ in 0..5 {
             assert_eq!(syncing.sync("fork"), "failed");
         }
-        assert!(trace.has_acted());
+        assert!(trace.has_injected());
 
         drop(trace);
         assert_eq!(syncing.sync("sync"), "ok");
-        syncing.end();
+        syncing.finish();
     }
 
     #[test]
     fn a_stuck_tracer_is_killed_and_the_process_continues() {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut syncing) = Syncing::start(dir.path()) else { return };
+        let Some(mut syncing) = SyncProcess::start(dir.path()) else { return };
 
-        let trace = syncing.fails(dir.path());
+        let trace = syncing.fail_syncs(dir.path());
         kill(Pid::from_raw(trace.child.id().try_into().unwrap()), Signal::SIGSTOP).unwrap();
         drop(trace);
 
         assert_eq!(syncing.sync("sync"), "ok");
-        syncing.end();
+        syncing.finish();
     }
 }

@@ -24,7 +24,7 @@ const UNSYNCED: &str = "unsynced";
 #[derive(Debug)]
 pub(super) struct Volume {
     image: PathBuf,
-    at: PathBuf,
+    mount_point: PathBuf,
     is_mounted: bool,
     /// Whether the unsynced marker was written before the last power cut.
     is_marked: bool,
@@ -42,31 +42,26 @@ impl Volume {
         // Reserve no blocks for root, so that the disk is full for every user.
         run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))?;
 
-        let mut volume = Volume {
-            image,
-            at: mount_point,
-            is_mounted: false,
-            is_marked: false,
-            is_filled: false,
-        };
+        let mut volume =
+            Volume { image, mount_point, is_mounted: false, is_marked: false, is_filled: false };
         volume.mount()?;
         Ok(volume)
     }
 
     /// Cuts the power, discarding everything that has not reached the disk.
-    pub(super) fn cut(&mut self) -> Result<(), String> {
+    pub(super) fn cut_power(&mut self) -> Result<(), String> {
         // Writing the marker fails if the disk is full.
-        self.is_marked = fs::write(self.at.join(UNSYNCED), "not on the disk yet").is_ok();
-        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.at))
+        self.is_marked = fs::write(self.mount_point.join(UNSYNCED), "not on the disk yet").is_ok();
+        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mount_point))
     }
 
     /// Restores the power, and returns whether the cut demonstrably lost data. All users of the
     /// volume must have exited.
-    pub(super) fn restart(&mut self) -> Result<bool, String> {
+    pub(super) fn restore_power(&mut self) -> Result<bool, String> {
         self.unmount()?;
         self.mount()?;
 
-        let unsynced = self.at.join(UNSYNCED);
+        let unsynced = self.mount_point.join(UNSYNCED);
         let is_lost = fs::read(&unsynced).map_or(true, |bytes| bytes.is_empty());
         // The marker may not exist at all.
         let _ = fs::remove_file(unsynced);
@@ -81,9 +76,9 @@ impl Volume {
     /// Takes up all free space. Returns `true` once a write fails because the disk is full.
     pub(super) fn fill(&mut self) -> Result<bool, String> {
         self.is_filled = true;
-        let with_path = |err: io::Error| format!("{}: {err}", self.at.display());
-        let mut filler = File::create(self.at.join(FILLER)).map_err(with_path)?;
-        let stats = statvfs(&self.at).map_err(|err| with_path(err.into()))?;
+        let with_path = |err: io::Error| format!("{}: {err}", self.mount_point.display());
+        let mut filler = File::create(self.mount_point.join(FILLER)).map_err(with_path)?;
+        let stats = statvfs(&self.mount_point).map_err(|err| with_path(err.into()))?;
         let bytes = stats.blocks_available() * stats.fragment_size();
 
         // The file's extent map also needs blocks, so allocate most of the space at once and then
@@ -112,11 +107,11 @@ impl Volume {
     pub(super) fn free(&mut self) {
         self.is_filled = false;
         // The filler is already gone if the node's directory was wiped.
-        let _ = fs::remove_file(self.at.join(FILLER));
+        let _ = fs::remove_file(self.mount_point.join(FILLER));
     }
 
     fn mount(&mut self) -> Result<(), String> {
-        run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.at))?;
+        run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mount_point))?;
         self.is_mounted = true;
         Ok(())
     }
@@ -124,7 +119,7 @@ impl Volume {
     fn unmount(&mut self) -> Result<(), String> {
         let mut result = Ok(());
         for _ in 0..UNMOUNT_ATTEMPTS {
-            result = run(Command::new("umount").arg(&self.at));
+            result = run(Command::new("umount").arg(&self.mount_point));
             if result.is_ok() {
                 self.is_mounted = false;
                 break;
@@ -138,14 +133,14 @@ impl Volume {
 impl Drop for Volume {
     fn drop(&mut self) {
         if self.is_mounted && self.unmount().is_err() {
-            let _ = run(Command::new("umount").arg("--lazy").arg(&self.at));
+            let _ = run(Command::new("umount").arg("--lazy").arg(&self.mount_point));
         }
     }
 }
 
 /// Creates a test volume and cuts its power. Returns the reason if that does not work on this
 /// machine.
-pub(super) fn lacking() -> Option<String> {
+pub(super) fn unsupported_reason() -> Option<String> {
     let reason = test_power_cut().err()?;
     Some(format!("{reason} (it needs root, loop devices, e2fsprogs and xfsprogs)"))
 }
@@ -156,8 +151,8 @@ fn test_power_cut() -> Result<(), String> {
     fs::create_dir(&mount_point).map_err(|err| err.to_string())?;
     let mut volume = Volume::create(dir.path().join("image"), mount_point)?;
 
-    volume.cut()?;
-    if !volume.restart()? {
+    volume.cut_power()?;
+    if !volume.restore_power()? {
         return Err("a cut loses nothing".into());
     }
     Ok(())
@@ -178,11 +173,11 @@ mod tests {
     use std::fs;
     use std::io::Write as _;
 
-    use super::{Volume, lacking};
+    use super::{Volume, unsupported_reason};
 
     #[test]
     fn a_power_cut_loses_unsynced_data_and_a_full_disk_rejects_writes() {
-        if let Some(reason) = lacking() {
+        if let Some(reason) = unsupported_reason() {
             // Write directly to stderr, bypassing the test harness's output capture.
             let _ = writeln!(std::io::stderr(), "SKIPPED: no file systems in files ({reason})");
             return;
@@ -198,9 +193,9 @@ mod tests {
         synced.sync_all().unwrap();
         drop(synced);
 
-        volume.cut().unwrap();
+        volume.cut_power().unwrap();
         assert!(fs::write(mount_point.join("late"), "x").is_err());
-        assert!(volume.restart().unwrap());
+        assert!(volume.restore_power().unwrap());
         assert_eq!(fs::read(mount_point.join("synced")).unwrap(), b"here");
 
         assert!(volume.fill().unwrap());

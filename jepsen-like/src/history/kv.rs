@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::Op;
 
 /// A register operation and its response.
-pub type KvOp = Op<KvCall, KvAnswer>;
+pub type KvOp = Op<KvCall, KvResponse>;
 
 /// A register request. Keys are znode paths.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub struct Seen {
 /// The response to a [`KvCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum KvAnswer {
+pub enum KvResponse {
     /// The result of reading one znode.
     Read {
         /// The zxid of the state that was read.
@@ -105,13 +105,13 @@ pub enum KvAnswer {
         version: Option<i32>,
     },
     /// The current state did not allow the write. Like a read, this is an observation.
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 /// Why the current state did not allow a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
+pub enum Rejection {
     /// The znode does not exist.
     NoNode,
     /// The znode already exists.

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use self::registry::Answered;
+use self::registry::RequestOutcome;
 use crate::clock::Clock;
 
 /// One request by one client.
@@ -63,22 +63,22 @@ pub struct Request {
     /// The time just before the request was sent.
     pub start_us: u64,
     /// The outcome of the request.
-    pub result: Answered,
+    pub result: RequestOutcome,
 }
 
 impl<C, R> Op<C, R> {
     /// Summarizes the operation for the activity check.
     pub fn request(&self) -> Request {
         let result = match &self.outcome {
-            Outcome::Ok(_) => Answered::Ok,
-            Outcome::Failed(_) => Answered::Failed,
-            Outcome::Unknown(_) => Answered::Unknown,
+            Outcome::Ok(_) => RequestOutcome::Ok,
+            Outcome::Failed(_) => RequestOutcome::Failed,
+            Outcome::Unknown(_) => RequestOutcome::Unknown,
         };
         Request { start_us: self.start_us, result }
     }
 
     /// Returns the response, if there was one.
-    pub fn answer(&self) -> Option<&R> {
+    pub fn response(&self) -> Option<&R> {
         match &self.outcome {
             Outcome::Ok(response) => Some(response),
             Outcome::Failed(_) | Outcome::Unknown(_) => None,
@@ -106,7 +106,7 @@ impl<C, R> Clone for Recorder<C, R> {
 
 /// A handle to an operation that has started but not yet ended.
 #[derive(Debug)]
-pub struct Begun(usize);
+pub struct PendingOp(usize);
 
 impl<C: Clone, R: Clone> Recorder<C, R> {
     /// Creates a recorder with an empty history.
@@ -121,16 +121,16 @@ impl<C: Clone, R: Clone> Recorder<C, R> {
 
     /// Records that a request is about to be sent. Its outcome is unknown until
     /// [`end`](Recorder::end) is called.
-    pub fn begin(&self, process: u32, node: u8, call: C) -> Begun {
+    pub fn begin(&self, process: u32, node: u8, call: C) -> PendingOp {
         let mut ops = self.ops();
         let start_us = self.clock.now_us();
         let outcome = Outcome::Unknown("under way when the run ended".into());
         ops.push(Op { process, node, start_us, end_us: u64::MAX, call, outcome });
-        Begun(ops.len() - 1)
+        PendingOp(ops.len() - 1)
     }
 
     /// Records the outcome of a request.
-    pub fn end(&self, pending: Begun, outcome: Outcome<R>) {
+    pub fn end(&self, pending: PendingOp, outcome: Outcome<R>) {
         let mut ops = self.ops();
         let op = &mut ops[pending.0];
         op.end_us = self.clock.now_us();
@@ -168,15 +168,15 @@ pub fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
 
 #[cfg(test)]
 mod tests {
-    use super::kv::{KvAnswer, KvCall};
+    use super::kv::{KvCall, KvResponse};
     use super::{Clock, Op, Outcome, Recorder, load, save};
 
     #[test]
     fn unfinished_ops_are_unknown_and_a_history_round_trips_through_a_file() {
-        let recorder: Recorder<KvCall, KvAnswer> = Recorder::new(Clock::start());
+        let recorder: Recorder<KvCall, KvResponse> = Recorder::new(Clock::start());
         let first = recorder.begin(1, 2, KvCall::Read { key: "/a".into() });
         recorder.begin(2, 1, KvCall::Create { key: "/a".into(), value: 7 });
-        recorder.end(first, Outcome::Ok(KvAnswer::Read { zxid: 3, seen: None }));
+        recorder.end(first, Outcome::Ok(KvResponse::Read { zxid: 3, seen: None }));
         let history = recorder.history();
         assert!(history[1].is_unknown() && history[1].end_us == u64::MAX);
         assert!(history[0].end_us >= history[1].start_us, "{history:?}");
@@ -184,11 +184,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history.jsonl");
         save(&path, &history).unwrap();
-        let loaded: Vec<Op<KvCall, KvAnswer>> = load(&path).unwrap();
+        let loaded: Vec<Op<KvCall, KvResponse>> = load(&path).unwrap();
         assert_eq!(loaded, history);
 
         std::fs::write(&path, "{\"process\":").unwrap();
-        let error = load::<Op<KvCall, KvAnswer>>(&path).unwrap_err().to_string();
+        let error = load::<Op<KvCall, KvResponse>>(&path).unwrap_err().to_string();
         assert!(error.contains("line 1"), "{error}");
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// An event with its timestamp. A request is recorded when it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Noted {
+pub struct TimedEvent {
     /// When the event was recorded.
     pub at_us: u64,
     /// The event.
@@ -29,7 +29,7 @@ pub enum Event {
         /// The provider's id.
         provider: String,
         /// Why it stopped.
-        end: End,
+        end: StopReason,
     },
     /// A request to a registry node ended.
     Asked {
@@ -38,13 +38,13 @@ pub enum Event {
         /// The client's site, starting at 1.
         site: u8,
         /// The kind of request.
-        what: Asked,
+        what: RequestKind,
         /// The provider that the request was for, or empty.
         provider: String,
         /// When the request was sent.
         start_us: u64,
         /// The outcome of the request.
-        result: Answered,
+        result: RequestOutcome,
     },
     /// A node returned its provider list to a consumer or the observer.
     Listed {
@@ -83,7 +83,7 @@ pub enum Event {
 /// Why a provider stopped serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum End {
+pub enum StopReason {
     /// It deregistered, waited briefly, and shut down.
     Left,
     /// It disappeared abruptly.
@@ -95,7 +95,7 @@ pub enum End {
 /// The kind of a request to a registry node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Asked {
+pub enum RequestKind {
     /// Opens a session.
     Open,
     /// Registers a provider.
@@ -114,12 +114,16 @@ pub enum Asked {
     Subscribe,
 }
 
-impl Asked {
+impl RequestKind {
     /// Returns whether the request changes the registry's state.
     pub fn is_write(self) -> bool {
         match self {
-            Asked::Open | Asked::Register | Asked::Renew | Asked::Deregister | Asked::Free => true,
-            Asked::Ping | Asked::List | Asked::Subscribe => false,
+            RequestKind::Open
+            | RequestKind::Register
+            | RequestKind::Renew
+            | RequestKind::Deregister
+            | RequestKind::Free => true,
+            RequestKind::Ping | RequestKind::List | RequestKind::Subscribe => false,
         }
     }
 }
@@ -127,7 +131,7 @@ impl Asked {
 /// The outcome of a request, without its details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answered {
+pub enum RequestOutcome {
     /// The request succeeded.
     Ok,
     /// A working node rejected the request because of its state, for example an expired session.

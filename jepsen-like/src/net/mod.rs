@@ -49,15 +49,15 @@ use crate::clock::Clock;
 use crate::schedule::{End, Network};
 
 /// An odd multiplier that spreads nearby numbers across the whole range.
-const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+const SEED_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The current state of the network, shared by all proxies and by clients that call each other
 /// directly.
 #[derive(Clone, Debug)]
 pub struct Links {
     state: Arc<watch::Sender<Network>>,
-    dice: Arc<Mutex<Dice>>,
-    tallies: Arc<Mutex<BTreeMap<(End, End), Tally>>>,
+    rngs: Arc<Mutex<LinkRngs>>,
+    tallies: Arc<Mutex<BTreeMap<(End, End), LinkStats>>>,
     /// For each bandwidth-limited link, when it will have sent everything that is queued, in µs.
     busy: Arc<Mutex<BTreeMap<(End, End), u64>>>,
     clock: Clock,
@@ -66,7 +66,7 @@ pub struct Links {
 /// Counters of how faults have affected one link since the run started. A segment is the data from
 /// one read by a proxy, or one frame on the switch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct LinkStats {
     /// Connections and segments that were held back, and frames that were dropped, because the link
     /// was cut.
     pub held: u64,
@@ -75,9 +75,9 @@ pub struct Tally {
     /// Segments that were queued because of a bandwidth limit.
     pub queued: u64,
     /// Frames that were duplicated.
-    pub doubled: u64,
+    pub duplicated: u64,
     /// Frames that were delivered after a later frame.
-    pub overtaken: u64,
+    pub reordered: u64,
     /// Segments that arrived during a random fault or a bandwidth limit.
     pub exposed: u64,
 }
@@ -86,20 +86,20 @@ pub struct Tally {
 /// network changes so far, and the link. So the n-th segment on a link after a change has the same
 /// fate in every run of a schedule.
 #[derive(Debug)]
-struct Dice {
+struct LinkRngs {
     seed: u64,
     changes: u64,
     links: BTreeMap<(End, End), StdRng>,
 }
 
-impl Dice {
-    fn of(&mut self, (from, to): (End, End)) -> &mut StdRng {
+impl LinkRngs {
+    fn for_link(&mut self, (from, to): (End, End)) -> &mut StdRng {
         let number = |end| match end {
             End::Node(node) => u64::from(node),
             End::Site(site) => 128 | u64::from(site),
         };
         let stream_id = self.changes << 16 | number(from) << 8 | number(to);
-        let seed = self.seed ^ stream_id.wrapping_mul(ODD);
+        let seed = self.seed ^ stream_id.wrapping_mul(SEED_MULTIPLIER);
         self.links.entry((from, to)).or_insert_with(|| StdRng::seed_from_u64(seed))
     }
 }
@@ -113,18 +113,18 @@ impl Default for Links {
 impl Links {
     /// Creates healthy links. `seed` determines the random effects of later faults.
     pub fn seeded(seed: u64) -> Links {
-        let rngs = Dice { seed, changes: 0, links: BTreeMap::new() };
+        let rngs = LinkRngs { seed, changes: 0, links: BTreeMap::new() };
         let state = Arc::new(watch::Sender::new(Network::default()));
         let tallies = Arc::default();
         let busy = Arc::default();
         let clock = Clock::start();
-        Links { state, dice: Arc::new(Mutex::new(rngs)), tallies, busy, clock }
+        Links { state, rngs: Arc::new(Mutex::new(rngs)), tallies, busy, clock }
     }
 
     /// Switches to a new network state, resetting the random number generators and the bandwidth
     /// queues.
     pub fn set(&self, network: Network) {
-        let mut rngs = self.dice.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rngs = self.rngs.lock().unwrap_or_else(PoisonError::into_inner);
         rngs.changes += 1;
         rngs.links.clear();
         self.busy.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -133,12 +133,12 @@ impl Links {
 
     /// Draws a random number from `range` for the next segment on a link.
     fn draw(&self, ends: (End, End), range: RangeInclusive<u64>) -> u64 {
-        self.dice.lock().unwrap_or_else(PoisonError::into_inner).of(ends).random_range(range)
+        self.rngs.lock().unwrap_or_else(PoisonError::into_inner).for_link(ends).random_range(range)
     }
 
     /// Queues `bytes` on a bandwidth-limited link, and returns how long it takes until they are
     /// sent. Returns `None` and drops them if that is longer than `wait_us_max`.
-    fn queue_us(
+    fn enqueue(
         &self,
         ends: (End, End),
         now_us: u64,
@@ -165,12 +165,12 @@ impl Links {
     }
 
     /// Returns the fault counters of the link from `from` to `to`.
-    pub fn tally(&self, from: End, to: End) -> Tally {
+    pub fn stats(&self, from: End, to: End) -> LinkStats {
         let tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
         tallies.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    fn count(&self, ends: (End, End), change: impl FnOnce(&mut Tally)) {
+    fn update_stats(&self, ends: (End, End), change: impl FnOnce(&mut LinkStats)) {
         change(
             self.tallies.lock().unwrap_or_else(PoisonError::into_inner).entry(ends).or_default(),
         );
@@ -187,7 +187,7 @@ mod tests {
         let links = Links::default();
         let forward = (End::Node(1), End::Node(2));
         let backward = (End::Node(2), End::Node(1));
-        let queue = |ends, now_us| links.queue_us(ends, now_us, (500, 10), 100_000);
+        let queue = |ends, now_us| links.enqueue(ends, now_us, (500, 10), 100_000);
 
         assert_eq!(queue(forward, 0), Some(50_000));
         assert_eq!(queue(forward, 20_000), Some(80_000));

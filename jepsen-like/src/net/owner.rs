@@ -8,17 +8,17 @@ use std::{fs, io};
 use super::sock_diag;
 
 /// The number of requests for the kernel's socket table so far.
-static ASKED: AtomicU64 = AtomicU64::new(0);
+static TABLE_REQUESTS: AtomicU64 = AtomicU64::new(0);
 /// The value of `TABLE_REQUESTS` when the table was last read, and that table.
-static LATEST: Mutex<(u64, String)> = Mutex::new((0, String::new()));
+static CACHED_TABLE: Mutex<(u64, String)> = Mutex::new((0, String::new()));
 
 /// Calls `f` with an up-to-date copy of the kernel's socket table. Reading it is slow on a machine
 /// with many sockets, so all waiting callers share one read.
-fn in_sockets<T>(f: impl FnOnce(&str) -> T) -> io::Result<T> {
-    let ticket = ASKED.fetch_add(1, SeqCst);
-    let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+fn with_socket_table<T>(f: impl FnOnce(&str) -> T) -> io::Result<T> {
+    let ticket = TABLE_REQUESTS.fetch_add(1, SeqCst);
+    let mut latest = CACHED_TABLE.lock().unwrap_or_else(PoisonError::into_inner);
     if latest.0 <= ticket {
-        let requests = ASKED.load(SeqCst);
+        let requests = TABLE_REQUESTS.load(SeqCst);
         *latest = (requests, fs::read_to_string("/proc/net/tcp")?);
     }
     Ok(f(&latest.1))
@@ -26,7 +26,7 @@ fn in_sockets<T>(f: impl FnOnce(&str) -> T) -> io::Result<T> {
 
 /// Finds the inode of the socket with the address `local` in `table`, the contents of
 /// `/proc/net/tcp`.
-fn inode(table: &str, local: SocketAddr) -> Option<u64> {
+fn parse_inode(table: &str, local: SocketAddr) -> Option<u64> {
     let SocketAddr::V4(local) = local else { return None };
     // The kernel prints the IP address as a native-endian integer. The local address follows the
     // line number.
@@ -44,11 +44,11 @@ fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     {
         return Some(inode);
     }
-    in_sockets(|table| inode(table, local)).ok()?
+    with_socket_table(|table| parse_inode(table, local)).ok()?
 }
 
 /// Returns which of `pids` owns the socket with the given addresses, by scanning their open files.
-pub(super) fn owner(
+pub(super) fn find_owner(
     local: SocketAddr,
     remote: SocketAddr,
     pids: impl IntoIterator<Item = u32>,
@@ -68,7 +68,7 @@ pub(super) fn owner(
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
-    use super::{find_inode, in_sockets, inode, owner};
+    use super::{find_inode, find_owner, parse_inode, with_socket_table};
 
     #[test]
     fn the_process_at_the_other_end_of_a_connection_is_found() {
@@ -79,10 +79,10 @@ mod tests {
 
         let own = std::process::id();
         let near_end = listener.local_addr().unwrap();
-        assert_eq!(owner(far_end, near_end, [1, own]), Some(own));
-        assert_eq!(owner(far_end, near_end, []), None);
+        assert_eq!(find_owner(far_end, near_end, [1, own]), Some(own));
+        assert_eq!(find_owner(far_end, near_end, []), None);
 
-        let listed = in_sockets(|table| inode(table, far_end)).unwrap();
+        let listed = with_socket_table(|table| parse_inode(table, far_end)).unwrap();
         assert_eq!(find_inode(far_end, near_end), listed);
         drop(connection);
     }

@@ -18,9 +18,9 @@ use crate::schedule::{End, Network};
 
 /// How long a new connection waits for a cut link before it is reset. This matches a typical
 /// connect timeout.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay of a lost segment, which is the kernel's minimum retransmission timeout.
-const RESEND: Duration = Duration::from_millis(200);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 const SEGMENT_BYTES: usize = 16 * 1_024;
 /// The maximum number of segments in flight per direction. Beyond that the sender blocks, as with a
 /// full TCP window.
@@ -111,7 +111,7 @@ impl Source {
                 let pids = nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 // This reads from `/proc`, which can be slow on a machine with many sockets.
                 let found = tokio::task::spawn_blocking(move || {
-                    let pid = owner::owner(far_end, near_end, pids.values().copied())?;
+                    let pid = owner::find_owner(far_end, near_end, pids.values().copied())?;
                     pids.into_iter().find(|(_, node_pid)| *node_pid == pid).map(|(node, _)| node)
                 });
                 found.await.ok().flatten().map(End::Node)
@@ -121,7 +121,7 @@ impl Source {
 }
 
 /// Waits until `is_open` holds for the network. Fails if the run is over.
-async fn until_open(
+async fn wait_until_open(
     links: &mut watch::Receiver<Network>,
     is_open: impl Fn(&Network) -> bool,
 ) -> Result<(), ()> {
@@ -133,11 +133,11 @@ async fn until_open(
 async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), links: Links) {
     let mut state = links.watch();
     if !state.borrow().is_open(from, to) {
-        links.count((from, to), |tally| tally.held += 1);
+        links.update_stats((from, to), |tally| tally.held += 1);
     }
 
-    let open = until_open(&mut state, |network| network.is_open(from, to));
-    let is_open = timeout(CONNECT_PATIENCE, open).await.is_ok_and(|open| open.is_ok());
+    let open = wait_until_open(&mut state, |network| network.is_open(from, to));
+    let is_open = timeout(CONNECT_TIMEOUT, open).await.is_ok_and(|open| open.is_ok());
     let node = if is_open { TcpStream::connect(addr).await.ok() } else { None };
     let Some(node) = node else {
         // Close with a reset, like a port without a listener.
@@ -183,7 +183,7 @@ async fn send(
     let mut buffer = vec![0; SEGMENT_BYTES];
     loop {
         let count = from.read(&mut buffer).await.map_err(|_| ())?;
-        squeeze(count, &mut state, ends, links).await;
+        throttle(count, &mut state, ends, links).await;
 
         let link = state.borrow().link(ends.0, ends.1);
         let mut delay = Duration::from_millis(link.delay_ms);
@@ -192,11 +192,11 @@ async fn send(
         }
         if link.loss_percent > 0 {
             let is_lost = links.draw(ends, 0..=99) < u64::from(link.loss_percent);
-            links.count(ends, |tally| {
+            links.update_stats(ends, |tally| {
                 tally.exposed += 1;
                 tally.lost += u64::from(is_lost);
             });
-            delay += if is_lost { RESEND } else { Duration::ZERO };
+            delay += if is_lost { RETRANSMIT_DELAY } else { Duration::ZERO };
         }
 
         let segment = (count > 0).then(|| buffer[..count].to_vec());
@@ -209,7 +209,7 @@ async fn send(
 }
 
 /// Waits until a bandwidth-limited link has sent `bytes` bytes, or until its limit changes.
-async fn squeeze(
+async fn throttle(
     bytes: usize,
     state: &mut watch::Receiver<Network>,
     ends: (End, End),
@@ -220,12 +220,12 @@ async fn squeeze(
         return;
     }
 
-    links.count(ends, |tally| {
+    links.update_stats(ends, |tally| {
         tally.exposed += 1;
         tally.queued += 1;
     });
 
-    let wait = links.queue_us(ends, links.clock.now_us(), (bytes, kb_per_second), u64::MAX);
+    let wait = links.enqueue(ends, links.clock.now_us(), (bytes, kb_per_second), u64::MAX);
     let wait = Duration::from_micros(wait.unwrap_or(0));
     let has_changed =
         |network: &Network| network.link(ends.0, ends.1).kb_per_second != kb_per_second;
@@ -243,9 +243,9 @@ async fn deliver(
     while let Some((deliver_at, segment)) = in_flight.recv().await {
         sleep_until(deliver_at).await;
         if state.borrow().link(ends.0, ends.1).is_cut {
-            links.count(ends, |tally| tally.held += 1);
+            links.update_stats(ends, |tally| tally.held += 1);
         }
-        until_open(&mut state, |network| !network.link(ends.0, ends.1).is_cut).await?;
+        wait_until_open(&mut state, |network| !network.link(ends.0, ends.1).is_cut).await?;
 
         match segment {
             Some(bytes) => to.write_all(&bytes).await.map_err(|_| ())?,
@@ -281,14 +281,14 @@ mod tests {
     }
 
     fn network(fault: &str) -> Network {
-        Network::under([&fault.parse::<Fault>().unwrap()], 3)
+        Network::with_faults([&fault.parse::<Fault>().unwrap()], 3)
     }
 
-    async fn say(stream: &mut TcpStream, word: &[u8; 4]) {
+    async fn write_word(stream: &mut TcpStream, word: &[u8; 4]) {
         stream.write_all(word).await.unwrap();
     }
 
-    async fn hear(stream: &mut TcpStream) -> [u8; 4] {
+    async fn read_word(stream: &mut TcpStream) -> [u8; 4] {
         let mut word = [0; 4];
         stream.read_exact(&mut word).await.unwrap();
         word
@@ -297,23 +297,23 @@ mod tests {
     #[tokio::test]
     async fn bytes_wait_while_a_link_is_cut_and_arrive_when_it_is_healed() {
         let (links, _proxy, mut stream) = echo().await;
-        say(&mut stream, b"one!").await;
-        assert_eq!(hear(&mut stream).await, *b"one!");
+        write_word(&mut stream, b"one!").await;
+        assert_eq!(read_word(&mut stream).await, *b"one!");
 
         for fault in ["partition c1 | n1", "one-way c1 -> n1", "one-way n1 -> c1"] {
             links.set(network(fault));
-            say(&mut stream, b"two!").await;
+            write_word(&mut stream, b"two!").await;
             let mut word = [0; 4];
             let silence = std::time::Duration::from_millis(100);
             let read = tokio::time::timeout(silence, stream.read_exact(&mut word)).await;
             assert!(read.is_err(), "{fault}: {read:?}");
 
             links.set(Network::default());
-            assert_eq!(hear(&mut stream).await, *b"two!", "{fault}");
+            assert_eq!(read_word(&mut stream).await, *b"two!", "{fault}");
         }
 
         // The first two faults held back the request, and the third held back the response.
-        let held = |from, to| links.tally(from, to).held;
+        let held = |from, to| links.stats(from, to).held;
         assert_eq!((held(End::Site(1), End::Node(1)), held(End::Node(1), End::Site(1))), (2, 1));
     }
 
@@ -321,8 +321,8 @@ mod tests {
     async fn another_link_is_not_affected() {
         let (links, _proxy, mut stream) = echo().await;
         links.set(network("partition c2 | n1"));
-        say(&mut stream, b"one!").await;
-        assert_eq!(hear(&mut stream).await, *b"one!");
+        write_word(&mut stream, b"one!").await;
+        assert_eq!(read_word(&mut stream).await, *b"one!");
     }
 
     #[tokio::test]
@@ -359,11 +359,11 @@ mod tests {
         stream.read_exact(&mut received).await.unwrap();
         // Each direction takes 100 ms, but the two may overlap.
         assert!(clock.now_ms() >= 100, "{} ms", clock.now_ms());
-        assert!(links.tally(End::Site(1), End::Node(1)).queued > 0);
+        assert!(links.stats(End::Site(1), End::Node(1)).queued > 0);
 
         links.set(Network::default());
-        say(&mut stream, b"one!").await;
-        assert_eq!(hear(&mut stream).await, *b"one!");
+        write_word(&mut stream, b"one!").await;
+        assert_eq!(read_word(&mut stream).await, *b"one!");
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use super::spread::{QUESTIONS, Rank, Spreads};
+use super::spread::{METRICS, Rank, Spreads};
 use super::svg::{Figure, LEFT};
 use super::{STYLE, escape, words};
 use crate::run::RunResult;
@@ -21,7 +21,7 @@ pub struct Comparison {
     /// A description of the machine that it ran on.
     pub machine: String,
     /// The systems that were compared.
-    pub systems: Vec<About>,
+    pub systems: Vec<SystemInfo>,
     /// The schedule of each seed, in text form.
     pub schedules: Vec<String>,
     /// The runs that failed, with the reasons.
@@ -30,7 +30,7 @@ pub struct Comparison {
 
 /// The description of a system in a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct About {
+pub struct SystemInfo {
     /// The target name, as used in the results.
     pub name: String,
     /// The system's version.
@@ -57,7 +57,7 @@ confirmed that was sent less than a session timeout ago.</li>\
 <li>Each figure is the median over the seeds, with the lowest and the highest value. Two systems differ if these ranges do not overlap.</li>\
 <li>A run counts only if enough happened and its faults were seen to act. If a run fails, for example because a cluster does not start, the suite repeats it up to twice.</li></ul>\n";
 
-const THREATS: &str = "<h2>Limitations</h2>\n<ul>\
+const LIMITATIONS: &str = "<h2>Limitations</h2>\n<ul>\
 <li>The authors of roost wrote this suite and its clients. The clients speak each registry's public protocol, but are not the official ones, which \
 may cache, retry and balance differently.</li>\
 <li>r-nacos is compatible with Nacos and is not Nacos. Its figures say nothing certain about the original.</li>\
@@ -68,28 +68,30 @@ after at least 15 s without a sign of life.</li>\
 
 /// Renders the comparison page from the results of all its runs.
 pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
-    let spreads = Spreads::of(&about.systems, results);
+    let spreads = Spreads::new(&about.systems, results);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
          <title>CP against AP</title><style>{STYLE}</style></head>\n<body><h1>Service registries under faults: CP against AP</h1>\n{QUESTION}"
     );
 
     page += "<h2>Conclusions</h2>\n<ul class=\"words\">";
-    let left_out = spreads.left_out(&about.failed);
-    for sentence in
-        left_out.into_iter().chain(words::busy(results, LAG_MS_MAX)).chain(spreads.conclusions())
+    let left_out = spreads.describe_excluded(&about.failed);
+    for sentence in left_out
+        .into_iter()
+        .chain(words::overload_warning(results, LAG_MS_MAX))
+        .chain(spreads.conclusions())
     {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
 
     page += "</ul>\n<h2>Results</h2>\n";
-    page += &table(&about.systems, &spreads);
-    for metric in 0..QUESTIONS.len() {
-        page += &picture(&about.systems, &spreads, metric);
+    page += &summary_table(&about.systems, &spreads);
+    for metric in 0..METRICS.len() {
+        page += &plot_metric(&about.systems, &spreads, metric);
     }
 
     page += "<h2>Systems</h2>\n<table class=\"text\"><tr><th>system</th><th>version</th><th>writes need</th><th>configuration</th></tr>";
-    for About { name, version, settings, needs_majority } in &about.systems {
+    for SystemInfo { name, version, settings, needs_majority } in &about.systems {
         let needs = if *needs_majority { "a majority (CP)" } else { "one node (AP)" };
         let [name, version, settings] = [name, version, settings].map(|text| escape(text));
         let _ = write!(
@@ -112,24 +114,24 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
         );
     }
 
-    page += THREATS;
+    page += LIMITATIONS;
     page += "<h2>Repeat it</h2>\n";
     let _ = writeln!(page, "<pre>{}</pre>", escape(&about.command));
     page += "<p>The directory of this page has every request and answer. The faults:</p>\n";
     let _ = writeln!(page, "<pre>{}</pre>", escape(&about.schedules.join("\n")));
     page += "<h2>Every run</h2>\n";
-    page += &every_run(&about.systems, &spreads);
+    page += &per_run_table(&about.systems, &spreads);
     page + "</body></html>\n"
 }
 
-fn table(systems: &[About], spreads: &Spreads) -> String {
+fn summary_table(systems: &[SystemInfo], spreads: &Spreads) -> String {
     let mut out = String::from("<table><tr><th></th>");
-    for About { name, .. } in systems {
+    for SystemInfo { name, .. } in systems {
         let _ = write!(out, "<th>{}</th>", escape(name));
     }
     out += "</tr>";
 
-    for (index, metric) in QUESTIONS.iter().enumerate() {
+    for (index, metric) in METRICS.iter().enumerate() {
         let _ = write!(out, "<tr><td>{}, {}</td>", metric.name, metric.unit);
         for system in 0..systems.len() {
             let class = match spreads.rank(index, system) {
@@ -137,7 +139,7 @@ fn table(systems: &[About], spreads: &Spreads) -> String {
                 Some(Rank::Worst) => " class=\"worst\"",
                 None => "",
             };
-            let _ = write!(out, "<td{class}>{}</td>", spreads.shown(index, system));
+            let _ = write!(out, "<td{class}>{}</td>", spreads.format_cell(index, system));
         }
         out += "</tr>";
     }
@@ -146,8 +148,8 @@ fn table(systems: &[About], spreads: &Spreads) -> String {
 }
 
 /// Plots each system's values for the metric at `index`, with their range and median.
-fn picture(systems: &[About], spreads: &Spreads, index: usize) -> String {
-    let metric = &QUESTIONS[index];
+fn plot_metric(systems: &[SystemInfo], spreads: &Spreads, index: usize) -> String {
+    let metric = &METRICS[index];
     let all = (0..systems.len()).flat_map(|system| &spreads.get(index, system).values);
     let max = all.copied().fold(0.0, f64::max);
     if max == 0.0 {
@@ -157,7 +159,7 @@ fn picture(systems: &[About], spreads: &Spreads, index: usize) -> String {
     // A figure's axis spans at least 1, so normalize the values to 0 to 100.
     let scale = 100.0 / max;
     let mut figure = Figure::new(100.0);
-    for (system, About { name, .. }) in systems.iter().enumerate() {
+    for (system, SystemInfo { name, .. }) in systems.iter().enumerate() {
         let y = figure.height + 12.0;
         figure.text((LEFT - 8.0, y + 4.0), "end", name);
 
@@ -191,13 +193,13 @@ fn picture(systems: &[About], spreads: &Spreads, index: usize) -> String {
     format!("<h3>{name}</h3>\n{}", figure.finish(&name))
 }
 
-fn every_run(systems: &[About], spreads: &Spreads) -> String {
+fn per_run_table(systems: &[SystemInfo], spreads: &Spreads) -> String {
     let mut out = String::from(
         "<table class=\"text\"><tr><th></th><th>system</th><th>values, in order</th></tr>",
     );
 
-    for (index, metric) in QUESTIONS.iter().enumerate() {
-        for (system, About { name, .. }) in systems.iter().enumerate() {
+    for (index, metric) in METRICS.iter().enumerate() {
+        for (system, SystemInfo { name, .. }) in systems.iter().enumerate() {
             let values = &spreads.get(index, system).values;
             let values: Vec<String> = values.iter().map(|value| format!("{value:.2}")).collect();
             let _ = write!(
@@ -216,13 +218,13 @@ fn every_run(systems: &[About], spreads: &Spreads) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{About, Comparison, comparison};
+    use super::{Comparison, SystemInfo, comparison};
     use crate::check::registry::Distribution;
     use crate::report::tests::result;
     use crate::run::RunResult;
 
-    fn about(name: &str, needs_majority: bool) -> About {
-        About {
+    fn about(name: &str, needs_majority: bool) -> SystemInfo {
+        SystemInfo {
             name: name.into(),
             version: "1.0".into(),
             settings: "<none>".into(),
@@ -234,7 +236,7 @@ mod tests {
     fn run(name: &str, seconds: f64) -> RunResult {
         let mut run = result(name, 10, &[]);
         let measures = run.measures.as_mut().unwrap();
-        measures.callers.crashed_ms = Distribution::of(vec![seconds * 1e3]);
+        measures.callers.crashed_ms = Distribution::new(vec![seconds * 1e3]);
         run
     }
 
@@ -298,7 +300,7 @@ mod tests {
     fn inconclusive_runs_are_left_out_and_listed() {
         let mut inconclusive = run("rnacos", 0.0);
         let unseen = crate::check::Verdict::Unknown("unseen".into());
-        inconclusive.verdicts.insert(crate::judge::ACTED.into(), unseen);
+        inconclusive.verdicts.insert(crate::judge::FAULTS_EFFECTIVE.into(), unseen);
 
         let page = page(&[run("roost", 7.0), run("rnacos", 9.0), inconclusive]);
         assert!(

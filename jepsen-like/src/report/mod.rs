@@ -22,7 +22,7 @@ mod table;
 mod timeline;
 mod words;
 
-pub use comparison::{About, Comparison, comparison};
+pub use comparison::{Comparison, SystemInfo, comparison};
 
 use std::fmt::Write;
 
@@ -71,7 +71,7 @@ pub fn html(results: &[RunResult]) -> String {
     }
 
     page += "<h2>What it shows</h2>\n<ul class=\"words\">";
-    for sentence in words::conclusion(results) {
+    for sentence in words::conclusions(results) {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
     page += "</ul>\n";
@@ -90,13 +90,13 @@ pub fn html(results: &[RunResult]) -> String {
     }
 
     page += "<h2>What the checkers say</h2>\n";
-    page += &verdicts(results);
-    page += EXPLAINED;
+    page += &verdict_table(results);
+    page += GLOSSARY;
     page += "</body></html>\n";
     page
 }
 
-fn verdicts(results: &[RunResult]) -> String {
+fn verdict_table(results: &[RunResult]) -> String {
     let mut out = String::from(
         "<table><tr><th>run</th><th>promise</th><th>verdict</th><th>requests answered / failed / unknown</th></tr>",
     );
@@ -139,7 +139,7 @@ fn verdicts(results: &[RunResult]) -> String {
     out + "</table>\n"
 }
 
-const EXPLAINED: &str = "<h2>The words</h2><ul>\
+const GLOSSARY: &str = "<h2>The words</h2><ul>\
 <li><b>Failed calls</b>: consumers call the providers of the lists they hold, in turn; <i>at first</i> counts calls whose \
 first attempt failed, <i>for good</i> counts calls whose two further \
 attempts at others also failed.</li>\

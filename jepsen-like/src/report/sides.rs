@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::registry::{Answers, Strips};
+use crate::check::registry::{Availability, ResponseCounts};
 use crate::run::RunResult;
-use crate::schedule::{Fault, Group, Party, Who};
+use crate::schedule::{Fault, Group, NodeRef, Party};
 
 /// The sites that a partition cut off from the quorum, and the whole seconds that it lasted.
 struct Cut {
@@ -21,12 +21,12 @@ struct Cut {
 /// are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Side {
-    pub(super) strip: Vec<Answers>,
+    pub(super) strip: Vec<ResponseCounts>,
 }
 
 impl Side {
     /// Returns the percentage of requests that got a response, or `None` if there were no requests.
-    pub(super) fn share(&self) -> Option<f64> {
+    pub(super) fn availability(&self) -> Option<f64> {
         let (answered, total) =
             self.strip.iter().fold((0_u64, 0_u64), |(answered, total), second| {
                 (answered + u64::from(second.0), total + u64::from(second.1))
@@ -37,7 +37,7 @@ impl Side {
 
 /// Returns the sites that a partition into `groups` cuts off from the quorum, or `None` if no group
 /// has a quorum. A node or site that is in no group can reach everyone.
-fn cut_off(groups: &[Group], nodes: u8) -> Option<BTreeSet<u8>> {
+fn cut_off_sites(groups: &[Group], nodes: u8) -> Option<BTreeSet<u8>> {
     let (node_groups, ungrouped_nodes) = group_members(groups, nodes, node_number);
     let (site_groups, _) = group_members(groups, nodes, site_number);
 
@@ -83,32 +83,32 @@ fn group_members(
 
 fn node_number(party: &Party) -> Option<u8> {
     match party {
-        Party::Node(Who::Number(node)) => Some(*node),
+        Party::Node(NodeRef::Number(node)) => Some(*node),
         _ => None,
     }
 }
 
 fn site_number(party: &Party) -> Option<u8> {
     match party {
-        Party::Clients(Who::Number(site)) => Some(*site),
+        Party::Clients(NodeRef::Number(site)) => Some(*site),
         _ => None,
     }
 }
 
 /// Returns the partitions of a run that left a quorum on one side.
 fn cuts(result: &RunResult) -> Vec<Cut> {
-    let cut = |band: &crate::run::Band| {
+    let cut = |band: &crate::run::FaultSpan| {
         let Ok(Fault::Partition(groups)) = band.fault.parse::<Fault>() else { return None };
         // Count only the seconds that the partition covered completely.
         let seconds = band.from_ms.div_ceil(1_000) as usize..(band.until_ms / 1_000) as usize;
-        Some(Cut { cut_off: cut_off(&groups, result.frame.nodes)?, seconds })
+        Some(Cut { cut_off: cut_off_sites(&groups, result.frame.nodes)?, seconds })
     };
     result.bands.iter().filter_map(cut).collect()
 }
 
 /// Splits the response counts in `by_site` into two sides, for the seconds in which a partition
 /// left a quorum. Returns the clients that were cut off from the quorum first, and then the others.
-pub(super) fn sides(result: &RunResult, by_site: &Strips) -> (Side, Side) {
+pub(super) fn split_by_side(result: &RunResult, by_site: &Availability) -> (Side, Side) {
     let length = by_site.values().map(Vec::len).max().unwrap_or(0);
     let mut cut_off = vec![(0, 0); length];
     let mut majority = vec![(0, 0); length];
@@ -136,9 +136,9 @@ pub(super) fn sides(result: &RunResult, by_site: &Strips) -> (Side, Side) {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use super::{cut_off, sides};
+    use super::{cut_off_sites, split_by_side};
     use crate::report::tests::result;
-    use crate::run::Band;
+    use crate::run::FaultSpan;
     use crate::schedule::Fault;
 
     #[test]
@@ -146,8 +146,8 @@ mod tests {
         let mut run = result("roost", 0, &[]);
         run.frame.nodes = 3;
         run.bands = vec![
-            Band { from_ms: 1_900, until_ms: 4_100, fault: "partition n2 c2 | rest".into() },
-            Band { from_ms: 5_000, until_ms: 6_000, fault: "kill n1".into() },
+            FaultSpan { from_ms: 1_900, until_ms: 4_100, fault: "partition n2 c2 | rest".into() },
+            FaultSpan { from_ms: 5_000, until_ms: 6_000, fault: "kill n1".into() },
         ];
         let by_site = BTreeMap::from([
             (1, vec![(0, 9), (0, 9), (1, 1), (1, 1), (0, 9)]),
@@ -155,20 +155,20 @@ mod tests {
             (3, vec![(0, 9), (0, 9), (1, 1), (0, 1), (0, 9)]),
         ]);
 
-        let (cut_off, majority) = sides(&run, &by_site);
-        assert_eq!((cut_off.share(), majority.share()), (Some(0.0), Some(75.0)));
+        let (cut_off, majority) = split_by_side(&run, &by_site);
+        assert_eq!((cut_off.availability(), majority.availability()), (Some(0.0), Some(75.0)));
         assert_eq!(majority.strip, [(0, 0), (0, 0), (2, 2), (1, 2), (0, 0)]);
 
         run.bands.clear();
-        let (cut_off, majority) = sides(&run, &by_site);
-        assert_eq!((cut_off.share(), majority.share()), (None, None));
+        let (cut_off, majority) = split_by_side(&run, &by_site);
+        assert_eq!((cut_off.availability(), majority.availability()), (None, None));
     }
 
     #[test]
     fn sites_are_cut_off_if_they_cannot_reach_a_quorum() {
         let cut = |partition: &str, nodes| {
             let Ok(Fault::Partition(groups)) = partition.parse() else { panic!("{partition}") };
-            cut_off(&groups, nodes)
+            cut_off_sites(&groups, nodes)
         };
         let sites = |sites: &[u8]| Some(sites.iter().copied().collect::<BTreeSet<u8>>());
 

@@ -1,33 +1,36 @@
 //! Aggregates the impact on callers over several seeds, and ranks the systems by it.
 
-use super::comparison::About;
-use super::sides::{Side, sides};
-use super::words::{list, strs};
+use super::comparison::SystemInfo;
+use super::sides::{Side, split_by_side};
+use super::words::{as_strs, english_list};
 use crate::check::registry::{Distribution, Measures};
 use crate::run::RunResult;
 
 /// One aspect of the impact on callers, by which systems are compared.
-pub(super) struct Question {
+pub(super) struct Metric {
     /// The metric's name, phrased as the start of a sentence.
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
-    is_more_better: bool,
+    is_higher_better: bool,
     value: fn(&RunResult, &Measures) -> Option<f64>,
 }
 
-const fn less(
+const fn lower_is_better(
     name: &'static str,
     unit: &'static str,
     value: fn(&RunResult, &Measures) -> Option<f64>,
-) -> Question {
-    Question { name, unit, is_more_better: false, value }
+) -> Metric {
+    Metric { name, unit, is_higher_better: false, value }
 }
 
-const fn more(name: &'static str, value: fn(&RunResult, &Measures) -> Option<f64>) -> Question {
-    Question { name, unit: "%", is_more_better: true, value }
+const fn higher_is_better(
+    name: &'static str,
+    value: fn(&RunResult, &Measures) -> Option<f64>,
+) -> Metric {
+    Metric { name, unit: "%", is_higher_better: true, value }
 }
 
-fn seconds(times: &Distribution, fraction: f64) -> Option<f64> {
+fn quantile_secs(times: &Distribution, fraction: f64) -> Option<f64> {
     times.quantile(fraction).map(|ms| ms / 1e3)
 }
 
@@ -35,63 +38,67 @@ fn percent(part: u64, total: u64) -> Option<f64> {
     (total > 0).then(|| part as f64 * 100.0 / total as f64)
 }
 
-fn cut_off((cut_off, _): (Side, Side)) -> Option<f64> {
-    cut_off.share()
+fn cut_off_availability((cut_off, _): (Side, Side)) -> Option<f64> {
+    cut_off.availability()
 }
 
-fn majority((_, majority): (Side, Side)) -> Option<f64> {
-    majority.share()
+fn majority_availability((_, majority): (Side, Side)) -> Option<f64> {
+    majority.availability()
 }
 
 /// The metrics that are compared, in page order.
-pub(super) const QUESTIONS: [Question; 15] = [
-    less("A crashed provider stays listed", "s", |_, measures| {
-        seconds(&measures.callers.crashed_ms, 0.5)
+pub(super) const METRICS: [Metric; 15] = [
+    lower_is_better("A crashed provider stays listed", "s", |_, measures| {
+        quantile_secs(&measures.callers.crashed_ms, 0.5)
     }),
-    less("A hung provider stays listed", "s", |_, measures| {
-        seconds(&measures.callers.hung_ms, 0.5)
+    lower_is_better("A hung provider stays listed", "s", |_, measures| {
+        quantile_secs(&measures.callers.hung_ms, 0.5)
     }),
-    less("Living providers are missing from a list", "s per consumer", |_, measures| {
+    lower_is_better("Living providers are missing from a list", "s per consumer", |_, measures| {
         Some(measures.missing_provider_seconds)
     }),
-    less("The longest time for which a living provider is missing", "s", |_, measures| {
-        Some(seconds(&measures.callers.missing_ms, 1.0).unwrap_or(0.0))
-    }),
-    less("Two consumers have different lists", "% of the time", |_, measures| {
+    lower_is_better(
+        "The longest time for which a living provider is missing",
+        "s",
+        |_, measures| Some(quantile_secs(&measures.callers.missing_ms, 1.0).unwrap_or(0.0)),
+    ),
+    lower_is_better("Two consumers have different lists", "% of the time", |_, measures| {
         Some(measures.callers.different_percent)
     }),
-    less("Two consumers disagree for", "s (p99)", |_, measures| {
-        Some(seconds(&measures.callers.different_ms, 0.99).unwrap_or(0.0))
+    lower_is_better("Two consumers disagree for", "s (p99)", |_, measures| {
+        Some(quantile_secs(&measures.callers.different_ms, 0.99).unwrap_or(0.0))
     }),
-    less("Calls fail at first because the list is wrong", "%", |_, measures| {
+    lower_is_better("Calls fail at first because the list is wrong", "%", |_, measures| {
         percent(
             measures.callers.calls_to_dead + measures.callers.calls_without_living,
             measures.calls,
         )
     }),
-    less("Calls fail although two others are tried", "%", |_, measures| {
+    lower_is_better("Calls fail although two others are tried", "%", |_, measures| {
         percent(measures.failed_all, measures.calls)
     }),
-    less("Confirmed registrations are lost", "in a run", |_, measures| {
+    lower_is_better("Confirmed registrations are lost", "in a run", |_, measures| {
         Some(measures.lost.len() as f64)
     }),
-    more("Clients that are cut off from the majority can write", |run, measures| {
-        cut_off(sides(run, &measures.site_writes))
+    higher_is_better("Clients that are cut off from the majority can write", |run, measures| {
+        cut_off_availability(split_by_side(run, &measures.site_writes))
     }),
-    more("Clients that are cut off from the majority can read lists", |run, measures| {
-        cut_off(sides(run, &measures.site_lists))
+    higher_is_better(
+        "Clients that are cut off from the majority can read lists",
+        |run, measures| cut_off_availability(split_by_side(run, &measures.site_lists)),
+    ),
+    higher_is_better(
+        "Clients that are cut off from the majority can subscribe",
+        |run, measures| cut_off_availability(split_by_side(run, &measures.site_subscribes)),
+    ),
+    higher_is_better("Clients with the majority can write", |run, measures| {
+        majority_availability(split_by_side(run, &measures.site_writes))
     }),
-    more("Clients that are cut off from the majority can subscribe", |run, measures| {
-        cut_off(sides(run, &measures.site_subscribes))
+    higher_is_better("Clients with the majority can read lists", |run, measures| {
+        majority_availability(split_by_side(run, &measures.site_lists))
     }),
-    more("Clients with the majority can write", |run, measures| {
-        majority(sides(run, &measures.site_writes))
-    }),
-    more("Clients with the majority can read lists", |run, measures| {
-        majority(sides(run, &measures.site_lists))
-    }),
-    more("Clients with the majority can subscribe", |run, measures| {
-        majority(sides(run, &measures.site_subscribes))
+    higher_is_better("Clients with the majority can subscribe", |run, measures| {
+        majority_availability(split_by_side(run, &measures.site_subscribes))
     }),
 ];
 
@@ -107,43 +114,43 @@ pub(super) enum Rank {
     Worst,
 }
 
-fn quoted(metric: &Question) -> String {
+fn quoted(metric: &Metric) -> String {
     format!("“{}”", metric.name)
 }
 
 /// Joins `texts` into an English list.
-fn enumerated(texts: &[String]) -> String {
-    list(&strs(texts))
+fn join_list(texts: &[String]) -> String {
+    english_list(&as_strs(texts))
 }
 
 /// The values from all seeds, by metric and system.
 pub(super) struct Spreads<'a> {
-    systems: &'a [About],
+    systems: &'a [SystemInfo],
     values: Vec<Vec<Distribution>>,
     runs: usize,
 
     /// Descriptions of the inconclusive runs, which are not counted.
-    void: Vec<String>,
+    inconclusive: Vec<String>,
 }
 
 impl<'a> Spreads<'a> {
-    pub(super) fn of(systems: &'a [About], results: &[RunResult]) -> Spreads<'a> {
+    pub(super) fn new(systems: &'a [SystemInfo], results: &[RunResult]) -> Spreads<'a> {
         let (inconclusive, counted): (Vec<_>, Vec<_>) =
-            results.iter().partition(|run| run.is_void());
+            results.iter().partition(|run| run.is_inconclusive());
 
-        let distribution = |metric: &Question, system: &About| {
+        let distribution = |metric: &Metric, system: &SystemInfo| {
             let runs = counted.iter().filter(|run| run.target == system.name);
             let values = runs.filter_map(|run| (metric.value)(run, run.measures.as_ref()?));
-            Distribution::of(values.collect())
+            Distribution::new(values.collect())
         };
-        let values = QUESTIONS
+        let values = METRICS
             .iter()
             .map(|metric| systems.iter().map(|system| distribution(metric, system)).collect())
             .collect();
 
         let inconclusive =
             inconclusive.iter().map(|run| format!("{} with seed {}", run.target, run.seed));
-        Spreads { systems, values, runs: results.len(), void: inconclusive.collect() }
+        Spreads { systems, values, runs: results.len(), inconclusive: inconclusive.collect() }
     }
 
     pub(super) fn get(&self, metric: usize, system: usize) -> &Distribution {
@@ -152,14 +159,14 @@ impl<'a> Spreads<'a> {
 
     /// Returns sentences about the runs that do not count, because they were inconclusive or
     /// `failed`.
-    pub(super) fn left_out(&self, failed: &[String]) -> Vec<String> {
+    pub(super) fn describe_excluded(&self, failed: &[String]) -> Vec<String> {
         let mut sentences = Vec::new();
-        if !self.void.is_empty() {
+        if !self.inconclusive.is_empty() {
             let runs = self.runs;
-            let count = self.void.len();
+            let count = self.inconclusive.len();
             let predicate =
                 if count == 1 { "proves nothing and is" } else { "prove nothing and are" };
-            let which = enumerated(&self.void);
+            let which = join_list(&self.inconclusive);
             sentences.push(format!("{count} of {runs} runs {predicate} left out: {which}."));
         }
         sentences.extend(failed.iter().map(|reason| format!("A run failed: {reason}.")));
@@ -167,7 +174,7 @@ impl<'a> Spreads<'a> {
     }
 
     /// Formats the median and the range of a system's values.
-    pub(super) fn shown(&self, metric: usize, system: usize) -> String {
+    pub(super) fn format_cell(&self, metric: usize, system: usize) -> String {
         let values = self.get(metric, system);
         let quantile = |fraction| values.quantile(fraction).unwrap_or(0.0);
         match (values.median(), values.values.len()) {
@@ -180,7 +187,7 @@ impl<'a> Spreads<'a> {
     }
 
     /// Returns whether each of `systems` has enough runs to draw a conclusion.
-    fn is_known(&self, metric: usize, systems: &[usize]) -> bool {
+    fn has_enough_runs(&self, metric: usize, systems: &[usize]) -> bool {
         systems.iter().all(|system| self.get(metric, *system).values.len() >= RUNS_MIN)
     }
 
@@ -194,11 +201,11 @@ impl<'a> Spreads<'a> {
         else {
             return false;
         };
-        if !self.is_known(metric, &[system, other]) {
+        if !self.has_enough_runs(metric, &[system, other]) {
             return false;
         }
 
-        if QUESTIONS[metric].is_more_better { low > other_high } else { high < other_low }
+        if METRICS[metric].is_higher_better { low > other_high } else { high < other_low }
     }
 
     /// Returns the rank of `system`, or `None` if it is neither among the best nor among the worst.
@@ -214,7 +221,7 @@ impl<'a> Spreads<'a> {
     }
 
     /// Describes each system that has `rank`, with its values.
-    fn of_rank(&self, metric: usize, rank: Rank) -> Vec<String> {
+    fn describe_rank(&self, metric: usize, rank: Rank) -> Vec<String> {
         (0..self.systems.len())
             .filter(|system| self.rank(metric, *system) == Some(rank))
             .map(|system| self.describe_system(metric, system))
@@ -224,7 +231,7 @@ impl<'a> Spreads<'a> {
     /// Formats the name of `system` with its median and range.
     fn describe_system(&self, metric: usize, system: usize) -> String {
         // Use only the first word of the unit. "in a run" is a plain count, which has none.
-        let unit = QUESTIONS[metric].unit.split(' ').next().unwrap_or_default();
+        let unit = METRICS[metric].unit.split(' ').next().unwrap_or_default();
         let unit = if unit == "in" { "" } else { unit };
 
         let values = self.get(metric, system);
@@ -240,16 +247,18 @@ impl<'a> Spreads<'a> {
 
     /// Returns the conclusions from the runs, as sentences.
     pub(super) fn conclusions(&self) -> Vec<String> {
-        let mut sentences = self.by_kind();
+        let mut sentences = self.compare_kinds();
 
         let mut equal = Vec::new();
         let mut undecided = Vec::new();
-        for (index, metric) in QUESTIONS.iter().enumerate() {
-            let known = (0..self.systems.len()).filter(|system| self.is_known(index, &[*system]));
-            let [best, worst] = [Rank::Best, Rank::Worst].map(|rank| self.of_rank(index, rank));
+        for (index, metric) in METRICS.iter().enumerate() {
+            let known =
+                (0..self.systems.len()).filter(|system| self.has_enough_runs(index, &[*system]));
+            let [best, worst] =
+                [Rank::Best, Rank::Worst].map(|rank| self.describe_rank(index, rank));
             if !best.is_empty() {
-                let best = enumerated(&best);
-                let worst = enumerated(&worst);
+                let best = join_list(&best);
+                let worst = join_list(&worst);
                 sentences.push(format!("{}: best with {best}, worst with {worst}.", metric.name));
             } else if known.count() > 1 {
                 equal.push(quoted(metric));
@@ -258,7 +267,7 @@ impl<'a> Spreads<'a> {
             }
         }
 
-        if undecided.len() == QUESTIONS.len() {
+        if undecided.len() == METRICS.len() {
             return vec![format!("Too few runs: a comparison needs {RUNS_MIN} seeds.")];
         }
 
@@ -267,7 +276,7 @@ impl<'a> Spreads<'a> {
             ("There are too few runs to compare this", undecided),
         ] {
             if !metrics.is_empty() {
-                sentences.push(format!("{prefix}: {}.", enumerated(&metrics)));
+                sentences.push(format!("{prefix}: {}.", join_list(&metrics)));
             }
         }
         sentences
@@ -275,7 +284,7 @@ impl<'a> Spreads<'a> {
 
     /// Returns sentences about the metrics on which every AP registry beat every CP registry, and
     /// vice versa.
-    fn by_kind(&self) -> Vec<String> {
+    fn compare_kinds(&self) -> Vec<String> {
         let systems_with = |needs_majority: bool| -> Vec<usize> {
             (0..self.systems.len())
                 .filter(|index| self.systems[*index].needs_majority == needs_majority)
@@ -284,8 +293,10 @@ impl<'a> Spreads<'a> {
         let cp = systems_with(true);
         let ap = systems_with(false);
 
-        let known: Vec<usize> = (0..QUESTIONS.len())
-            .filter(|metric| self.is_known(*metric, &cp) && self.is_known(*metric, &ap))
+        let known: Vec<usize> = (0..METRICS.len())
+            .filter(|metric| {
+                self.has_enough_runs(*metric, &cp) && self.has_enough_runs(*metric, &ap)
+            })
             .collect();
         if cp.is_empty() || ap.is_empty() || known.is_empty() {
             return Vec::new();
@@ -296,7 +307,7 @@ impl<'a> Spreads<'a> {
             let won: Vec<String> = known
                 .iter()
                 .filter(|metric| self.all_beat(**metric, winners, losers))
-                .map(|metric| quoted(&QUESTIONS[*metric]))
+                .map(|metric| quoted(&METRICS[*metric]))
                 .collect();
             if won.is_empty() {
                 sentences.push(format!(
@@ -305,7 +316,7 @@ impl<'a> Spreads<'a> {
             } else {
                 sentences.push(format!(
                     "Every {kind} registry was better than every {other} registry in this: {}.",
-                    enumerated(&won)
+                    join_list(&won)
                 ));
             }
         }

@@ -14,7 +14,7 @@ pub(super) const RIGHT: f64 = 985.0;
 /// A figure that grows downwards as rows are added.
 pub(super) struct Figure {
     /// The elements that are drawn behind `body`.
-    ground: String,
+    background: String,
     body: String,
     pub(super) height: f64,
     seconds: f64,
@@ -24,7 +24,7 @@ impl Figure {
     /// Creates an empty figure whose x axis spans `seconds`.
     pub(super) fn new(seconds: f64) -> Figure {
         Figure {
-            ground: String::new(),
+            background: String::new(),
             body: String::new(),
             height: 0.0,
             seconds: seconds.max(1.0),
@@ -50,7 +50,7 @@ impl Figure {
     /// Draws a translucent rectangle in the background.
     pub(super) fn shade(&mut self, (x, y): (f64, f64), (w, h): (f64, f64), fill: &str) {
         let _ = write!(
-            self.ground,
+            self.background,
             "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{w:.1}\" height=\"{h:.1}\" fill=\"{fill}\" fill-opacity=\"0.16\"/>"
         );
     }
@@ -105,7 +105,7 @@ impl Figure {
         let label = escape(label);
         format!(
             "<svg viewBox=\"0 0 {WIDTH} {height:.0}\" width=\"{WIDTH}\" role=\"img\" aria-label=\"{label}\">{}{}</svg>\n",
-            self.ground, self.body
+            self.background, self.body
         )
     }
 }

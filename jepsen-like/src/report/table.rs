@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use super::escape;
-use super::sides::sides;
+use super::sides::split_by_side;
 use crate::check::Verdict;
-use crate::check::registry::{Measures, Strips};
+use crate::check::registry::{Availability, Measures};
 use crate::judge;
 use crate::run::RunResult;
 use crate::workload::Workload;
@@ -22,7 +22,7 @@ struct Row {
 }
 
 /// Returns the percentage of requests to all nodes that got a response.
-pub(super) fn share(strips: &Strips) -> Option<f64> {
+pub(super) fn availability_percent(strips: &Availability) -> Option<f64> {
     let seconds = strips.values().flatten();
     let (answered, total) = seconds.fold((0_u64, 0_u64), |(answered, total), second| {
         (answered + u64::from(second.0), total + u64::from(second.1))
@@ -32,7 +32,7 @@ pub(super) fn share(strips: &Strips) -> Option<f64> {
 
 /// Returns the number of linearizability violations reported in the register run of `target`, or
 /// `None` if it had no conclusive run.
-fn violations(target: &str, all: &[RunResult]) -> Option<f64> {
+fn count_violations(target: &str, all: &[RunResult]) -> Option<f64> {
     let is_register_run =
         |run: &&RunResult| run.workload == Workload::Register && run.target == target;
     let run = all.iter().find(is_register_run)?;
@@ -47,12 +47,13 @@ fn violations(target: &str, all: &[RunResult]) -> Option<f64> {
     }
 
     // Finding no violations in an inconclusive run means nothing.
-    (count > 0 || !run.is_void()).then_some(count as f64)
+    (count > 0 || !run.is_inconclusive()).then_some(count as f64)
 }
 
-fn rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
+fn build_rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
     let mut rows = Vec::new();
-    let linearizability = results.iter().map(|result| violations(&result.target, all)).collect();
+    let linearizability =
+        results.iter().map(|result| count_violations(&result.target, all)).collect();
 
     let mut row = |name, more_is_worse, digits, value: &dyn Fn(&Measures) -> Option<f64>| {
         let values = results.iter().map(|result| result.measures.as_ref().and_then(value));
@@ -71,9 +72,9 @@ fn rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
             .then(|| measures.staleness_ms.values.len() as f64 * 100.0 / measures.reads as f64)
     });
     row("how stale, p99 ms", true, 0, &|measures| measures.staleness_ms.quantile(0.99));
-    row("writes answered, %", false, 1, &|measures| share(&measures.writes));
-    row("lists answered, %", false, 1, &|measures| share(&measures.lists));
-    row("subscriptions begun, %", false, 1, &|measures| share(&measures.subscribes));
+    row("writes answered, %", false, 1, &|measures| availability_percent(&measures.writes));
+    row("lists answered, %", false, 1, &|measures| availability_percent(&measures.lists));
+    row("subscriptions begun, %", false, 1, &|measures| availability_percent(&measures.subscribes));
     row("converged after the last fault, ms", true, 0, &|measures| {
         Some(measures.converged_ms.unwrap_or(NEVER))
     });
@@ -82,7 +83,7 @@ fn rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
     row("never notified", true, 0, &|measures| Some(measures.never_notified as f64));
     row("detection of a crash, p50 ms", true, 0, &|measures| measures.detection_ms.quantile(0.5));
 
-    type Pick = fn(&Measures) -> &Strips;
+    type Pick = fn(&Measures) -> &Availability;
     let kinds: [(&'static str, &'static str, Pick); 3] = [
         ("writes, cut off, %", "writes, majority, %", |measures| &measures.site_writes),
         ("lists, cut off, %", "lists, majority, %", |measures| &measures.site_lists),
@@ -92,8 +93,11 @@ fn rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
     ];
     for (cut_off, majority, strips) in kinds {
         let shares = results.iter().map(|result| {
-            let sides = result.measures.as_ref().map(|measures| sides(result, strips(measures)));
-            sides.map_or((None, None), |(cut_off, majority)| (cut_off.share(), majority.share()))
+            let sides =
+                result.measures.as_ref().map(|measures| split_by_side(result, strips(measures)));
+            sides.map_or((None, None), |(cut_off, majority)| {
+                (cut_off.availability(), majority.availability())
+            })
         });
         let (cut_off_values, majority_values): (Vec<_>, Vec<_>) = shares.unzip();
         for (name, values) in [(cut_off, cut_off_values), (majority, majority_values)] {
@@ -114,7 +118,7 @@ fn rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
 pub(super) fn table(results: &[&RunResult], all: &[RunResult]) -> String {
     let mut out = String::from("<table><tr><th>measure</th>");
     for result in results {
-        let remark = match (result.is_empty(), result.is_void()) {
+        let remark = match (result.lacks_activity(), result.is_inconclusive()) {
             (true, _) => " (too little happened)",
             (false, true) => " (faults not seen)",
             (false, false) => "",
@@ -123,10 +127,10 @@ pub(super) fn table(results: &[&RunResult], all: &[RunResult]) -> String {
     }
     out += "</tr>";
 
-    for (index, row) in rows(results, all).into_iter().enumerate() {
+    for (index, row) in build_rows(results, all).into_iter().enumerate() {
         let _ = write!(out, "<tr><td>{}</td>", row.name);
 
-        let ranked = row.values.iter().zip(results).filter(|(_, result)| !result.is_void());
+        let ranked = row.values.iter().zip(results).filter(|(_, result)| !result.is_inconclusive());
         let known: Vec<f64> = ranked.filter_map(|(value, _)| *value).collect();
         let low = known.iter().copied().fold(f64::INFINITY, f64::min);
         let high = known.iter().copied().fold(f64::NEG_INFINITY, f64::max);
@@ -138,7 +142,7 @@ pub(super) fn table(results: &[&RunResult], all: &[RunResult]) -> String {
 
         for (value, result) in row.values.iter().zip(results) {
             let class = match value {
-                _ if result.is_void() => "",
+                _ if result.is_inconclusive() => "",
                 Some(value) if *value == NEVER => " class=\"worst\"",
                 Some(value) if differ && *value == best => " class=\"best\"",
                 Some(value) if differ && *value == worst => " class=\"worst\"",

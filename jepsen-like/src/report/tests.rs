@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 
 use super::html;
 use crate::check::Verdict;
-use crate::check::registry::{Distribution, Frame, Measures};
-use crate::judge::{ACTED, ENOUGH, LINEARIZABLE, WITNESS};
-use crate::run::{Band, RunResult};
+use crate::check::registry::{Distribution, Measures, RunInfo};
+use crate::judge::{ENOUGH, FAULTS_EFFECTIVE, LINEARIZABLE, WITNESS};
+use crate::run::{FaultSpan, RunResult};
 use crate::workload::Workload;
 
 pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResult {
@@ -17,11 +17,11 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
         missing: vec![0.0; 40],
         lost: lost.iter().map(|id| (*id).to_owned()).collect(),
         reads: 10,
-        staleness_ms: Distribution::of(vec![40.0, 900.0]),
+        staleness_ms: Distribution::new(vec![40.0, 900.0]),
         writes: strip((1, 2)),
         lists: strip((2, 2)),
         subscribes: strip((0, 0)),
-        notification_ms: Distribution::of(vec![3.0, 20.0, 1_500.0]),
+        notification_ms: Distribution::new(vec![3.0, 20.0, 1_500.0]),
         ..Measures::default()
     };
 
@@ -29,7 +29,7 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
         target: target.into(),
         workload: Workload::Registry,
         seed: 7,
-        frame: Frame {
+        frame: RunInfo {
             start_us: 0,
             healed_us: 8_000_000,
             end_us: 10_000_000,
@@ -37,13 +37,17 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
             consumers: 6,
             nodes: 2,
         },
-        bands: vec![Band { from_ms: 2_000, until_ms: 6_000, fault: "partition n1 | rest".into() }],
+        bands: vec![FaultSpan {
+            from_ms: 2_000,
+            until_ms: 6_000,
+            fault: "partition n1 | rest".into(),
+        }],
         measures: Some(measures),
         requests: (500, 10, 3),
         verdicts: BTreeMap::from([("enough happened".into(), Verdict::Ok)]),
         unpromised: Default::default(),
         figures: BTreeMap::new(),
-        timer_lag_ms: Distribution::of(vec![1.0, 2.0]),
+        timer_lag_ms: Distribution::new(vec![1.0, 2.0]),
     }
 }
 
@@ -95,7 +99,9 @@ fn a_run_with_too_little_activity_is_reported_as_inconclusive() {
 #[test]
 fn a_run_with_ineffective_faults_is_reported_as_inconclusive() {
     let mut ineffective = result("ap-careful", 0, &[]);
-    ineffective.verdicts.insert(ACTED.into(), Verdict::Unknown("`ring` at 3000 ms".into()));
+    ineffective
+        .verdicts
+        .insert(FAULTS_EFFECTIVE.into(), Verdict::Unknown("`ring` at 3000 ms".into()));
     let page = html(&[result("roost", 20, &[]), ineffective, result("ap-described", 60, &[])]);
     assert!(page.contains("In the runs of ap-careful a fault was not seen to act"), "{page}");
     assert!(page.contains("least with roost") && page.contains("ap-careful (faults not seen)"));
@@ -120,7 +126,7 @@ fn other_verdicts_of_a_registry_run_are_reported() {
     let page = html(std::slice::from_ref(&run));
     assert!(page.contains("Of roost this could not be judged: nodes agree."), "{page}");
 
-    run.verdicts.insert("nodes agree".into(), Verdict::of(vec!["they differ".into()]));
+    run.verdicts.insert("nodes agree".into(), Verdict::from_violations(vec!["they differ".into()]));
     assert!(html(&[run]).contains("roost BROKE this in the registry run: nodes agree."));
 }
 
@@ -173,7 +179,9 @@ fn a_violated_guarantee_is_reported() {
     let mut broken = result("roost", 0, &[]);
     broken.workload = Workload::Register;
     broken.measures = None;
-    broken.verdicts.insert("witness".into(), Verdict::of(vec!["op 4 saw op 3 < op 2".into()]));
+    broken
+        .verdicts
+        .insert("witness".into(), Verdict::from_violations(vec!["op 4 saw op 3 < op 2".into()]));
     let page = html(&[broken]);
     assert!(page.contains("roost BROKE 1 of its stronger promises"), "{page}");
     assert!(page.contains("broken: op 4 saw op 3 &lt; op 2"));
@@ -185,7 +193,7 @@ fn a_violation_of_an_unguaranteed_property_is_shown_but_does_not_fail_the_run() 
     let mut broken = result("zookeeper", 0, &[]);
     broken.workload = Workload::Register;
     broken.measures = None;
-    let stale = Verdict::of(vec!["op 4".into(), "op 5".into()]);
+    let stale = Verdict::from_violations(vec!["op 4".into(), "op 5".into()]);
     broken.verdicts.insert(WITNESS.into(), stale);
     broken.verdicts.insert(LINEARIZABLE.into(), Verdict::Ok);
     broken.unpromised.insert(WITNESS.into());
@@ -194,16 +202,16 @@ fn a_violation_of_an_unguaranteed_property_is_shown_but_does_not_fail_the_run() 
     assert!(!page.contains("BROKE"), "{page}");
     assert!(page.contains("zookeeper does not promise") && page.contains("(not promised)"));
     assert!(page.contains("<tr><td>linearizability violations</td><td>2</td></tr>"), "{page}");
-    assert!(broken.is_good());
+    assert!(broken.is_success());
 
     broken.unpromised.clear();
-    assert!(!broken.is_good() && html(&[broken]).contains("zookeeper BROKE 1"));
+    assert!(!broken.is_success() && html(&[broken]).contains("zookeeper BROKE 1"));
 }
 
 #[test]
 fn timings_from_an_overloaded_machine_get_a_warning() {
     let mut late = result("roost", 20, &[]);
     assert!(!html(std::slice::from_ref(&late)).contains("too busy"));
-    late.timer_lag_ms = Distribution::of(vec![1.0, 180.0]);
+    late.timer_lag_ms = Distribution::new(vec![1.0, 180.0]);
     assert!(html(&[late]).contains("too busy for times"));
 }

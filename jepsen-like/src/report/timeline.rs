@@ -3,19 +3,19 @@
 use std::fmt::Write;
 
 use super::escape;
-use super::sides::sides;
+use super::sides::split_by_side;
 use super::svg::{Figure, LEFT, RIGHT};
-use crate::check::registry::{Answers, CURVE_STEP_US, Distribution, Measures};
-use crate::run::{Band, RunResult};
+use crate::check::registry::{CURVE_STEP_US, Distribution, Measures, ResponseCounts};
+use crate::run::{FaultSpan, RunResult};
 
-const STRIP: f64 = 13.0;
-const PLOT: f64 = 70.0;
+const STRIP_HEIGHT: f64 = 13.0;
+const PLOT_HEIGHT: f64 = 70.0;
 const BAND_COLOURS: [&str; 4] = ["#5b7fff", "#b06ad6", "#e08e2b", "#4aa3a3"];
 const TARGET_COLOURS: [&str; 6] =
     ["#00695c", "#b3261e", "#3949ab", "#8a5a00", "#6a1b9a", "#37474f"];
 
 /// Returns the colour of a second in which `answered` of `total` requests got a response.
-fn colour((answered, total): Answers) -> &'static str {
+fn colour((answered, total): ResponseCounts) -> &'static str {
     match (answered, total) {
         (_, 0) => "#e6eaee",
         (answered, total) if answered == total => "#3aa76d",
@@ -30,7 +30,7 @@ pub(super) fn timeline(result: &RunResult) -> String {
     let Some(measures) = &result.measures else { return String::new() };
     let seconds = result.frame.end_us as f64 / 1e6;
     let mut figure = Figure::new(seconds);
-    bands(&mut figure, result);
+    draw_faults(&mut figure, result);
 
     let kinds = [
         ("writes", &measures.writes, &measures.site_writes),
@@ -39,17 +39,17 @@ pub(super) fn timeline(result: &RunResult) -> String {
     ];
     for (kind, by_node, by_site) in kinds {
         for (node, counts) in by_node {
-            strip(&mut figure, seconds, &format!("n{node} {kind}"), counts);
+            draw_strip(&mut figure, seconds, &format!("n{node} {kind}"), counts);
         }
-        let (cut_off, majority) = sides(result, by_site);
+        let (cut_off, majority) = split_by_side(result, by_site);
         for (side, name) in [(cut_off, "cut off"), (majority, "majority")] {
-            strip(&mut figure, seconds, &format!("{name}: {kind}"), &side.strip);
+            draw_strip(&mut figure, seconds, &format!("{name}: {kind}"), &side.strip);
         }
         figure.height += 5.0;
     }
 
-    calls(&mut figure, measures);
-    curves(&mut figure, measures);
+    draw_failed_calls(&mut figure, measures);
+    draw_curves(&mut figure, measures);
 
     // Shade each fault over the full height of the figure.
     let height = figure.height;
@@ -76,27 +76,27 @@ pub(super) fn timeline(result: &RunResult) -> String {
 }
 
 /// Draws a row with one cell per second, coloured by the share of requests that got a response.
-fn strip(figure: &mut Figure, seconds: f64, name: &str, strip: &[Answers]) {
+fn draw_strip(figure: &mut Figure, seconds: f64, name: &str, strip: &[ResponseCounts]) {
     let y = figure.height;
-    figure.text((LEFT - 8.0, y + STRIP - 2.0), "end", name);
+    figure.text((LEFT - 8.0, y + STRIP_HEIGHT - 2.0), "end", name);
     for (second, counts) in strip.iter().enumerate().filter(|(index, _)| (*index as f64) < seconds)
     {
         let from = figure.x(second as f64);
         let to = figure.x(second as f64 + 1.0);
         let title = format!("{name}, {second} s: {} of {}", counts.0, counts.1);
-        figure.rect((from, y), ((to - from - 0.6).max(0.5), STRIP), colour(*counts), &title);
+        figure.rect((from, y), ((to - from - 0.6).max(0.5), STRIP_HEIGHT), colour(*counts), &title);
     }
-    figure.height += STRIP + 2.0;
+    figure.height += STRIP_HEIGHT + 2.0;
 }
 
 /// Returns the x coordinate and the width of a fault's band.
-fn span(figure: &Figure, band: &Band) -> (f64, f64) {
+fn span(figure: &Figure, band: &FaultSpan) -> (f64, f64) {
     let from = figure.x(band.from_ms as f64 / 1e3);
     let to = figure.x(band.until_ms as f64 / 1e3);
     (from, (to - from).max(1.5))
 }
 
-fn bands(figure: &mut Figure, result: &RunResult) {
+fn draw_faults(figure: &mut Figure, result: &RunResult) {
     // Overlapping faults get separate rows above the strips. `rows` has the time until which each
     // row is occupied.
     let mut rows: Vec<u64> = Vec::new();
@@ -122,20 +122,20 @@ fn bands(figure: &mut Figure, result: &RunResult) {
 
 /// Draws the axes of a plot whose values go up to `top`. Returns a function that maps a value to
 /// its y coordinate.
-fn plot(figure: &mut Figure, name: &str, top: f64) -> impl Fn(f64) -> f64 + use<> {
+fn draw_axes(figure: &mut Figure, name: &str, top: f64) -> impl Fn(f64) -> f64 + use<> {
     let y = figure.height;
-    let base = figure.height + PLOT;
+    let base = figure.height + PLOT_HEIGHT;
     figure.text((LEFT - 8.0, y + 12.0), "end", &format!("{top:.0}"));
     figure.text((LEFT - 8.0, base), "end", "0");
-    figure.text((LEFT - 40.0, y + PLOT / 2.0 + 4.0), "end", name);
+    figure.text((LEFT - 40.0, y + PLOT_HEIGHT / 2.0 + 4.0), "end", name);
     figure.line(&[(LEFT, base), (RIGHT, base)], "#9aa5b1");
-    figure.height += PLOT + 10.0;
-    move |value: f64| base - (PLOT - 6.0) * (value / top.max(1e-9)).min(1.0)
+    figure.height += PLOT_HEIGHT + 10.0;
+    move |value: f64| base - (PLOT_HEIGHT - 6.0) * (value / top.max(1e-9)).min(1.0)
 }
 
-fn calls(figure: &mut Figure, measures: &Measures) {
+fn draw_failed_calls(figure: &mut Figure, measures: &Measures) {
     let max = measures.calls_by_second.iter().map(|(_, first, _)| *first).max().unwrap_or(0);
-    let y = plot(figure, "failed calls/s", f64::from(max.max(1)));
+    let y = draw_axes(figure, "failed calls/s", f64::from(max.max(1)));
 
     for (second, (total, first, failed_all)) in measures.calls_by_second.iter().enumerate() {
         let from = figure.x(second as f64);
@@ -153,9 +153,9 @@ fn calls(figure: &mut Figure, measures: &Measures) {
     }
 }
 
-fn curves(figure: &mut Figure, measures: &Measures) {
+fn draw_curves(figure: &mut Figure, measures: &Measures) {
     let max = measures.ghosts.iter().chain(&measures.missing).copied().fold(1.0, f64::max);
-    let y = plot(figure, "ghosts, missing", max.ceil());
+    let y = draw_axes(figure, "ghosts, missing", max.ceil());
 
     for (curve, stroke) in [(&measures.ghosts, "#6a1b9a"), (&measures.missing, "#e07b39")] {
         let step = CURVE_STEP_US as f64 / 1e6;

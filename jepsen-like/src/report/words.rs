@@ -1,8 +1,8 @@
 //! Generates the report's conclusions from the measurements, and says so when no conclusion can be
 //! drawn.
 
-use super::sides::{Side, sides};
-use super::table::share;
+use super::sides::{Side, split_by_side};
+use super::table::availability_percent;
 use crate::check::Verdict;
 use crate::check::registry::Measures;
 use crate::judge;
@@ -10,50 +10,51 @@ use crate::run::RunResult;
 use crate::workload::Workload;
 
 /// Systems whose call failure rates differ by at most this fraction are considered equal.
-const EQUAL_SHARE: f64 = 0.1;
+const EQUAL_TOLERANCE: f64 = 0.1;
 
 /// If the clients' own timers lag by more than this (p99), the timings reflect the machine rather
 /// than the registries.
 const LAG_MS_MAX: f64 = 50.0;
 
 /// Returns the conclusions from `results` as sentences, most important first.
-pub(super) fn conclusion(results: &[RunResult]) -> Vec<String> {
+pub(super) fn conclusions(results: &[RunResult]) -> Vec<String> {
     // Only conclusive runs are compared.
-    let conclusive = results.iter().filter(|result| !result.is_void());
+    let conclusive = results.iter().filter(|result| !result.is_inconclusive());
     let compared: Vec<(&RunResult, &Measures)> =
         conclusive.filter_map(|result| Some((result, result.measures.as_ref()?))).collect();
 
     // Start with the runs that are left out, and why.
     let mut sentences = Vec::new();
-    let empty = results.iter().filter(|run| run.is_empty()).map(run_of);
+    let empty = results.iter().filter(|run| run.lacks_activity()).map(run_label);
     let empty: Vec<String> = empty.collect();
     if !empty.is_empty() {
         sentences.push(format!(
             "Too little happened in the runs of {} to conclude anything about them.",
-            list(&strs(&empty))
+            english_list(&as_strs(&empty))
         ));
     }
 
-    let ineffective = results.iter().filter(|run| run.is_void() && !run.is_empty()).map(run_of);
+    let ineffective =
+        results.iter().filter(|run| run.is_inconclusive() && !run.lacks_activity()).map(run_label);
     let ineffective: Vec<String> = ineffective.collect();
     if !ineffective.is_empty() {
         sentences.push(format!(
             "In the runs of {} a fault was not seen to act, so nothing is concluded about them.",
-            list(&strs(&ineffective))
+            english_list(&as_strs(&ineffective))
         ));
     }
 
-    sentences.extend(busy(results, LAG_MS_MAX));
-    sentences.extend(failed_calls(&compared));
-    sentences.extend(lost(&compared));
-    sentences.extend(results.iter().filter_map(otherwise));
-    sentences.extend(availability(&compared));
-    sentences.extend(by_side(&compared));
-    sentences.extend(wrong_lists(&compared));
-    sentences.extend(stale(&compared));
-    sentences.extend(converged(&compared));
-    sentences.extend(notified(&compared));
-    sentences.extend(stronger(results));
+    sentences.extend(overload_warning(results, LAG_MS_MAX));
+    sentences.extend(describe_failed_calls(&compared));
+    sentences.extend(describe_lost(&compared));
+    sentences.extend(results.iter().filter_map(describe_other_verdicts));
+    sentences.extend(describe_availability(&compared));
+    sentences.extend(describe_partition_sides(&compared));
+    sentences.extend(describe_wrong_lists(&compared));
+    sentences.extend(describe_stale_reads(&compared));
+    sentences.extend(describe_convergence(&compared));
+    sentences.extend(describe_notification(&compared));
+    sentences.extend(describe_stronger_guarantees(results));
 
     if sentences.is_empty() {
         sentences.push("There were no runs to compare.".into());
@@ -63,7 +64,7 @@ pub(super) fn conclusion(results: &[RunResult]) -> Vec<String> {
 
 /// Returns a warning if the clients' timers lagged by more than `lag_ms_max` (p99), which means
 /// that the machine was overloaded.
-pub(super) fn busy(results: &[RunResult], lag_ms_max: f64) -> Option<String> {
+pub(super) fn overload_warning(results: &[RunResult], lag_ms_max: f64) -> Option<String> {
     let lag = |result: &RunResult| result.timer_lag_ms.quantile(0.99).unwrap_or(0.0);
     let worst = results.iter().map(lag).fold(0.0, f64::max);
     (worst > lag_ms_max).then(|| {
@@ -74,24 +75,24 @@ pub(super) fn busy(results: &[RunResult], lag_ms_max: f64) -> Option<String> {
     })
 }
 
-fn name(result: &RunResult) -> &str {
+fn target_name(result: &RunResult) -> &str {
     &result.target
 }
 
 /// Returns the run's target, followed by its workload unless that is the registry workload.
-fn run_of(result: &RunResult) -> String {
+fn run_label(result: &RunResult) -> String {
     match result.workload {
         Workload::Registry => result.target.clone(),
         other => format!("{} ({})", result.target, other.name()),
     }
 }
 
-pub(super) fn strs(texts: &[String]) -> Vec<&str> {
+pub(super) fn as_strs(texts: &[String]) -> Vec<&str> {
     texts.iter().map(String::as_str).collect()
 }
 
 /// Joins `names` into an English list, such as "a, b and c".
-pub(super) fn list(names: &[&str]) -> String {
+pub(super) fn english_list(names: &[&str]) -> String {
     match names {
         [] => "none".into(),
         [only] => (*only).into(),
@@ -103,7 +104,7 @@ fn percent(part: u64, total: u64) -> f64 {
     part as f64 * 100.0 / total.max(1) as f64
 }
 
-fn failed_calls(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+fn describe_failed_calls(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let rate = |measures: &Measures| percent(measures.failed_first, measures.calls);
     let (best, least) = compared.iter().min_by(|a, b| rate(a.1).total_cmp(&rate(b.1)))?;
     let (worst, most) = compared.iter().max_by(|a, b| rate(a.1).total_cmp(&rate(b.1)))?;
@@ -119,9 +120,9 @@ fn failed_calls(compared: &[(&RunResult, &Measures)]) -> Option<String> {
             )
         })
         .collect();
-    let rates = list(&rates.iter().map(String::as_str).collect::<Vec<_>>());
+    let rates = english_list(&rates.iter().map(String::as_str).collect::<Vec<_>>());
 
-    let lead = if rate(most) - rate(least) <= EQUAL_SHARE * rate(most) {
+    let lead = if rate(most) - rate(least) <= EQUAL_TOLERANCE * rate(most) {
         "What users feel was about the same with all of them".to_owned()
     } else {
         format!("Users felt it least with {} and most with {}", best.target, worst.target)
@@ -129,7 +130,7 @@ fn failed_calls(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     Some(format!("{lead}: of the consumers' calls the first attempt failed for {rates}."))
 }
 
-fn lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
+fn describe_lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
     let (lost, kept): (Vec<_>, Vec<_>) =
         compared.iter().partition(|(_, measures)| !measures.lost.is_empty());
 
@@ -141,20 +142,21 @@ fn lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
              missing from some consumer's list ({}).",
             result.target,
             measures.lost.len(),
-            list(&ids)
+            english_list(&ids)
         ));
     }
 
     if !kept.is_empty() {
-        let names: Vec<&str> = kept.iter().map(|(result, _)| name(result)).collect();
-        sentences.push(format!("No acknowledged registration was lost by {}.", list(&names)));
+        let names: Vec<&str> = kept.iter().map(|(result, _)| target_name(result)).collect();
+        sentences
+            .push(format!("No acknowledged registration was lost by {}.", english_list(&names)));
     }
     sentences
 }
 
 /// Reports the remaining verdicts of a registry run that did not pass, such as a node that exited
 /// or diverged. The measurements do not show those.
-fn otherwise(result: &RunResult) -> Option<String> {
+fn describe_other_verdicts(result: &RunResult) -> Option<String> {
     if result.workload != Workload::Registry {
         return None;
     }
@@ -163,7 +165,7 @@ fn otherwise(result: &RunResult) -> Option<String> {
     let mut unknown = Vec::new();
     for (name, verdict) in &result.verdicts {
         let is_reported_elsewhere =
-            [judge::LOST, judge::ENOUGH, judge::ACTED].contains(&name.as_str());
+            [judge::LOST, judge::ENOUGH, judge::FAULTS_EFFECTIVE].contains(&name.as_str());
         if is_reported_elsewhere || result.unpromised.contains(name) {
             continue;
         }
@@ -177,16 +179,24 @@ fn otherwise(result: &RunResult) -> Option<String> {
     let target = &result.target;
     match (&broken[..], &unknown[..]) {
         ([], []) => None,
-        ([], unknown) => Some(format!("Of {target} this could not be judged: {}.", list(unknown))),
-        (broken, _) => Some(format!("{target} BROKE this in the registry run: {}.", list(broken))),
+        ([], unknown) => {
+            Some(format!("Of {target} this could not be judged: {}.", english_list(unknown)))
+        }
+        (broken, _) => {
+            Some(format!("{target} BROKE this in the registry run: {}.", english_list(broken)))
+        }
     }
 }
 
-fn availability(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+fn describe_availability(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let shares: Vec<(&str, f64, f64)> = compared
         .iter()
         .filter_map(|(result, measures)| {
-            Some((name(result), share(&measures.writes)?, share(&measures.lists)?))
+            Some((
+                target_name(result),
+                availability_percent(&measures.writes)?,
+                availability_percent(&measures.lists)?,
+            ))
         })
         .collect();
 
@@ -198,11 +208,11 @@ fn availability(compared: &[(&RunResult, &Measures)]) -> Option<String> {
         .collect();
 
     let best = shares.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-    let phrases = list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
+    let phrases = english_list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
     Some(format!("Answered under these faults: {phrases}. {} took the most writes.", best.0))
 }
 
-fn wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+fn describe_wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let wrong_seconds =
         |measures: &Measures| measures.ghost_provider_seconds + measures.missing_provider_seconds;
     let (best, _) =
@@ -218,7 +228,7 @@ fn wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> {
         })
         .collect();
 
-    let phrases = list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
+    let phrases = english_list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
     Some(format!(
         "Lists were wrong, per consumer: {phrases}. They were nearest to the truth with {}.",
         best.target
@@ -227,21 +237,21 @@ fn wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> {
 
 /// Describes each run with `describe` and joins the results into an English list. Returns `None` if
 /// there are none.
-fn each(
+fn describe_each(
     compared: &[(&RunResult, &Measures)],
     describe: impl Fn(&RunResult, &Measures) -> Option<String>,
 ) -> Option<String> {
     let phrases: Vec<String> =
         compared.iter().filter_map(|(run, measures)| describe(run, measures)).collect();
     let phrase_refs: Vec<&str> = phrases.iter().map(String::as_str).collect();
-    (!phrase_refs.is_empty()).then(|| list(&phrase_refs))
+    (!phrase_refs.is_empty()).then(|| english_list(&phrase_refs))
 }
 
-fn by_side(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let share = |side: &Side| side.share().map(|share| format!("{share:.0} %"));
-    let phrases = each(compared, |result, measures| {
-        let (writes_cut_off, writes_majority) = sides(result, &measures.site_writes);
-        let (lists_cut_off, lists_majority) = sides(result, &measures.site_lists);
+fn describe_partition_sides(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+    let share = |side: &Side| side.availability().map(|share| format!("{share:.0} %"));
+    let phrases = describe_each(compared, |result, measures| {
+        let (writes_cut_off, writes_majority) = split_by_side(result, &measures.site_writes);
+        let (lists_cut_off, lists_majority) = split_by_side(result, &measures.site_lists);
         Some(format!(
             "{} {} of writes and {} of lists against {} and {}",
             result.target,
@@ -259,8 +269,8 @@ fn by_side(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     ))
 }
 
-fn stale(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let phrases = each(compared, |result, measures| {
+fn describe_stale_reads(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+    let phrases = describe_each(compared, |result, measures| {
         let count = measures.staleness_ms.values.len() as u64;
         let reads = measures.reads;
         let share = percent(count, reads);
@@ -277,8 +287,8 @@ fn stale(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     ))
 }
 
-fn converged(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let phrases = each(compared, |result, measures| {
+fn describe_convergence(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+    let phrases = describe_each(compared, |result, measures| {
         let target = &result.target;
         Some(match measures.converged_ms {
             Some(ms) => format!("{target} after {:.1} s", ms / 1e3),
@@ -288,8 +298,8 @@ fn converged(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     Some(format!("After the last fault every node listed the truth: {}.", phrases?))
 }
 
-fn notified(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let phrases = each(compared, |result, measures| {
+fn describe_notification(compared: &[(&RunResult, &Measures)]) -> Option<String> {
+    let phrases = describe_each(compared, |result, measures| {
         let p50 = measures.notification_ms.quantile(0.5)?;
         let p99 = measures.notification_ms.quantile(0.99)?;
         let never = match measures.never_notified {
@@ -306,7 +316,7 @@ fn notified(compared: &[(&RunResult, &Measures)]) -> Option<String> {
 }
 
 /// Describes the guarantee that `workload` tests.
-fn promise(workload: Workload) -> &'static str {
+fn guarantee(workload: Workload) -> &'static str {
     match workload {
         Workload::Registry => "its list",
         Workload::Register => "that reads and writes of znodes are one linearizable history",
@@ -321,14 +331,14 @@ fn promise(workload: Workload) -> &'static str {
 }
 
 /// Summarizes each run of a workload other than the registry workload.
-fn stronger(results: &[RunResult]) -> Vec<String> {
+fn describe_stronger_guarantees(results: &[RunResult]) -> Vec<String> {
     let judged = results.iter().filter(|result| result.workload != Workload::Registry);
-    judged.map(verdict_on).collect()
+    judged.map(describe_verdicts).collect()
 }
 
-fn verdict_on(result: &RunResult) -> String {
+fn describe_verdicts(result: &RunResult) -> String {
     let target = &result.target;
-    let promise = promise(result.workload);
+    let promise = guarantee(result.workload);
 
     let is_promised = |name: &String| !result.unpromised.contains(name);
     let count = |predicate: &dyn Fn(&String, &Verdict) -> bool| {

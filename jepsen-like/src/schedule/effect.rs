@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Fault, Group, Party, Who};
+use super::{Fault, Group, NodeRef, Party};
 
 /// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,14 +42,14 @@ pub struct Network {
 
 /// Returns `fault` with its roles replaced by node numbers, given the current `leader` and the
 /// number of `nodes`.
-pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
-    let number = |who: Who| match who {
-        Who::Number(node) => Who::Number(node),
-        Who::Leader => Who::Number(leader),
-        Who::Follower => Who::Number(leader % nodes + 1),
-        Who::Last => Who::Number(if leader > 1 { leader - 1 } else { nodes }),
+pub fn resolve_roles(fault: &Fault, leader: u8, nodes: u8) -> Fault {
+    let number = |who: NodeRef| match who {
+        NodeRef::Number(node) => NodeRef::Number(node),
+        NodeRef::Leader => NodeRef::Number(leader),
+        NodeRef::Follower => NodeRef::Number(leader % nodes + 1),
+        NodeRef::Last => NodeRef::Number(if leader > 1 { leader - 1 } else { nodes }),
     };
-    let numbers = |list: &[Who]| list.iter().map(|who| number(*who)).collect::<Vec<_>>();
+    let numbers = |list: &[NodeRef]| list.iter().map(|who| number(*who)).collect::<Vec<_>>();
     let party = |party: Party| match party {
         Party::Node(who) => Party::Node(number(who)),
         Party::Clients(who) => Party::Clients(number(who)),
@@ -74,8 +74,8 @@ pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
             // Both ends may resolve to the same node, which has no link to itself. Use the next
             // node instead.
             let to = match to {
-                Party::Node(Who::Number(node)) if from == to => {
-                    Party::Node(Who::Number(node % nodes + 1))
+                Party::Node(NodeRef::Number(node)) if from == to => {
+                    Party::Node(NodeRef::Number(node % nodes + 1))
                 }
                 to => to,
             };
@@ -117,10 +117,10 @@ impl Fault {
     /// Returns the nodes whose processes, disks or clocks this fault affects, in a cluster of
     /// `nodes` nodes. The fault must be resolved. Link faults return an empty set.
     pub fn nodes(&self, nodes: u8) -> BTreeSet<u8> {
-        let numbers = |list: &[Who]| {
-            let number = |who: &Who| match who {
-                Who::Number(node) => Some(*node),
-                Who::Leader | Who::Follower | Who::Last => None,
+        let numbers = |list: &[NodeRef]| {
+            let number = |who: &NodeRef| match who {
+                NodeRef::Number(node) => Some(*node),
+                NodeRef::Leader | NodeRef::Follower | NodeRef::Last => None,
             };
             list.iter().filter_map(number).collect()
         };
@@ -153,10 +153,10 @@ impl Fault {
 }
 
 /// Converts `party` to a link end, or returns `None` if it is an unresolved role.
-fn end(party: Party) -> Option<End> {
+fn to_end(party: Party) -> Option<End> {
     match party {
-        Party::Node(Who::Number(node)) => Some(End::Node(node)),
-        Party::Clients(Who::Number(site)) => Some(End::Site(site)),
+        Party::Node(NodeRef::Number(node)) => Some(End::Node(node)),
+        Party::Clients(NodeRef::Number(site)) => Some(End::Site(site)),
         Party::Node(_) | Party::Clients(_) => None,
     }
 }
@@ -164,7 +164,7 @@ fn end(party: Party) -> Option<End> {
 /// Returns the index of the group that `member` belongs to, if any.
 fn find_group(groups: &[Group], member: End) -> Option<usize> {
     let listed = groups.iter().position(|group| match group {
-        Group::Of(parties) => parties.iter().any(|party| end(*party) == Some(member)),
+        Group::Of(parties) => parties.iter().any(|party| to_end(*party) == Some(member)),
         Group::Rest => false,
     });
     listed.or_else(|| groups.iter().position(|group| *group == Group::Rest))
@@ -173,7 +173,7 @@ fn find_group(groups: &[Group], member: End) -> Option<usize> {
 impl Network {
     /// Returns the state of a network with `nodes` nodes and sites while the resolved `faults` are
     /// active.
-    pub fn under<'a>(faults: impl IntoIterator<Item = &'a Fault>, nodes: u8) -> Network {
+    pub fn with_faults<'a>(faults: impl IntoIterator<Item = &'a Fault>, nodes: u8) -> Network {
         let ends: Vec<End> = (1..=nodes).map(End::Node).chain((1..=nodes).map(End::Site)).collect();
         let mut network = Network::default();
         for fault in faults {
@@ -188,7 +188,7 @@ impl Network {
     }
 
     /// Iterates over the links that have faults, with their source and destination.
-    pub fn ill(&self) -> impl Iterator<Item = (End, End, Link)> {
+    pub fn faulty_links(&self) -> impl Iterator<Item = (End, End, Link)> {
         self.links.iter().map(|((from, to), link)| (*from, *to, *link))
     }
 
@@ -202,16 +202,16 @@ impl Network {
     }
 
     /// Applies `change` once to each node-to-node link from or to one of `nodes`.
-    fn worsen_between(&mut self, nodes: &[Who], ends: &[End], change: impl Fn(&mut Link)) {
+    fn degrade_node_links(&mut self, nodes: &[NodeRef], ends: &[End], change: impl Fn(&mut Link)) {
         let is_node = |end: &End| matches!(end, End::Node(_));
         let ends: Vec<End> = ends.iter().copied().filter(is_node).collect();
         let parties: Vec<Party> = nodes.iter().map(|who| Party::Node(*who)).collect();
-        self.worsen(&parties, &ends, change);
+        self.degrade_links(&parties, &ends, change);
     }
 
     /// Applies `change` once to each link from or to one of `parties`.
-    fn worsen(&mut self, parties: &[Party], ends: &[End], change: impl Fn(&mut Link)) {
-        let named: Vec<End> = parties.iter().filter_map(|party| end(*party)).collect();
+    fn degrade_links(&mut self, parties: &[Party], ends: &[End], change: impl Fn(&mut Link)) {
+        let named: Vec<End> = parties.iter().filter_map(|party| to_end(*party)).collect();
         for &from in ends {
             for &to in ends {
                 if from != to && (named.contains(&from) || named.contains(&to)) {
@@ -225,12 +225,12 @@ impl Network {
         match fault {
             Fault::Partition(groups) => self.partition(groups, ends),
             Fault::OneWay { from, to } => {
-                if let (Some(from), Some(to)) = (end(*from), end(*to)) {
+                if let (Some(from), Some(to)) = (to_end(*from), to_end(*to)) {
                     self.cut(from, to);
                 }
             }
             Fault::Bridge(who) => {
-                let bridge = end(Party::Node(*who));
+                let bridge = to_end(Party::Node(*who));
                 self.cut_nodes(nodes, |a, b| Some(a) != bridge && Some(b) != bridge);
             }
             Fault::Ring => {
@@ -240,23 +240,23 @@ impl Network {
                 };
                 self.cut_nodes(nodes, |a, b| !is_adjacent(a, b));
             }
-            Fault::Delay { parties, ms, jitter_ms } => self.worsen(parties, ends, |link| {
+            Fault::Delay { parties, ms, jitter_ms } => self.degrade_links(parties, ends, |link| {
                 link.delay_ms += ms;
                 link.jitter_ms += jitter_ms;
             }),
-            Fault::Loss { parties, percent } => self.worsen(parties, ends, |link| {
+            Fault::Loss { parties, percent } => self.degrade_links(parties, ends, |link| {
                 link.loss_percent = link.loss_percent.max(*percent);
             }),
-            Fault::Slow { parties, kb_per_second } => self.worsen(parties, ends, |link| {
+            Fault::Slow { parties, kb_per_second } => self.degrade_links(parties, ends, |link| {
                 link.kb_per_second = match link.kb_per_second {
                     0 => *kb_per_second,
                     other => other.min(*kb_per_second),
                 };
             }),
-            Fault::Duplicate { nodes, percent } => self.worsen_between(nodes, ends, |link| {
+            Fault::Duplicate { nodes, percent } => self.degrade_node_links(nodes, ends, |link| {
                 link.duplicate_percent = link.duplicate_percent.max(*percent);
             }),
-            Fault::Reorder { nodes, percent, ms } => self.worsen_between(nodes, ends, |link| {
+            Fault::Reorder { nodes, percent, ms } => self.degrade_node_links(nodes, ends, |link| {
                 link.reorder_percent = link.reorder_percent.max(*percent);
                 link.reorder_ms = link.reorder_ms.max(*ms);
             }),
@@ -292,24 +292,24 @@ impl Network {
 
 #[cfg(test)]
 mod tests {
-    use super::{End, Network, resolve};
+    use super::{End, Network, resolve_roles};
     use crate::schedule::Fault;
 
-    fn under(fault: &str, nodes: u8) -> Network {
+    fn network_with(fault: &str, nodes: u8) -> Network {
         let fault: Fault = fault.parse().unwrap();
-        Network::under([&resolve(&fault, 2, nodes)], nodes)
+        Network::with_faults([&resolve_roles(&fault, 2, nodes)], nodes)
     }
 
     #[test]
     fn a_partition_separates_its_groups_and_nobody_else() {
-        let network = under("partition leader c-leader | rest", 3);
+        let network = network_with("partition leader c-leader | rest", 3);
         assert!(!network.is_open(End::Node(2), End::Node(1)));
         assert!(!network.is_open(End::Site(2), End::Node(1)));
         assert!(!network.is_open(End::Site(2), End::Site(3)));
         assert!(network.is_open(End::Site(2), End::Node(2)));
         assert!(network.is_open(End::Node(1), End::Node(3)));
 
-        let network = under("partition n1 | n2", 3);
+        let network = network_with("partition n1 | n2", 3);
         assert!(!network.is_open(End::Node(1), End::Node(2)));
         assert!(network.is_open(End::Node(1), End::Node(3)));
         assert!(network.is_open(End::Site(1), End::Node(2)));
@@ -319,30 +319,30 @@ mod tests {
     fn with_three_nodes_the_roles_cover_all_nodes() {
         for leader in 1..=3 {
             let fault: Fault = "kill leader follower last".parse().unwrap();
-            let nodes = resolve(&fault, leader, 3).nodes(3);
+            let nodes = resolve_roles(&fault, leader, 3).nodes(3);
             assert_eq!(nodes.len(), 3, "{leader}: {nodes:?}");
         }
     }
 
     #[test]
     fn a_one_way_cut_affects_one_direction() {
-        let network = under("one-way n1 -> follower", 3);
+        let network = network_with("one-way n1 -> follower", 3);
         assert!(network.link(End::Node(1), End::Node(3)).is_cut);
         assert!(!network.link(End::Node(3), End::Node(1)).is_cut);
 
         // Node 2 is the leader, so the cut goes to the next node instead.
-        let network = under("one-way n2 -> leader", 3);
-        let cut: Vec<_> = network.ill().map(|(from, to, _)| (from, to)).collect();
+        let network = network_with("one-way n2 -> leader", 3);
+        let cut: Vec<_> = network.faulty_links().map(|(from, to, _)| (from, to)).collect();
         assert_eq!(cut, [(End::Node(2), End::Node(3))]);
     }
 
     #[test]
     fn a_bridge_sees_all_and_a_ring_its_neighbours() {
-        let network = under("bridge n2", 3);
+        let network = network_with("bridge n2", 3);
         assert!(network.is_open(End::Node(1), End::Node(2)));
         assert!(!network.is_open(End::Node(1), End::Node(3)));
 
-        let network = under("ring", 5);
+        let network = network_with("ring", 5);
         assert!(network.is_open(End::Node(5), End::Node(1)));
         assert!(!network.is_open(End::Node(5), End::Node(2)));
         assert!(network.is_open(End::Site(5), End::Node(2)));
@@ -359,7 +359,7 @@ mod tests {
         ]
         .map(|text| text.parse().unwrap())
         .into();
-        let network = Network::under(&faults, 3);
+        let network = Network::with_faults(&faults, 3);
 
         let link = network.link(End::Node(2), End::Node(1));
         assert_eq!((link.delay_ms, link.jitter_ms, link.loss_percent), (57, 5, 9));
@@ -371,12 +371,12 @@ mod tests {
 
     #[test]
     fn duplication_and_reordering_affect_only_links_between_nodes() {
-        let network = under("reorder leader 30% 12ms", 3);
+        let network = network_with("reorder leader 30% 12ms", 3);
         let link = network.link(End::Node(2), End::Node(3));
         assert_eq!((link.reorder_percent, link.reorder_ms, link.duplicate_percent), (30, 12, 0));
 
-        let network = under("duplicate n1 7%", 3);
+        let network = network_with("duplicate n1 7%", 3);
         assert_eq!(network.link(End::Node(3), End::Node(1)).duplicate_percent, 7);
-        assert_eq!(network.ill().count(), 4, "each of two links both ways");
+        assert_eq!(network.faulty_links().count(), 4, "each of two links both ways");
     }
 }

@@ -54,7 +54,7 @@ impl Family {
     ];
 
     /// Returns the default families, which work on any machine.
-    pub fn usual() -> BTreeSet<Family> {
+    pub fn defaults() -> BTreeSet<Family> {
         [Family::Network, Family::Process].into()
     }
 
@@ -130,7 +130,7 @@ impl Schedule {
     }
 
     /// Returns the families that the schedule's steps actually use.
-    pub fn needed(&self) -> BTreeSet<Family> {
+    pub fn used_families(&self) -> BTreeSet<Family> {
         self.steps.iter().map(|step| step.fault.family()).collect()
     }
 }

@@ -7,10 +7,10 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{Family, Fault, Group, Party, Schedule, Step, Who};
+use super::{Family, Fault, Group, NodeRef, Party, Schedule, Step};
 
 /// The fraction of a run at its start, and again at its end, that has no faults.
-const QUIET_SHARE: f64 = 0.2;
+const QUIET_FRACTION: f64 = 0.2;
 /// The shortest run that gets any faults.
 const DURATION_MS_MIN: u64 = 5_000;
 
@@ -33,12 +33,12 @@ impl Schedule {
             return schedule;
         }
 
-        let quiet = (duration_ms as f64 * QUIET_SHARE) as u64;
+        let quiet = (duration_ms as f64 * QUIET_FRACTION) as u64;
         let mut from = quiet;
         let until = duration_ms - quiet;
         if schedule.families.contains(&Family::Network) {
             let partition_ms = (until - from) / 3;
-            let isolated = [Party::Node(Who::Leader), Party::Clients(Who::Leader)];
+            let isolated = [Party::Node(NodeRef::Leader), Party::Clients(NodeRef::Leader)];
             let partition = Fault::Partition(vec![Group::Of(isolated.to_vec()), Group::Rest]);
             schedule.steps.push(Step { at_ms: from, for_ms: partition_ms, fault: partition });
             from += partition_ms + 1_000.min(quiet / 2);
@@ -48,8 +48,8 @@ impl Schedule {
             // Each family has its own generator, so that adding a family does not change the
             // others' faults.
             let mut random = StdRng::seed_from_u64(seed ^ salt(family));
-            let fault = |random: &mut StdRng| fault(family, random, nodes);
-            stream(&mut random, (from, until), rhythm(family), fault, &mut schedule);
+            let fault = |random: &mut StdRng| random_fault(family, random, nodes);
+            add_fault_stream(&mut random, (from, until), timing(family), fault, &mut schedule);
         }
 
         schedule.steps.sort_by_key(|step| step.at_ms);
@@ -65,7 +65,7 @@ fn salt(family: Family) -> u64 {
 
 /// Returns the ranges, in milliseconds, of a family's fault durations and of the pauses between its
 /// faults.
-fn rhythm(family: Family) -> (RangeInclusive<u64>, RangeInclusive<u64>) {
+fn timing(family: Family) -> (RangeInclusive<u64>, RangeInclusive<u64>) {
     match family {
         Family::Network | Family::Slow | Family::Packet | Family::Process => {
             (500..=4_000, 500..=4_000)
@@ -82,15 +82,15 @@ fn rhythm(family: Family) -> (RangeInclusive<u64>, RangeInclusive<u64>) {
     }
 }
 
-fn fault(family: Family, random: &mut StdRng, nodes: u8) -> Fault {
+fn random_fault(family: Family, random: &mut StdRng, nodes: u8) -> Fault {
     match family {
         Family::Network => network_fault(random, nodes),
         Family::Slow => Fault::Slow {
-            parties: vec![Party::Node(someone(random, nodes))],
+            parties: vec![Party::Node(random_node(random, nodes))],
             kb_per_second: random.random_range(5..=100),
         },
         Family::Packet => {
-            let nodes = vec![someone(random, nodes)];
+            let nodes = vec![random_node(random, nodes)];
             let percent = random.random_range(5..=50);
             if random.random_bool(0.5) {
                 Fault::Reorder { nodes, percent, ms: random.random_range(1..=40) }
@@ -101,24 +101,24 @@ fn fault(family: Family, random: &mut StdRng, nodes: u8) -> Fault {
         Family::Process => process_fault(random, nodes),
         Family::Clock => clock_fault(random, nodes),
         Family::Rate => {
-            let node = someone(random, nodes);
+            let node = random_node(random, nodes);
             Fault::Rate { node, percent: *[50, 70, 150, 200].choose(random).unwrap_or(&200) }
         }
         Family::Fsync => {
-            let node = someone(random, nodes);
+            let node = random_node(random, nodes);
             if random.random_bool(0.5) {
                 Fault::FsyncFail(node)
             } else {
                 Fault::FsyncSlow { node, ms: random.random_range(20..=300) }
             }
         }
-        Family::Full => Fault::DiskFull(someone(random, nodes)),
+        Family::Full => Fault::DiskFull(random_node(random, nodes)),
         Family::Power => match random.random_range(0..4) {
             0 => Fault::PowerCutAll,
-            _ => Fault::PowerCut(vec![someone(random, nodes)]),
+            _ => Fault::PowerCut(vec![random_node(random, nodes)]),
         },
         Family::Damage => {
-            let node = someone(random, nodes);
+            let node = random_node(random, nodes);
             match random.random_range(0..4) {
                 0 => Fault::Wipe(node),
                 1 => Fault::Tear { node, bytes: random.random_range(1..=20_000) },
@@ -126,21 +126,21 @@ fn fault(family: Family, random: &mut StdRng, nodes: u8) -> Fault {
             }
         }
         Family::Member => match random.random_range(0..3) {
-            0 => Fault::Leave(someone(random, nodes)),
-            _ => Fault::Transfer(someone(random, nodes)),
+            0 => Fault::Leave(random_node(random, nodes)),
+            _ => Fault::Transfer(random_node(random, nodes)),
         },
-        Family::Copy => Fault::Copy(someone(random, nodes)),
+        Family::Copy => Fault::Copy(random_node(random, nodes)),
     }
 }
 
 fn clock_fault(random: &mut StdRng, nodes: u8) -> Fault {
-    let node = someone(random, nodes);
+    let node = random_node(random, nodes);
     let ms = random.random_range(10..=4_000) * 1_000;
     Fault::Clock { node, ms: if random.random_bool(0.5) { ms } else { -ms } }
 }
 
 /// Fills the period from `from` to `until` with faults that are separated by pauses.
-fn stream(
+fn add_fault_stream(
     random: &mut StdRng,
     (from, until): (u64, u64),
     (duration, pause): (RangeInclusive<u64>, RangeInclusive<u64>),
@@ -155,28 +155,28 @@ fn stream(
     }
 }
 
-fn someone(random: &mut StdRng, nodes: u8) -> Who {
+fn random_node(random: &mut StdRng, nodes: u8) -> NodeRef {
     match random.random_range(0..4) {
-        0 => Who::Leader,
-        1 => Who::Follower,
-        _ => Who::Number(random.random_range(1..=nodes)),
+        0 => NodeRef::Leader,
+        1 => NodeRef::Follower,
+        _ => NodeRef::Number(random.random_range(1..=nodes)),
     }
 }
 
 fn network_fault(random: &mut StdRng, nodes: u8) -> Fault {
-    let who = someone(random, nodes);
+    let who = random_node(random, nodes);
     let node = Party::Node(who);
     let clients = Party::Clients(who);
     match random.random_range(0..8) {
         0 => Fault::Partition(vec![Group::Of(vec![node]), Group::Rest]),
         1 => Fault::Partition(vec![Group::Of(vec![node, clients]), Group::Rest]),
-        2 => halves(random, nodes),
+        2 => random_split(random, nodes),
         3 => Fault::Bridge(who),
         4 if nodes > 3 => Fault::Ring,
         4 | 5 => {
-            let other = [Who::Leader, Who::Follower];
-            let other = other.choose(random).copied().unwrap_or(Who::Leader);
-            let to = Party::Node(if other == who { Who::Number(nodes) } else { other });
+            let other = [NodeRef::Leader, NodeRef::Follower];
+            let other = other.choose(random).copied().unwrap_or(NodeRef::Leader);
+            let to = Party::Node(if other == who { NodeRef::Number(nodes) } else { other });
             Fault::OneWay { from: node, to }
         }
         6 => Fault::Delay {
@@ -189,16 +189,16 @@ fn network_fault(random: &mut StdRng, nodes: u8) -> Fault {
 }
 
 /// Partitions the nodes, with their clients, into two non-empty sides.
-fn halves(random: &mut StdRng, nodes: u8) -> Fault {
+fn random_split(random: &mut StdRng, nodes: u8) -> Fault {
     let first = random.random_range(1..=nodes);
     let count = random.random_range(1..=(nodes / 2).max(1));
-    let side = (0..count).map(|offset| Who::Number((first - 1 + offset) % nodes + 1));
+    let side = (0..count).map(|offset| NodeRef::Number((first - 1 + offset) % nodes + 1));
     let side = side.flat_map(|who| [Party::Node(who), Party::Clients(who)]).collect();
     Fault::Partition(vec![Group::Of(side), Group::Rest])
 }
 
 fn process_fault(random: &mut StdRng, nodes: u8) -> Fault {
-    let who = someone(random, nodes);
+    let who = random_node(random, nodes);
     match random.random_range(0..8) {
         0..=3 => Fault::Kill(vec![who]),
         4..=6 => Fault::Pause(vec![who]),
@@ -212,13 +212,13 @@ mod tests {
 
     use super::super::{Family, Schedule};
 
-    fn usual(seed: u64, duration_ms: u64) -> Schedule {
-        Schedule::generate(seed, 3, duration_ms, &Family::usual())
+    fn default_schedule(seed: u64, duration_ms: u64) -> Schedule {
+        Schedule::generate(seed, 3, duration_ms, &Family::defaults())
     }
 
     #[test]
     fn the_seed_determines_the_schedule() {
-        for families in [Family::usual(), Family::ALL.into()] {
+        for families in [Family::defaults(), Family::ALL.into()] {
             for seed in 0..50 {
                 let schedule = Schedule::generate(seed, 3, 60_000, &families);
                 assert_eq!(schedule, Schedule::generate(seed, 3, 60_000, &families));
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn the_schedule_of_a_seed_is_stable() {
         // Runs are identified by their seeds, so this output must only change on purpose.
-        let text = usual(7, 30_000).to_string();
+        let text = default_schedule(7, 30_000).to_string();
         assert_eq!(
             text,
             "schedule seed 7 nodes 3 duration 30s\n\
@@ -263,7 +263,7 @@ mod tests {
             drawn.len() == Family::ALL.len() && drawn.values().all(|count| *count > 40),
             "{drawn:?}"
         );
-        assert!(usual(1, 4_000).steps.is_empty());
+        assert!(default_schedule(1, 4_000).steps.is_empty());
     }
 
     #[test]

@@ -59,7 +59,7 @@ mod text;
 
 pub(crate) use text::parse_ms;
 
-pub use effect::{End, Link, Network, resolve};
+pub use effect::{End, Link, Network, resolve_roles};
 pub use family::Family;
 
 use std::collections::BTreeSet;
@@ -102,36 +102,36 @@ impl Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the table above explains them")]
 pub enum Fault {
-    Kill(Vec<Who>),
+    Kill(Vec<NodeRef>),
     KillAll,
-    Wipe(Who),
-    Pause(Vec<Who>),
+    Wipe(NodeRef),
+    Pause(Vec<NodeRef>),
     Partition(Vec<Group>),
     OneWay { from: Party, to: Party },
-    Bridge(Who),
+    Bridge(NodeRef),
     Ring,
     Delay { parties: Vec<Party>, ms: u64, jitter_ms: u64 },
     Loss { parties: Vec<Party>, percent: u8 },
     Slow { parties: Vec<Party>, kb_per_second: u32 },
-    Duplicate { nodes: Vec<Who>, percent: u8 },
-    Reorder { nodes: Vec<Who>, percent: u8, ms: u64 },
-    Clock { node: Who, ms: i64 },
-    Rate { node: Who, percent: u16 },
-    FsyncFail(Who),
-    FsyncSlow { node: Who, ms: u64 },
-    DiskFull(Who),
-    PowerCut(Vec<Who>),
+    Duplicate { nodes: Vec<NodeRef>, percent: u8 },
+    Reorder { nodes: Vec<NodeRef>, percent: u8, ms: u64 },
+    Clock { node: NodeRef, ms: i64 },
+    Rate { node: NodeRef, percent: u16 },
+    FsyncFail(NodeRef),
+    FsyncSlow { node: NodeRef, ms: u64 },
+    DiskFull(NodeRef),
+    PowerCut(Vec<NodeRef>),
     PowerCutAll,
-    Tear { node: Who, bytes: u32 },
-    Flip { node: Who, bits: u8 },
-    Leave(Who),
-    Transfer(Who),
-    Copy(Who),
+    Tear { node: NodeRef, bytes: u32 },
+    Flip { node: NodeRef, bits: u8 },
+    Leave(NodeRef),
+    Transfer(NodeRef),
+    Copy(NodeRef),
 }
 
 /// Refers to a node by number or by role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Who {
+pub enum NodeRef {
     /// The node with this number, starting at 1.
     Number(u8),
     /// The node that is the leader when the fault starts.
@@ -146,9 +146,9 @@ pub enum Who {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
     /// The node itself.
-    Node(Who),
+    Node(NodeRef),
     /// The clients at the node's site.
-    Clients(Who),
+    Clients(NodeRef),
 }
 
 /// One side of a partition.

@@ -3,27 +3,27 @@
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-use super::{Family, Fault, Group, Party, Schedule, Step, Who};
+use super::{Family, Fault, Group, NodeRef, Party, Schedule, Step};
 
 /// Formats milliseconds as seconds, such as `2s` or `2.5s`.
-fn seconds(ms: u64) -> String {
+fn format_secs(ms: u64) -> String {
     match ms % 1_000 {
         0 => format!("{}s", ms / 1_000),
         rest => format!("{}.{}s", ms / 1_000, format!("{rest:03}").trim_end_matches('0')),
     }
 }
 
-fn words<T: Display>(parts: &[T]) -> String {
+fn join_words<T: Display>(parts: &[T]) -> String {
     parts.iter().map(T::to_string).collect::<Vec<_>>().join(" ")
 }
 
-impl Display for Who {
+impl Display for NodeRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Number(node) => write!(f, "n{node}"),
-            Who::Leader => f.write_str("leader"),
-            Who::Follower => f.write_str("follower"),
-            Who::Last => f.write_str("last"),
+            NodeRef::Number(node) => write!(f, "n{node}"),
+            NodeRef::Leader => f.write_str("leader"),
+            NodeRef::Follower => f.write_str("follower"),
+            NodeRef::Last => f.write_str("last"),
         }
     }
 }
@@ -32,7 +32,7 @@ impl Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Party::Node(who) => who.fmt(f),
-            Party::Clients(Who::Number(site)) => write!(f, "c{site}"),
+            Party::Clients(NodeRef::Number(site)) => write!(f, "c{site}"),
             Party::Clients(role) => write!(f, "c-{role}"),
         }
     }
@@ -41,7 +41,7 @@ impl Display for Party {
 impl Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Group::Of(parties) => f.write_str(&words(parties)),
+            Group::Of(parties) => f.write_str(&join_words(parties)),
             Group::Rest => f.write_str("rest"),
         }
     }
@@ -50,10 +50,10 @@ impl Display for Group {
 impl Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Kill(nodes) => write!(f, "kill {}", words(nodes)),
+            Fault::Kill(nodes) => write!(f, "kill {}", join_words(nodes)),
             Fault::KillAll => f.write_str("kill-all"),
             Fault::Wipe(node) => write!(f, "wipe {node}"),
-            Fault::Pause(nodes) => write!(f, "pause {}", words(nodes)),
+            Fault::Pause(nodes) => write!(f, "pause {}", join_words(nodes)),
             Fault::Partition(groups) => {
                 let groups: Vec<String> = groups.iter().map(Group::to_string).collect();
                 write!(f, "partition {}", groups.join(" | "))
@@ -62,27 +62,29 @@ impl Display for Fault {
             Fault::Bridge(node) => write!(f, "bridge {node}"),
             Fault::Ring => f.write_str("ring"),
             Fault::Delay { parties, ms, jitter_ms } => {
-                write!(f, "delay {} {ms}ms jitter {jitter_ms}ms", words(parties))
+                write!(f, "delay {} {ms}ms jitter {jitter_ms}ms", join_words(parties))
             }
-            Fault::Loss { parties, percent } => write!(f, "loss {} {percent}%", words(parties)),
+            Fault::Loss { parties, percent } => {
+                write!(f, "loss {} {percent}%", join_words(parties))
+            }
             Fault::Slow { parties, kb_per_second } => {
-                write!(f, "slow {} {kb_per_second}kB/s", words(parties))
+                write!(f, "slow {} {kb_per_second}kB/s", join_words(parties))
             }
             Fault::Duplicate { nodes, percent } => {
-                write!(f, "duplicate {} {percent}%", words(nodes))
+                write!(f, "duplicate {} {percent}%", join_words(nodes))
             }
             Fault::Reorder { nodes, percent, ms } => {
-                write!(f, "reorder {} {percent}% {ms}ms", words(nodes))
+                write!(f, "reorder {} {percent}% {ms}ms", join_words(nodes))
             }
             Fault::Clock { node, ms } => {
                 let sign = if *ms < 0 { '-' } else { '+' };
-                write!(f, "clock {node} {sign}{}", seconds(ms.unsigned_abs()))
+                write!(f, "clock {node} {sign}{}", format_secs(ms.unsigned_abs()))
             }
             Fault::Rate { node, percent } => write!(f, "rate {node} {percent}%"),
             Fault::FsyncFail(node) => write!(f, "fsync-fail {node}"),
             Fault::FsyncSlow { node, ms } => write!(f, "fsync-slow {node} {ms}ms"),
             Fault::DiskFull(node) => write!(f, "disk-full {node}"),
-            Fault::PowerCut(nodes) => write!(f, "power-cut {}", words(nodes)),
+            Fault::PowerCut(nodes) => write!(f, "power-cut {}", join_words(nodes)),
             Fault::PowerCutAll => f.write_str("power-cut-all"),
             Fault::Tear { node, bytes } => write!(f, "tear {node} {bytes}"),
             Fault::Flip { node, bits } => write!(f, "flip {node} {bits}"),
@@ -95,15 +97,15 @@ impl Display for Fault {
 
 impl Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {} for {} {}", seconds(self.at_ms), seconds(self.for_ms), self.fault)
+        write!(f, "at {} for {} {}", format_secs(self.at_ms), format_secs(self.for_ms), self.fault)
     }
 }
 
 impl Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Schedule { seed, nodes, duration_ms, families, steps } = self;
-        write!(f, "schedule seed {seed} nodes {nodes} duration {}", seconds(*duration_ms))?;
-        if *families != Family::usual() {
+        write!(f, "schedule seed {seed} nodes {nodes} duration {}", format_secs(*duration_ms))?;
+        if *families != Family::defaults() {
             f.write_str(" from")?;
             for family in families {
                 write!(f, " {family}")?;
@@ -139,15 +141,15 @@ pub(crate) fn parse_ms(word: &str) -> Result<u64, String> {
     whole.checked_mul(1_000).and_then(|ms| ms.checked_add(fraction)).ok_or_else(invalid)
 }
 
-impl FromStr for Who {
+impl FromStr for NodeRef {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Who, String> {
+    fn from_str(word: &str) -> Result<NodeRef, String> {
         match (word, word.strip_prefix('n').map(str::parse)) {
-            ("leader", _) => Ok(Who::Leader),
-            ("follower", _) => Ok(Who::Follower),
-            ("last", _) => Ok(Who::Last),
-            (_, Some(Ok(node @ 1..=9))) => Ok(Who::Number(node)),
+            ("leader", _) => Ok(NodeRef::Leader),
+            ("follower", _) => Ok(NodeRef::Follower),
+            ("last", _) => Ok(NodeRef::Last),
+            (_, Some(Ok(node @ 1..=9))) => Ok(NodeRef::Number(node)),
             _ => Err(format!("{word:?} is no node: expected n1 to n9, leader, follower or last")),
         }
     }
@@ -169,17 +171,17 @@ impl FromStr for Party {
 }
 
 /// Parses a non-empty list of nodes or parties.
-fn all<T: FromStr<Err = String>>(words: &[&str]) -> Result<Vec<T>, String> {
+fn parse_list<T: FromStr<Err = String>>(words: &[&str]) -> Result<Vec<T>, String> {
     match words {
         [] => Err("it names nobody".into()),
         words => words.iter().map(|word| word.parse()).collect(),
     }
 }
 
-fn group(words: &[&str]) -> Result<Group, String> {
+fn parse_group(words: &[&str]) -> Result<Group, String> {
     match words {
         ["rest"] => Ok(Group::Rest),
-        words => all(words).map(Group::Of),
+        words => parse_list(words).map(Group::Of),
     }
 }
 
@@ -189,13 +191,13 @@ impl FromStr for Fault {
     fn from_str(text: &str) -> Result<Fault, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         match &words[..] {
-            ["kill", nodes @ ..] => Ok(Fault::Kill(all(nodes)?)),
+            ["kill", nodes @ ..] => Ok(Fault::Kill(parse_list(nodes)?)),
             ["kill-all"] => Ok(Fault::KillAll),
             ["wipe", node] => Ok(Fault::Wipe(node.parse()?)),
-            ["pause", nodes @ ..] => Ok(Fault::Pause(all(nodes)?)),
+            ["pause", nodes @ ..] => Ok(Fault::Pause(parse_list(nodes)?)),
             ["partition", sides @ ..] => {
                 let groups: Vec<Group> =
-                    sides.split(|word| *word == "|").map(group).collect::<Result<_, _>>()?;
+                    sides.split(|word| *word == "|").map(parse_group).collect::<Result<_, _>>()?;
                 let rests = groups.iter().filter(|group| **group == Group::Rest).count();
                 if groups.len() < 2 || rests > 1 {
                     return Err(
@@ -210,66 +212,70 @@ impl FromStr for Fault {
             ["bridge", node] => Ok(Fault::Bridge(node.parse()?)),
             ["ring"] => Ok(Fault::Ring),
             ["delay", parties @ .., ms, "jitter", jitter] => Ok(Fault::Delay {
-                parties: all(parties)?,
+                parties: parse_list(parties)?,
                 ms: parse_ms(ms)?,
                 jitter_ms: parse_ms(jitter)?,
             }),
             ["loss", parties @ .., percent] => {
-                Ok(Fault::Loss { parties: all(parties)?, percent: share(percent)? })
+                Ok(Fault::Loss { parties: parse_list(parties)?, percent: parse_percent(percent)? })
             }
             ["slow", parties @ .., amount] => {
                 let number = amount.strip_suffix("kB/s").and_then(|number| number.parse().ok());
                 let kb_per_second = number
                     .filter(|number| *number > 0)
                     .ok_or_else(|| format!("{amount:?} is no bandwidth: expected 64kB/s"))?;
-                Ok(Fault::Slow { parties: all(parties)?, kb_per_second })
+                Ok(Fault::Slow { parties: parse_list(parties)?, kb_per_second })
             }
             ["duplicate", nodes @ .., percent] => {
-                Ok(Fault::Duplicate { nodes: all(nodes)?, percent: share(percent)? })
+                Ok(Fault::Duplicate { nodes: parse_list(nodes)?, percent: parse_percent(percent)? })
             }
             ["reorder", nodes @ .., percent, ms] => Ok(Fault::Reorder {
-                nodes: all(nodes)?,
-                percent: share(percent)?,
+                nodes: parse_list(nodes)?,
+                percent: parse_percent(percent)?,
                 ms: parse_ms(ms)?,
             }),
-            ["power-cut", nodes @ ..] => Ok(Fault::PowerCut(all(nodes)?)),
+            ["power-cut", nodes @ ..] => Ok(Fault::PowerCut(parse_list(nodes)?)),
             ["power-cut-all"] => Ok(Fault::PowerCutAll),
-            [word, node] => of_one(word, node.parse(), text),
-            [word, node, amount] => of_one_by(word, node.parse(), amount, text),
-            _ => Err(no_fault(text)),
+            [word, node] => parse_node_fault(word, node.parse(), text),
+            [word, node, amount] => parse_node_fault_with_amount(word, node.parse(), amount, text),
+            _ => Err(unknown_fault(text)),
         }
     }
 }
 
 /// Parses a percentage such as `20%`.
-fn share(word: &str) -> Result<u8, String> {
+fn parse_percent(word: &str) -> Result<u8, String> {
     let number = word.strip_suffix('%').and_then(|number| number.parse().ok());
     let percent = number.filter(|percent| *percent <= 100);
     percent.ok_or_else(|| format!("{word:?} is not a share: expected 20%"))
 }
 
-fn no_fault(text: &str) -> String {
+fn unknown_fault(text: &str) -> String {
     format!("{text:?} is no fault")
 }
 
 /// Parses a fault whose only argument is a node. An unknown fault name takes precedence over an
 /// invalid `node`.
-fn of_one(word: &str, node: Result<Who, String>, text: &str) -> Result<Fault, String> {
+fn parse_node_fault(
+    word: &str,
+    node: Result<NodeRef, String>,
+    text: &str,
+) -> Result<Fault, String> {
     let fault = match word {
         "fsync-fail" => Fault::FsyncFail,
         "disk-full" => Fault::DiskFull,
         "leave" => Fault::Leave,
         "transfer" => Fault::Transfer,
         "copy" => Fault::Copy,
-        _ => return Err(no_fault(text)),
+        _ => return Err(unknown_fault(text)),
     };
     node.map(fault)
 }
 
 /// Parses a fault whose arguments are a node and an amount.
-fn of_one_by(
+fn parse_node_fault_with_amount(
     word: &str,
-    node: Result<Who, String>,
+    node: Result<NodeRef, String>,
     amount: &str,
     text: &str,
 ) -> Result<Fault, String> {
@@ -295,7 +301,7 @@ fn of_one_by(
             let bits = number().and_then(|bits| u8::try_from(bits).ok()).ok_or_else(invalid)?;
             Ok(Fault::Flip { node: node?, bits })
         }
-        _ => Err(no_fault(text)),
+        _ => Err(unknown_fault(text)),
     }
 }
 
@@ -313,8 +319,8 @@ impl FromStr for Schedule {
             }
 
             match &mut schedule {
-                None => schedule = Some(head(line).map_err(with_line)?),
-                Some(schedule) => schedule.steps.push(step(line).map_err(with_line)?),
+                None => schedule = Some(parse_header(line).map_err(with_line)?),
+                Some(schedule) => schedule.steps.push(parse_step(line).map_err(with_line)?),
             }
         }
 
@@ -324,7 +330,7 @@ impl FromStr for Schedule {
     }
 }
 
-fn head(line: &str) -> Result<Schedule, String> {
+fn parse_header(line: &str) -> Result<Schedule, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let ["schedule", "seed", seed, "nodes", nodes, "duration", duration, ref from @ ..] = words[..]
     else {
@@ -332,7 +338,7 @@ fn head(line: &str) -> Result<Schedule, String> {
     };
 
     let families = match from {
-        [] => Family::usual(),
+        [] => Family::defaults(),
         ["from", families @ ..] => {
             families.iter().map(|word| word.parse()).collect::<Result<_, _>>()?
         }
@@ -345,7 +351,7 @@ fn head(line: &str) -> Result<Schedule, String> {
     Ok(Schedule { seed, nodes, duration_ms: parse_ms(duration)?, families, steps: Vec::new() })
 }
 
-fn step(line: &str) -> Result<Step, String> {
+fn parse_step(line: &str) -> Result<Step, String> {
     let mut words = line.splitn(5, char::is_whitespace);
     match (words.next(), words.next(), words.next(), words.next(), words.next()) {
         (Some("at"), Some(at), Some("for"), Some(length), Some(fault)) => {

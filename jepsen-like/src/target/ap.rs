@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::{Place, System, until_ready};
+use super::{Placement, System, wait_until_ready};
 use crate::ap::Form;
 use crate::client::{HttpClient, TargetClient};
 use crate::judge::LOST;
@@ -70,7 +70,7 @@ impl System for ApRegistry {
         true
     }
 
-    fn command(&self, place: &Place) -> Result<Command, String> {
+    fn command(&self, place: &Placement) -> Result<Command, String> {
         let mut command = Command::new(&self.program);
         command.args(["ap-serve", "--node", &place.node.to_string()]);
         command.args(["--form", &self.form_name()]);
@@ -81,10 +81,10 @@ impl System for ApRegistry {
         Ok(command)
     }
 
-    fn begin<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Result<(), String>> {
+    fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>> {
         async move {
             for place in places {
-                until_ready(place).await?;
+                wait_until_ready(place).await?;
             }
             Ok(())
         }

@@ -8,12 +8,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::{Place, System, eventually, package_version};
+use super::{Placement, System, eventually, package_version};
 use crate::client::{EtcdClient, TargetClient};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 const PROGRAM: &str = "etcd";
-const STATUS_PATIENCE: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs `etcd`.
 #[derive(Clone, Debug)]
@@ -30,8 +30,8 @@ impl Etcd {
 }
 
 /// Calls `method` of a server's maintenance API.
-async fn ask(place: &Place, method: &str) -> Option<Value> {
-    let http = reqwest::Client::builder().timeout(STATUS_PATIENCE).no_proxy().build().ok()?;
+async fn call_maintenance(place: &Placement, method: &str) -> Option<Value> {
+    let http = reqwest::Client::builder().timeout(STATUS_TIMEOUT).no_proxy().build().ok()?;
     let url = format!("http://127.0.0.1:{}/v3/maintenance/{method}", place.client);
     http.post(url).json(&json!({})).send().await.ok()?.json().await.ok()
 }
@@ -67,7 +67,7 @@ impl System for Etcd {
         Ok(Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?))
     }
 
-    fn command(&self, place: &Place) -> Result<Command, String> {
+    fn command(&self, place: &Placement) -> Result<Command, String> {
         let own = (place.node, &place.peer_addr);
         let others = place.others.iter().map(|(node, addr)| (*node, addr));
         let members = others.chain([own]).map(|(node, addr)| format!("n{node}=http://{addr}"));
@@ -87,11 +87,13 @@ impl System for Etcd {
         Ok(command)
     }
 
-    fn begin<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Result<(), String>> {
+    fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>> {
         async move {
             for place in places {
                 let serves = || async move {
-                    ask(place, "status").await.is_some_and(|status| int(&status["leader"]) != 0)
+                    call_maintenance(place, "status")
+                        .await
+                        .is_some_and(|status| int(&status["leader"]) != 0)
                 };
                 eventually(&format!("server {} serves", place.node), serves).await?;
             }
@@ -100,9 +102,9 @@ impl System for Etcd {
         .boxed()
     }
 
-    fn leads<'a>(&'a self, place: &'a Place) -> BoxFuture<'a, Option<u64>> {
+    fn leads<'a>(&'a self, place: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async move {
-            let status = ask(place, "status").await?;
+            let status = call_maintenance(place, "status").await?;
             let own = &status["header"]["member_id"];
             let leader = &status["leader"];
             (own.is_string() && own == leader).then(|| int(&status["raftTerm"]))
@@ -110,11 +112,11 @@ impl System for Etcd {
         .boxed()
     }
 
-    fn digests<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
+    fn digests<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
         async move {
             let mut digests = Vec::new();
             for place in places {
-                let Some(response) = ask(place, "hash").await else { continue };
+                let Some(response) = call_maintenance(place, "hash").await else { continue };
                 if response.get("hash").is_some() {
                     let revision = int(&response["header"]["revision"]);
                     digests.push((revision, response["hash"].to_string()));

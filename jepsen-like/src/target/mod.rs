@@ -17,10 +17,10 @@ mod zookeeper;
 
 pub use ap::ApRegistry;
 pub use etcd::Etcd;
-pub use place::{Place, Surroundings};
+pub use place::{NodeEnv, Placement};
 pub use process::Process;
 pub use rnacos::Rnacos;
-pub use roost::{Roost, Use};
+pub use roost::{AccessMode, Roost};
 pub use zookeeper::ZooKeeper;
 
 use std::collections::BTreeMap;
@@ -41,18 +41,18 @@ use crate::net::{Links, Ports, Proxy, Source};
 use crate::workload::Workload;
 
 /// How long a cluster may take to start serving. A debug build on a busy machine is slow.
-const BEGIN_MS_MAX: u64 = 60_000;
+const STARTUP_MS_MAX: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The address of the proxies for nodes that reach each other by host name. On a separate address,
 /// the proxies can use the same ports as the nodes.
 const NAMED_PROXIES: &str = "127.0.0.2";
 /// The number of ports reserved for each node.
-const PORTS: u8 = 4;
+const PORTS_PER_NODE: u8 = 4;
 /// The port indices of a node's copy, which come after those of nine nodes.
 const COPY_PORTS: [u8; 3] = [36, 37, 38];
 /// The proxies identify a copy by its original's number plus this offset, so no fault affects its
 /// links.
-const COPY: u8 = 100;
+const COPY_NODE_OFFSET: u8 = 100;
 
 /// A registry that the suite can test.
 pub trait System: Send + Sync {
@@ -126,30 +126,30 @@ pub trait System: Send + Sync {
     }
 
     /// Returns the command that runs a node. The node's directory already exists.
-    fn command(&self, place: &Place) -> Result<Command, String>;
+    fn command(&self, place: &Placement) -> Result<Command, String>;
 
     /// Bootstraps a cluster from nodes that have just started for the first time.
-    fn begin<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Result<(), String>>;
+    fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>>;
 
     /// Returns the node's term if it reports being the leader. Returns `None` otherwise, and for
     /// leaderless systems.
-    fn leads<'a>(&'a self, _: &'a Place) -> BoxFuture<'a, Option<u64>> {
+    fn leads<'a>(&'a self, _: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async { None }.boxed()
     }
 
     /// Returns the zxid and state digest of each node that responds, or `None` if the system has no
     /// digests.
-    fn digests<'a>(&'a self, _: &'a [Place]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
+    fn digests<'a>(&'a self, _: &'a [Placement]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
         async { None }.boxed()
     }
 
     /// Returns the directory that holds the node's durable state, inside the node's own directory.
-    fn data_dir(&self, place: &Place) -> PathBuf {
+    fn data_dir(&self, place: &Placement) -> PathBuf {
         place.dir.join("data")
     }
 
     /// Returns the file that a node appends its writes to, if the system must detect damage to it.
-    fn store_file(&self, _place: &Place) -> Option<PathBuf> {
+    fn store_file(&self, _place: &Placement) -> Option<PathBuf> {
         None
     }
 
@@ -168,13 +168,13 @@ pub trait System: Send + Sync {
 /// A running cluster.
 pub struct Cluster {
     system: Arc<dyn System>,
-    places: Vec<Place>,
+    places: Vec<Placement>,
     processes: BTreeMap<u8, Process>,
     pids: Arc<Mutex<BTreeMap<u8, u32>>>,
-    surroundings: BTreeMap<u8, Surroundings>,
+    surroundings: BTreeMap<u8, NodeEnv>,
     links: Links,
     /// The proxies that nodes use to reach each other.
-    _between: Vec<Proxy>,
+    _peer_proxies: Vec<Proxy>,
     /// The client proxies, by site and node.
     clients: BTreeMap<(u8, u8), Proxy>,
     /// The proxies for ZooKeeper and etcd clients, by site and node, if the nodes serve all
@@ -193,7 +193,7 @@ impl Cluster {
         system: Arc<dyn System>,
         nodes: u8,
         dir: &Path,
-        surroundings: BTreeMap<u8, Surroundings>,
+        surroundings: BTreeMap<u8, NodeEnv>,
         links: Links,
     ) -> Result<Cluster, String> {
         let ports = Ports::reserve()?;
@@ -207,7 +207,7 @@ impl Cluster {
         let mut zk_and_etcd = BTreeMap::new();
 
         for node in 1..=nodes {
-            let first_port = PORTS * (node - 1);
+            let first_port = PORTS_PER_NODE * (node - 1);
             let [client, peer, election, spare] =
                 [0, 1, 2, 3].map(|offset| ports.get(first_port + offset));
             let api = if system.has_api_apart() { spare } else { client };
@@ -242,7 +242,7 @@ impl Cluster {
                 clients.insert((site, node), proxy.await.map_err(failed)?);
             }
 
-            let mut base = Place::below(dir, node);
+            let mut base = Placement::new(dir, node);
             if system.has_all_protocols() {
                 // Such a system needs neither an election port nor a separate API port, so reuse
                 // those.
@@ -255,7 +255,7 @@ impl Cluster {
                 }
             }
 
-            let place = Place { host, client, http: api, peer, peer_addr, ..base };
+            let place = Placement { host, client, http: api, peer, peer_addr, ..base };
             let failed = |err| format!("{}: {err}", place.dir.display());
             std::fs::create_dir_all(&place.dir).map_err(failed)?;
             places.push(place);
@@ -277,7 +277,7 @@ impl Cluster {
             pids,
             surroundings,
             links,
-            _between: peer_proxies,
+            _peer_proxies: peer_proxies,
             clients,
             zk_and_etcd,
             ports,
@@ -301,7 +301,7 @@ impl Cluster {
     }
 
     /// Returns the placement of each node.
-    pub fn places(&self) -> &[Place] {
+    pub fn places(&self) -> &[Placement] {
         &self.places
     }
 
@@ -315,7 +315,7 @@ impl Cluster {
     /// # Panics
     ///
     /// Panics if the site or the node does not exist.
-    pub fn client(&self, site: u8, node: u8) -> String {
+    pub fn client_addr(&self, site: u8, node: u8) -> String {
         self.clients[&(site, node)].addr().to_string()
     }
 
@@ -328,7 +328,7 @@ impl Cluster {
 
     /// Returns a client for each node that bypasses the proxies, and therefore all network faults.
     pub fn observers(&self) -> Result<Vec<Arc<dyn TargetClient>>, String> {
-        let addr = |place: &Place| format!("{}:{}", place.host, place.client);
+        let addr = |place: &Placement| format!("{}:{}", place.host, place.client);
         let clients = self.places.iter().map(|place| self.system.client(place.node, &addr(place)));
         clients.collect()
     }
@@ -344,7 +344,7 @@ impl Cluster {
     }
 
     /// Returns the placement of `node`. Fails if there is no such node.
-    pub fn place(&self, node: u8) -> Result<&Place, String> {
+    pub fn place(&self, node: u8) -> Result<&Placement, String> {
         let place = self.places.iter().find(|place| place.node == node);
         place.ok_or_else(|| format!("there is no node {node}"))
     }
@@ -354,7 +354,7 @@ impl Cluster {
         let place = self.place(node)?;
         let command = self.system.command(place)?;
         let command = match self.surroundings.get(&node) {
-            Some(surroundings) => surroundings.around(command),
+            Some(surroundings) => surroundings.wrap(command),
             None => command,
         };
 
@@ -367,13 +367,13 @@ impl Cluster {
     /// Starts a second process on other ports from a copy of a node's data, as if someone had
     /// cloned its virtual machine.
     pub fn start_copy(&mut self, node: u8) -> Result<(), String> {
-        self.end_copy();
+        self.stop_copy();
 
         let original = self.place(node)?;
         let [client, peer, spare] = COPY_PORTS.map(|index| self.ports.get(index));
         let http = if self.system.has_api_apart() { spare } else { client };
         let dir = original.dir.with_file_name(format!("n{node}-copy"));
-        let place = Place { dir, client, http, peer, zk_and_etcd: None, ..original.clone() };
+        let place = Placement { dir, client, http, peer, zk_and_etcd: None, ..original.clone() };
 
         let from = self.system.data_dir(original);
         let to = self.system.data_dir(&place);
@@ -388,19 +388,19 @@ impl Cluster {
 
         let command = self.system.command(&place)?;
         let command = match self.surroundings.get(&node) {
-            Some(surroundings) => surroundings.around(command),
+            Some(surroundings) => surroundings.wrap(command),
             None => command,
         };
         let process = Process::spawn(command, &place.dir.join("log"))?;
 
-        let number = COPY + node;
+        let number = COPY_NODE_OFFSET + node;
         self.pids.lock().unwrap_or_else(PoisonError::into_inner).insert(number, process.pid());
         self.copy = Some((number, process));
         Ok(())
     }
 
     /// Kills the copy, if one is running.
-    pub fn end_copy(&mut self) {
+    pub fn stop_copy(&mut self) {
         if let Some((number, _process)) = self.copy.take() {
             self.pids.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
         }
@@ -446,7 +446,7 @@ impl Cluster {
     }
 
     /// Wipes a stopped node and gives it an id that was never used before.
-    pub fn renew(&mut self, node: u8) -> Result<(), String> {
+    pub fn reset_identity(&mut self, node: u8) -> Result<(), String> {
         self.wipe(node)?;
         let id = self.places.iter().map(|place| place.id).max().unwrap_or(0) + 1;
         let place = self.places.iter_mut().find(|place| place.node == node);
@@ -462,9 +462,9 @@ impl Cluster {
     }
 
     /// Returns the nodes whose processes have exited on their own, each with the end of its output.
-    pub fn ended(&mut self) -> Vec<(u8, String)> {
+    pub fn exited_nodes(&mut self) -> Vec<(u8, String)> {
         let processes = self.processes.iter_mut();
-        processes.filter_map(|(node, process)| Some((*node, process.ended()?))).collect()
+        processes.filter_map(|(node, process)| Some((*node, process.exit_report()?))).collect()
     }
 }
 
@@ -489,8 +489,8 @@ async fn eventually<F: Future<Output = bool>>(
 ) -> Result<(), String> {
     let clock = Clock::start();
     while !probe().await {
-        if clock.now_ms() > BEGIN_MS_MAX {
-            let seconds = BEGIN_MS_MAX / 1_000;
+        if clock.now_ms() > STARTUP_MS_MAX {
+            let seconds = STARTUP_MS_MAX / 1_000;
             return Err(format!("this did not happen within {seconds} s: {what}"));
         }
         sleep(POLL_INTERVAL).await;
@@ -499,7 +499,7 @@ async fn eventually<F: Future<Output = bool>>(
 }
 
 /// Waits until a node that speaks roost's HTTP API is ready.
-async fn until_ready(place: &Place) -> Result<(), String> {
+async fn wait_until_ready(place: &Placement) -> Result<(), String> {
     let client = place.observer()?;
     let probe = || {
         let client = client.clone();

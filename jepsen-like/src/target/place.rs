@@ -11,7 +11,7 @@ use ::roost::client::model::Member;
 
 /// The directory and addresses of a node.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Placement {
     /// The node's number, starting at 1.
     pub node: u8,
     /// The node's member id. This equals `node` until the node rejoins as a new member.
@@ -38,11 +38,11 @@ pub struct Place {
     pub named: Vec<(u8, u16, u16)>,
 }
 
-impl Place {
+impl Placement {
     /// Returns the placement of `node` under the cluster directory `dir`, without any ports
     /// assigned.
-    pub fn below(dir: &Path, node: u8) -> Place {
-        Place {
+    pub fn new(dir: &Path, node: u8) -> Placement {
+        Placement {
             node,
             id: u64::from(node),
             dir: dir.join(format!("n{node}")),
@@ -81,7 +81,7 @@ impl Place {
 
 /// The environment in which a node's process is started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Surroundings {
+pub struct NodeEnv {
     /// Additional environment variables.
     pub variables: Vec<(String, String)>,
     /// A command prefix, such as `nsenter`, that runs the node's command in its namespace.
@@ -91,9 +91,9 @@ pub struct Surroundings {
     pub host: Option<Ipv4Addr>,
 }
 
-impl Surroundings {
+impl NodeEnv {
     /// Returns `command` with this environment's prefix and variables applied.
-    pub(super) fn around(&self, command: Command) -> Command {
+    pub(super) fn wrap(&self, command: Command) -> Command {
         let mut wrapped = match &self.prefix[..] {
             [] => command,
             [program, arguments @ ..] => {

@@ -45,7 +45,7 @@ impl Process {
     }
 
     /// If the process has exited, returns its status and the end of its output.
-    pub fn ended(&mut self) -> Option<String> {
+    pub fn exit_report(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
         let output = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = output.lines().collect();

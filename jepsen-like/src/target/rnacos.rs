@@ -10,15 +10,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::{Place, System, eventually};
-use crate::client::{NacosClient, Registered, TargetClient};
+use super::{Placement, System, eventually};
+use crate::client::{NacosClient, SessionInstances, TargetClient};
 use crate::judge::LOST;
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 const PROGRAM: &str = "rnacos";
-const STATUS_PATIENCE: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node may take to join the cluster.
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `rnacos` with its default settings.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub struct Rnacos {
     /// The path of the `rnacos` binary.
     pub program: PathBuf,
     /// The instances that the cluster's clients have registered.
-    registered: Registered,
+    registered: SessionInstances,
 }
 
 impl Rnacos {
@@ -46,7 +46,7 @@ impl Rnacos {
             Some(program) => format!("{} is not there", program.display()),
             None => "the program rnacos, of the crate of that name, is not on the PATH: install it, or use --rnacos".into(),
         })?;
-        Ok(Rnacos { program, registered: Registered::default() })
+        Ok(Rnacos { program, registered: SessionInstances::default() })
     }
 }
 
@@ -60,8 +60,8 @@ fn installed_version(program: &Path) -> Option<String> {
 }
 
 /// Calls `method` of the Raft admin API, and returns the JSON response.
-async fn ask(place: &Place, method: &str, body: Option<Value>) -> Option<Value> {
-    let request_timeout = if body.is_some() { JOIN_PATIENCE } else { STATUS_PATIENCE };
+async fn call_admin(place: &Placement, method: &str, body: Option<Value>) -> Option<Value> {
+    let request_timeout = if body.is_some() { JOIN_TIMEOUT } else { STATUS_TIMEOUT };
     let http = reqwest::Client::builder().timeout(request_timeout).no_proxy().build().ok()?;
     let url = format!("http://{}/nacos/v1/raft/{method}", place.addr());
 
@@ -74,9 +74,9 @@ async fn ask(place: &Place, method: &str, body: Option<Value>) -> Option<Value> 
 
 /// Joins the other nodes to the first one, which starts as a single-node cluster. Returns
 /// `Some(true)` if all nodes were already members, and `None` if the caller should try again.
-async fn unite(places: &[Place]) -> Option<bool> {
+async fn join_all(places: &[Placement]) -> Option<bool> {
     let (first, others) = places.split_first()?;
-    let status = ask(first, "metrics", None).await?;
+    let status = call_admin(first, "metrics", None).await?;
     let members = status["membership_config"]["members"].as_array()?;
     if members.len() == places.len() {
         return Some(true);
@@ -86,7 +86,7 @@ async fn unite(places: &[Place]) -> Option<bool> {
         return None;
     }
     for place in others.iter().filter(|place| !members.contains(&place.id.into())) {
-        ask(first, "joinnode", Some(json!([place.id, place.peer_addr]))).await?;
+        call_admin(first, "joinnode", Some(json!([place.id, place.peer_addr]))).await?;
     }
     None
 }
@@ -130,8 +130,8 @@ impl System for Rnacos {
         Ok(Arc::new(NacosClient::new(node, addr, REQUEST_TIMEOUT, self.registered.clone())))
     }
 
-    fn command(&self, place: &Place) -> Result<Command, String> {
-        let Place { id, dir, host, client, http, peer_addr, .. } = place;
+    fn command(&self, place: &Placement) -> Result<Command, String> {
+        let Placement { id, dir, host, client, http, peer_addr, .. } = place;
         let mut command = Command::new(&self.program);
 
         // r-nacos also reads settings from the environment and from its working directory, so
@@ -155,22 +155,22 @@ impl System for Rnacos {
         Ok(command)
     }
 
-    fn begin<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Result<(), String>> {
+    fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>> {
         async move {
             for place in places {
-                let serves = || async move { ask(place, "metrics", None).await.is_some() };
+                let serves = || async move { call_admin(place, "metrics", None).await.is_some() };
                 eventually(&format!("node {} serves", place.node), serves).await?;
             }
 
-            let is_joined = || async move { unite(places).await == Some(true) };
+            let is_joined = || async move { join_all(places).await == Some(true) };
             eventually("all nodes are members", is_joined).await
         }
         .boxed()
     }
 
-    fn leads<'a>(&'a self, place: &'a Place) -> BoxFuture<'a, Option<u64>> {
+    fn leads<'a>(&'a self, place: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async move {
-            let status = ask(place, "metrics", None).await?;
+            let status = call_admin(place, "metrics", None).await?;
             (status["state"] == "Leader").then(|| status["current_term"].as_u64().unwrap_or(0))
         }
         .boxed()

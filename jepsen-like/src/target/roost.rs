@@ -9,13 +9,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::json;
 
-use super::{Place, System, eventually, first_line, until_ready};
+use super::{Placement, System, eventually, first_line, wait_until_ready};
 use crate::client::{EtcdClient, HttpClient, TargetClient, ZkClient};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 /// How the clients access roost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum AccessMode {
     /// Over HTTP.
     Http,
     /// Over the ZooKeeper protocol.
@@ -32,7 +32,7 @@ pub struct Roost {
     /// The path of the `roost` binary.
     pub program: PathBuf,
     /// How the clients access roost.
-    pub used: Use,
+    pub access: AccessMode,
     /// The workload that the nodes are configured for.
     pub workload: Workload,
 }
@@ -42,25 +42,25 @@ const GRACE_MS: u32 = 500;
 
 impl System for Roost {
     fn name(&self) -> String {
-        match self.used {
-            Use::Http => "roost",
-            Use::Zk => "roost-zk",
-            Use::Tuned => "roost-tuned",
-            Use::Etcd => "roost-etcd",
+        match self.access {
+            AccessMode::Http => "roost",
+            AccessMode::Zk => "roost-zk",
+            AccessMode::Tuned => "roost-tuned",
+            AccessMode::Etcd => "roost-etcd",
         }
         .into()
     }
 
     fn has_api_apart(&self) -> bool {
-        self.used != Use::Http
+        self.access != AccessMode::Http
     }
 
     fn runs(&self, workload: Workload) -> bool {
         match workload {
             // etcd has no sequential keys.
-            Workload::Set => self.used != Use::Etcd,
+            Workload::Set => self.access != AccessMode::Etcd,
             // The mixed workload uses all protocols anyway.
-            Workload::Mixed => self.used == Use::Http,
+            Workload::Mixed => self.access == AccessMode::Http,
             _ => true,
         }
     }
@@ -84,8 +84,8 @@ impl System for Roost {
     fn settings(&self) -> String {
         let common = "Default settings, including removal protection. Instances on loopback addresses \
                    may be probed (`[probe] networks`), as those on other machines are by default.";
-        match self.used {
-            Use::Tuned => format!(
+        match self.access {
+            AccessMode::Tuned => format!(
                 "{common} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session {GRACE_MS} ms after its client has closed the \
                  connection, as the manual recommends for crashed providers (docs/TRAFFIC.md)."
             ),
@@ -94,26 +94,30 @@ impl System for Roost {
     }
 
     fn client(&self, node: u8, addr: &str) -> Result<Arc<dyn TargetClient>, String> {
-        Ok(match self.used {
-            Use::Http => Arc::new(HttpClient::new(node, addr, REQUEST_TIMEOUT)?.with_services()),
-            Use::Zk | Use::Tuned => Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT)),
-            Use::Etcd => Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?),
+        Ok(match self.access {
+            AccessMode::Http => {
+                Arc::new(HttpClient::new(node, addr, REQUEST_TIMEOUT)?.with_services())
+            }
+            AccessMode::Zk | AccessMode::Tuned => {
+                Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT))
+            }
+            AccessMode::Etcd => Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?),
         })
     }
 
-    fn command(&self, place: &Place) -> Result<Command, String> {
-        let Place { id, dir, host, client, http, peer, .. } = place;
+    fn command(&self, place: &Placement) -> Result<Command, String> {
+        let Placement { id, dir, host, client, http, peer, .. } = place;
         let mut config = format!(
             "[node]\nid = {id}\ndata_dir = {:?}\n[http]\nlisten = \"{host}:{http}\"\n\
              [peer]\nlisten = \"{host}:{peer}\"\n[cluster]\nsecret = \"a secret of the suite\"\n",
             self.data_dir(place)
         );
 
-        let listeners = match (place.zk_and_etcd, self.used) {
+        let listeners = match (place.zk_and_etcd, self.access) {
             (Some([zk, etcd]), _) => vec![("zk", zk), ("etcd", etcd)],
-            (None, Use::Http) => Vec::new(),
-            (None, Use::Zk | Use::Tuned) => vec![("zk", *client)],
-            (None, Use::Etcd) => vec![("etcd", *client)],
+            (None, AccessMode::Http) => Vec::new(),
+            (None, AccessMode::Zk | AccessMode::Tuned) => vec![("zk", *client)],
+            (None, AccessMode::Etcd) => vec![("etcd", *client)],
         };
         for (section, port) in listeners {
             config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");
@@ -134,7 +138,7 @@ impl System for Roost {
         Ok(command)
     }
 
-    fn begin<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Result<(), String>> {
+    fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>> {
         async move {
             for place in places {
                 let client = place.observer()?;
@@ -145,7 +149,7 @@ impl System for Roost {
                 eventually(&format!("node {} answers", place.node), probe).await?;
             }
 
-            let members: Vec<Member> = places.iter().map(Place::member).collect();
+            let members: Vec<Member> = places.iter().map(Placement::member).collect();
             let first = places.first().ok_or("a cluster has a node")?.observer()?;
             let first = first.with_timeout(std::time::Duration::from_secs(30));
             // Initialization fails if any member responds too slowly, so retry it. A retry is
@@ -160,10 +164,10 @@ let members = members.clone();
             };
             eventually("the cluster begins", init).await?;
             for place in places {
-                until_ready(place).await?;
+                wait_until_ready(place).await?;
             }
 
-            if self.used != Use::Tuned {
+            if self.access != AccessMode::Tuned {
                 return Ok(());
             }
             let policy = json!({
@@ -179,7 +183,7 @@ let policy = policy.clone();
         .boxed()
     }
 
-    fn leads<'a>(&'a self, place: &'a Place) -> BoxFuture<'a, Option<u64>> {
+    fn leads<'a>(&'a self, place: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async move {
             let cluster = place.observer().ok()?.cluster().await.ok()?;
             (cluster.leader == Some(place.id)).then_some(cluster.term)
@@ -187,7 +191,7 @@ let policy = policy.clone();
         .boxed()
     }
 
-    fn digests<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
+    fn digests<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
         async move {
             let mut digests = Vec::new();
             for place in places {
@@ -200,7 +204,7 @@ let policy = policy.clone();
         .boxed()
     }
 
-    fn store_file(&self, place: &Place) -> Option<PathBuf> {
+    fn store_file(&self, place: &Placement) -> Option<PathBuf> {
         // The newest log file has the highest number.
         let dir = self.data_dir(place).join("raft/log");
         let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{NAMED_PROXIES, Place, System, eventually, package_version};
+use super::{NAMED_PROXIES, Placement, System, eventually, package_version};
 use crate::client::{TargetClient, ZkClient};
 use crate::judge;
 use crate::workload::REQUEST_TIMEOUT;
@@ -26,7 +26,7 @@ const CLASSES: &str = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simpl
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 /// The number of ticks after which the leader and a follower consider each other dead.
 const SYNC_LIMIT: u64 = 4;
-const WORD_PATIENCE: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs ZooKeeper servers with Java.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl ZooKeeper {
 }
 
 /// Returns a server's response to the `srvr` command, or `None` if it is not serving.
-async fn srvr(place: &Place) -> Option<String> {
+async fn srvr(place: &Placement) -> Option<String> {
     let request = async {
         let mut stream = TcpStream::connect(("127.0.0.1", place.client)).await.ok()?;
         stream.write_all(b"srvr").await.ok()?;
@@ -53,11 +53,11 @@ async fn srvr(place: &Place) -> Option<String> {
         stream.read_to_string(&mut response).await.ok()?;
         response.contains("Mode: ").then_some(response)
     };
-    timeout(WORD_PATIENCE, request).await.ok().flatten()
+    timeout(STATUS_TIMEOUT, request).await.ok().flatten()
 }
 
 /// Writes a file, creating its parent directories.
-fn write(path: &Path, text: &str) -> Result<(), String> {
+fn write_file(path: &Path, text: &str) -> Result<(), String> {
     let failed = |err: std::io::Error| format!("{}: {err}", path.display());
     path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(failed)?;
     std::fs::write(path, text).map_err(failed)
@@ -98,9 +98,9 @@ impl System for ZooKeeper {
         Ok(Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT)))
     }
 
-    fn command(&self, place: &Place) -> Result<Command, String> {
+    fn command(&self, place: &Placement) -> Result<Command, String> {
         let data = place.dir.join("data");
-        write(&data.join("myid"), &place.node.to_string())?;
+        write_file(&data.join("myid"), &place.node.to_string())?;
 
         let mut names = "127.0.0.1 localhost\n".to_owned();
         let mut members = String::new();
@@ -110,7 +110,7 @@ impl System for ZooKeeper {
             members += &format!("server.{node}=n{node}:{peer}:{election}\n");
         }
         let hosts = place.dir.join("hosts");
-        write(&hosts, &names)?;
+        write_file(&hosts, &names)?;
 
         let config = format!(
             "tickTime={}\ninitLimit=40\nsyncLimit={SYNC_LIMIT}\nminSessionTimeout=1000\nmaxClientCnxns=0\n\
@@ -121,7 +121,7 @@ impl System for ZooKeeper {
             place.client,
         );
         let file = place.dir.join("zoo.cfg");
-        write(&file, &config)?;
+        write_file(&file, &config)?;
 
         let mut command = Command::new(JAVA);
         command
@@ -135,7 +135,7 @@ impl System for ZooKeeper {
         Ok(command)
     }
 
-    fn begin<'a>(&'a self, places: &'a [Place]) -> BoxFuture<'a, Result<(), String>> {
+    fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>> {
         async move {
             for place in places {
                 let serves = || async move { srvr(place).await.is_some() };
@@ -146,7 +146,7 @@ impl System for ZooKeeper {
         .boxed()
     }
 
-    fn leads<'a>(&'a self, place: &'a Place) -> BoxFuture<'a, Option<u64>> {
+    fn leads<'a>(&'a self, place: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async move {
             let response = srvr(place).await?;
             let zxid = response.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));

@@ -16,29 +16,31 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::World;
 use super::registry::{Log, SERVICE};
-use crate::client::{Address, News, Providers, Subscription, TargetClient, address, answered};
-use crate::history::registry::{Answered, Asked, Event};
+use crate::client::{
+    Address, Providers, Subscription, TargetClient, Update, classify_reply, parse_address,
+};
+use crate::history::registry::{Event, RequestKind, RequestOutcome};
 use crate::schedule::End;
 
 /// How often each consumer calls a provider.
-const CALL_EVERY: Duration = Duration::from_millis(100);
+const CALL_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of attempts per call, each with a different provider.
 const ATTEMPTS: usize = 3;
 /// The maximum number of concurrent calls per consumer. Further calls wait.
 const CALLS_MAX: usize = 32;
 /// How often a consumer polls the list, even while it is subscribed.
-const PULL_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many consecutive polls must fail before the consumer switches nodes.
 const FAILURES_MAX: u32 = 2;
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A consumer's cached list, and the node that it comes from.
 #[derive(Debug, Default)]
-struct Held {
+struct Cache {
     list: BTreeMap<String, Address>,
     /// The index of the current node in `Consumer::clients`.
-    at: usize,
+    current: usize,
     /// The highest version that the current node has sent.
     zxid: u64,
 }
@@ -49,43 +51,43 @@ struct Consumer {
     number: u32,
     site: u8,
     clients: Vec<Arc<dyn TargetClient>>,
-    held: Mutex<Held>,
+    cache: Mutex<Cache>,
 }
 
 /// Runs a consumer until the workload ends.
-pub(super) async fn live(world: World, log: Log, number: u32, site: u8) -> Result<(), String> {
+pub(super) async fn run(world: World, log: Log, number: u32, site: u8) -> Result<(), String> {
     let clients = world.clients(site)?.all().to_vec();
     let end_ms = world.end_ms;
     let clock = world.clock;
     let cache = Mutex::default();
-    let consumer = Arc::new(Consumer { world, log, number, site, clients, held: cache });
+    let consumer = Arc::new(Consumer { world, log, number, site, clients, cache });
 
     tokio::select! {
-        () = consumer.subscribe() => {}
-        () = consumer.pull() => {}
-        () = Arc::clone(&consumer).call() => {}
+        () = consumer.subscribe_loop() => {}
+        () = consumer.poll_loop() => {}
+        () = Arc::clone(&consumer).call_loop() => {}
         () = clock.sleep_until_ms(end_ms) => {}
     }
     Ok(())
 }
 
 impl Consumer {
-    fn held(&self) -> std::sync::MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> std::sync::MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies a `change` that the node at `index` sent at version `zxid`, unless that node is no
     /// longer current or has sent a newer version. A subscription's snapshot always applies,
     /// because a node's versions may start over after a restart.
-    fn learn(
+    fn update_list(
         &self,
         index: usize,
         zxid: u64,
         is_snapshot: bool,
         change: impl FnOnce(&mut BTreeMap<String, Address>),
     ) {
-        let mut cache = self.held();
-        if index != cache.at || (zxid < cache.zxid && !is_snapshot) {
+        let mut cache = self.cache();
+        if index != cache.current || (zxid < cache.zxid && !is_snapshot) {
             return;
         }
         cache.zxid = zxid;
@@ -98,88 +100,102 @@ impl Consumer {
 
         cache.list = list;
         let providers = cache.list.keys().cloned().collect();
-        self.log.note(Event::Held { consumer: self.number, providers });
+        self.log.record(Event::Held { consumer: self.number, providers });
     }
 
     /// Switches away from the node at `index`, unless another task already has.
-    fn leave(&self, index: usize) {
-        let mut cache = self.held();
-        if cache.at == index {
-            cache.at = (index + 1) % self.clients.len();
+    fn fail_over(&self, index: usize) {
+        let mut cache = self.cache();
+        if cache.current == index {
+            cache.current = (index + 1) % self.clients.len();
             cache.zxid = 0;
         }
     }
 
-    async fn subscribe(&self) {
+    async fn subscribe_loop(&self) {
         loop {
-            let index = self.held().at;
+            let index = self.cache().current;
             let client = &self.clients[index];
             let start_us = self.world.clock.now_us();
             let mut subscription = client.subscribe(SERVICE);
             let first = timeout(SUBSCRIBE_TIMEOUT, subscription.next()).await;
-            let result = first.as_ref().map_or(Answered::Failed, answered);
-            self.log.asked((self.site, client.node()), Asked::Subscribe, "", start_us, result);
+            let result = first.as_ref().map_or(RequestOutcome::Failed, classify_reply);
+            self.log.record_request(
+                (self.site, client.node()),
+                RequestKind::Subscribe,
+                "",
+                start_us,
+                result,
+            );
 
             if let Ok(Ok(update)) = first {
-                self.tell(index, update);
-                self.follow(index, subscription).await;
+                self.apply_update(index, update);
+                self.consume(index, subscription).await;
             } else {
-                self.leave(index);
-                sleep(CALL_EVERY).await;
+                self.fail_over(index);
+                sleep(CALL_INTERVAL).await;
             }
         }
     }
 
     /// Applies the updates of `subscription` until it fails or the consumer switches nodes.
-    async fn follow(&self, index: usize, mut subscription: Subscription) {
+    async fn consume(&self, index: usize, mut subscription: Subscription) {
         loop {
-            match timeout(PULL_EVERY, subscription.next()).await {
-                Ok(Ok(update)) => self.tell(index, update),
-                Ok(Err(_)) => return self.leave(index),
-                Err(_) if self.held().at != index => return,
+            match timeout(POLL_INTERVAL, subscription.next()).await {
+                Ok(Ok(update)) => self.apply_update(index, update),
+                Ok(Err(_)) => return self.fail_over(index),
+                Err(_) if self.cache().current != index => return,
                 Err(_) => {}
             }
         }
     }
 
-    fn tell(&self, index: usize, update: News) {
+    fn apply_update(&self, index: usize, update: Update) {
         match update {
-            News::Snapshot(state) => {
+            Update::Snapshot(state) => {
                 let providers = Providers::from(state);
-                self.learn(index, providers.zxid, true, |list| *list = providers.list);
+                self.update_list(index, providers.zxid, true, |list| *list = providers.list);
             }
-            News::Change { zxid, changes } => self.learn(index, zxid, false, |list| {
+            Update::Change { zxid, changes } => self.update_list(index, zxid, false, |list| {
                 for (id, data) in changes {
                     match data {
                         None => {
                             list.remove(&id);
                         }
-                        Some(data) => list.extend(address(&data).map(|address| (id, address))),
+                        Some(data) => {
+                            list.extend(parse_address(&data).map(|address| (id, address)))
+                        }
                     }
                 }
             }),
-            News::Reset | News::Progress(_) | News::CatchUp(_) => {}
+            Update::Reset | Update::Progress(_) | Update::CatchUp(_) => {}
         }
     }
 
-    async fn pull(&self) {
-        let mut ticks = interval(PULL_EVERY);
+    async fn poll_loop(&self) {
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failures = 0;
 
         loop {
             ticks.tick().await;
-            let index = self.held().at;
+            let index = self.cache().current;
             let client = &self.clients[index];
             let start_us = self.world.clock.now_us();
             let reply = client.providers(SERVICE).await;
-            self.log.asked((self.site, client.node()), Asked::List, "", start_us, answered(&reply));
+            self.log.record_request(
+                (self.site, client.node()),
+                RequestKind::List,
+                "",
+                start_us,
+                classify_reply(&reply),
+            );
 
             let Ok(response) = reply else {
                 failures += 1;
                 if failures >= FAILURES_MAX {
                     failures = 0;
-                    self.leave(index);
+                    self.fail_over(index);
                 }
                 continue;
             };
@@ -188,14 +204,14 @@ impl Consumer {
             let providers: BTreeSet<String> = response.list.keys().cloned().collect();
             let consumer = Some(self.number);
             let node = client.node();
-            self.log.note(Event::Listed { node, consumer, start_us, providers });
-            self.learn(index, response.zxid, false, |list| *list = response.list);
+            self.log.record(Event::Listed { node, consumer, start_us, providers });
+            self.update_list(index, response.zxid, false, |list| *list = response.list);
         }
     }
 
     /// Starts a call every `CALL_INTERVAL`, choosing providers round robin.
-    async fn call(self: Arc<Self>) {
-        let mut ticks = interval(CALL_EVERY);
+    async fn call_loop(self: Arc<Self>) {
+        let mut ticks = interval(CALL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let in_flight = Arc::new(Semaphore::new(CALLS_MAX));
         let mut turn = self.number as usize;
@@ -204,7 +220,7 @@ impl Consumer {
             ticks.tick().await;
             let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
             let list: Vec<(String, Address)> =
-                self.held().list.iter().map(|(id, addr)| (id.clone(), *addr)).collect();
+                self.cache().list.iter().map(|(id, addr)| (id.clone(), *addr)).collect();
             if list.is_empty() && self.world.clock.now_ms() < self.world.end_ms / 10 {
                 // The run has only just started, and no provider has registered yet.
                 continue;
@@ -237,7 +253,13 @@ impl Consumer {
         }
 
         if !self.world.is_over() {
-            self.log.note(Event::Called { consumer: self.number, start_us, first, any, provider });
+            self.log.record(Event::Called {
+                consumer: self.number,
+                start_us,
+                first,
+                any,
+                provider,
+            });
         }
     }
 

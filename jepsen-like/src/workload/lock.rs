@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Clients, World, all_of};
-use crate::check::lock::Holding;
-use crate::client::{Reply, Session, Trouble, answered};
+use super::{Clients, World, join_clients};
+use crate::check::lock::Acquisition;
+use crate::client::{Reply, RequestError, Session, classify_reply};
 use crate::history::Request;
-use crate::history::kv::Refusal;
+use crate::history::kv::Rejection;
 
 const ROOT: &str = "/lock";
 const LOCKS: u32 = 2;
@@ -29,31 +29,31 @@ const CLIENTS: u32 = 3;
 const RETRY_MS: std::ops::RangeInclusive<u64> = 20..=150;
 const HOLD_MS: std::ops::RangeInclusive<u64> = 50..=1_000;
 /// The fraction of holders that keep the lock for one to two session timeouts.
-const LONG_SHARE: f64 = 0.15;
+const LONG_HOLD_FRACTION: f64 = 0.15;
 /// The fraction of holders that never release the lock.
-const DEATHS_SHARE: f64 = 0.08;
+const ABANDON_FRACTION: f64 = 0.08;
 
 /// An acquisition of one of the locks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Held {
+pub struct LockRecord {
     /// The path of the lock.
     pub lock: String,
     /// Who held the lock, and when.
-    pub holding: Holding,
+    pub holding: Acquisition,
 }
 
 /// The history of the lock workload.
 #[derive(Clone, Debug, Default)]
 pub struct Recorded {
     /// All acquisitions.
-    pub held: Vec<Held>,
+    pub held: Vec<LockRecord>,
     /// All requests.
     pub requests: Vec<Request>,
 }
 
 /// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
-    world.begin(ROOT).await?;
+    world.set_up(ROOT).await?;
 
     let recorded: Arc<Mutex<Recorded>> = Arc::default();
     let mut clients: JoinSet<Result<(), String>> = JoinSet::new();
@@ -67,10 +67,10 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
             process,
             lock: format!("{ROOT}/l{}", number % LOCKS),
         };
-        clients.spawn(contender.live());
+        clients.spawn(contender.run());
     }
 
-    all_of(clients).await?;
+    join_clients(clients).await?;
     let recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(recorded.clone())
 }
@@ -87,45 +87,45 @@ struct Contender {
 impl Contender {
     /// Records a request that was sent at `start_us`, and switches nodes if the current one did not
     /// respond.
-    fn note<T>(&mut self, start_us: u64, reply: Reply<T>) -> Reply<T> {
-        let request = Request { start_us, result: answered(&reply) };
+    fn record<T>(&mut self, start_us: u64, reply: Reply<T>) -> Reply<T> {
+        let request = Request { start_us, result: classify_reply(&reply) };
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).requests.push(request);
-        self.clients.judge(&reply);
+        self.clients.fail_over_if_needed(&reply);
         reply
     }
 
-    async fn pause(&mut self) {
+    async fn back_off(&mut self) {
         sleep(Duration::from_millis(self.random.random_range(RETRY_MS))).await;
     }
 
-    async fn live(mut self) -> Result<(), String> {
+    async fn run(mut self) -> Result<(), String> {
         while !self.world.is_over() {
             let sent_us = self.world.clock.now_us();
             let opened = self.clients.client().open(self.world.timeout_ms).await;
-            let Ok(session) = self.note(sent_us, opened) else {
-                self.pause().await;
+            let Ok(session) = self.record(sent_us, opened) else {
+                self.back_off().await;
                 continue;
             };
 
             let Some(holding) = self.acquire(&session, sent_us).await else { continue };
-            if self.random.random_bool(DEATHS_SHARE) {
-                self.keep(holding);
+            if self.random.random_bool(ABANDON_FRACTION) {
+                self.record_acquisition(holding);
             } else {
                 let holding = self.hold(&session, holding).await;
-                self.keep(holding);
+                self.record_acquisition(holding);
             }
         }
         Ok(())
     }
 
-    fn keep(&self, holding: Holding) {
+    fn record_acquisition(&self, holding: Acquisition) {
         let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
-        recorded.held.push(Held { lock: self.lock.clone(), holding });
+        recorded.held.push(LockRecord { lock: self.lock.clone(), holding });
     }
 
     /// Retries until the lock is acquired. Gives up if it is unknown whether the session got the
     /// lock, and leaves that session to expire.
-    async fn acquire(&mut self, session: &Session, opened_us: u64) -> Option<Holding> {
+    async fn acquire(&mut self, session: &Session, opened_us: u64) -> Option<Acquisition> {
         let timeout_us = session.timeout_ms * 1_000;
         let mut renewed_us = opened_us;
         let mut last_renewal_us = opened_us;
@@ -133,9 +133,9 @@ impl Contender {
         while !self.world.is_over() {
             let asked_us = self.world.clock.now_us();
             let reply = self.clients.client().hold(session, &self.lock).await;
-            match self.note(asked_us, reply) {
+            match self.record(asked_us, reply) {
                 Ok(czxid) => {
-                    return Some(Holding {
+                    return Some(Acquisition {
                         process: self.process,
                         czxid,
                         asked_us,
@@ -146,17 +146,17 @@ impl Contender {
                         released_zxid: None,
                     });
                 }
-                Err(Trouble::Refused(Refusal::NodeExists) | Trouble::Failed(_)) => {}
+                Err(RequestError::Refused(Rejection::NodeExists) | RequestError::Failed(_)) => {}
                 Err(_) => return None,
             }
 
-            self.pause().await;
+            self.back_off().await;
             if self.world.clock.now_us() > last_renewal_us + timeout_us / 4 {
                 last_renewal_us = self.world.clock.now_us();
                 let reply = self.clients.client().renew(session).await;
-                match self.note(last_renewal_us, reply) {
+                match self.record(last_renewal_us, reply) {
                     Ok(true) => renewed_us = last_renewal_us,
-                    Err(Trouble::Expired) => return None,
+                    Err(RequestError::Expired) => return None,
                     _ => {}
                 }
             }
@@ -166,8 +166,8 @@ impl Contender {
 
     /// Holds the lock for a random time while renewing the session, then releases it and closes the
     /// session.
-    async fn hold(&mut self, session: &Session, mut holding: Holding) -> Holding {
-        let for_ms = if self.random.random_bool(LONG_SHARE) {
+    async fn hold(&mut self, session: &Session, mut holding: Acquisition) -> Acquisition {
+        let for_ms = if self.random.random_bool(LONG_HOLD_FRACTION) {
             self.random.random_range(session.timeout_ms..=2 * session.timeout_ms)
         } else {
             self.random.random_range(HOLD_MS)
@@ -184,9 +184,9 @@ impl Contender {
 
             let sent_us = self.world.clock.now_us();
             let reply = self.clients.client().renew(session).await;
-            match self.note(sent_us, reply) {
+            match self.record(sent_us, reply) {
                 Ok(true) => holding.renewed_us = sent_us,
-                Err(Trouble::Expired) => return holding,
+                Err(RequestError::Expired) => return holding,
                 _ => {}
             }
         }
@@ -194,12 +194,12 @@ impl Contender {
         let sent_us = self.world.clock.now_us();
         holding.release_sent_us = Some(sent_us);
         let reply = self.clients.client().release(session, &self.lock).await;
-        holding.released_zxid = self.note(sent_us, reply).ok();
+        holding.released_zxid = self.record(sent_us, reply).ok();
 
         let sent_us = self.world.clock.now_us();
         let closed = self.clients.client().close(session).await;
         // If closing fails, the session expires on its own.
-        let _ = self.note(sent_us, closed);
+        let _ = self.record(sent_us, closed);
         holding
     }
 }

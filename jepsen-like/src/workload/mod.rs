@@ -47,7 +47,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::client::{Reply, TargetClient, Trouble};
+use crate::client::{Reply, RequestError, TargetClient};
 use crate::clock::Clock;
 use crate::net::Links;
 use crate::target::{Cluster, System};
@@ -127,7 +127,8 @@ impl World {
     pub fn new(cluster: &Cluster, clock: Clock, seed: u64, end_ms: u64, timeout_ms: u64) -> World {
         let nodes = cluster.nodes();
         let pairs = (1..=nodes).flat_map(|site| (1..=nodes).map(move |node| (site, node)));
-        let addrs = pairs.map(|(site, node)| ((site, node), cluster.client(site, node))).collect();
+        let addrs =
+            pairs.map(|(site, node)| ((site, node), cluster.client_addr(site, node))).collect();
         let links = cluster.links().clone();
         let system = Arc::clone(cluster.system());
         World { clock, seed, links, nodes, end_ms, timeout_ms, system, addrs }
@@ -137,14 +138,14 @@ impl World {
     pub(crate) fn clients(&self, site: u8) -> Result<Clients, String> {
         let order = (0..self.nodes).map(|offset| (site - 1 + offset) % self.nodes + 1);
         let clients = order.map(|node| self.system.client(node, &self.addrs[&(site, node)]));
-        Ok(Clients { all: clients.collect::<Result<_, _>>()?, at: 0 })
+        Ok(Clients { all: clients.collect::<Result<_, _>>()?, current: 0 })
     }
 
     /// Creates the workload's `root` znode. Returns clients whose current node is known to respond.
-    pub(crate) async fn begin(&self, root: &'static str) -> Result<Clients, String> {
+    pub(crate) async fn set_up(&self, root: &'static str) -> Result<Clients, String> {
         let mut clients = self.clients(1)?;
-        let ensured = clients.insist(|client| async move { client.ensure(root).await }).await;
-        ensured.map_err(not_set_up)?;
+        let ensured = clients.retry(|client| async move { client.ensure(root).await }).await;
+        ensured.map_err(setup_error)?;
         Ok(clients)
     }
 
@@ -168,13 +169,13 @@ impl World {
 #[derive(Clone)]
 pub(crate) struct Clients {
     all: Vec<Arc<dyn TargetClient>>,
-    at: usize,
+    current: usize,
 }
 
 impl Clients {
     /// Returns the client for the current node.
     pub(crate) fn client(&self) -> Arc<dyn TargetClient> {
-        Arc::clone(&self.all[self.at])
+        Arc::clone(&self.all[self.current])
     }
 
     /// Returns the clients for all nodes, starting with the site's own node.
@@ -183,38 +184,38 @@ impl Clients {
     }
 
     /// Switches to the next node.
-    pub(crate) fn leave(&mut self) {
-        self.at = (self.at + 1) % self.all.len();
+    pub(crate) fn switch_to_next(&mut self) {
+        self.current = (self.current + 1) % self.all.len();
     }
 
     /// Switches to the node at `index`, modulo the number of nodes.
-    pub(crate) fn take(&mut self, index: usize) {
-        self.at = index % self.all.len();
+    pub(crate) fn switch_to(&mut self, index: usize) {
+        self.current = index % self.all.len();
     }
 
     /// Switches to the next node if `reply` shows that the current one did not respond.
-    pub(crate) fn judge<T>(&mut self, reply: &Reply<T>) {
-        if reply.as_ref().is_err_and(|err| !err.is_answer()) {
-            self.leave();
+    pub(crate) fn fail_over_if_needed<T>(&mut self, reply: &Reply<T>) {
+        if reply.as_ref().is_err_and(|err| !err.is_response()) {
+            self.switch_to_next();
         }
     }
 
     /// Retries `request` on successive nodes until it succeeds. Returns the last error after
     /// `ATTEMPTS` attempts.
-    pub(crate) async fn insist<T, F>(
+    pub(crate) async fn retry<T, F>(
         &mut self,
         request: impl Fn(Arc<dyn TargetClient>) -> F,
     ) -> Reply<T>
     where
         F: Future<Output = Reply<T>>,
     {
-        let mut last_err = Trouble::Failed("nobody was asked".into());
+        let mut last_err = RequestError::Failed("nobody was asked".into());
         for _ in 0..ATTEMPTS {
             match request(self.client()).await {
                 Ok(response) => return Ok(response),
                 Err(err) => last_err = err,
             }
-            self.leave();
+            self.switch_to_next();
             sleep(ATTEMPT_INTERVAL).await;
         }
         Err(last_err)
@@ -222,12 +223,12 @@ impl Clients {
 }
 
 /// Formats the error for a workload whose setup failed.
-fn not_set_up(err: Trouble) -> String {
+fn setup_error(err: RequestError) -> String {
     format!("setting up: {err}")
 }
 
 /// Waits for all client tasks of a workload. Fails if any of them fails.
-pub(crate) async fn all_of<T: 'static>(
+pub(crate) async fn join_clients<T: 'static>(
     mut clients: JoinSet<Result<T, String>>,
 ) -> Result<Vec<T>, String> {
     let mut results = Vec::new();

@@ -10,10 +10,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::registry::{Log, SERVICE};
 use super::{REQUEST_TIMEOUT, World};
-use crate::client::{Session, TargetClient, answered};
-use crate::history::registry::{Answered, Asked, Event};
+use crate::client::{Session, TargetClient, classify_reply};
+use crate::history::registry::{Event, RequestKind, RequestOutcome};
 
-const PROBE_EVERY: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Periodically writes to and reads from `node`, from its own site and without failing over.
 pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String> {
@@ -26,7 +26,7 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
     };
 
     let mut session: Option<Session> = None;
-    let mut ticks = interval(PROBE_EVERY);
+    let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     while !world.is_over() {
@@ -36,21 +36,21 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
         let (kind, write) = match &session {
             None => {
                 let opened = client.open(world.timeout_ms).await;
-                (Asked::Open, opened.map(|opened| session = Some(opened)))
+                (RequestKind::Open, opened.map(|opened| session = Some(opened)))
             }
             Some(current) => {
-                (Asked::Register, client.register(current, "probe", &registration).await)
+                (RequestKind::Register, client.register(current, "probe", &registration).await)
             }
         };
-        let outcome = answered(&write);
-        log.asked((node, node), kind, "", start_us, outcome);
-        if outcome == Answered::Refused {
+        let outcome = classify_reply(&write);
+        log.record_request((node, node), kind, "", start_us, outcome);
+        if outcome == RequestOutcome::Refused {
             session = None;
         }
 
         let start_us = world.clock.now_us();
         let read = client.providers(SERVICE).await;
-        log.asked((node, node), Asked::List, "", start_us, answered(&read));
+        log.record_request((node, node), RequestKind::List, "", start_us, classify_reply(&read));
     }
     Ok(())
 }
@@ -58,7 +58,7 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
 /// Periodically opens a subscription at `node`, from its own site, and waits for its first update.
 pub(super) async fn probe_subscriptions(world: World, log: Log, node: u8) -> Result<(), String> {
     let client = world.clients(node)?.client();
-    let mut ticks = interval(PROBE_EVERY);
+    let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     while !world.is_over() {
@@ -66,8 +66,8 @@ pub(super) async fn probe_subscriptions(world: World, log: Log, node: u8) -> Res
         let start_us = world.clock.now_us();
         let mut subscription = client.subscribe(SERVICE);
         let first = timeout(REQUEST_TIMEOUT, subscription.next()).await;
-        let outcome = first.as_ref().map_or(Answered::Failed, answered);
-        log.asked((node, node), Asked::Subscribe, "", start_us, outcome);
+        let outcome = first.as_ref().map_or(RequestOutcome::Failed, classify_reply);
+        log.record_request((node, node), RequestKind::Subscribe, "", start_us, outcome);
     }
     Ok(())
 }
@@ -78,7 +78,7 @@ pub(super) async fn observe(
     log: Log,
     client: Arc<dyn TargetClient>,
 ) -> Result<(), String> {
-    let mut ticks = interval(PROBE_EVERY);
+    let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     while !world.is_over() {
@@ -86,7 +86,7 @@ pub(super) async fn observe(
         let start_us = world.clock.now_us();
         let Ok(response) = client.providers(SERVICE).await else { continue };
         let providers: BTreeSet<String> = response.list.into_keys().collect();
-        log.note(Event::Listed { node: client.node(), consumer: None, start_us, providers });
+        log.record(Event::Listed { node: client.node(), consumer: None, start_us, providers });
     }
     Ok(())
 }

@@ -11,36 +11,36 @@ use tokio::time::sleep;
 
 use super::registry::{Log, Plan, SERVICE};
 use super::{Clients, World};
-use crate::client::{Reply, Session, Trouble, answered};
-use crate::history::kv::Refusal;
-use crate::history::registry::{Asked, End, Event};
+use crate::client::{Reply, RequestError, Session, classify_reply};
+use crate::history::kv::Rejection;
+use crate::history::registry::{Event, RequestKind, StopReason};
 
 /// How long a departing provider keeps serving after it has deregistered, for consumers that have
 /// not noticed yet.
-const DRAIN: Duration = Duration::from_millis(500);
+const DRAIN_PERIOD: Duration = Duration::from_millis(500);
 /// The delay before retrying a failed registry request.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a departing provider keeps trying to deregister.
-const FAREWELL_MS_MAX: u64 = 3_000;
+const DEREGISTER_MS_MAX: u64 = 3_000;
 
 /// How a provider's listener treats connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    Answers,
-    Hangs,
-    Gone,
+    Serving,
+    Hung,
+    Closed,
 }
 
 /// Runs a provider according to `plan`.
-pub(super) async fn live(world: World, log: Log, plan: Plan) -> Result<(), String> {
+pub(super) async fn run(world: World, log: Log, plan: Plan) -> Result<(), String> {
     world.clock.sleep_until_ms(plan.from_ms).await;
 
     let listener = TcpListener::bind(("127.0.0.1", 0)).await;
     let listener = listener.map_err(|err| format!("a provider has no port: {err}"))?;
     let port = listener.local_addr().map_err(|err| err.to_string())?.port();
-    let (mode, mode_rx) = watch::channel(Mode::Answers);
-    let server = tokio::spawn(answer(listener, plan.id.clone(), mode_rx));
-    log.note(Event::Up { provider: plan.id.clone() });
+    let (mode, mode_rx) = watch::channel(Mode::Serving);
+    let server = tokio::spawn(serve(listener, plan.id.clone(), mode_rx));
+    log.record(Event::Up { provider: plan.id.clone() });
 
     let metadata = BTreeMap::from([("site".to_owned(), plan.site.to_string())]);
     let registration = Registration {
@@ -54,37 +54,37 @@ pub(super) async fn live(world: World, log: Log, plan: Plan) -> Result<(), Strin
     let world = &world;
     let site = plan.site;
     let session = None;
-    let mut member = Member { world, log: &log, site, registration, clients, session };
+    let mut member = Registrant { world, log: &log, site, registration, clients, session };
 
     let end_ms = plan.end.map_or(world.end_ms, |(at_ms, _)| at_ms);
     tokio::select! {
-        () = member.keep() => {}
+        () = member.keep_registered() => {}
         () = world.clock.sleep_until_ms(end_ms) => {}
     }
 
     if let Some((_, end)) = plan.end {
-        if end == End::Left {
-            member.leave().await;
-            sleep(DRAIN).await;
+        if end == StopReason::Left {
+            member.deregister().await;
+            sleep(DRAIN_PERIOD).await;
         }
-        log.note(Event::Down { provider: plan.id.clone(), end });
-        mode.send_replace(if end == End::Hung { Mode::Hangs } else { Mode::Gone });
-        if end != End::Hung {
+        log.record(Event::Down { provider: plan.id.clone(), end });
+        mode.send_replace(if end == StopReason::Hung { Mode::Hung } else { Mode::Closed });
+        if end != StopReason::Hung {
             // When a process exits, the OS closes its connections.
             drop(member);
         }
         world.clock.sleep_until_ms(world.end_ms).await;
     }
 
-    mode.send_replace(Mode::Gone);
+    mode.send_replace(Mode::Closed);
     server.await.map_err(|err| err.to_string())
 }
 
-async fn answer(listener: TcpListener, id: String, mut mode_rx: watch::Receiver<Mode>) {
+async fn serve(listener: TcpListener, id: String, mut mode_rx: watch::Receiver<Mode>) {
     let mut hung_connections = Vec::new();
     loop {
         let mode = *mode_rx.borrow_and_update();
-        if mode == Mode::Gone {
+        if mode == Mode::Closed {
             return;
         }
 
@@ -93,12 +93,12 @@ async fn answer(listener: TcpListener, id: String, mut mode_rx: watch::Receiver<
             accepted = listener.accept() => {
                 let Ok((mut stream, _)) = accepted else { continue };
                 match mode {
-                    Mode::Answers => {
+                    Mode::Serving => {
                         // The caller may already have disconnected.
                         let _ = stream.write_all(id.as_bytes()).await;
                     }
                     // Keep the connection open, so that the caller has to time out.
-                    Mode::Hangs | Mode::Gone => hung_connections.push(stream),
+                    Mode::Hung | Mode::Closed => hung_connections.push(stream),
                 }
             }
         }
@@ -106,7 +106,7 @@ async fn answer(listener: TcpListener, id: String, mut mode_rx: watch::Receiver<
 }
 
 /// The registry-facing side of a provider.
-struct Member<'a> {
+struct Registrant<'a> {
     world: &'a World,
     log: &'a Log,
     site: u8,
@@ -116,41 +116,48 @@ struct Member<'a> {
     session: Option<Session>,
 }
 
-impl Member<'_> {
+impl Registrant<'_> {
     fn id(&self) -> &str {
         self.registration.id.as_deref().unwrap_or_default()
     }
 
     /// Records the outcome of a request, and switches nodes if the current one did not respond.
-    fn note<T>(&mut self, kind: Asked, start_us: u64, reply: Reply<T>) -> Reply<T> {
+    fn record<T>(&mut self, kind: RequestKind, start_us: u64, reply: Reply<T>) -> Reply<T> {
         let node = self.clients.client().node();
-        self.log.asked((self.site, node), kind, self.id(), start_us, answered(&reply));
-        self.clients.judge(&reply);
+        self.log.record_request(
+            (self.site, node),
+            kind,
+            self.id(),
+            start_us,
+            classify_reply(&reply),
+        );
+        self.clients.fail_over_if_needed(&reply);
         reply
     }
 
     /// Registers the provider and keeps renewing its session. Never returns.
-    async fn keep(&mut self) {
+    async fn keep_registered(&mut self) {
         let renew_interval = Duration::from_millis(self.world.timeout_ms / 3);
         loop {
             let succeeded = match self.session.clone() {
                 Some(session) => self.renew(session).await,
                 None => self.register().await,
             };
-            sleep(if succeeded { renew_interval } else { RETRY }).await;
+            sleep(if succeeded { renew_interval } else { RETRY_DELAY }).await;
         }
     }
 
     async fn renew(&mut self, session: Session) -> bool {
         let client = self.clients.client();
-        let kind = if client.only_pings(&session).await { Asked::Ping } else { Asked::Renew };
+        let kind =
+            if client.only_pings(&session).await { RequestKind::Ping } else { RequestKind::Renew };
 
         let start_us = self.world.clock.now_us();
         let reply = client.renew(&session).await;
-        match self.note(kind, start_us, reply) {
+        match self.record(kind, start_us, reply) {
             Ok(_) => true,
             Err(err) => {
-                if err == Trouble::Expired {
+                if err == RequestError::Expired {
                     self.session = None;
                 }
                 false
@@ -161,23 +168,23 @@ impl Member<'_> {
     async fn register(&mut self) -> bool {
         let start_us = self.world.clock.now_us();
         let opened = self.clients.client().open(self.world.timeout_ms).await;
-        let Ok(session) = self.note(Asked::Open, start_us, opened) else { return false };
+        let Ok(session) = self.record(RequestKind::Open, start_us, opened) else { return false };
 
         let start_us = self.world.clock.now_us();
         let client = self.clients.client();
         let registered = client.register(&session, SERVICE, &self.registration).await;
-        match self.note(Asked::Register, start_us, registered) {
+        match self.record(RequestKind::Register, start_us, registered) {
             Ok(()) => {
                 self.session = Some(session);
                 true
             }
             Err(err) => {
-                if err == Trouble::Refused(Refusal::NodeExists) {
+                if err == RequestError::Refused(Rejection::NodeExists) {
                     // An earlier attempt with an unknown outcome holds the id, so free it. The next
                     // attempt will show whether that worked.
                     let start_us = self.world.clock.now_us();
                     let freed = client.deregister(None, SERVICE, self.id()).await;
-                    let _ = self.note(Asked::Free, start_us, freed);
+                    let _ = self.record(RequestKind::Free, start_us, freed);
                 }
                 false
             }
@@ -185,21 +192,21 @@ impl Member<'_> {
     }
 
     /// Deregisters the provider, retrying for a limited time.
-    async fn leave(&mut self) {
+    async fn deregister(&mut self) {
         let Some(session) = self.session.clone() else { return };
-        let until_ms = self.world.clock.now_ms() + FAREWELL_MS_MAX;
+        let until_ms = self.world.clock.now_ms() + DEREGISTER_MS_MAX;
         while self.world.clock.now_ms() < until_ms {
             let start_us = self.world.clock.now_us();
             let client = self.clients.client();
             let reply = match client.deregister(Some(&session), SERVICE, self.id()).await {
                 // An earlier attempt or the session's expiry has already removed the provider.
-                Err(Trouble::Refused(Refusal::NoNode) | Trouble::Expired) => Ok(()),
+                Err(RequestError::Refused(Rejection::NoNode) | RequestError::Expired) => Ok(()),
                 other => other,
             };
-            if self.note(Asked::Deregister, start_us, reply).is_ok() {
+            if self.record(RequestKind::Deregister, start_us, reply).is_ok() {
                 return;
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -21,15 +21,15 @@ use rand::rngs::StdRng;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Clients, World, all_of, not_set_up};
-use crate::client::{TargetClient, Trouble};
-use crate::history::kv::{KvAnswer, KvCall, KvOp, Refusal, Seen};
+use super::{Clients, World, join_clients, setup_error};
+use crate::client::{RequestError, TargetClient};
+use crate::history::kv::{KvCall, KvOp, KvResponse, Rejection, Seen};
 use crate::history::{Outcome, Recorder};
 
 const ROOT: &str = "/register";
 const REGISTERS: u64 = 4;
-const FLICKERING: u64 = 2;
-const GROUP: u64 = 3;
+const TRANSIENT_KEYS: u64 = 2;
+const GROUP_KEYS: u64 = 3;
 /// The number of clients per site. The first two are monotonic, and the third stays with its node.
 const CLIENTS: u32 = 3;
 const PAUSE_MS_MAX: u64 = 60;
@@ -56,7 +56,7 @@ pub struct Recorded {
 
 /// Runs the workload until the run ends.
 pub async fn run(world: &World, mix: Mix) -> Result<Recorded, String> {
-    let recorder: Recorder<KvCall, KvAnswer> = Recorder::new(world.clock);
+    let recorder: Recorder<KvCall, KvResponse> = Recorder::new(world.clock);
     let values = Arc::new(AtomicU64::new(1));
     set_up(world, &recorder, &values).await?;
 
@@ -77,10 +77,10 @@ pub async fn run(world: &World, mix: Mix) -> Result<Recorded, String> {
             is_monotonic,
             mix,
         };
-        clients.spawn(client.live());
+        clients.spawn(client.run());
     }
 
-    all_of(clients).await?;
+    join_clients(clients).await?;
     Ok(Recorded { history: recorder.history(), monotonic })
 }
 
@@ -88,27 +88,27 @@ fn key(kind: &str, number: u64) -> String {
     format!("{ROOT}/{kind}{number}")
 }
 
-fn group() -> Vec<String> {
-    (0..GROUP).map(|number| key("g", number)).collect()
+fn group_keys() -> Vec<String> {
+    (0..GROUP_KEYS).map(|number| key("g", number)).collect()
 }
 
 /// Creates the keys that are never deleted. No fault is active yet, so a limited number of retries
 /// is enough.
 async fn set_up(
     world: &World,
-    recorder: &Recorder<KvCall, KvAnswer>,
+    recorder: &Recorder<KvCall, KvResponse>,
     values: &AtomicU64,
 ) -> Result<(), String> {
-    let mut clients = world.begin(ROOT).await?;
+    let mut clients = world.set_up(ROOT).await?;
 
     let value = || values.fetch_add(1, Ordering::Relaxed);
-    let keys = (0..REGISTERS).map(|number| key("r", number)).chain(group());
+    let keys = (0..REGISTERS).map(|number| key("r", number)).chain(group_keys());
     let creates = keys.map(|key| KvCall::Create { key, value: value() });
     let mut calls: Vec<KvCall> = creates.collect();
 
     // Give the group a common value, so that every later read of it finds a single value.
     let group_value = value();
-    let writes = group().into_iter().map(|key| (key, group_value)).collect();
+    let writes = group_keys().into_iter().map(|key| (key, group_value)).collect();
     calls.push(KvCall::SetAll { writes });
 
     for call in calls {
@@ -117,22 +117,22 @@ async fn set_up(
             async move {
                 let pending = recorder.begin(0, client.node(), call.clone());
                 let reply = client.kv(&call, 0).await;
-                recorder.end(pending, outcome(&call, reply.clone()));
+                recorder.end(pending, to_outcome(&call, reply.clone()));
                 match reply {
                     // An earlier attempt that got no response has already created the key.
-                    Err(Trouble::Refused(_)) => Ok(()),
+                    Err(RequestError::Refused(_)) => Ok(()),
                     reply => reply.map(drop),
                 }
             }
         };
-        clients.insist(attempt).await.map_err(not_set_up)?;
+        clients.retry(attempt).await.map_err(setup_error)?;
     }
     Ok(())
 }
 
 struct KvClient {
     world: World,
-    recorder: Recorder<KvCall, KvAnswer>,
+    recorder: Recorder<KvCall, KvResponse>,
     values: Arc<AtomicU64>,
     process: u32,
     clients: Clients,
@@ -143,25 +143,25 @@ struct KvClient {
 }
 
 impl KvClient {
-    async fn live(mut self) -> Result<(), String> {
+    async fn run(mut self) -> Result<(), String> {
         let mut random = self.world.random(self.process);
         let switch_probability = if self.mix == Mix::Monotonic { 0.8 } else { 0.2 };
 
         while !self.world.is_over() {
-            let call = self.next(&mut random);
+            let call = self.next_call(&mut random);
             self.request(call).await;
             if self.is_monotonic && random.random_bool(switch_probability) {
-                self.clients.take(random.random_range(0..usize::from(self.world.nodes)));
+                self.clients.switch_to(random.random_range(0..usize::from(self.world.nodes)));
             }
             sleep(Duration::from_millis(random.random_range(0..=PAUSE_MS_MAX))).await;
         }
         Ok(())
     }
 
-    fn next(&self, random: &mut StdRng) -> KvCall {
+    fn next_call(&self, random: &mut StdRng) -> KvCall {
         let value = || self.values.fetch_add(1, Ordering::Relaxed);
         let register = key("r", random.random_range(0..REGISTERS));
-        let transient = key("f", random.random_range(0..FLICKERING));
+        let transient = key("f", random.random_range(0..TRANSIENT_KEYS));
 
         let choice = match self.mix {
             Mix::All if !self.is_monotonic => 0,
@@ -182,9 +182,11 @@ impl KvClient {
             15 => KvCall::ReadAll { keys: vec![transient] },
             16 | 17 => {
                 let value = value();
-                KvCall::SetAll { writes: group().into_iter().map(|key| (key, value)).collect() }
+                KvCall::SetAll {
+                    writes: group_keys().into_iter().map(|key| (key, value)).collect(),
+                }
             }
-            _ => KvCall::ReadAll { keys: group() },
+            _ => KvCall::ReadAll { keys: group_keys() },
         }
     }
 
@@ -196,21 +198,21 @@ impl KvClient {
         };
 
         let seen = self.send(KvCall::Read { key: key.clone() }).await;
-        if let Some(KvAnswer::Read { seen: Some(seen), .. }) = seen {
+        if let Some(KvResponse::Read { seen: Some(seen), .. }) = seen {
             let Seen { version, value: from, .. } = seen;
             self.send(KvCall::Cas { key, version, from, to }).await;
         }
     }
 
-    async fn send(&mut self, call: KvCall) -> Option<KvAnswer> {
+    async fn send(&mut self, call: KvCall) -> Option<KvResponse> {
         let client = self.clients.client();
         let pending = self.recorder.begin(self.process, client.node(), call.clone());
         let seen_zxid = if self.is_monotonic { self.zxid } else { 0 };
         let reply = client.kv(&call, seen_zxid).await;
-        let outcome = outcome(&call, reply);
+        let outcome = to_outcome(&call, reply);
 
         if self.is_monotonic && matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_)) {
-            self.clients.leave();
+            self.clients.switch_to_next();
         }
 
         let response = match &outcome {
@@ -218,9 +220,9 @@ impl KvClient {
             _ => None,
         };
         if let Some(
-            KvAnswer::Read { zxid, .. }
-            | KvAnswer::ReadAll { zxid, .. }
-            | KvAnswer::Done { zxid, .. },
+            KvResponse::Read { zxid, .. }
+            | KvResponse::ReadAll { zxid, .. }
+            | KvResponse::Done { zxid, .. },
         ) = &response
         {
             self.zxid = self.zxid.max(*zxid);
@@ -233,16 +235,19 @@ impl KvClient {
 
 /// Converts a reply to an outcome. A rejection counts as an observation of the state, except for a
 /// stale read, where it is unknown which state was observed.
-pub(super) fn outcome(call: &KvCall, reply: Result<KvAnswer, Trouble>) -> Outcome<KvAnswer> {
+pub(super) fn to_outcome(
+    call: &KvCall,
+    reply: Result<KvResponse, RequestError>,
+) -> Outcome<KvResponse> {
     match reply {
         Ok(response) => Outcome::Ok(response),
-        Err(Trouble::Refused(refusal)) if !matches!(call, KvCall::ReadStale { .. }) => {
+        Err(RequestError::Refused(refusal)) if !matches!(call, KvCall::ReadStale { .. }) => {
             observed(refusal)
         }
-        Err(err) => err.outcome(),
+        Err(err) => err.to_outcome(),
     }
 }
 
-fn observed(refusal: Refusal) -> Outcome<KvAnswer> {
-    Outcome::Ok(KvAnswer::Refused(refusal))
+fn observed(refusal: Rejection) -> Outcome<KvResponse> {
+    Outcome::Ok(KvResponse::Refused(refusal))
 }

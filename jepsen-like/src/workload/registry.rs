@@ -14,9 +14,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
-use super::{World, all_of, consumer, observer, provider};
+use super::{World, consumer, join_clients, observer, provider};
 use crate::client::TargetClient;
-use crate::history::registry::{Answered, Asked, End, Event, Noted};
+use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, TimedEvent};
 
 /// The name of the service that the providers offer.
 pub(super) const SERVICE: &str = "web";
@@ -26,7 +26,7 @@ const SLOTS: u32 = 3;
 const CONSUMERS: u32 = 2;
 
 /// Returns the total number of consumers in a cluster of `nodes` nodes.
-pub fn consumers(nodes: u8) -> u32 {
+pub fn consumer_count(nodes: u8) -> u32 {
     u32::from(nodes) * CONSUMERS
 }
 
@@ -34,27 +34,27 @@ pub fn consumers(nodes: u8) -> u32 {
 #[derive(Clone)]
 pub(super) struct Log {
     world: World,
-    events: Arc<std::sync::Mutex<Vec<Noted>>>,
+    events: Arc<std::sync::Mutex<Vec<TimedEvent>>>,
 }
 
 impl Log {
-    pub(super) fn note(&self, what: Event) {
+    pub(super) fn record(&self, what: Event) {
         let mut events = self.events.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         // Read the clock under the lock, so that the events are ordered by time.
-        events.push(Noted { at_us: self.world.clock.now_us(), what });
+        events.push(TimedEvent { at_us: self.world.clock.now_us(), what });
     }
 
     /// Records the outcome of a request from `site` to `node`.
-    pub(super) fn asked(
+    pub(super) fn record_request(
         &self,
         (site, node): (u8, u8),
-        what: Asked,
+        what: RequestKind,
         provider: &str,
         start_us: u64,
-        result: Answered,
+        result: RequestOutcome,
     ) {
         let provider = provider.to_owned();
-        self.note(Event::Asked { node, site, what, provider, start_us, result });
+        self.record(Event::Asked { node, site, what, provider, start_us, result });
     }
 }
 
@@ -65,12 +65,12 @@ pub(super) struct Plan {
     pub(super) site: u8,
     pub(super) from_ms: u64,
     /// When and how the provider stops, or `None` if it runs until the end.
-    pub(super) end: Option<(u64, End)>,
+    pub(super) end: Option<(u64, StopReason)>,
 }
 
 /// Plans the lifetimes of all providers. None starts or stops in the last fifth of the run, so that
 /// the registry can converge.
-fn plans(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
+fn plan_providers(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
     let quiet_from_ms = end_ms - (end_ms - begin_ms) / 5;
     let mut plans = Vec::new();
 
@@ -82,9 +82,9 @@ fn plans(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
         for generation in 0.. {
             let until_ms = from_ms + random.random_range(5_000..=20_000);
             let reason = match random.random_range(0..10) {
-                0..=4 => End::Left,
-                5..=7 => End::Crashed,
-                _ => End::Hung,
+                0..=4 => StopReason::Left,
+                5..=7 => StopReason::Crashed,
+                _ => StopReason::Hung,
             };
             let end = (until_ms < quiet_from_ms).then_some((until_ms, reason));
             plans.push(Plan { id: format!("p{slot}-{generation}"), site, from_ms, end });
@@ -106,16 +106,16 @@ fn plans(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
 pub async fn run(
     world: &World,
     observers: Vec<Arc<dyn TargetClient>>,
-) -> Result<Vec<Noted>, String> {
+) -> Result<Vec<TimedEvent>, String> {
     let log = Log { world: world.clone(), events: Arc::default() };
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
 
-    for plan in plans(world.seed, world.nodes, world.clock.now_ms(), world.end_ms) {
-        tasks.spawn(provider::live(world.clone(), log.clone(), plan));
+    for plan in plan_providers(world.seed, world.nodes, world.clock.now_ms(), world.end_ms) {
+        tasks.spawn(provider::run(world.clone(), log.clone(), plan));
     }
-    for number in 0..consumers(world.nodes) {
+    for number in 0..consumer_count(world.nodes) {
         let site = world.site(number);
-        tasks.spawn(consumer::live(world.clone(), log.clone(), number, site));
+        tasks.spawn(consumer::run(world.clone(), log.clone(), number, site));
     }
     for client in observers {
         tasks.spawn(observer::probe(world.clone(), log.clone(), client.node()));
@@ -123,20 +123,20 @@ pub async fn run(
         tasks.spawn(observer::observe(world.clone(), log.clone(), client));
     }
 
-    all_of(tasks).await?;
+    join_clients(tasks).await?;
     let events = log.events.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     Ok(events.clone())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::plans;
+    use super::plan_providers;
 
     #[test]
     fn provider_plans_depend_only_on_the_seed_and_leave_the_end_quiet() {
-        let lives = plans(7, 3, 1_000, 61_000);
-        assert_eq!(lives, plans(7, 3, 1_000, 61_000));
-        assert_ne!(lives, plans(8, 3, 1_000, 61_000));
+        let lives = plan_providers(7, 3, 1_000, 61_000);
+        assert_eq!(lives, plan_providers(7, 3, 1_000, 61_000));
+        assert_ne!(lives, plan_providers(8, 3, 1_000, 61_000));
         assert!(lives.len() > 20, "{}", lives.len());
         assert_eq!(lives.iter().filter(|plan| plan.end.is_none()).count(), 9);
         assert!(lives.iter().filter_map(|plan| plan.end).all(|(end_ms, _)| end_ms < 49_000));

@@ -10,34 +10,34 @@ use rand::rngs::StdRng;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{Clients, World, all_of};
-use crate::check::session::{Said, SessionEvent, SessionLife};
-use crate::client::{Reply, Session, Trouble, answered};
+use super::{Clients, World, join_clients};
+use crate::check::session::{Observation, SessionEvent, SessionHistory};
+use crate::client::{Reply, RequestError, Session, classify_reply};
 use crate::history::Request;
-use crate::history::kv::{KvAnswer, KvCall, Refusal};
+use crate::history::kv::{KvCall, KvResponse, Rejection};
 
 const ROOT: &str = "/session";
 /// The number of session owners per site.
 const CLIENTS: u32 = 2;
 /// How often a reader checks the znode.
-const LOOK_EVERY: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// The fraction of sessions that are closed. The others are abandoned.
-const CLOSED_SHARE: f64 = 0.3;
+const CLOSE_FRACTION: f64 = 0.3;
 /// The fraction of renewals after which the owner switches nodes.
-const MOVED_SHARE: f64 = 0.3;
+const SWITCH_FRACTION: f64 = 0.3;
 
 /// The history of the session workload.
 #[derive(Clone, Debug, Default)]
 pub struct Recorded {
     /// The history of each session that had a znode.
-    pub lives: Vec<SessionLife>,
+    pub lives: Vec<SessionHistory>,
     /// All requests.
     pub requests: Vec<Request>,
 }
 
 /// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
-    world.begin(ROOT).await?;
+    world.set_up(ROOT).await?;
 
     let recorded: Arc<Mutex<Recorded>> = Arc::default();
     let mut owners: JoinSet<Result<(), String>> = JoinSet::new();
@@ -46,10 +46,10 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
         let world = world.clone();
         let recorded = Arc::clone(&recorded);
         let random = world.random(process);
-        owners.spawn(Owner { world, random, process, recorded }.live());
+        owners.spawn(Owner { world, random, process, recorded }.run());
     }
 
-    all_of(owners).await?;
+    join_clients(owners).await?;
     let recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(recorded.clone())
 }
@@ -63,14 +63,14 @@ struct Owner {
 
 /// Records the events of one session. Shared by its owner and its reader.
 #[derive(Clone)]
-struct Notes {
+struct SessionLog {
     world: World,
     events: Arc<Mutex<Vec<SessionEvent>>>,
     recorded: Arc<Mutex<Recorded>>,
 }
 
-impl Notes {
-    fn note(&self, start_us: u64, said: Said) {
+impl SessionLog {
+    fn record(&self, start_us: u64, said: Observation) {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         // Read the clock under the lock, so that the events are ordered by their end time.
         events.push(SessionEvent { start_us, end_us: self.world.clock.now_us(), said });
@@ -78,37 +78,37 @@ impl Notes {
 
     /// Counts a request that was sent at `start_us`, and passes its reply through.
     fn count<T>(&self, start_us: u64, reply: Reply<T>) -> Reply<T> {
-        let request = Request { start_us, result: answered(&reply) };
+        let request = Request { start_us, result: classify_reply(&reply) };
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).requests.push(request);
         reply
     }
 }
 
 impl Owner {
-    async fn live(mut self) -> Result<(), String> {
+    async fn run(mut self) -> Result<(), String> {
         let site = self.world.site(self.process);
         for generation in 0.. {
             if self.world.is_over() {
                 break;
             }
             let clients = self.world.clients(site)?;
-            self.life(clients, &format!("{ROOT}/p{}-{generation}", self.process)).await?;
+            self.run_session(clients, &format!("{ROOT}/p{}-{generation}", self.process)).await?;
         }
         Ok(())
     }
 
     /// Runs one session from start to end, with its znode at `path`.
-    async fn life(&mut self, mut clients: Clients, path: &str) -> Result<(), String> {
+    async fn run_session(&mut self, mut clients: Clients, path: &str) -> Result<(), String> {
         let recorded = Arc::clone(&self.recorded);
-        let log = Notes { world: self.world.clone(), events: Arc::default(), recorded };
+        let log = SessionLog { world: self.world.clone(), events: Arc::default(), recorded };
 
         let start_us = self.world.clock.now_us();
         let Ok(session) = log.count(start_us, clients.client().open(self.world.timeout_ms).await)
         else {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             return Ok(());
         };
-        log.note(start_us, Said::Alive);
+        log.record(start_us, Observation::Alive);
 
         let start_us = self.world.clock.now_us();
         if log.count(start_us, clients.client().hold(&session, path).await).is_err() {
@@ -118,20 +118,21 @@ impl Owner {
         }
 
         let site = self.world.site(self.process + 1);
-        let reader = tokio::spawn(look(log.clone(), self.world.clients(site)?, path.to_owned()));
-        self.keep(&mut clients, &session, &log).await;
+        let reader =
+            tokio::spawn(poll_znode(log.clone(), self.world.clients(site)?, path.to_owned()));
+        self.keep_alive(&mut clients, &session, &log).await;
         drop(clients);
         reader.await.map_err(|err| format!("an onlooker failed: {err}"))?;
 
         let events = log.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let timeout_us = session.timeout_ms * 1_000;
-        let life = SessionLife { session: session.id, timeout_us, events };
+        let life = SessionHistory { session: session.id, timeout_us, events };
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).lives.push(life);
         Ok(())
     }
 
     /// Renews a session for a random time, then either closes or abandons it.
-    async fn keep(&mut self, clients: &mut Clients, session: &Session, log: &Notes) {
+    async fn keep_alive(&mut self, clients: &mut Clients, session: &Session, log: &SessionLog) {
         let for_ms = self.random.random_range(1..=3 * session.timeout_ms);
         let until_ms = (self.world.clock.now_ms() + for_ms).min(self.world.end_ms);
         let renew_interval_ms = session.timeout_ms / 4;
@@ -142,46 +143,49 @@ impl Owner {
             // After a timeout, the owner switches nodes, although the request may still take
             // effect.
             let reply = timeout(super::REQUEST_TIMEOUT * 2, client.renew(session)).await;
-            let timed_out = || Err(Trouble::Unknown("silence".into()));
+            let timed_out = || Err(RequestError::Unknown("silence".into()));
             let reply = log.count(start_us, reply.unwrap_or_else(|_| timed_out()));
             match &reply {
-                Ok(true) => log.note(start_us, Said::Alive),
-                Err(Trouble::Expired) => return log.note(start_us, Said::Expired),
-                _ => log.note(start_us, Said::PerhapsRenewed),
+                Ok(true) => log.record(start_us, Observation::Alive),
+                Err(RequestError::Expired) => return log.record(start_us, Observation::Expired),
+                _ => log.record(start_us, Observation::PerhapsRenewed),
             }
 
-            clients.judge(&reply);
-            if self.random.random_bool(MOVED_SHARE) {
-                clients.leave();
+            clients.fail_over_if_needed(&reply);
+            if self.random.random_bool(SWITCH_FRACTION) {
+                clients.switch_to_next();
             }
             let now_ms = self.world.clock.now_ms();
             self.world.clock.sleep_until_ms(until_ms.min(now_ms + renew_interval_ms)).await;
         }
 
-        if self.random.random_bool(CLOSED_SHARE) {
+        if self.random.random_bool(CLOSE_FRACTION) {
             let start_us = self.world.clock.now_us();
             // Whatever the outcome, the owner no longer relies on the session.
             let _ = log.count(start_us, clients.client().close(session).await);
-            log.note(start_us, Said::Closed);
+            log.record(start_us, Observation::Closed);
         }
     }
 }
 
 /// Reads a session's znode repeatedly, until it is gone or the run is over.
-async fn look(log: Notes, mut clients: Clients, path: String) {
+async fn poll_znode(log: SessionLog, mut clients: Clients, path: String) {
     let call = KvCall::Read { key: path };
     while !log.world.is_over() {
         let start_us = log.world.clock.now_us();
         let reply = log.count(start_us, clients.client().kv(&call, 0).await);
-        clients.judge(&reply);
+        clients.fail_over_if_needed(&reply);
 
         match reply {
-            Ok(KvAnswer::Read { seen: Some(_), .. }) => log.note(start_us, Said::ZnodeThere),
-            Ok(KvAnswer::Read { seen: None, .. }) | Err(Trouble::Refused(Refusal::NoNode)) => {
-                return log.note(start_us, Said::ZnodeGone);
+            Ok(KvResponse::Read { seen: Some(_), .. }) => {
+                log.record(start_us, Observation::ZnodeThere)
+            }
+            Ok(KvResponse::Read { seen: None, .. })
+            | Err(RequestError::Refused(Rejection::NoNode)) => {
+                return log.record(start_us, Observation::ZnodeGone);
             }
             _ => {}
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{World, all_of};
+use super::{World, join_clients};
 use crate::check::set::{AddOp, Added, RemoveOp};
-use crate::client::{Trouble, number};
+use crate::client::{RequestError, parse_value};
 use crate::history::kv::KvCall;
 use crate::history::{Outcome, Recorder};
 
@@ -22,7 +22,7 @@ const ROOT: &str = "/set";
 const CLIENTS: u32 = 2;
 const PAUSE_MS_MAX: u64 = 100;
 /// The fraction of added elements that are deleted again.
-const DELETED_SHARE: f64 = 0.15;
+const DELETE_FRACTION: f64 = 0.15;
 
 /// The history of the set workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,26 +40,26 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
     let adds: Recorder<u64, Added> = Recorder::new(world.clock);
     let removes: Recorder<String, ()> = Recorder::new(world.clock);
     let values = Arc::new(AtomicU64::new(1));
-    let mut clients = world.begin(ROOT).await?;
+    let mut clients = world.set_up(ROOT).await?;
 
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
         let world = world.clone();
         let adds = adds.clone();
         let removes = removes.clone();
-        tasks.spawn(live(world, number + 1, adds, removes, Arc::clone(&values)));
+        tasks.spawn(run_client(world, number + 1, adds, removes, Arc::clone(&values)));
     }
-    all_of(tasks).await?;
+    join_clients(tasks).await?;
 
-    let found = clients.insist(|client| async move { client.children(ROOT, false).await }).await;
+    let found = clients.retry(|client| async move { client.children(ROOT, false).await }).await;
     let found = found.ok().map(|state| {
-        let values = state.children.into_iter().map(|(name, data)| (name, number(&data)));
+        let values = state.children.into_iter().map(|(name, data)| (name, parse_value(&data)));
         values.collect()
     });
     Ok(Recorded { adds: adds.history(), removes: removes.history(), found })
 }
 
-async fn live(
+async fn run_client(
     world: World,
     process: u32,
     adds: Recorder<u64, Added>,
@@ -74,17 +74,17 @@ async fn live(
         let value = values.fetch_add(1, Ordering::Relaxed);
         let pending = adds.begin(process, client.node(), value);
         let reply = client.add(ROOT, value).await;
-        clients.judge(&reply);
+        clients.fail_over_if_needed(&reply);
         let added = reply.as_ref().ok().map(|added| added.name.clone());
-        adds.end(pending, reply.map_or_else(|err| err.outcome(), Outcome::Ok));
+        adds.end(pending, reply.map_or_else(|err| err.to_outcome(), Outcome::Ok));
 
-        if let Some(name) = added.filter(|_| random.random_bool(DELETED_SHARE)) {
+        if let Some(name) = added.filter(|_| random.random_bool(DELETE_FRACTION)) {
             let client = clients.client();
             let call = KvCall::Delete { key: format!("{ROOT}/{name}") };
             let pending = removes.begin(process, client.node(), name);
             let reply = client.kv(&call, 0).await;
-            clients.judge(&reply);
-            let outcome = |err: Trouble| err.outcome();
+            clients.fail_over_if_needed(&reply);
+            let outcome = |err: RequestError| err.to_outcome();
             removes.end(pending, reply.map_or_else(outcome, |_| Outcome::Ok(())));
         }
 

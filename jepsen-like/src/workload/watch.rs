@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::register::outcome;
-use super::{Clients, World, all_of};
-use crate::check::watch::{Told, replay};
-use crate::client::{News, State, number};
+use super::register::to_outcome;
+use super::{Clients, World, join_clients};
+use crate::check::watch::{Notification, replay};
+use crate::client::{ChildList, Update, parse_value};
 use crate::history::Recorder;
-use crate::history::kv::{KvAnswer, KvCall, KvOp};
+use crate::history::kv::{KvCall, KvOp, KvResponse};
 
 const ROOT: &str = "/watch";
 const KEYS: u64 = 5;
@@ -29,10 +29,10 @@ const SUBSCRIBERS: u32 = 2;
 /// How long a subscriber stays with one node.
 const STAY_MS: std::ops::RangeInclusive<u64> = 1_500..=8_000;
 /// How long a subscriber waits after an error before it tries the next node.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How many times to check whether the subscribers have converged after the last write.
-const ARRIVAL_LOOKS: u32 = 75;
-const ARRIVAL_INTERVAL: Duration = Duration::from_millis(200);
+const CONVERGE_ATTEMPTS: u32 = 75;
+const CONVERGE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The history of the watch workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,18 +40,18 @@ pub struct Recorded {
     /// The write operations.
     pub writes: Vec<KvOp>,
     /// The events of each subscriber.
-    pub streams: Vec<Vec<Told>>,
+    pub streams: Vec<Vec<Notification>>,
     /// The final state, or `None` if no node responded.
     pub tree: Option<BTreeMap<String, u64>>,
 }
 
-type Stream = Arc<Mutex<Vec<Told>>>;
+type Stream = Arc<Mutex<Vec<Notification>>>;
 
 /// What the subscribers received, and the state that it must add up to.
 #[derive(Clone, Debug, Serialize)]
 pub struct Replay {
     /// The events of each subscriber.
-    pub streams: Vec<Vec<Told>>,
+    pub streams: Vec<Vec<Notification>>,
     /// The final state, or `None` if no node responded.
     pub tree: Option<BTreeMap<String, u64>>,
 }
@@ -68,7 +68,7 @@ pub(super) struct Participant {
 
 /// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
-    world.begin(ROOT).await?;
+    world.set_up(ROOT).await?;
 
     let nodes = u32::from(world.nodes);
     let writers = create_participants(world, 1..nodes + 1)?;
@@ -95,7 +95,7 @@ pub(super) async fn run_with(
     let reader = writers.first().ok_or("the workload has no writer")?.clone();
     let subscribers = Subscribers::start(world, subscribers);
 
-    let recorder: Recorder<KvCall, KvAnswer> = Recorder::new(world.clock);
+    let recorder: Recorder<KvCall, KvResponse> = Recorder::new(world.clock);
     let values = Arc::new(AtomicU64::new(1));
     let mut tasks = JoinSet::new();
     for (process, writer) in (1..).zip(writers) {
@@ -103,7 +103,7 @@ pub(super) async fn run_with(
         let values = Arc::clone(&values);
         tasks.spawn(write(world.clone(), process, writer, pause_ms_max, recorder, values));
     }
-    all_of(tasks).await?;
+    join_clients(tasks).await?;
 
     let Replay { streams, tree } = subscribers.finish(reader).await;
     Ok(Recorded { writes: recorder.history(), streams, tree })
@@ -134,17 +134,17 @@ impl Subscribers {
         let mut tree = None;
         let mut streams = Vec::new();
 
-        for _ in 0..ARRIVAL_LOOKS {
+        for _ in 0..CONVERGE_ATTEMPTS {
             match reader.clients.client().children(&reader.root, false).await {
                 Ok(state) => tree = Some(to_values(state)),
-                Err(_) => reader.clients.leave(),
+                Err(_) => reader.clients.switch_to_next(),
             }
 
-            streams = self.streams.iter().map(all_told).collect();
+            streams = self.streams.iter().map(clone_stream).collect();
             if tree.is_some() && streams.iter().all(|stream| replay(stream) == tree) {
                 break;
             }
-            sleep(ARRIVAL_INTERVAL).await;
+            sleep(CONVERGE_INTERVAL).await;
         }
         Replay { streams, tree }
     }
@@ -155,11 +155,11 @@ pub(crate) fn common_name(name: &str) -> String {
     name.trim_start_matches('=').to_owned()
 }
 
-fn to_values(state: State) -> BTreeMap<String, u64> {
-    state.children.iter().map(|(name, data)| (common_name(name), number(data))).collect()
+fn to_values(state: ChildList) -> BTreeMap<String, u64> {
+    state.children.iter().map(|(name, data)| (common_name(name), parse_value(data))).collect()
 }
 
-fn all_told(stream: &Stream) -> Vec<Told> {
+fn clone_stream(stream: &Stream) -> Vec<Notification> {
     stream.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
@@ -168,7 +168,7 @@ async fn write(
     process: u32,
     writer: Participant,
     pause_ms_max: u64,
-    recorder: Recorder<KvCall, KvAnswer>,
+    recorder: Recorder<KvCall, KvResponse>,
     values: Arc<AtomicU64>,
 ) -> Result<(), String> {
     let mut random = world.random(process);
@@ -186,8 +186,8 @@ async fn write(
         let client = clients.client();
         let pending = recorder.begin(process, client.node(), call.clone());
         let reply = client.kv(&call, 0).await;
-        clients.judge(&reply);
-        recorder.end(pending, outcome(&call, reply));
+        clients.fail_over_if_needed(&reply);
+        recorder.end(pending, to_outcome(&call, reply));
         sleep(Duration::from_millis(random.random_range(0..=pause_ms_max))).await;
     }
     Ok(())
@@ -210,36 +210,38 @@ async fn subscribe(world: World, subscriber: Participant, mut random: StdRng, st
                 Ok(Err(_)) => break,
                 Err(_) => continue,
             };
-            since = reached(since, &update);
-            stream.lock().unwrap_or_else(PoisonError::into_inner).push(told(update));
+            since = resume_point(since, &update);
+            stream.lock().unwrap_or_else(PoisonError::into_inner).push(to_notification(update));
         }
 
-        clients.leave();
-        sleep(RETRY).await;
+        clients.switch_to_next();
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Returns the zxid to resume from after receiving `update`.
-fn reached(since: Option<u64>, update: &News) -> Option<u64> {
+fn resume_point(since: Option<u64>, update: &Update) -> Option<u64> {
     match update {
-        News::Snapshot(state) => Some(state.zxid),
-        News::Change { zxid, .. } | News::Progress(zxid) => Some(*zxid),
-        News::CatchUp(_) => since,
-        News::Reset => None,
+        Update::Snapshot(state) => Some(state.zxid),
+        Update::Change { zxid, .. } | Update::Progress(zxid) => Some(*zxid),
+        Update::CatchUp(_) => since,
+        Update::Reset => None,
     }
 }
 
-fn told(update: News) -> Told {
+fn to_notification(update: Update) -> Notification {
     match update {
-        News::Snapshot(state) => Told::Snapshot { zxid: state.zxid, values: to_values(state) },
-        News::Change { zxid, changes } => {
+        Update::Snapshot(state) => {
+            Notification::Snapshot { zxid: state.zxid, values: to_values(state) }
+        }
+        Update::Change { zxid, changes } => {
             let changes = changes.into_iter();
             let changes =
-                changes.map(|(name, data)| (common_name(&name), data.as_deref().map(number)));
-            Told::Change { zxid, changes: changes.collect() }
+                changes.map(|(name, data)| (common_name(&name), data.as_deref().map(parse_value)));
+            Notification::Change { zxid, changes: changes.collect() }
         }
-        News::Reset => Told::Reset,
-        News::Progress(zxid) => Told::Progress { zxid },
-        News::CatchUp(zxid) => Told::CatchUp { zxid },
+        Update::Reset => Notification::Reset,
+        Update::Progress(zxid) => Notification::Progress { zxid },
+        Update::CatchUp(zxid) => Notification::CatchUp { zxid },
     }
 }

@@ -10,14 +10,14 @@ const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 /// A small saved run summary.
 const SUMMARY: &str = include_str!("summary.json");
 
-fn browser() -> Option<&'static str> {
+fn find_browser() -> Option<&'static str> {
     let is_installed = |name: &&str| Command::new(name).arg("--version").output().is_ok();
     BROWSERS.into_iter().find(is_installed)
 }
 
 #[test]
 fn the_report_renders_in_a_browser() {
-    let Some(browser) = browser() else {
+    let Some(browser) = find_browser() else {
         eprintln!("skipped: no browser is installed ({})", BROWSERS.join(", "));
         return;
     };

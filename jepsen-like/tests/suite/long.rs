@@ -21,7 +21,7 @@ esac
 "#;
 
 /// Runs the script, and returns whether it succeeded and its combined output.
-fn chaos(dir: &Path, workloads: &str, extra_args: &[&str]) -> (bool, String) {
+fn run_script(dir: &Path, workloads: &str, extra_args: &[&str]) -> (bool, String) {
     let program = dir.join("roost-jepsen");
     fs::write(&program, PROGRAM).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -40,7 +40,7 @@ fn chaos(dir: &Path, workloads: &str, extra_args: &[&str]) -> (bool, String) {
 #[test]
 fn each_outcome_is_counted_separately_and_none_stops_the_loop() {
     let dir = tempfile::tempdir().unwrap();
-    let (succeeded, output) = chaos(dir.path(), "set,lock,watch,session,multi", &[]);
+    let (succeeded, output) = run_script(dir.path(), "set,lock,watch,session,multi", &[]);
     assert!(!succeeded, "{output}");
 
     for row in [
@@ -72,7 +72,7 @@ fn packet_faults_run_on_the_switch() {
         [("network,packet", "switch"), ("packet", "switch"), ("network", "namespaces")]
     {
         let (succeeded, output) =
-            chaos(dir.path(), "set", &["--faults", faults, "--net", "namespaces"]);
+            run_script(dir.path(), "set", &["--faults", faults, "--net", "namespaces"]);
         assert!(succeeded, "{output}");
 
         let invocations = fs::read_to_string(dir.path().join("asked")).unwrap();
@@ -88,7 +88,7 @@ fn the_script_tolerates_inconclusive_runs_but_not_violations_or_failures_to_run(
         [("set", true), ("set,watch", true), ("set,lock", false), ("set,session", false)]
     {
         let dir = tempfile::tempdir().unwrap();
-        let (succeeded, output) = chaos(dir.path(), workload, &[]);
+        let (succeeded, output) = run_script(dir.path(), workload, &[]);
         assert_eq!(succeeded, expected, "{workload}: {output}");
     }
 }

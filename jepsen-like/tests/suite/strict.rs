@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use roost_jepsen::check::Verdict;
-use roost_jepsen::judge::{ENOUGH, LINEARIZABLE, MONOTONIC, WHOLE, WITNESS};
+use roost_jepsen::judge::{ATOMIC, ENOUGH, LINEARIZABLE, MONOTONIC, WITNESS};
 use roost_jepsen::run::RunResult;
 use roost_jepsen::target::{Etcd, ZooKeeper};
 
@@ -49,18 +49,18 @@ fn run(schedule: &str, arguments: &[&str]) -> RunResult {
 
     let mut command = Command::new(PROGRAM);
     command.args(["run", "--workload=register", "--timeout=4s"]).args(arguments);
-    command.arg(path("--schedule=", &file)).arg(path("--out=", dir.path()));
+    command.arg(path_option("--schedule=", &file)).arg(path_option("--out=", dir.path()));
     let output = command.output().unwrap();
 
     let summary = fs::read_to_string(dir.path().join("summary.json"));
     let summary = summary.unwrap_or_else(|err| panic!("{err}: {output:?}"));
     let mut results: Vec<RunResult> = serde_json::from_str(&summary).unwrap();
     let result = results.remove(0);
-    assert_eq!(output.status.success(), result.is_good(), "{output:?}");
+    assert_eq!(output.status.success(), result.is_success(), "{output:?}");
     result
 }
 
-fn path(option: &str, path: &Path) -> String {
+fn path_option(option: &str, path: &Path) -> String {
     format!("{option}{}", path.display())
 }
 
@@ -72,7 +72,7 @@ fn the_suite_is_not_too_strict_for_etcd() {
     }
 
     let result = run(HARD, &["--target=etcd"]);
-    for name in [ENOUGH, WITNESS, LINEARIZABLE, WHOLE, MONOTONIC] {
+    for name in [ENOUGH, WITNESS, LINEARIZABLE, ATOMIC, MONOTONIC] {
         assert_eq!(result.verdicts[name], Verdict::Ok, "{name}");
     }
 }
@@ -92,5 +92,9 @@ fn the_suite_is_not_too_weak_for_the_sync_of_zookeeper() {
     // The linearizability checker found the stale read from values alone. The server's own zxids
     // must reveal it too.
     assert!(result.verdicts[WITNESS].is_violated(), "{:?}", result.verdicts);
-    assert!(result.is_good(), "it is not promised, and all else was kept: {:?}", result.verdicts);
+    assert!(
+        result.is_success(),
+        "it is not promised, and all else was kept: {:?}",
+        result.verdicts
+    );
 }

@@ -20,7 +20,7 @@ const MARKUP = '<img src=x onerror=alert(1)>';
 async function ask(method, path, body, headers = {}, node = 0) {
   const answer = await fetch(NODES[node] + path, { method, headers, body: body && JSON.stringify(body) });
   const json = await answer.json();
-  assert.ok(answer.ok, `${method} ${path}: ${json.message}`);
+  if (!answer.ok) throw Object.assign(new Error(`${method} ${path}: ${json.message}`), { status: answer.status });
   return json;
 }
 
@@ -41,8 +41,15 @@ async function openSession() {
 
 /** Registers an instance that falls silent. */
 async function lose(service, host, metadata = {}) {
-  const { token } = await ask('POST', '/v1/sessions', { timeout_ms: 4_000 });
-  await ask('POST', `/v1/services/${service}/providers`, { host, port: 8080, metadata }, { 'Roost-Session': token });
+  for (;;) {
+    const { token } = await ask('POST', '/v1/sessions', { timeout_ms: 4_000 });
+    try {
+      return await ask('POST', `/v1/services/${service}/providers`, { host, port: 8080, metadata }, { 'Roost-Session': token });
+    } catch (error) {
+      // On a slow machine, the session can expire before the instance is registered.
+      if (error.status !== 410) throw error;
+    }
+  }
 }
 
 async function register(service, host, metadata = {}) {
@@ -95,7 +102,16 @@ const act = async (page, name, reason) => {
 };
 
 /** Takes back what a note at the bottom of the page speaks of. */
-const undo = (page, what) => page.locator('.notes p', { hasText: what }).getByRole('button', { name: 'Undo' }).click();
+async function undo(page, what) {
+  await page.locator('.notes p', { hasText: what }).getByRole('button', { name: 'Undo' }).click();
+  await page.locator('.notes p', { hasText: 'Change undone.' }).waitFor();
+}
+
+/** Submits the dialog and waits for it to close. The page may show the change earlier, because it watches the node. */
+async function submit(window, name) {
+  await window.getByRole('button', { name, exact: true }).click();
+  await window.waitFor({ state: 'hidden' });
+}
 
 const PAGES = {
   overview: '',
@@ -163,8 +179,10 @@ const tests = {
 
   async 'a subscriber without a session has its address'() {
     const { body } = await fetch(`${NODES[1]}/v1/services/shop/subscribe`);
+    // Node.js closes a body that has no reader when it garbage-collects the response.
+    const reader = body.getReader();
     await visit('ui/service?name=shop&tab=subscribers', (page) => row(page, '127.0.0.1').first().waitFor());
-    await body.cancel();
+    await reader.cancel();
   },
 
   async 'the search finds an instance by its address, and the keyboard is enough'() {
@@ -182,11 +200,11 @@ const tests = {
   async 'an instance is taken out of service, and that is undone'() {
     await visit('ui/service?name=shop', async (page) => {
       await row(page, '10.0.0.3').getByRole('checkbox').check();
-      const window = await act(page, 'Take out…', 'its disk is slow');
+      const window = await act(page, 'Take out of service…', 'its disk is slow');
       await window.getByText('1 of 2 instances').waitFor();
-      await window.getByRole('button', { name: 'Take out' }).click();
+      await submit(window, 'Take out of service');
       await row(page, '10.0.0.3').getByText('out of service').waitFor();
-      await page.getByRole('button', { name: 'Undo' }).click();
+      await undo(page, 'is out of service');
       await row(page, '10.0.0.3').getByText('up', { exact: true }).waitFor();
     });
   },
@@ -196,7 +214,7 @@ const tests = {
       await row(page, '10.0.0.3').getByRole('checkbox').check();
       const window = await act(page, 'Drain…', 'a new kernel');
       await window.getByText('1 of 2 instances').waitFor();
-      await window.getByRole('button', { name: 'Drain' }).click();
+      await submit(window, 'Drain');
       await row(page, '10.0.0.3').getByText('draining').waitFor();
       await undo(page, 'is draining');
       await row(page, '10.0.0.3').getByText('up', { exact: true }).waitFor();
@@ -208,13 +226,13 @@ const tests = {
   async 'the audit and the history say which instance got another weight'() {
     await visit('ui/service?name=shop', async (page) => {
       await row(page, '10.0.0.3').getByRole('checkbox').check();
-      const window = await act(page, 'Weight…', 'its disk is slow');
+      const window = await act(page, 'Set weight…', 'its disk is slow');
       await window.locator('input[name=weight]').fill('20');
       await window.getByText('1 of 2 instances').waitFor();
-      await window.getByRole('button', { name: 'Change' }).click();
+      await submit(window, 'Set weight');
       await row(page, '10.0.0.3').getByText('was 100').waitFor();
       await page.getByRole('link', { name: 'History', exact: true }).click();
-      await page.locator('.timeline li', { hasText: 'its disk is slow' }).getByText('set the weight of 10.0.0.3:8080 of shop to 20').first().waitFor();
+      await page.locator('.timeline li', { hasText: 'its disk is slow' }).getByText('set the weight of shop instance 10.0.0.3:8080 to 20').first().waitFor();
       await undo(page, 'has weight 20');
       await page.getByRole('link', { name: 'Audit', exact: true }).click();
       await page.locator('main .filter').fill('10.0.0.3');
@@ -227,11 +245,11 @@ const tests = {
     await ask('PUT', '/v1/policies/removal/silent', policy);
     for (const host of ['10.0.1.1', '10.0.1.2', '10.0.1.3']) await lose('silent', host);
     await visit('ui/service?name=silent', async (page) => {
-      await page.getByText('2 of 3 instances take traffic, 1 lost, 2 suspect').waitFor();
+      await page.getByText('2 of 3 instances are receiving traffic (1 lost, 2 suspect)').waitFor();
       await page.getByLabel('Select all').check();
       const window = await act(page, 'Confirm as dead…', 'the hosts are gone');
-      await window.getByRole('button', { name: 'Confirm' }).click();
-      await page.getByText('2 of 2 silent sessions ended').waitFor();
+      await submit(window, 'Confirm');
+      await page.getByText('Expired 2 of 2 suspect sessions').waitFor();
     });
   },
 
@@ -239,11 +257,12 @@ const tests = {
     await register('alone', '10.0.0.9');
     await visit('ui/services?q=10.0.0.9', async (page) => {
       const window = await act(page, 'Drain…', 'the host is replaced');
-      await window.getByText('No other instance of alone').waitFor();
+      await window.getByText('This will leave alone').waitFor();
       const send = window.getByRole('button', { name: 'Drain' });
       assert.ok(await send.isDisabled());
-      await window.getByLabel(/type the name/).fill('alone');
+      await window.getByLabel(/type the service name/).fill('alone');
       await send.click();
+      await window.waitFor({ state: 'hidden' });
       await row(page, '10.0.0.9').getByText('draining').waitFor();
     });
   },
@@ -252,12 +271,13 @@ const tests = {
     await register('single', '10.0.0.10');
     await visit('ui/service?name=single', async (page) => {
       await row(page, '10.0.0.10').getByRole('checkbox').check();
-      const window = await act(page, 'Take out…', 'INC-4211');
-      await window.getByText('No other instance of single').waitFor();
-      const send = window.getByRole('button', { name: 'Take out' });
+      const window = await act(page, 'Take out of service…', 'INC-4211');
+      await window.getByText('This will leave single').waitFor();
+      const send = window.getByRole('button', { name: 'Take out of service' });
       assert.ok(await send.isDisabled());
-      await window.getByLabel(/type the name/).fill('single');
+      await window.getByLabel(/type the service name/).fill('single');
       await send.click();
+      await window.waitFor({ state: 'hidden' });
       await row(page, '10.0.0.10').getByText('out of service').waitFor();
       // The row says who has done it, and why, and can end it.
       await row(page, '10.0.0.10').locator('.reason', { hasText: 'INC-4211' }).waitFor();
@@ -267,16 +287,16 @@ const tests = {
       await incident.getByText('1 down').waitFor();
       // It names the way out, and others see who takes care of it.
       await incident.locator('summary').click();
-      await incident.getByRole('button', { name: 'End the override' }).waitFor();
-      const note = await act(page, 'I take care of it', 'I look at it');
-      await note.getByRole('button', { name: 'I take care of it' }).click();
-      await incident.getByText('takes care of it:').waitFor();
+      await incident.locator('.remedies li', { hasText: 'roost override rm' }).getByRole('button').waitFor();
+      const note = await act(page, 'Acknowledge', 'Looking into it');
+      await submit(note, 'Acknowledge');
+      await incident.getByText('Acknowledged by').waitFor();
       await page.getByRole('link', { name: 'Services', exact: true }).click();
       await serviceRow(page, 'single').getByText('down', { exact: true }).waitFor();
       await serviceRow(page, 'single').getByRole('link').click();
       await row(page, '10.0.0.10').getByRole('button', { name: 'End now' }).click();
       await page.locator('#action input[name=reason]').fill('it works again');
-      await page.locator('#action').getByRole('button', { name: 'End it' }).click();
+      await submit(page.locator('#action'), 'Remove override');
       await row(page, '10.0.0.10').getByText('up', { exact: true }).waitFor();
     });
   },
@@ -286,12 +306,12 @@ const tests = {
     token ??= await openSession();
     await Promise.all(many.map((service) => register(service, '10.0.5.1', { rack: 'r7' })));
     await visit('ui/services?q=10.0.5.1', async (page) => {
-      await page.getByText('120 instances match').waitFor();
-      const window = await act(page, 'Take out…', 'a test');
-      await window.getByText('This changes 120 instances').waitFor();
-      await window.getByText('No other instance of many-0, many-1').waitFor();
+      await page.getByText('120 matching instances').waitFor();
+      const window = await act(page, 'Take out of service…', 'a test');
+      await window.getByText('This will affect 120 instances').waitFor();
+      await window.getByText('This will leave many-0, many-1').waitFor();
     });
-    await visit('ui/services?q=rack%3Dr7', (page) => page.getByText('120 instances match').waitFor());
+    await visit('ui/services?q=rack%3Dr7', (page) => page.getByText('120 matching instances').waitFor());
   },
 
   async 'a search for a zone shows all its instances, also the lost ones, and acts on all'() {
@@ -303,16 +323,16 @@ const tests = {
       await page.keyboard.press('/');
       await page.keyboard.type('zone=z9');
       await page.keyboard.press('Enter');
-      await page.getByText('2 instances match, and 1 is gone').waitFor();
-      await row(page, '10.0.9.4').getByText('fell silent and expired').waitFor();
+      await page.getByText('2 matching instances, plus 1 no longer registered').waitFor();
+      await row(page, '10.0.9.4').getByText('stopped sending heartbeats').waitFor();
       const window = await act(page, 'Drain…', 'the zone is rebuilt');
-      await window.getByText('This changes 2 instances').waitFor();
+      await window.getByText('This will affect 2 instances').waitFor();
       await window.getByRole('button', { name: 'Cancel' }).click();
       await page.getByRole('link', { name: 'Services', exact: true }).click();
       await page.getByRole('link', { name: 'By zone' }).click();
       await serviceRow(page, 'first').getByText('1 of 2').waitFor();
       await page.locator('main .filter').fill('10.0.9.4');
-      await page.getByText('0 instances match, and 1 is gone').waitFor();
+      await page.getByText('0 matching instances, plus 1 no longer registered').waitFor();
       assert.equal(await page.getByRole('button', { name: 'Drain…' }).count(), 0);
     });
   },
@@ -336,9 +356,9 @@ const tests = {
     await visit('ui/service?name=undone', async (page) => {
       for (const takeBack of [() => undo(page, 'is out of service'), revert]) {
         await row(page, '10.0.0.11').getByRole('checkbox').check();
-        const window = await act(page, 'Take out…', 'a mistake');
+        const window = await act(page, 'Take out of service…', 'a mistake');
         await window.getByText('1 of 2 instances').waitFor();
-        await window.getByRole('button', { name: 'Take out' }).click();
+        await submit(window, 'Take out of service');
         await row(page, '10.0.0.11').getByText('out of service').waitFor();
         await page.reload();
         await row(page, '10.0.0.11').getByText('out of service').waitFor();
@@ -347,11 +367,11 @@ const tests = {
       }
       async function revert() {
         await page.getByRole('link', { name: 'Changes', exact: true }).click();
-        const change = page.locator('.changes li', { hasText: 'took 10.0.0.11:8080 of undone out of service' }).first();
+        const change = page.locator('.changes li', { hasText: 'took undone instance 10.0.0.11:8080 out of service' }).first();
         await change.getByRole('button', { name: 'Revert…' }).click();
         await page.locator('#action input[name=reason]').fill('it was a mistake');
-        await page.locator('#action').getByRole('button', { name: 'Revert' }).click();
-        await page.getByText('Reverted.').waitFor();
+        await submit(page.locator('#action'), 'Revert');
+        await page.getByText('Change reverted.').waitFor();
         await page.goBack();
       }
     });
@@ -366,14 +386,14 @@ const tests = {
     const revert = (page, what) => page.locator('.changes li', { hasText: what }).getByRole('button', { name: 'Revert…' }).click();
     await visit('ui/changes?q=the+first', async (page) => {
       await revert(page, 'the first try');
-      await page.locator('#action').getByText('has changed it since').waitFor();
+      await page.locator('#action').getByText('has made a newer change').waitFor();
       assert.ok(await page.locator('#action').getByRole('button', { name: 'Revert' }).isDisabled());
     });
     await visit('ui/changes', async (page) => {
       await revert(page, 'drained 3 instances on 10.0.7.1');
       await page.locator('#action input[name=reason]').fill('the rack stays');
-      await page.locator('#action').getByRole('button', { name: 'Revert' }).click();
-      await page.getByText('Reverted.').waitFor();
+      await submit(page.locator('#action'), 'Revert');
+      await page.getByText('Change reverted.').waitFor();
     });
     // The leader gives the instances their own values back within a second.
     await visit('ui/services?q=10.0.7.1', async (page) => {
@@ -389,8 +409,8 @@ const tests = {
     await lose('shrinking', '10.0.6.3');
     await ask('DELETE', '/v1/services/shrinking/providers/10.0.6.2:8080', undefined, { 'Roost-Session': token });
     await visit('ui/service?name=shrinking', async (page) => {
-      await page.getByText('1 of 2 instances takes traffic, 1 lost').or(page.getByText('1 of 2 instances take traffic, 1 lost')).waitFor();
-      await row(page, '10.0.6.3').getByText('fell silent and expired').waitFor();
+      await page.getByText('1 of 2 instances is receiving traffic (1 lost)').waitFor();
+      await row(page, '10.0.6.3').getByText('stopped sending heartbeats').waitFor();
       await row(page, '10.0.6.2').getByText('deregistered itself').waitFor();
     });
   },
@@ -404,18 +424,101 @@ const tests = {
   },
 
   async 'a part of the last hour can be marked, and its address shows the same'() {
-    await visit('ui/', async (page) => {
+    await visit('ui/nodes', async (page) => {
+      // The incidents are above the chart, and would move it during the drag whenever they change.
+      const { totals } = await ask('GET', '/v1/incidents');
+      await page.route('**/v1/incidents?*', (route) => route.fulfill({ json: { totals, incidents: [] } }));
+      await page.goto(`${NODES[0]}/ui/`);
+      await page.locator('.registry').waitFor();
+      await page.waitForFunction(() => !document.querySelector('main .waiting'));
       await page.getByRole('link', { name: '5 min', exact: true }).click();
-      await page.locator('.span', { hasText: 'Only from' }).waitFor();
+      await page.locator('.span', { hasText: 'Showing' }).waitFor();
       const { width, height, x, y } = await page.locator('.bars').boundingBox();
-      await page.mouse.move(x + width * 0.1, y + height / 2);
+      // From the middle of the 7th bar to the middle of the 13th.
+      await page.mouse.move(x + (width * 6.5) / 60, y + height / 2);
       await page.mouse.down();
-      await page.mouse.move(x + width * 0.2, y + height / 2);
+      await page.mouse.move(x + (width * 12.5) / 60, y + height / 2);
       await page.mouse.up();
-      await page.waitForURL(/from=.*Z&to=.*Z/);
-      await page.getByText('Nothing came or went in this time').waitFor();
-      await page.getByRole('link', { name: 'Show the last hour' }).click();
+      const spanOf = (url) => ['from', 'to'].map((name) => Date.parse(url.searchParams.get(name)));
+      await page.waitForURL((url) => spanOf(url)[1] - spanOf(url)[0] === 7 * 60_000);
+      // Earlier suites may have been running at that time.
+      const [from, to] = spanOf(new URL(page.url()));
+      const times = await page.locator('.timeline time').evaluateAll((all) => all.map((it) => Date.parse(it.dateTime)));
+      assert.deepEqual(times.filter((ms) => ms < from || ms >= to), []);
+      await page.getByRole('link', { name: 'Clear time range' }).click();
       await page.locator('.timeline li').first().waitFor();
+    });
+  },
+
+  async 'the chart has a time axis in the chosen time zone, and a legend with the colours of its bars'() {
+    const test = async (page) => {
+      const labels = page.locator('.axis text');
+      await labels.first().waitFor();
+      // Nepal is 5:45 ahead of UTC, so the same round times are at other positions.
+      const read = () => labels.evaluateAll((all) => all.map((it) => [it.textContent, it.getAttribute('x')]));
+      const local = await read();
+      assert.ok(local.length >= 3, `the axis has ${local.length} labels`);
+      for (const [time] of local) assert.match(time, /\d\d:\d[05]$/);
+      await page.getByLabel('Time zone').selectOption('UTC');
+      assert.notDeepEqual(await read(), local);
+
+      const fill = (selector) => page.locator(selector).first().evaluate((it) => getComputedStyle(it).fill);
+      for (const [kind, name] of [['came', 'Registered'], ['lost', 'Expired'], ['left', 'Deregistered']]) {
+        assert.match(await page.locator(`.legend li:has(.${kind})`).innerText(), new RegExp(`^${name}`));
+        assert.equal(await fill(`.legend .${kind}`), await fill(`.bars .${kind}`));
+      }
+    };
+    await visit('ui/', test, { timezoneId: 'Asia/Kathmandu' });
+  },
+
+  async 'an incident leads with Acknowledge and the affected hosts, and offers to retire services last'() {
+    await register('outage-a', '10.0.15.1', { zone: 'z15' });
+    await register('outage-b', '10.0.15.2', { zone: 'z15' });
+    // Unlike expirations, a removal is never merged with the incidents of other tests.
+    await ask('POST', '/v1/deregister', { selector: { zone: 'z15' }, reason: 'a zone outage' });
+    await visit('ui/?incident=outage-a', async (page) => {
+      const incident = page.locator('.incidents details[open]');
+      const retire = incident.locator('.retire button');
+      await retire.nth(1).waitFor();
+      const controls = await incident.locator('button, a').allInnerTexts();
+      assert.equal(controls[0], 'Acknowledge');
+      assert.deepEqual(controls.slice(1, 3).sort(), ['10.0.15.1', '10.0.15.2']);
+      assert.deepEqual(controls.slice(-2), await retire.allInnerTexts());
+      await retire.filter({ hasText: 'outage-b' }).click();
+      const window = page.locator('#action');
+      await window.locator('input[name=reason]').fill('it was decommissioned');
+      await window.locator('button.main').click();
+      await retire.filter({ hasText: 'outage-b' }).waitFor({ state: 'detached' });
+    });
+  },
+
+  async 'a version says in words how many instances and how much traffic it has'() {
+    for (const n of [1, 2, 3, 4]) await register('versioned', `10.0.16.${n}`, { version: n <= 2 ? '2.4.1' : '2.5.0' });
+    await visit('ui/services?q=versioned', async (page) => {
+      await serviceRow(page, 'versioned').getByText('2.4.1 (2 instances, 50% of traffic)').waitFor();
+      await serviceRow(page, 'versioned').first().getByRole('link').click();
+      await page.locator('.shares dt', { hasText: '2.4.1 (2 instances)' }).waitFor();
+    });
+  },
+
+  async 'a notification replaces the previous one, and does not follow the user to other pages'() {
+    for (const n of [1, 2]) await register('notified', `10.0.17.${n}`);
+    await visit('ui/service?name=notified', async (page) => {
+      const notes = page.locator('.notes p');
+      await page.getByLabel('Select all').check();
+      for (const weight of ['30', '40']) {
+        const window = await act(page, 'Set weight…', 'a test');
+        await window.locator('input[name=weight]').fill(weight);
+        await submit(window, 'Set weight');
+        await notes.filter({ hasText: `now have weight ${weight}` }).waitFor();
+        assert.equal(await notes.count(), 1);
+      }
+      await page.getByRole('link', { name: 'Nodes', exact: true }).click();
+      assert.equal(await notes.count(), 0);
+      await page.goBack();
+      await page.reload();
+      await row(page, '10.0.17.1').waitFor();
+      assert.equal(await notes.count(), 0);
     });
   },
 
@@ -423,7 +526,7 @@ const tests = {
     await visit('ui/', async (page) => {
       await page.keyboard.press('/');
       await page.keyboard.type('10.0.0.9');
-      await page.locator('#results', { hasText: 'Everything on 10.0.0.9' }).waitFor();
+      await page.locator('#results', { hasText: 'All instances on 10.0.0.9' }).waitFor();
       await page.locator('#search').fill('drain 10.0.0.9');
       await page.locator('#results', { hasText: 'Drain 10.0.0.9' }).waitFor();
       await page.keyboard.press('Enter');
@@ -503,20 +606,20 @@ const tests = {
   async 'a znode is created, changed, found and deleted'() {
     await visit('ui/tree', async (page) => {
       const window = page.locator('#action');
-      await page.getByRole('button', { name: 'Create a child…' }).click();
+      await page.getByRole('button', { name: 'Create child…' }).click();
       await window.locator('input[name=name]').fill('note');
       await window.locator('textarea').fill('{"a": 1}');
-      await window.getByRole('button', { name: 'Create' }).click();
+      await submit(window, 'Create');
       await page.getByRole('link', { name: 'note', exact: true }).waitFor();
-      await page.getByLabel('Search below').fill('note');
+      await page.getByLabel('Search this subtree').fill('note');
       await row(page, '/note').getByRole('link').click();
       await page.getByRole('button', { name: 'Edit…' }).click();
       await window.locator('textarea').fill(MARKUP);
-      await window.getByRole('button', { name: 'Save' }).click();
+      await submit(window, 'Save');
       await page.locator('pre', { hasText: MARKUP }).waitFor();
       await page.getByRole('button', { name: 'Delete…' }).click();
-      await window.getByRole('button', { name: 'Delete' }).click();
-      await undo(page, 'is deleted');
+      await submit(window, 'Delete');
+      await undo(page, 'was deleted');
       await page.getByRole('link', { name: 'note', exact: true }).click();
       await page.locator('pre', { hasText: MARKUP }).waitFor();
       // The page may hear of the deletion before it leaves the znode.
@@ -533,7 +636,7 @@ const tests = {
       assert.equal(await child('child-1200').count(), 0);
       await page.getByRole('link', { name: 'Next' }).click();
       await child('child-1200').waitFor();
-      await page.getByLabel('Names after').fill('child-11');
+      await page.getByLabel('Start after name').fill('child-11');
       await page.keyboard.press('Enter');
       await child('child-1100').waitFor();
       assert.equal(await child('child-1099').count(), 0);
@@ -542,18 +645,18 @@ const tests = {
 
   async 'a policy is tried and set, and its end is undone'() {
     await visit('ui/policies', async (page) => {
-      const window = await act(page, 'Set a policy…', 'a test');
+      const window = await act(page, 'Set policy…', 'a test');
       await window.locator('input[name=name]').fill('half');
       await window.locator('textarea').fill('{"pattern": "/services/shop/providers/*", "weight": 50}');
       await window.getByText('2 instances').waitFor();
-      await window.getByRole('button', { name: 'Set' }).click();
+      await submit(window, 'Set policy');
       await row(page, 'half').getByRole('button', { name: 'Remove…' }).click();
       await window.locator('input[name=reason]').fill('the test is over');
-      await window.getByRole('button', { name: 'Remove' }).click();
+      await submit(window, 'Remove');
       await row(page, 'half').waitFor({ state: 'detached' });
       // The keyboard goes on where the row was.
       await page.waitForFunction(() => document.activeElement.closest('main'));
-      await undo(page, 'is removed');
+      await undo(page, 'was removed');
       await row(page, 'half').waitFor();
     });
     await ask('DELETE', '/v1/policies/overrides/half?reason=test');
@@ -573,12 +676,12 @@ const tests = {
 
   async 'the headline agrees with a later answer about problems'() {
     await visit('ui/', async (page) => {
-      await page.locator('.registry', { hasText: 'accepts writes' }).waitFor();
+      await page.locator('.registry', { hasText: 'is accepting writes' }).waitFor();
       const refusal = { urgency: 'critical', code: 'no_writes', message: 'the cluster accepts no writes: a test', remedy: 'wait' };
       await page.route('**/v1/cluster', () => undefined);
       await page.route('**/v1/cluster/checkup', (route) => route.fulfill({ json: { findings: [refusal] } }));
       await page.getByRole('button', { name: 'Check again' }).click();
-      await page.locator('h1', { hasText: 'accepts no writes' }).waitFor();
+      await page.locator('h1', { hasText: 'is not accepting writes' }).waitFor();
     });
   },
 
@@ -599,10 +702,10 @@ const tests = {
         // It is never answered.
         await page.route('**/v1/cluster/checkup', () => undefined);
         await page.getByRole('link', { name: 'Overview', exact: true }).click();
-        await page.locator('h1', { hasText: /service/ }).waitFor();
+        await page.locator('h1', { hasText: /\d services?/ }).waitFor();
         await page.unrouteAll();
         await page.context().setOffline(true);
-        await page.locator('.banner', { hasText: 'does not answer' }).waitFor();
+        await page.locator('.banner', { hasText: 'This node is not responding' }).waitFor();
         await page.context().setOffline(false);
         await page.locator('.banner').waitFor({ state: 'detached' });
       },
@@ -613,9 +716,11 @@ const tests = {
   async 'an answer that ends too early is asked for again'() {
     await visit('ui/nodes', async (page) => {
       const cut = (route) => route.fulfill({ contentType: 'application/json', body: '{"services": [' });
-      await page.route('**/v1/overview?*', cut, { times: 1 });
+      // The error is shown only until a request succeeds, so all responses are cut until the test has seen it.
+      await page.route('**/v1/overview?*', cut);
       await page.getByRole('link', { name: 'Services', exact: true }).click();
       await page.locator('main .panel', { hasText: 'cannot be reached' }).waitFor();
+      await page.unrouteAll({ behavior: 'wait' });
       await serviceRow(page, 'shop').waitFor();
     });
   },
@@ -686,7 +791,7 @@ const tests = {
     await ask('PUT', '/v1/access/logins', { required: true }, admin);
     try {
       const logIn = async (page, user, secret) => {
-        await page.getByLabel('Name').fill(user);
+        await page.getByLabel('Username').fill(user);
         await page.getByLabel('Password').fill(secret);
         await page.locator('form.login button').click();
       };
@@ -699,8 +804,8 @@ const tests = {
           await logIn(page, 'ann', password);
           // She may read services, but no policies.
           await page.getByRole('link', { name: 'Policies', exact: true }).click();
-          await page.getByText('that you may not read').waitFor();
-          assert.equal(await page.getByText('No policy is set').count(), 0);
+          await page.getByText('hidden by your permissions').waitFor();
+          assert.equal(await page.getByText('No custom policies are set').count(), 0);
           await page.goBack();
           await row(page, '10.0.0.1').getByRole('checkbox').check();
           const drain = page.getByRole('button', { name: 'Drain…' });
@@ -711,27 +816,29 @@ const tests = {
           await row(page, '10.0.0.1').getByRole('checkbox').check();
           assert.ok(await drain.isEnabled());
           await page.getByRole('link', { name: 'Changes', exact: true }).click();
-          await page.getByText('Only administrators see changes of users').waitFor();
+          await page.getByText('Only administrators can see changes to users').waitFor();
           await page.goBack();
           await page.getByRole('button', { name: 'Log out' }).click();
           await logIn(page, name, process.env.ROOST_SUPER.split(':')[1]);
           await row(page, '10.0.0.1').getByRole('checkbox').check();
           assert.ok(await page.getByRole('button', { name: 'Drain…' }).isEnabled());
           await page.getByRole('link', { name: 'Changes', exact: true }).click();
-          await page.getByText('gave the user ann “steer” for /services/**').waitFor();
+          await page.getByText('granted “steer” on /services/** to user ann').waitFor();
           await page.goBack();
           // Another tab takes the login of this one.
           const other = await page.context().newPage();
-          let late;
-          const hold = async (route) => (late = { route, response: await route.fetch() });
+          let hold;
+          const held = new Promise((resolve) => (hold = async (route) => resolve({ route, response: await route.fetch() })));
           await other.route('**/v1/**', hold, { times: 1 });
           await other.goto(page.url());
-          await row(other, '10.0.0.1').waitFor();
+          const late = await held;
+          await other.waitForFunction(() => sessionStorage.getItem('roost-login'));
           // A request that was sent without the login is refused only now.
           const url = late.route.request().url();
           const again = other.waitForRequest((it) => it.url() === url && it.headers().authorization);
           await late.route.fulfill({ response: late.response });
           await again;
+          await row(other, '10.0.0.1').waitFor();
         },
         refusal,
       );
@@ -745,19 +852,21 @@ const tests = {
     await visit(
       'ui/',
       async (page) => {
-        await page.getByText('All 3 nodes answer').waitFor();
+        await page.getByText('All 3 nodes are reachable').waitFor();
         await control('kill', 3);
-        await page.getByText('2 of 3 nodes answer').waitFor();
+        await page.getByText('2 of 3 nodes are reachable').waitFor();
         assert.ok((await surplusOf(page)) <= 0, 'the reasons against a restart fit');
         await control('kill', 2);
-        await page.getByText('accepts no writes').first().waitFor();
+        await page.locator('h1', { hasText: 'is not accepting writes' }).waitFor();
         await page.getByRole('link', { name: 'Nodes', exact: true }).click();
-        await page.locator('.banner', { hasText: 'accepts no writes' }).waitFor();
+        await page.locator('.banner', { hasText: 'is not accepting writes' }).waitFor();
         await page.getByRole('link', { name: 'Overview', exact: true }).click();
         await control('kill', 1);
-        await page.locator('.banner', { hasText: 'does not answer' }).waitFor();
+        await page.locator('.banner', { hasText: 'This node is not responding' }).waitFor();
         for (const server of [1, 2, 3]) await control('spawn', server);
-        await page.getByText('All 3 nodes answer').waitFor();
+        // The next suite needs all nodes to be serving, not just reachable.
+        for (const server of [1, 2, 3]) await control('start', server);
+        await page.getByText('All 3 nodes are reachable').waitFor();
       },
       { expected, viewport: { width: 1280, height: 800 } },
     );

@@ -101,7 +101,7 @@ impl CheckHealth {
     }
 
     /// Records the result of a check and returns whether the instance is now healthy.
-    pub(super) fn note(&mut self, has_passed: bool) -> bool {
+    pub(super) fn record(&mut self, has_passed: bool) -> bool {
         let threshold = if self.is_healthy { self.fail } else { self.pass };
         self.recent.push_back(has_passed);
         while self.recent.len() > threshold.of {
@@ -119,7 +119,7 @@ impl CheckHealth {
 
 /// Runs `check` periodically and publishes the health state to `report`. Logs each state change
 /// through `log`. Returns once `report` has no receivers.
-pub(super) async fn watch_over(
+pub(super) async fn run_checks(
     check: Check,
     mut health: CheckHealth,
     period: Duration,
@@ -134,7 +134,7 @@ pub(super) async fn watch_over(
     while !report.is_closed() {
         ticks.tick().await;
         let result = check.run(check_timeout).await;
-        let is_healthy = health.note(result.is_ok());
+        let is_healthy = health.record(result.is_ok());
         report.send_if_modified(|before| std::mem::replace(before, is_healthy) != is_healthy);
 
         if last_logged == Some(is_healthy) {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     fn after(mut health: CheckHealth, outcomes: &str) -> String {
-        let state = |c| if health.note(c == '+') { 'U' } else { 'd' };
+        let state = |c| if health.record(c == '+') { 'U' } else { 'd' };
         outcomes.chars().map(state).collect()
     }
 

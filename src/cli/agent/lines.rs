@@ -27,7 +27,7 @@ pub(super) fn without_tag_lines(template: &str) -> String {
         match part {
             TemplatePart::Tag(tag) => {
                 rest = &rest[tag.len()..];
-                is_raw = word_of(tag) == "raw";
+                is_raw = tag_keyword(tag) == "raw";
                 line.push(part);
             }
             TemplatePart::Text(text) => {
@@ -35,19 +35,19 @@ pub(super) fn without_tag_lines(template: &str) -> String {
                 for segment in text.split_inclusive('\n') {
                     line.push(TemplatePart::Text(segment));
                     if segment.ends_with('\n') {
-                        finish(&mut out, &std::mem::take(&mut line));
+                        emit_line(&mut out, &std::mem::take(&mut line));
                     }
                 }
             }
         }
     }
 
-    finish(&mut out, &line);
+    emit_line(&mut out, &line);
     out
 }
 
 /// Appends one line to `out`, without its whitespace if it contains only tags.
-fn finish(out: &mut String, line: &[TemplatePart<'_>]) {
+fn emit_line(out: &mut String, line: &[TemplatePart<'_>]) {
     let tags = line.iter().filter_map(|part| match part {
         TemplatePart::Tag(tag) => Some(*tag),
         TemplatePart::Text(_) => None,
@@ -72,7 +72,7 @@ fn finish(out: &mut String, line: &[TemplatePart<'_>]) {
             // break inside the tag.
             if !has_line_break {
                 out.push_str(last);
-            } else if last.starts_with("{#") || word_of(last) == "raw" {
+            } else if last.starts_with("{#") || tag_keyword(last) == "raw" {
                 let end = last.len() - if trims { 3 } else { 2 };
                 out.extend([&last[..end], "\n", &last[end..]]);
             } else {
@@ -91,13 +91,13 @@ fn first_part(template: &str) -> TemplatePart<'_> {
     let starts_tag = |text: &str| ["{%", "{#", "{{"].iter().any(|start| text.starts_with(start));
     match template.get(..2) {
         // Pass an unterminated tag on as text, so that the template engine reports the error.
-        Some("{%") => end_of(template, "%}")
+        Some("{%") => find_end(template, "%}")
             .map_or(TemplatePart::Text(template), |end| TemplatePart::Tag(&template[..end])),
         Some("{#") => {
             let end = template[2..].find("#}");
             end.map_or(TemplatePart::Text(template), |end| TemplatePart::Tag(&template[..end + 4]))
         }
-        Some("{{") => TemplatePart::Text(up_to(end_of(template, "}}"))),
+        Some("{{") => TemplatePart::Text(up_to(find_end(template, "}}"))),
         _ => {
             let mut starts = template.match_indices('{').map(|(index, _)| index);
             TemplatePart::Text(up_to(starts.find(|index| starts_tag(&template[*index..]))))
@@ -107,7 +107,7 @@ fn first_part(template: &str) -> TemplatePart<'_> {
 
 /// Returns the offset just past the closing `delimiter` of a tag or expression. Ignores delimiters
 /// inside strings.
-fn end_of(template: &str, delimiter: &str) -> Option<usize> {
+fn find_end(template: &str, delimiter: &str) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
     for (index, c) in template.char_indices().skip(2) {
@@ -128,12 +128,12 @@ fn end_of(template: &str, delimiter: &str) -> Option<usize> {
 /// Returns the text before the `endraw` tag. Other tags in it are literal text.
 fn raw_text(template: &str) -> &str {
     let mut tags = template.match_indices("{%").map(|(index, _)| index);
-    let end = tags.find(|index| word_of(&template[*index..]) == "endraw");
+    let end = tags.find(|index| tag_keyword(&template[*index..]) == "endraw");
     end.map_or(template, |end| &template[..end])
 }
 
 /// Returns the keyword that a tag starts with.
-fn word_of(tag: &str) -> &str {
+fn tag_keyword(tag: &str) -> &str {
     let inner = tag[2..].trim_start_matches(['-', '+']).trim_start();
     let end = inner.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     &inner[..end.unwrap_or(inner.len())]

@@ -28,7 +28,7 @@ use roost_client::sdk::Registry;
 
 use super::args::GlobalArgs;
 use super::service::NamespaceArgs;
-use super::warn_of_secret;
+use super::warn_secret_in_args;
 
 /// Builds a registry client for the cluster and namespace given on the command line.
 fn registry(namespace_args: &NamespaceArgs, global: &GlobalArgs) -> Result<Registry, Error> {
@@ -36,7 +36,7 @@ fn registry(namespace_args: &NamespaceArgs, global: &GlobalArgs) -> Result<Regis
     // Credentials in the environment need no handling here, because the registry reads them itself.
     let registry = match (global.credentials()?, &global.auth_file) {
         (Some(credentials), _) if global.auth.is_some() => {
-            warn_of_secret("ROOST_AUTH or --auth-file");
+            warn_secret_in_args("ROOST_AUTH or --auth-file");
             registry.with_login(credentials)
         }
         (_, Some(file)) => registry.with_login_file(file)?,

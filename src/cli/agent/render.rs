@@ -20,7 +20,7 @@ use roost_net::text;
 use roost_net::threads::spawn;
 
 use super::super::args::GlobalArgs;
-use super::super::output::{CliError, directory, local};
+use super::super::output::{CliError, local, parent_dir};
 use super::super::signal;
 use super::args::RenderArgs;
 use super::template::{self, Lookup, ServiceNames};
@@ -48,15 +48,14 @@ pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Re
     let written = Mutex::default();
     let command_pending = AtomicBool::new(false);
     let services = Arc::new(AllServices::default());
-    let polling = services.clone().follow(registry, lookup.clone());
+    let polling = services.clone().poll(registry, lookup.clone());
     let _polling = AbortOnDropHandle::new(spawn(polling));
-    let renderer =
-        Renderer { name, text, lookup, services, args, written, owes_command: command_pending };
+    let renderer = Renderer { name, text, lookup, services, args, written, command_pending };
 
     let mut interrupted = Box::pin(signal::interrupted());
     tokio::select! {
         () = &mut interrupted => return Ok(()),
-        first = renderer.first(&subscription, global.timeout()) => first?,
+        first = renderer.render_first(&subscription, global.timeout()) => first?,
     }
 
     if renderer.args.once {
@@ -64,7 +63,7 @@ pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Re
     }
     tokio::select! {
         () = interrupted => Ok(()),
-        () = renderer.follow(&subscription) => Ok(()),
+        () = renderer.render_on_change(&subscription) => Ok(()),
     }
 }
 
@@ -84,13 +83,13 @@ struct AllServices {
     names: watch::Sender<Option<Vec<String>>>,
 
     /// Signalled when a template calls `services()`.
-    asked: Notify,
+    requested: Notify,
 }
 
 impl AllServices {
     /// Polls the service names, starting when a template first asks for them.
-    async fn follow(self: Arc<Self>, registry: Registry, lookup: Lookup) {
-        self.asked.notified().await;
+    async fn poll(self: Arc<Self>, registry: Registry, lookup: Lookup) {
+        self.requested.notified().await;
         loop {
             if let Ok(response) = registry.client().services().await {
                 let with_instances =
@@ -160,13 +159,17 @@ struct Renderer {
     /// The last text written. Pipes and devices cannot be read back for comparison.
     written: Mutex<Option<String>>,
     /// Whether the `--exec` command still has to succeed for the current file.
-    owes_command: AtomicBool,
+    command_pending: AtomicBool,
 }
 
 impl Renderer {
     /// Renders for the first time, as soon as all services are known. After `limit`, fails with
     /// `--once`, and otherwise prints a warning and keeps waiting.
-    async fn first(&self, subscription: &Subscription, limit: Duration) -> Result<(), CliError> {
+    async fn render_first(
+        &self,
+        subscription: &Subscription,
+        limit: Duration,
+    ) -> Result<(), CliError> {
         let mut changes = subscription.changes();
         let mut names = self.services.names.subscribe();
         let deadline = Instant::now() + limit;
@@ -177,9 +180,9 @@ impl Renderer {
             names.mark_unchanged();
             match self.render() {
                 Err(reason) => return Err(CliError::Local(reason)),
-                Ok(Some(text)) => match self.write(&text).await {
+                Ok(Some(text)) => match self.update(&text).await {
                     // Only the command failed. It is retried with the next update.
-                    Err(reason) if self.owes_command.load(Relaxed) && !self.args.once => {
+                    Err(reason) if self.command_pending.load(Relaxed) && !self.args.once => {
                         eprintln!("roost: {reason}");
                         return Ok(());
                     }
@@ -203,7 +206,7 @@ impl Renderer {
     }
 
     /// Re-renders after every change, with debouncing.
-    async fn follow(&self, subscription: &Subscription) {
+    async fn render_on_change(&self, subscription: &Subscription) {
         let mut changes = subscription.changes();
         let mut names = self.services.names.subscribe();
         let start = Instant::now();
@@ -227,7 +230,7 @@ impl Renderer {
                                 // Any change from now on triggers another update.
                                 debounce.pending = None;
                                 let result = match self.render() {
-                                    Ok(Some(text)) => self.write(&text).await,
+                                    Ok(Some(text)) => self.update(&text).await,
                                     Ok(None) => Ok(()),
                                     Err(reason) => Err(reason),
                                 };
@@ -245,7 +248,7 @@ impl Renderer {
     fn render(&self) -> Result<Option<String>, String> {
         let services = self.services.clone();
         let names: ServiceNames = Arc::new(move || {
-            services.asked.notify_one();
+            services.requested.notify_one();
             services.names.borrow().clone()
         });
         template::render(&self.name, &self.text, (&self.lookup, &names))
@@ -253,7 +256,7 @@ impl Renderer {
 
     /// Writes the file and runs the command, unless the file already contains `text`. A command
     /// that failed earlier runs again even then.
-    async fn write(&self, text: &str) -> Result<(), String> {
+    async fn update(&self, text: &str) -> Result<(), String> {
         let output = &self.args.output;
         let is_unchanged = if is_special(output) || is_stdout(output) {
             self.written.lock().as_deref() == Some(text)
@@ -261,21 +264,21 @@ impl Renderer {
             fs::read(output).is_ok_and(|current| current == text.as_bytes())
         };
         if !is_unchanged {
-            self.put(text).await?;
-            self.owes_command.store(self.args.exec.is_some(), Relaxed);
+            self.write_file(text).await?;
+            self.command_pending.store(self.args.exec.is_some(), Relaxed);
         }
 
         match &self.args.exec {
-            Some(command) if self.owes_command.load(Relaxed) => {
+            Some(command) if self.command_pending.load(Relaxed) => {
                 execute_command(command).await?;
-                self.owes_command.store(false, Relaxed);
+                self.command_pending.store(false, Relaxed);
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    async fn put(&self, text: &str) -> Result<(), String> {
+    async fn write_file(&self, text: &str) -> Result<(), String> {
         let output = &self.args.output;
         let path = output.clone();
         let new = text.to_owned();
@@ -305,9 +308,9 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
         return fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes());
     }
 
-    let path = followed(path);
-    match exchange(&path, text) {
-        Err(err) if is_fixed(&err) && path.is_file() => overwrite(&path, text),
+    let path = resolve_links(path);
+    match replace_atomically(&path, text) {
+        Err(err) if is_not_replaceable(&err) && path.is_file() => overwrite(&path, text),
         result => result,
     }
 }
@@ -324,7 +327,7 @@ fn is_special(path: &Path) -> bool {
 }
 
 /// Follows symbolic links to their final target, which need not exist.
-fn followed(path: &Path) -> PathBuf {
+fn resolve_links(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         let Ok(link) = fs::read_link(&path) else { break };
@@ -334,7 +337,7 @@ fn followed(path: &Path) -> PathBuf {
 }
 
 /// Returns whether `err` means that the file cannot be replaced by a rename.
-fn is_fixed(err: &io::Error) -> bool {
+fn is_not_replaceable(err: &io::Error) -> bool {
     matches!(
         err.kind(),
         ErrorKind::ResourceBusy
@@ -345,8 +348,8 @@ fn is_fixed(err: &io::Error) -> bool {
 }
 
 /// Writes a temporary file next to `path` and renames it into place.
-fn exchange(path: &Path, text: &str) -> io::Result<()> {
-    let dir = directory(path);
+fn replace_atomically(path: &Path, text: &str) -> io::Result<()> {
+    let dir = parent_dir(path);
     if !dir.exists() {
         let message = format!("there is no directory {}", dir.display());
         return Err(io::Error::new(ErrorKind::NotFound, message));
@@ -440,7 +443,7 @@ mod tests {
 
     /// Simulates changes at the given times. Returns the time of each update, and how many changes
     /// it covered in total. Times are in milliseconds.
-    fn acts(changes: &[u64]) -> Vec<(u128, usize)> {
+    fn simulate_updates(changes: &[u64]) -> Vec<(u128, usize)> {
         let quiet = Duration::from_secs(1);
         let longest = Duration::from_secs(10);
         let mut debounce = Debounce { quiet, longest, pending: None };
@@ -467,14 +470,14 @@ mod tests {
     #[test]
     fn a_burst_of_changes_causes_one_update() {
         let burst: Vec<u64> = (0..100).map(|index| index * 10).collect();
-        assert_eq!(acts(&burst), [(1_990, 100)]);
+        assert_eq!(simulate_updates(&burst), [(1_990, 100)]);
     }
 
     #[test]
     fn constant_changes_update_at_the_maximum_wait_and_single_ones_at_the_minimum() {
         let steady: Vec<u64> = (0..400).map(|index| index * 100).collect();
-        let times: Vec<u128> = acts(&steady).iter().map(|&(time, _)| time).collect();
+        let times: Vec<u128> = simulate_updates(&steady).iter().map(|&(time, _)| time).collect();
         assert_eq!(times, [10_000, 20_000, 30_000, 40_000]);
-        assert_eq!(acts(&[0, 5_000]), [(1_000, 1), (6_000, 2)]);
+        assert_eq!(simulate_updates(&[0, 5_000]), [(1_000, 1), (6_000, 2)]);
     }
 }

@@ -31,10 +31,10 @@ use super::args::RunArgs;
 use super::{check, registry};
 
 /// The longest that a termination signal is delayed while the command is being deregistered.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the command still accepts connections this long after a termination signal, it is registered
 /// again. Some applications merely reload on that signal.
-const BACK_AFTER: Duration = Duration::from_secs(60);
+const REREGISTER_DELAY: Duration = Duration::from_secs(60);
 /// The exit status that shells use for a command that cannot be started.
 const EXIT_NOT_STARTED: u8 = 127;
 
@@ -44,7 +44,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     let registry = registry(&args.of, global)?;
     let registration = args.instance.registration(&global.endpoint[0])?;
     let service = ServiceProvider { name: args.service.clone(), registration };
-    let sessions = sessions(&args, &service)?;
+    let sessions = open_session_store(&args, &service)?;
 
     let mut signals = Signals::listen()?;
     let mut child = match Command::new(&args.command[0]).args(&args.command[1..]).spawn() {
@@ -61,8 +61,8 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
         service,
         as_json,
         stop: CancellationToken::new(),
-        is_asked: watch::Sender::new(false),
-        is_kept: watch::Sender::new(false),
+        is_terminating: watch::Sender::new(false),
+        is_registered: watch::Sender::new(false),
         outcome: watch::Sender::new(Err("the registry has not answered".to_owned())),
     });
     let ttl = Duration::from_millis(args.timeout_ms);
@@ -72,19 +72,20 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     let (report, health) = watch::channel(args.check.is_none());
     let check_task = args.check.clone().map(|check| {
         let health = check::CheckHealth::new(args.check_pass, args.check_fail);
-        spawn(check::watch_over(
+        spawn(check::run_checks(
             check,
             health,
             args.check_interval,
             args.check_timeout,
             report.clone(),
-            move |line, text| tell(as_json, line, text),
+            move |line, text| log_to_stderr(as_json, line, text),
         ))
     });
 
     let registered = command.outcome.subscribe();
-    let deadline_missed = too_late(args.exit_if_cannot_register, health.clone(), registered);
-    let registration_task = spawn(command.clone().keep(registry, options, health));
+    let deadline_missed =
+        registration_deadline(args.exit_if_cannot_register, health.clone(), registered);
+    let registration_task = spawn(command.clone().maintain_registration(registry, options, health));
 
     let mut registration_error = None;
     let status = tokio::select! {
@@ -120,7 +121,7 @@ fn exit_code(status: ExitStatus) -> u8 {
 
 /// Opens the store that persists the session. Each registration gets its own subdirectory, because
 /// several may share `--state-dir`.
-fn sessions(args: &RunArgs, service: &ServiceProvider) -> Result<SessionStore, CliError> {
+fn open_session_store(args: &RunArgs, service: &ServiceProvider) -> Result<SessionStore, CliError> {
     let Some(dir) = &args.state_dir else { return Ok(SessionStore::default()) };
     let name = match &*args.of.namespace {
         "" => format!("{}~{}", service.name, service.id()),
@@ -138,7 +139,7 @@ fn sessions(args: &RunArgs, service: &ServiceProvider) -> Result<SessionStore, C
 
 /// Resolves with an error if the command is not registered within `limit` of first becoming
 /// healthy. Otherwise, or if there is no limit, never resolves.
-async fn too_late(
+async fn registration_deadline(
     limit: Option<Duration>,
     mut health: watch::Receiver<bool>,
     mut registered: watch::Receiver<RegistrationResult>,
@@ -179,11 +180,11 @@ const FORWARDED: [Signal; 12] = [
 ];
 /// The signals that a terminal also sends to the command directly. They are not forwarded when
 /// there is a terminal, because a second Ctrl-C often means "quit immediately".
-const OF_TERMINALS: [Signal; 2] = [Signal::SIGHUP, Signal::SIGINT];
+const TERMINAL_SIGNALS: [Signal; 2] = [Signal::SIGHUP, Signal::SIGINT];
 
 /// The signals that ask the command to exit. The command is deregistered before it receives them,
 /// so that no consumer calls it after it has closed its port.
-const ENDING: [Signal; 2] = [Signal::SIGINT, Signal::SIGTERM];
+const TERMINATION_SIGNALS: [Signal; 2] = [Signal::SIGINT, Signal::SIGTERM];
 
 /// `Ok` once the command has been registered at least once, and otherwise the reason why not.
 type RegistrationResult = Result<(), String>;
@@ -195,50 +196,52 @@ struct RegisteredCommand {
     /// Ends the registration permanently.
     stop: CancellationToken,
     /// Whether the command has been asked to exit.
-    is_asked: watch::Sender<bool>,
+    is_terminating: watch::Sender<bool>,
     /// Whether the command is registered, or being registered.
-    is_kept: watch::Sender<bool>,
+    is_registered: watch::Sender<bool>,
     outcome: watch::Sender<RegistrationResult>,
 }
 
 impl RegisteredCommand {
     /// Deregisters the command, waiting at most [`DEREGISTER_TIMEOUT`].
-    async fn leave(&self) {
-        self.is_asked.send_replace(true);
-        let mut registered = self.is_kept.subscribe();
+    async fn deregister(&self) {
+        self.is_terminating.send_replace(true);
+        let mut registered = self.is_registered.subscribe();
         // Ignore a timeout: the command must get its signal even if the registry is down.
-        let _ = timeout(LEAVE_PATIENCE, registered.wait_for(|is_registered| !is_registered)).await;
+        let _ =
+            timeout(DEREGISTER_TIMEOUT, registered.wait_for(|is_registered| !is_registered)).await;
     }
 
     /// Registers the command again if it still accepts connections, and returns whether it does.
-    async fn come_back(&self) -> bool {
+    async fn reregister_if_listening(&self) -> bool {
         let registration = &self.service.registration;
         let connecting = TcpStream::connect((registration.host.as_str(), registration.port));
-        let accepts = timeout(LEAVE_PATIENCE, connecting).await.is_ok_and(|socket| socket.is_ok());
+        let accepts =
+            timeout(DEREGISTER_TIMEOUT, connecting).await.is_ok_and(|socket| socket.is_ok());
         if accepts {
-            self.is_asked.send_replace(false);
+            self.is_terminating.send_replace(false);
         }
         accepts
     }
 
     /// Keeps the instance registered while it is healthy and not terminating, until `stop` is
     /// cancelled.
-    async fn keep(
+    async fn maintain_registration(
         self: Arc<RegisteredCommand>,
         registry: Registry,
         options: RegistrarOptions,
         mut health: watch::Receiver<bool>,
     ) {
-        let mut terminating = self.is_asked.subscribe();
+        let mut terminating = self.is_terminating.subscribe();
         loop {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                () = wanted(&mut health, &mut terminating) => {}
+                () = wait_until_registrable(&mut health, &mut terminating) => {}
             }
 
             // Stay registered until one of the conditions no longer holds.
-            self.is_kept.send_replace(true);
+            self.is_registered.send_replace(true);
             let services = vec![self.service.clone()];
             let registrar = Registrar::start(std::slice::from_ref(&registry), services, &options);
             tokio::select! {
@@ -255,16 +258,16 @@ impl RegisteredCommand {
                         let text = format!(
                             "could not deregister ({error}); the registration expires within {ttl_ms} ms"
                         );
-                        self.say("left_behind", Some(&error), &text);
+                        self.log_event("left_behind", Some(&error), &text);
                     }
                     None if !self.stop.is_cancelled() && !*terminating.borrow() => {
                         let text = format!("deregistered {}", self.service.id());
-                        self.say("deregistered", None, &text);
+                        self.log_event("deregistered", None, &text);
                     }
                     None => {}
                 }
             }
-            self.is_kept.send_replace(false);
+            self.is_registered.send_replace(false);
         }
     }
 
@@ -282,7 +285,7 @@ impl RegisteredCommand {
                         let id = self.service.id();
                         let name = &self.service.name;
                         let text = format!("registered {id} as an instance of {name}");
-                        self.say("registered", None, &text);
+                        self.log_event("registered", None, &text);
                     }
                 }
                 Some(
@@ -292,7 +295,7 @@ impl RegisteredCommand {
                 ) if reported.as_deref() != Some(error.code()) => {
                     let text =
                         format!("cannot keep the command registered: {error}; it continues to run");
-                    self.say("failed", Some(&error), &text);
+                    self.log_event("failed", Some(&error), &text);
                     if self.outcome.borrow().is_err() {
                         self.outcome.send_modify(|outcome| *outcome = Err(error.to_string()));
                     }
@@ -307,7 +310,7 @@ impl RegisteredCommand {
         }
     }
 
-    fn say(&self, event: &str, error: Option<&Error>, text: &str) {
+    fn log_event(&self, event: &str, error: Option<&Error>, text: &str) {
         let id = self.service.id();
         let name = &self.service.name;
         let mut line = json!({ "event": event, "service": name, "id": id });
@@ -315,7 +318,7 @@ impl RegisteredCommand {
             line["code"] = error.code().into();
             line["message"] = error.message().into();
         }
-        tell(self.as_json, &line, text);
+        log_to_stderr(self.as_json, &line, text);
     }
 }
 
@@ -359,19 +362,19 @@ impl Signals {
                     return status.map_err(|err| local(format!("cannot wait for the command: {err}")));
                 }
                 () = sleep_until(reregister_at.unwrap_or_else(Instant::now)), if reregister_at.is_some() => {
-                    let is_reregistered = command.come_back().await;
-                    reregister_at = (!is_reregistered).then(|| Instant::now() + BACK_AFTER);
+                    let is_reregistered = command.reregister_if_listening().await;
+                    reregister_at = (!is_reregistered).then(|| Instant::now() + REREGISTER_DELAY);
                     continue;
                 }
                 received = self.next() => received,
             };
 
-            if self.has_terminal && OF_TERMINALS.contains(&received) {
+            if self.has_terminal && TERMINAL_SIGNALS.contains(&received) {
                 continue;
             }
-            if ENDING.contains(&received) {
-                command.leave().await;
-                reregister_at = Some(Instant::now() + BACK_AFTER);
+            if TERMINATION_SIGNALS.contains(&received) {
+                command.deregister().await;
+                reregister_at = Some(Instant::now() + REREGISTER_DELAY);
             }
             signal_child(child, received);
         }
@@ -386,12 +389,15 @@ fn signal_child(child: &Child, signal: Signal) {
 }
 
 /// Logs `line` as JSON or `text` as plain text. Uses stderr, because stdout belongs to the command.
-fn tell(as_json: bool, line: &Value, text: &str) {
+fn log_to_stderr(as_json: bool, line: &Value, text: &str) {
     if as_json { eprintln!("{line}") } else { eprintln!("roost: {text}") }
 }
 
 /// Waits until the command is healthy and not terminating. The senders outlive the waiting task.
-async fn wanted(health: &mut watch::Receiver<bool>, terminating: &mut watch::Receiver<bool>) {
+async fn wait_until_registrable(
+    health: &mut watch::Receiver<bool>,
+    terminating: &mut watch::Receiver<bool>,
+) {
     while !*health.borrow_and_update() || *terminating.borrow_and_update() {
         tokio::select! {
             _ = health.changed() => {}
@@ -409,7 +415,7 @@ mod tests {
     use tokio::sync::watch;
     use tokio::time::timeout;
 
-    use super::{exit_code, too_late};
+    use super::{exit_code, registration_deadline};
 
     #[tokio::test(start_paused = true)]
     async fn the_deadline_only_fires_for_a_healthy_command_that_never_registered() {
@@ -424,7 +430,7 @@ mod tests {
         ] {
             let (_health, health) = watch::channel(is_healthy);
             let (_outcome, outcome) = watch::channel(registered);
-            let result = timeout(hour, too_late(limit, health, outcome)).await;
+            let result = timeout(hour, registration_deadline(limit, health, outcome)).await;
             assert_eq!(result.is_ok(), fires);
             assert!(result.ok().is_none_or(|failure| failure.to_string().contains("no_auth")));
         }

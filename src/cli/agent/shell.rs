@@ -7,15 +7,15 @@ use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
 /// A command's process group, which is killed on drop.
-struct Group(Option<Pid>);
+struct ProcessGroup(Option<Pid>);
 
-impl Group {
-    fn of(child: &Child) -> Group {
-        Group(child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw))
+impl ProcessGroup {
+    fn from_child(child: &Child) -> ProcessGroup {
+        ProcessGroup(child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw))
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             // The processes may have exited already.
@@ -37,7 +37,7 @@ pub(super) async fn run(command: &str, is_silent: bool) -> Result<(), String> {
 
     let spawn_error = |err| format!("cannot start a shell: {err}");
     let mut child = shell.spawn().map_err(spawn_error)?;
-    let mut group = Group::of(&child);
+    let mut group = ProcessGroup::from_child(&child);
     let status = child.wait().await.map_err(spawn_error)?;
 
     // The command exited by itself, so leave its background processes running.

@@ -52,7 +52,7 @@ pub(super) fn render(
                 true => is_available(candidate),
                 false => candidate.wants_traffic(),
             });
-            let safe = wanted.filter(|instance| is_plain(&instance.host));
+            let safe = wanted.filter(|instance| is_safe_host(&instance.host));
             safe.map(|instance| to_value(instance, &undefined)).collect()
         });
     }
@@ -79,7 +79,7 @@ pub(super) fn render(
 #[derive(Debug)]
 struct TemplateMetadata {
     entries: BTreeMap<String, String>,
-    nothing: Value,
+    undefined: Value,
 }
 
 impl Object for TemplateMetadata {
@@ -88,7 +88,7 @@ impl Object for TemplateMetadata {
     }
 
     fn get_value_by_str(self: &Arc<Self>, key: &str) -> Option<Value> {
-        Some(self.entries.get(key).map_or_else(|| self.nothing.clone(), Value::from))
+        Some(self.entries.get(key).map_or_else(|| self.undefined.clone(), Value::from))
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
@@ -107,13 +107,13 @@ fn to_value(instance: &Instance, undefined: &Value) -> Value {
         weight => instance.weight,
         status => instance.status,
         health => instance.health,
-        metadata => Value::from_object(TemplateMetadata { entries, nothing: undefined }),
+        metadata => Value::from_object(TemplateMetadata { entries, undefined }),
     }
 }
 
 /// Returns whether `host` only has characters of a name or address, so that it cannot inject
 /// anything into a configuration file.
-fn is_plain(host: &str) -> bool {
+fn is_safe_host(host: &str) -> bool {
     !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-:[]".contains(c))
 }
 

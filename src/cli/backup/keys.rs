@@ -11,15 +11,15 @@ use roost_cluster::backup::age::{Identity, MAGIC, Recipient};
 use roost_core::types::ensure;
 use roost_net::clock::Clock;
 
-use super::is_standard;
+use super::is_stdio;
 use crate::cli::cert;
-use crate::cli::output::{CliError, Output, local, time};
+use crate::cli::output::{CliError, Output, format_time, local};
 
 /// The most bytes that are read from a key file.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 const RECIPIENT_CHARS: usize = 62;
 /// The prefix of secret keys.
-const SECRET: &str = "AGE-SECRET-KEY-";
+const SECRET_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// Options for decrypting a backup.
 #[derive(Clone, Debug, Default, Args)]
@@ -39,7 +39,7 @@ impl IdentityArgs {
             return Err("--identity needs the name of the key file. Do not write the key itself in the command line or the environment, where others may see it".to_owned());
         }
 
-        each_line(path, "key", |line| {
+        parse_lines(path, "key", |line| {
             Identity::parse(line).ok_or_else(|| {
                 if line.starts_with("age1") {
                     "this is a recipient, which only encrypts: give the file with its secret key"
@@ -57,13 +57,13 @@ impl IdentityArgs {
 
 /// Resolves the `--encrypt-to` arguments. Each one is a recipient, or a file with one recipient per
 /// line.
-pub(super) fn recipients(given: &[String]) -> Result<Vec<Recipient>, CliError> {
+pub(super) fn resolve_recipients(given: &[String]) -> Result<Vec<Recipient>, CliError> {
     let mut all = Vec::new();
     for text in given {
         let result = if text.starts_with("age1") || is_secret(text) {
-            recipient(text).map(|parsed| vec![parsed])
+            parse_recipient(text).map(|parsed| vec![parsed])
         } else if Path::new(text).exists() {
-            each_line(Path::new(text), "recipient", recipient)
+            parse_lines(Path::new(text), "recipient", parse_recipient)
         } else {
             Err(format!("{text} is neither a recipient (age1…) nor a file with recipients"))
         };
@@ -73,7 +73,7 @@ pub(super) fn recipients(given: &[String]) -> Result<Vec<Recipient>, CliError> {
 }
 
 /// Parses every line of a file, skipping blank lines and comments. Fails if that leaves nothing.
-fn each_line<T>(
+fn parse_lines<T>(
     path: &Path,
     what: &str,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -91,7 +91,7 @@ fn each_line<T>(
 }
 
 /// Parses a recipient. The error does not echo `text`, which may be a secret.
-fn recipient(text: &str) -> Result<Recipient, String> {
+fn parse_recipient(text: &str) -> Result<Recipient, String> {
     Recipient::parse(text).ok_or_else(|| {
         if is_secret(text) {
             "this is a secret key: give its recipient (age1…), which the key file contains as a comment"
@@ -106,7 +106,7 @@ fn recipient(text: &str) -> Result<Recipient, String> {
 
 /// Returns whether `text` looks like a secret key, even a mistyped one.
 fn is_secret(text: &str) -> bool {
-    text.trim_start().to_ascii_uppercase().starts_with(SECRET)
+    text.trim_start().to_ascii_uppercase().starts_with(SECRET_KEY_PREFIX)
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
@@ -123,7 +123,7 @@ fn read_text(path: &Path) -> Result<String, String> {
 
 /// Generates a key, writes it to a file that only its owner can read, and prints its recipient.
 pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
-    if is_standard(path) {
+    if is_stdio(path) {
         let message = "name a file for the key: it is not printed, so that nobody else sees it";
         return Err(CliError::Usage(message.to_owned()));
     }
@@ -131,7 +131,7 @@ pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
     let identity = Identity::random();
     let name = path.display().to_string();
     let recipient = identity.recipient().to_string();
-    let created = time(Clock::system().wall_ms());
+    let created = format_time(Clock::system().wall_ms());
     let text =
         format!("# created: {created}\n# public key: {recipient}\n{}\n", identity.to_secret_text());
     cert::create(path, &text, 0o600)
@@ -164,7 +164,7 @@ mod tests {
 
         let list = file("list", &format!("# ann\n\n  {}  \n", first.recipient()));
         let given = [list, second.recipient().to_string()];
-        assert_eq!(recipients(&given).unwrap(), [first.recipient(), second.recipient()]);
+        assert_eq!(resolve_recipients(&given).unwrap(), [first.recipient(), second.recipient()]);
 
         let key = file("key", &format!("# public key: {}\n{secret}\n", first.recipient()));
         let read = |path: &str| IdentityArgs { identity: Some(path.into()) }.read();
@@ -172,12 +172,21 @@ mod tests {
 
         let damaged = file("damaged", &secret[..70]);
         for (message, expected) in [
-            (recipients(std::slice::from_ref(&secret)).unwrap_err().to_string(), "secret key"),
-            (recipients(&[secret.to_lowercase()]).unwrap_err().to_string(), "secret key"),
-            (recipients(&[key]).unwrap_err().to_string(), "line 2"),
-            (recipients(&["age1x".to_owned()]).unwrap_err().to_string(), "58 more characters"),
-            (recipients(&["none".to_owned()]).unwrap_err().to_string(), "neither a recipient"),
-            (recipients(&[file("empty", "#\n")]).unwrap_err().to_string(), "no recipient"),
+            (
+                resolve_recipients(std::slice::from_ref(&secret)).unwrap_err().to_string(),
+                "secret key",
+            ),
+            (resolve_recipients(&[secret.to_lowercase()]).unwrap_err().to_string(), "secret key"),
+            (resolve_recipients(&[key]).unwrap_err().to_string(), "line 2"),
+            (
+                resolve_recipients(&["age1x".to_owned()]).unwrap_err().to_string(),
+                "58 more characters",
+            ),
+            (
+                resolve_recipients(&["none".to_owned()]).unwrap_err().to_string(),
+                "neither a recipient",
+            ),
+            (resolve_recipients(&[file("empty", "#\n")]).unwrap_err().to_string(), "no recipient"),
             (read(&secret).unwrap_err(), "name of the key file"),
             (read(&damaged).unwrap_err(), "line 1"),
             (read(&file("empty", "#\n")).unwrap_err(), "no key"),

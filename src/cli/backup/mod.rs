@@ -20,16 +20,16 @@ use roost_cluster::raft::{Content, apply_txn, read_batch};
 use roost_core::tree::Tree;
 
 use super::args::GlobalArgs;
-use super::output::{CliError, Output, local, time};
+use super::output::{CliError, Output, format_time, local};
 use super::signal::interrupted;
-use super::stopped::{EntryPosition, Stopped};
+use super::stopped::{EntryPosition, StoppedNode};
 
 pub(super) use keys::IdentityArgs;
-pub(super) use source::{each_piece, load};
+pub(super) use source::{for_each_chunk, load};
 use target::{BackupOutput, Saved};
 
 /// The file name that means stdin or stdout.
-const STANDARD: &str = "-";
+const STDIO_NAME: &str = "-";
 /// The timeout for recording a backup in the cluster.
 const RECORDED_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -85,7 +85,7 @@ pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(),
     }
 
     let file = file.ok_or_else(|| CliError::Usage("name the file to write".to_owned()))?;
-    let recipients = keys::recipients(&encrypt_to)?;
+    let recipients = keys::resolve_recipients(&encrypt_to)?;
     let saving = async {
         let target = BackupOutput::create(&file, &recipients)?;
         Ok::<_, CliError>(match offline {
@@ -130,7 +130,7 @@ async fn record(client: &Client, head: &Head) {
 fn report(saved: &Saved, output: Output) -> Result<(), CliError> {
     let Saved { path, size, is_encrypted, head } = saved;
     let encrypted = if *is_encrypted { ", encrypted" } else { "" };
-    let contents = format!("{size}{encrypted}: {}", described(head));
+    let contents = format!("{size}{encrypted}: {}", describe_backup(head));
 
     // If the backup went to stdout, the summary has to go to stderr.
     let Some(path) = path else {
@@ -142,7 +142,7 @@ fn report(saved: &Saved, output: Output) -> Result<(), CliError> {
     output.result(&value, || format!("saved {path}, {contents}"))
 }
 
-fn spoilt(reason: impl Display) -> CliError {
+fn backup_failed(reason: impl Display) -> CliError {
     local(format!("{reason}; nothing was written: repeat the command"))
 }
 
@@ -154,7 +154,7 @@ async fn save_running(
     client.prefer_ready_endpoint().await;
     let mut backup =
         if plain { client.backup_without_secrets().await? } else { client.backup().await? };
-    save(target, async || backup.next().await.map_err(spoilt)).await
+    save(target, async || backup.next().await.map_err(backup_failed)).await
 }
 
 async fn save_stopped(dir: PathBuf, plain: bool, target: BackupOutput) -> Result<Saved, CliError> {
@@ -164,7 +164,7 @@ async fn save_stopped(dir: PathBuf, plain: bool, target: BackupOutput) -> Result
     let next = async || {
         // Yield between chunks, so that an interrupt is noticed.
         tokio::task::yield_now().await;
-        Ok(writer.next_piece())
+        Ok(writer.next_chunk())
     };
     save(target, next).await
 }
@@ -174,11 +174,11 @@ async fn save(
     mut target: BackupOutput,
     mut next: impl AsyncFnMut() -> Result<Option<Vec<u8>>, CliError>,
 ) -> Result<Saved, CliError> {
-    let bar = progress("znodes");
+    let bar = progress_bar("znodes");
     let mut reader = Reader::default();
     let mut head = None;
     while let Some(bytes) = next().await? {
-        for part in reader.push(&bytes).map_err(spoilt)? {
+        for part in reader.push(&bytes).map_err(backup_failed)? {
             match part {
                 Part::Head(metadata) => {
                     bar.set_length(metadata.znodes);
@@ -190,21 +190,21 @@ async fn save(
         target.write(&bytes)?;
     }
 
-    reader.finish().map_err(spoilt)?;
-    let head = head.ok_or_else(|| spoilt("the backup is empty"))?;
+    reader.finish().map_err(backup_failed)?;
+    let head = head.ok_or_else(|| backup_failed("the backup is empty"))?;
     bar.finish_and_clear();
     target.finish(head)
 }
 
 /// Replays a stopped node's whole log, and returns the resulting state with its backup metadata.
 fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
-    let mut stopped = Stopped::open(dir)?;
+    let mut stopped = StoppedNode::open(dir)?;
     let mut tree = std::mem::take(&mut stopped.tree);
     let mut voters = std::mem::take(&mut stopped.voters);
     let mut last = stopped.in_snapshot;
     let mut uncommitted = 0;
 
-    stopped.each_entry(|EntryPosition { index, term, committed, in_snapshot }, content| {
+    stopped.for_each_entry(|EntryPosition { index, term, committed, in_snapshot }, content| {
         if in_snapshot {
             return Ok(());
         }
@@ -237,23 +237,23 @@ fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
         tree = tree.without_secrets();
     }
     let log = Some(LogEnd { term, index, uncommitted });
-    let head = Head { plain, voters, ..Head::of(&tree, cluster_id, log) };
+    let head = Head { plain, voters, ..Head::from_tree(&tree, cluster_id, log) };
     Ok((tree, head))
 }
 
 /// Reads a whole backup and prints what it contains.
 fn verify(file: &Path, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
     let (head, _) = load(file, identity)?;
-    let text = format!("{} is complete: {}", file.display(), described(&head));
+    let text = format!("{} is complete: {}", file.display(), describe_backup(&head));
     output.result(&BackupReport { file: &file.display().to_string(), head: &head }, || text)
 }
 
-pub(super) fn is_standard(file: &Path) -> bool {
-    file == Path::new(STANDARD)
+pub(super) fn is_stdio(file: &Path) -> bool {
+    file == Path::new(STDIO_NAME)
 }
 
 /// Creates a progress bar on stderr. It is hidden if stderr is not a terminal.
-fn progress(unit: &str) -> ProgressBar {
+fn progress_bar(unit: &str) -> ProgressBar {
     let template = format!("{{bar:40}} {{pos}}/{{len}} {unit}, {{elapsed}}");
     let style = ProgressStyle::with_template(&template).expect("a constant template");
     ProgressBar::new(0).with_style(style)
@@ -268,11 +268,11 @@ struct BackupReport<'a> {
 }
 
 /// Formats a human-readable summary of a backup.
-pub(super) fn described(head: &Head) -> String {
+pub(super) fn describe_backup(head: &Head) -> String {
     let Head { znodes, sessions, zxid, version, .. } = head;
     let written = match head.last_write_ms {
         0 => "none".to_owned(),
-        timestamp_ms => time(timestamp_ms),
+        timestamp_ms => format_time(timestamp_ms),
     };
     let cluster = head.cluster_id.as_deref().unwrap_or("none");
     let mut text = format!(

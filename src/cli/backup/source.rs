@@ -7,11 +7,11 @@ use roost_cluster::backup::{Head, Restorer};
 use roost_core::tree::Tree;
 
 use super::keys::IdentityArgs;
-use super::{is_standard, progress};
+use super::{is_stdio, progress_bar};
 use crate::cli::output::{CliError, local};
 
 /// How many bytes to read from the file at a time.
-const PIECE_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// Reads a backup file sequentially, and decrypts it if necessary.
 struct BackupSource {
@@ -21,13 +21,13 @@ struct BackupSource {
     buffer: Vec<u8>,
     /// The size of the file, or 0 if it is unknown.
     size: u64,
-    at: u64,
+    bytes_read: u64,
 }
 
 impl BackupSource {
     /// Opens a file, or stdin for `-`. Fails with a message that says why it cannot be read.
     fn open(path: &Path, identity: &IdentityArgs) -> Result<BackupSource, String> {
-        let mut file: Box<dyn Read> = if is_standard(path) {
+        let mut file: Box<dyn Read> = if is_stdio(path) {
             Box::new(io::stdin())
         } else {
             Box::new(File::open(path).map_err(unreadable)?)
@@ -44,7 +44,7 @@ impl BackupSource {
             if prefix.starts_with(MAGIC) { Some(Decryptor::new(identity.read()?)) } else { None };
 
         let file = Box::new(Cursor::new(prefix).chain(file));
-        Ok(BackupSource { file, decryptor, buffer: vec![0; PIECE_BYTES], size, at: 0 })
+        Ok(BackupSource { file, decryptor, buffer: vec![0; READ_CHUNK_BYTES], size, bytes_read: 0 })
     }
 
     /// Returns the next bytes of the backup, or `None` at the end.
@@ -55,7 +55,7 @@ impl BackupSource {
                 Err(err) if err.kind() == ErrorKind::Interrupted => continue,
                 Err(err) => return Err(unreadable(err)),
             };
-            self.at += count as u64;
+            self.bytes_read += count as u64;
 
             let read = &self.buffer[..count];
             let bytes = match (self.decryptor.take(), count) {
@@ -82,19 +82,19 @@ fn unreadable(err: io::Error) -> String {
 }
 
 /// Calls `visit` with each chunk of a backup until it returns `false`, and shows a progress bar.
-pub(in crate::cli) fn each_piece(
+pub(in crate::cli) fn for_each_chunk(
     path: &Path,
     identity: &IdentityArgs,
     mut visit: impl FnMut(Vec<u8>) -> Result<bool, String>,
 ) -> Result<(), String> {
-    let bar = progress("bytes");
+    let bar = progress_bar("bytes");
     let mut read_all = || -> Result<(), String> {
         let mut source = BackupSource::open(path, identity)?;
         bar.set_length(source.size);
         while let Some(chunk) = source.next()?
             && visit(chunk)?
         {
-            bar.set_position(source.at);
+            bar.set_position(source.bytes_read);
         }
         Ok(())
     };
@@ -107,7 +107,7 @@ pub(in crate::cli) fn each_piece(
 /// Reads a whole backup into memory.
 pub(in crate::cli) fn load(path: &Path, identity: &IdentityArgs) -> Result<(Head, Tree), CliError> {
     let mut restorer = Restorer::default();
-    let read = each_piece(path, identity, |chunk| restorer.push(&chunk).map(|()| true));
+    let read = for_each_chunk(path, identity, |chunk| restorer.push(&chunk).map(|()| true));
     let loaded = read.and_then(|()| restorer.finish());
     loaded.map_err(|reason| local(format!("{}: {reason}", path.display())))
 }

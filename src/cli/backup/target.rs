@@ -9,8 +9,8 @@ use tempfile::NamedTempFile;
 use roost_cluster::backup::age::{self, Encryptor, Recipient};
 use roost_cluster::backup::{self, Head};
 
-use super::is_standard;
-use crate::cli::output::{CliError, directory, local};
+use super::is_stdio;
+use crate::cli::output::{CliError, local, parent_dir};
 
 /// The destination of a backup: stdout, or a temporary file next to the final one.
 pub(super) struct BackupOutput {
@@ -40,14 +40,14 @@ impl BackupOutput {
             [] => None,
             recipients => Some(Encryptor::new(recipients).map_err(CliError::Usage)?),
         };
-        if is_standard(file) {
+        if is_stdio(file) {
             return Ok(BackupOutput { path: file.to_owned(), file: None, encryptor, bytes: 0 });
         }
 
         // If `file` is a symbolic link, replace its target.
         let path = file.canonicalize().unwrap_or_else(|_| file.to_owned());
         check_replaceable(&path)?;
-        let dir = directory(&path);
+        let dir = parent_dir(&path);
         let temporary = tempfile::Builder::new()
             .prefix(".roost-backup-")
             .tempfile_in(dir)
@@ -60,20 +60,20 @@ impl BackupOutput {
             Some(encryptor) => Cow::Owned(encryptor.push(bytes)),
             None => Cow::Borrowed(bytes),
         };
-        self.write_as_is(&bytes)
+        self.write_raw(&bytes)
     }
 
-    fn write_as_is(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+    fn write_raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.bytes += bytes.len() as u64;
         let written = match &mut self.file {
             // Write to the inner file, so that errors do not mention the temporary name.
             Some(file) => file.as_file_mut().write_all(bytes),
             None => io::stdout().lock().write_all(bytes),
         };
-        written.map_err(|err| self.failed(&err))
+        written.map_err(|err| self.write_error(&err))
     }
 
-    fn failed(&self, err: &io::Error) -> CliError {
+    fn write_error(&self, err: &io::Error) -> CliError {
         match self.file {
             Some(_) => local(format!(
                 "cannot write {}: {err}; the incomplete backup was removed",
@@ -87,18 +87,18 @@ impl BackupOutput {
     pub(super) fn finish(mut self, head: Head) -> Result<Saved, CliError> {
         let is_encrypted = self.encryptor.is_some();
         if let Some(encryptor) = self.encryptor.take() {
-            self.write_as_is(&encryptor.finish())?;
+            self.write_raw(&encryptor.finish())?;
         }
 
         let size = HumanBytes(self.bytes);
         let Some(file) = self.file.take() else {
-            io::stdout().lock().flush().map_err(|err| self.failed(&err))?;
+            io::stdout().lock().flush().map_err(|err| self.write_error(&err))?;
             return Ok(Saved { path: None, size, is_encrypted, head });
         };
 
         let stored = file.as_file().sync_all().and_then(|()| {
             file.persist(&self.path).map_err(|err| err.error)?;
-            File::open(directory(&self.path))?.sync_all()
+            File::open(parent_dir(&self.path))?.sync_all()
         });
         stored.map_err(|err| local(format!("cannot write {}: {err}", self.path.display())))?;
         Ok(Saved { path: Some(self.path), size, is_encrypted, head })

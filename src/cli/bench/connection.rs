@@ -39,9 +39,10 @@ impl BenchHost {
 
     /// Copies `hosts` for another client. Each client has its own TLS session cache, so it only
     /// resumes its own sessions.
-    pub(super) fn of_another_client(hosts: &[BenchHost]) -> Vec<BenchHost> {
+    pub(super) fn clone_for_new_client(hosts: &[BenchHost]) -> Vec<BenchHost> {
         let mut hosts = hosts.to_vec();
-        let tls = hosts.iter().find_map(|host| host.tls.as_ref().map(Connector::of_another_client));
+        let tls =
+            hosts.iter().find_map(|host| host.tls.as_ref().map(Connector::with_own_session_cache));
         for host in hosts.iter_mut().filter(|host| host.tls.is_some()) {
             host.tls.clone_from(&tls);
         }
@@ -56,18 +57,18 @@ impl fmt::Display for BenchHost {
 }
 
 /// Upgrades `stream` to TLS if the endpoint uses it, and offers `protocols` through ALPN.
-pub(super) async fn secure(
+pub(super) async fn upgrade_to_tls(
     host: &BenchHost,
     stream: TcpStream,
     protocols: &[&str],
 ) -> io::Result<Box<dyn Duplex>> {
     stream.set_nodelay(true)?;
     let Some(tls) = &host.tls else { return Ok(Box::new(stream)) };
-    tls.connect_for(protocols, stream, &host.address).await.map_err(io::Error::other)
+    tls.connect_with_alpn(protocols, stream, &host.address).await.map_err(io::Error::other)
 }
 
 /// Returns the error code of a failed response, or `http_STATUS` if the body has none.
-pub(super) fn code_in(status: StatusCode, body: &[u8]) -> String {
+pub(super) fn error_code(status: StatusCode, body: &[u8]) -> String {
     match serde_json::from_slice::<Refusal>(body) {
         Ok(refusal) => refusal.code,
         Err(_) => format!("http_{}", status.as_u16()),
@@ -80,8 +81,8 @@ mod tests {
 
     #[test]
     fn an_error_is_counted_by_its_code_or_else_its_status() {
-        assert_eq!(code_in(StatusCode::CONFLICT, br#"{"code":"busy","message":""}"#), "busy");
-        assert_eq!(code_in(StatusCode::BAD_GATEWAY, b"<html>"), "http_502");
+        assert_eq!(error_code(StatusCode::CONFLICT, br#"{"code":"busy","message":""}"#), "busy");
+        assert_eq!(error_code(StatusCode::BAD_GATEWAY, b"<html>"), "http_502");
     }
 
     #[test]

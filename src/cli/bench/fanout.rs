@@ -12,7 +12,7 @@ use roost_client::client::{Watch, WatchFilter, WatchKind};
 use roost_net::threads::boxed;
 
 use super::args::FanoutArgs;
-use super::field::Field;
+use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, local};
 
@@ -27,9 +27,9 @@ struct Fanout {
     start: Instant,
     /// The number (from 1) and send time of the current change. Only one change is in flight at a
     /// time, so any event that a subscriber receives belongs to it.
-    present: Mutex<(u32, Instant)>,
+    current: Mutex<(u32, Instant)>,
     /// Gains a permit for each subscriber that has received its first snapshot.
-    entered: Semaphore,
+    subscribed: Semaphore,
     /// Gains a permit for each delivery of the current change.
     delivered: Semaphore,
     tally: Mutex<Tally>,
@@ -39,15 +39,15 @@ struct Fanout {
 /// once every watcher has received the previous one.
 pub(super) async fn run(
     args: &FanoutArgs,
-    workspace: &Field,
+    workspace: &Workspace,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let data = vec![b'x'; args.size as usize];
     workspace.fill(1, &data, &|_| ()).await?;
     let fanout = Arc::new(Fanout {
         start: Instant::now(),
-        present: Mutex::new((0, Instant::now())),
-        entered: Semaphore::new(0),
+        current: Mutex::new((0, Instant::now())),
+        subscribed: Semaphore::new(0),
         delivered: Semaphore::new(0),
         tally: Mutex::default(),
     });
@@ -55,11 +55,11 @@ pub(super) async fn run(
     let filter = [WatchFilter { kind: WatchKind::ChildrenData, path: workspace.path.clone() }];
     let mut subscribers = JoinSet::new();
     for index in 0..args.watchers as usize {
-        let watch = workspace.client_from(index)?.watch(&filter, None);
+        let watch = workspace.client_at(index)?.watch(&filter, None);
         subscribers.spawn(boxed(subscribe(fanout.clone(), watch)));
     }
 
-    let subscribing = fanout.entered.acquire_many(args.watchers);
+    let subscribing = fanout.subscribed.acquire_many(args.watchers);
     match timeout(SUBSCRIBE_TIMEOUT, subscribing).await {
         Ok(Ok(permits)) => permits.forget(),
         _ => {
@@ -71,7 +71,7 @@ pub(super) async fn run(
     let started = Instant::now();
     let cpu_before = cpu_time();
     let bar = bar(u64::from(args.changes));
-    let to_all = change(&fanout, args, workspace, &data, &bar).await?;
+    let to_all = make_changes(&fanout, args, workspace, &data, &bar).await?;
     bar.finish_and_clear();
     let elapsed = started.elapsed();
     let cpu = cpu_time().saturating_sub(cpu_before);
@@ -85,10 +85,10 @@ pub(super) async fn run(
 }
 
 /// Makes the changes, and returns how long each one took to reach the last subscriber.
-async fn change(
+async fn make_changes(
     fanout: &Fanout,
     args: &FanoutArgs,
-    workspace: &Field,
+    workspace: &Workspace,
     data: &[u8],
     bar: &ProgressBar,
 ) -> Result<Tally, CliError> {
@@ -96,7 +96,7 @@ async fn change(
     let key = workspace.key(0);
     for number in 1..=args.changes {
         let sent = Instant::now();
-        *fanout.present.lock() = (number, sent);
+        *fanout.current.lock() = (number, sent);
         workspace.client.set(&key, data.to_vec(), None).await?;
 
         match timeout(DELIVERY_TIMEOUT, fanout.delivered.acquire_many(args.watchers)).await {
@@ -110,7 +110,7 @@ async fn change(
             }
         }
 
-        tally.success(sent.elapsed(), fanout.start.elapsed());
+        tally.record_success(sent.elapsed(), fanout.start.elapsed());
         bar.inc(1);
     }
     Ok(tally)
@@ -123,19 +123,19 @@ async fn subscribe(fanout: Arc<Fanout>, mut watch: Watch) {
         match watch.next().await {
             Ok(WatchEvent::Snapshot(_)) if last_seen.is_none() => {
                 last_seen = Some(0);
-                fanout.entered.add_permits(1);
+                fanout.subscribed.add_permits(1);
             }
             // A later snapshot delivers a change that the stream skipped.
             Ok(WatchEvent::Snapshot(_) | WatchEvent::Change(_)) => {
-                let (current, sent) = *fanout.present.lock();
+                let (current, sent) = *fanout.current.lock();
                 if last_seen.replace(current) != Some(current) {
-                    fanout.tally.lock().success(sent.elapsed(), fanout.start.elapsed());
+                    fanout.tally.lock().record_success(sent.elapsed(), fanout.start.elapsed());
                     fanout.delivered.add_permits(1);
                 }
             }
-            Ok(WatchEvent::Reset(_)) => fanout.tally.lock().failure("reset"),
+            Ok(WatchEvent::Reset(_)) => fanout.tally.lock().record_failure("reset"),
             Ok(WatchEvent::Progress { .. }) => {}
-            Err(error) => fanout.tally.lock().failure(error.code()),
+            Err(error) => fanout.tally.lock().record_failure(error.code()),
         }
     }
 }

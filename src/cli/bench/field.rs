@@ -18,22 +18,22 @@ const OPS_BYTES_MAX: usize = 1 << 20;
 
 /// The subtree in which one benchmark run works.
 #[derive(Clone, Debug)]
-pub(super) struct Field {
+pub(super) struct Workspace {
     /// The client for setup and cleanup, which are not measured.
     pub(super) client: Client,
     pub(super) path: String,
 }
 
-impl Field {
-    pub(super) async fn new(client: Client) -> Result<Field, CliError> {
+impl Workspace {
+    pub(super) async fn new(client: Client) -> Result<Workspace, CliError> {
         let path = format!("{ROOT}/{:08x}", rand::rng().random::<u32>());
         client.create(&Create { path: path.clone(), parents: true, ..Create::default() }).await?;
-        Ok(Field { client, path })
+        Ok(Workspace { client, path })
     }
 
     /// Returns a client that starts with endpoint number `index`, which spreads the clients over
     /// the nodes.
-    pub(super) fn client_from(&self, index: usize) -> Result<Client, CliError> {
+    pub(super) fn client_at(&self, index: usize) -> Result<Client, CliError> {
         let mut endpoints = self.client.endpoints().to_vec();
         let first = index % endpoints.len();
         endpoints.rotate_left(first);
@@ -90,7 +90,7 @@ mod tests {
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
 
-    use super::{Client, Field};
+    use super::{Client, Workspace};
 
     #[tokio::test]
     async fn a_response_counts_if_the_server_then_closes_the_connection() {
@@ -104,9 +104,9 @@ mod tests {
             }
         });
 
-        let workspace = Field { client, path: "/bench/x".to_owned() };
+        let workspace = Workspace { client, path: "/bench/x".to_owned() };
         for index in 0..10 {
-            let client = workspace.client_from(index).unwrap();
+            let client = workspace.client_at(index).unwrap();
             assert_eq!(client.ask::<Value>("/", &[]).await.unwrap(), json!({}));
         }
         server.abort();

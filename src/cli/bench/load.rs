@@ -12,18 +12,18 @@ use tokio::time::{Instant, interval, sleep, sleep_until};
 use roost_client::client::{Client, ReadOptions, jittered};
 
 use super::args::{LoadArgs, PausesArgs};
-use super::field::Field;
+use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, items};
 
 /// The delay between requests of a client that only measures latency.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
 /// How often the nodes' metrics are polled.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const METRICS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state shared between the clients.
 struct Load {
-    field: Field,
+    workspace: Workspace,
     keys: u32,
     data: Vec<u8>,
     reads: ReadOptions,
@@ -31,7 +31,7 @@ struct Load {
     measured_from: Instant,
     is_over: AtomicBool,
     /// Whether any node is currently writing a snapshot.
-    has_snapshot: AtomicBool,
+    is_snapshotting: AtomicBool,
     done: AtomicU64,
 }
 
@@ -40,20 +40,20 @@ type Latencies = [Tally; 2];
 
 impl Load {
     /// Creates a load whose measurement starts after `warmup`.
-    fn begin(
-        workspace: &Field,
+    fn new(
+        workspace: &Workspace,
         (keys, data): (u32, Vec<u8>),
         reads: ReadOptions,
         warmup: Duration,
     ) -> Arc<Load> {
         Arc::new(Load {
-            field: workspace.clone(),
+            workspace: workspace.clone(),
             keys,
             data,
             reads,
             measured_from: Instant::now() + warmup,
             is_over: AtomicBool::new(false),
-            has_snapshot: AtomicBool::new(false),
+            is_snapshotting: AtomicBool::new(false),
             done: AtomicU64::new(0),
         })
     }
@@ -68,9 +68,9 @@ impl Load {
         let mut latencies = Latencies::default();
         let mut failures = 0;
         while !self.is_over.load(Ordering::Relaxed) {
-            let key = self.field.key(rand::rng().random_range(0..self.keys));
+            let key = self.workspace.key(rand::rng().random_range(0..self.keys));
             let is_read = rand::rng().random_range(0..100) < read_percent;
-            let was_snapshotting = self.has_snapshot.load(Ordering::Relaxed);
+            let was_snapshotting = self.is_snapshotting.load(Ordering::Relaxed);
             let started = Instant::now();
 
             let result = if is_read {
@@ -81,11 +81,12 @@ impl Load {
             let latency = started.elapsed();
 
             if started >= self.measured_from {
-                let during_snapshot = was_snapshotting || self.has_snapshot.load(Ordering::Relaxed);
+                let during_snapshot =
+                    was_snapshotting || self.is_snapshotting.load(Ordering::Relaxed);
                 let tally = &mut latencies[usize::from(during_snapshot)];
                 match &result {
-                    Ok(()) => tally.success(latency, self.measured_from.elapsed()),
-                    Err(error) => tally.failure(error.code()),
+                    Ok(()) => tally.record_success(latency, self.measured_from.elapsed()),
+                    Err(error) => tally.record_failure(error.code()),
                 }
                 self.done.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
             }
@@ -103,7 +104,7 @@ impl Load {
 
     /// Displays the request rate until the measurement ends. Returns the CPU time that this process
     /// used in the meantime.
-    async fn show(&self, duration: Duration, bar: &ProgressBar) -> Duration {
+    async fn show_progress(&self, duration: Duration, bar: &ProgressBar) -> Duration {
         sleep_until(self.measured_from).await;
         let cpu_before = cpu_time();
 
@@ -124,11 +125,11 @@ impl Load {
     }
 
     /// Waits until every node has taken `wanted` snapshots. Returns the total across all nodes.
-    async fn count_snapshots(&self, wanted: u32, bar: &ProgressBar) -> Result<u32, CliError> {
+    async fn wait_for_snapshots(&self, wanted: u32, bar: &ProgressBar) -> Result<u32, CliError> {
         // The last snapshot index and the number of snapshots seen, by node.
         let mut seen: HashMap<u64, (u64, u32)> = HashMap::new();
         loop {
-            let response: Value = self.field.client.ask("/v1/cluster/nodes", &[]).await?;
+            let response: Value = self.workspace.client.ask("/v1/cluster/nodes", &[]).await?;
             let mut is_building = false;
             for node in items(&response["nodes"]).filter(|node| node["problem"].is_null()) {
                 let metric = |name: &str| node["metrics"][name].as_f64().unwrap_or_default() as u64;
@@ -139,7 +140,7 @@ impl Load {
                 *known = index;
                 is_building |= metric("roost_snapshot_building") > 0;
             }
-            self.has_snapshot.store(is_building, Ordering::Relaxed);
+            self.is_snapshotting.store(is_building, Ordering::Relaxed);
 
             let least = seen.values().map(|(_, count)| *count).min().unwrap_or_default();
             bar.set_position(u64::from(least));
@@ -147,7 +148,7 @@ impl Load {
                 bar.finish_and_clear();
                 return Ok(seen.values().map(|(_, count)| count).sum());
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(METRICS_POLL_INTERVAL).await;
         }
     }
 }
@@ -156,25 +157,25 @@ impl Load {
 pub(super) async fn run(
     args: &LoadArgs,
     (name, read_percent, reads): (&'static str, u8, ReadOptions),
-    workspace: &Field,
+    workspace: &Workspace,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let data = vec![b'x'; args.size as usize];
     workspace.fill(args.keys, &data, &|_| ()).await?;
 
-    let load = Load::begin(workspace, (args.keys, data), reads, args.warmup);
+    let load = Load::new(workspace, (args.keys, data), reads, args.warmup);
     let mut clients = JoinSet::new();
     for index in 0..args.clients as usize {
-        let client = workspace.client_from(index)?.impatient();
+        let client = workspace.client_at(index)?.impatient();
         clients.spawn(load.clone().drive(client, read_percent, Duration::ZERO));
     }
 
-    let cpu = load.show(args.duration, &bar(args.duration.as_secs().max(1))).await;
+    let cpu = load.show_progress(args.duration, &bar(args.duration.as_secs().max(1))).await;
     load.is_over.store(true, Ordering::Relaxed);
 
     let mut total = Tally::default();
     for tally in clients.join_all().await.iter().flatten() {
-        total.add(tally);
+        total.merge(tally);
     }
     let mut report = Report::new(name, total.count(), args.duration, cpu);
     report.ops_slowest_second = total.slowest_second(args.duration);
@@ -186,7 +187,7 @@ pub(super) async fn run(
 /// latencies that a few low-rate probe clients see during snapshots with those at other times.
 pub(super) async fn pauses(
     args: &PausesArgs,
-    workspace: &Field,
+    workspace: &Workspace,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let data = vec![b'x'; args.size as usize];
@@ -194,32 +195,31 @@ pub(super) async fn pauses(
     workspace.fill(args.znodes, &data, &|done| filling.set_position(u64::from(done))).await?;
     filling.finish_and_clear();
 
-    let load =
-        Load::begin(workspace, (args.znodes, data), ReadOptions::Linearizable, Duration::ZERO);
+    let load = Load::new(workspace, (args.znodes, data), ReadOptions::Linearizable, Duration::ZERO);
     let cpu_before = cpu_time();
     let mut writers = JoinSet::new();
     let mut probes = JoinSet::new();
     for index in 0..args.clients as usize {
-        let client = workspace.client_from(index)?.impatient();
+        let client = workspace.client_at(index)?.impatient();
         writers.spawn(load.clone().drive(client, 0, Duration::ZERO));
     }
 
     for index in 0..workspace.client.endpoints().len() {
         for read_percent in [0, 100] {
-            let client = workspace.client_from(index)?.impatient();
+            let client = workspace.client_at(index)?.impatient();
             let probe = load.clone().drive(client, read_percent, PROBE_INTERVAL);
             probes.spawn(async move { (read_percent, probe.await) });
         }
     }
 
-    let snapshots = load.count_snapshots(args.snapshots, &bar(u64::from(args.snapshots))).await;
+    let snapshots = load.wait_for_snapshots(args.snapshots, &bar(u64::from(args.snapshots))).await;
     load.is_over.store(true, Ordering::Relaxed);
 
     let mut rows = <[Latencies; 2]>::default();
     for (read_percent, latencies) in probes.join_all().await {
         let row = &mut rows[usize::from(read_percent > 0)];
         for (sum, tally) in row.iter_mut().zip(&latencies) {
-            sum.add(tally);
+            sum.merge(tally);
         }
     }
 

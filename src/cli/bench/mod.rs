@@ -32,7 +32,7 @@ use roost_net::tls::Connector;
 
 use self::args::{BenchArgs, BenchLoad};
 use self::connection::BenchHost;
-use self::field::Field;
+use self::field::Workspace;
 use self::report::Report;
 use super::args::GlobalArgs;
 use super::output::{CliError, Output};
@@ -55,7 +55,7 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
         return reconnect::run(args, &hosts, login, print_report).await;
     }
 
-    let workspace = Field::new(client).await?;
+    let workspace = Workspace::new(client).await?;
     let measured = tokio::select! {
         measured = measure(&args.load, &workspace, global.json) => measured,
         () = interrupted() => Err(CliError::Local("interrupted before the measurement was complete".to_owned())),
@@ -67,7 +67,11 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
     cleared
 }
 
-async fn measure(load: &BenchLoad, workspace: &Field, as_json: bool) -> Result<Report, CliError> {
+async fn measure(
+    load: &BenchLoad,
+    workspace: &Workspace,
+    as_json: bool,
+) -> Result<Report, CliError> {
     let bar = |steps| progress_bar(steps, as_json);
     let linearizable = ReadOptions::Linearizable;
     match load {

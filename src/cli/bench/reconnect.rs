@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 use roost_client::zk_client::Connection;
 use roost_core::jute::{self, Auth, ConnectRequest, ConnectResponse, Create, WriteOp};
 use roost_core::types::{Code, Data};
-use roost_net::probe::{HttpConnection, whole};
+use roost_net::probe::{HttpConnection, full_body};
 use roost_net::threads::spawn;
 use roost_net::tls::Duplex;
 
@@ -41,9 +41,9 @@ use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, local};
 
 /// How long the clients stay connected before their connections are dropped.
-const REST: Duration = Duration::from_secs(2);
+const STEADY_TIME: Duration = Duration::from_secs(2);
 /// The longest that a client waits before trying the next server, unless the server asked for more.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const SERVICES: u32 = 100;
 /// The number of source addresses to spread the clients over when the servers are local, because
 /// servers limit each address.
@@ -64,15 +64,15 @@ struct ReconnectPhase {
     start: Instant,
 
     /// The number of clients that are currently connected.
-    here: watch::Sender<u32>,
+    connected: watch::Sender<u32>,
     tally: Mutex<Tally>,
 }
 
 impl ReconnectPhase {
-    fn begin() -> Arc<ReconnectPhase> {
+    fn new() -> Arc<ReconnectPhase> {
         Arc::new(ReconnectPhase {
             start: Instant::now(),
-            here: watch::Sender::new(0),
+            connected: watch::Sender::new(0),
             tally: Mutex::default(),
         })
     }
@@ -87,7 +87,7 @@ pub(super) async fn run(
     on_report: impl Fn(Report) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let args = Arc::new(args.clone());
-    let phases = watch::Sender::new(ReconnectPhase::begin());
+    let phases = watch::Sender::new(ReconnectPhase::new());
     for number in 0..args.clients {
         let mut rng = rand::rng();
         // Use the range reserved for benchmarks (RFC 2544), where no real host responds.
@@ -96,14 +96,14 @@ pub(super) async fn run(
             args: args.clone(),
             number,
             instance: SocketAddrV4::new(host, rng.random_range(1..=u16::MAX)),
-            hosts: BenchHost::of_another_client(hosts),
-            at: number as usize % hosts.len(),
+            hosts: BenchHost::clone_for_new_client(hosts),
+            host_index: number as usize % hosts.len(),
             login: login.clone(),
             session: None,
             lease: None,
-            advised: Duration::ZERO,
+            retry_after: Duration::ZERO,
         };
-        spawn(client.live(phases.subscribe()));
+        spawn(client.run(phases.subscribe()));
     }
 
     on_report(measure("connect", &args, &phases).await)?;
@@ -115,11 +115,11 @@ pub(super) async fn run(
             return Ok(());
         }
     } else {
-        sleep(REST).await;
+        sleep(STEADY_TIME).await;
     }
 
     // Starting a new phase makes every client drop its connection.
-    phases.send_replace(ReconnectPhase::begin());
+    phases.send_replace(ReconnectPhase::new());
     on_report(measure("return", &args, &phases).await)
 }
 
@@ -130,7 +130,7 @@ async fn measure(
     phases: &watch::Sender<Arc<ReconnectPhase>>,
 ) -> Report {
     let (phase, cpu_before) = (phases.borrow().clone(), cpu_time());
-    let mut progress = phase.here.subscribe();
+    let mut progress = phase.connected.subscribe();
     // Ignore a timeout: the report shows how many clients connected.
     let _ = timeout(args.limit, progress.wait_for(|count| *count >= args.clients)).await;
 
@@ -150,17 +150,17 @@ struct BenchClient {
     hosts: Vec<BenchHost>,
 
     /// The index in `hosts` of the server that the client is using.
-    at: usize,
+    host_index: usize,
     login: Option<String>,
     session: Option<ConnectResponse>,
     lease: Option<i64>,
     /// The delay that the last server asked for in `Retry-After`.
-    advised: Duration,
+    retry_after: Duration,
 }
 
 impl BenchClient {
     /// Connects, and reconnects after every failure or new phase, forever.
-    async fn live(mut self, mut phases: watch::Receiver<Arc<ReconnectPhase>>) {
+    async fn run(mut self, mut phases: watch::Receiver<Arc<ReconnectPhase>>) {
         let servers = self.hosts.len();
         let connect_timeout = self.args.patience.unwrap_or(self.timeout() / servers as u32);
 
@@ -169,13 +169,13 @@ impl BenchClient {
             let code = match timeout(connect_timeout, self.connect()).await {
                 Ok(Ok(connection_loss)) => {
                     let elapsed = phase.start.elapsed();
-                    phase.tally.lock().success(elapsed, elapsed);
-                    phase.here.send_modify(|count| *count += 1);
+                    phase.tally.lock().record_success(elapsed, elapsed);
+                    phase.connected.send_modify(|count| *count += 1);
                     tokio::select! {
                         biased;
                         // A new phase has started. Reconnect to the same server.
                         _ = phases.changed() => continue,
-                        () = connection_loss => phase.here.send_modify(|count| *count -= 1),
+                        () = connection_loss => phase.connected.send_modify(|count| *count -= 1),
                     }
                     CONNECTION_LOST.to_owned()
                 }
@@ -184,11 +184,11 @@ impl BenchClient {
             };
 
             // Try the next server after a jittered delay.
-            phase.tally.lock().failure(&code);
-            self.at = (self.at + 1) % servers;
+            phase.tally.lock().record_failure(&code);
+            self.host_index = (self.host_index + 1) % servers;
             let jitter: f64 = rand::rng().random();
-            let retry_after = std::mem::take(&mut self.advised).mul_f64(1.0 + jitter / 2.0);
-            sleep(PAUSE_MAX.mul_f64(jitter).max(retry_after)).await;
+            let retry_after = std::mem::take(&mut self.retry_after).mul_f64(1.0 + jitter / 2.0);
+            sleep(BACKOFF_MAX.mul_f64(jitter).max(retry_after)).await;
         }
     }
 
@@ -223,7 +223,7 @@ impl BenchClient {
                 });
                 self.register(Method::PUT, "/v1/agent/service/register", instance).await
             }
-            Protocol::Xds => self.follow(service).await,
+            Protocol::Xds => self.subscribe_xds(service).await,
             Protocol::Etcd => self.take_lease().await,
         }
     }
@@ -233,7 +233,7 @@ impl BenchClient {
     }
 
     async fn dial(&self, protocols: &[&str]) -> io::Result<Box<dyn Duplex>> {
-        let host = &self.hosts[self.at];
+        let host = &self.hosts[self.host_index];
         let socket = match host.to_string().parse::<SocketAddrV4>() {
             Ok(server) if server.ip().is_loopback() => {
                 let socket = TcpSocket::new_v4()?;
@@ -243,17 +243,17 @@ impl BenchClient {
             }
             _ => TcpStream::connect(host.to_string()).await?,
         };
-        connection::secure(host, socket, protocols).await
+        connection::upgrade_to_tls(host, socket, protocols).await
     }
 
     /// Opens or resumes a ZooKeeper session, and authenticates.
     async fn open_session(&mut self) -> Result<ConnectionLoss, String> {
         let hello = match &self.session {
-            Some(session) => session.again(0),
+            Some(session) => session.resume_request(0),
             None => ConnectRequest::new(self.args.timeout_ms as i32),
         };
-        let socket = self.dial(&[]).await.map_err(lost)?;
-        let mut connection = Connection::open(socket, &hello).await.map_err(lost)?;
+        let socket = self.dial(&[]).await.map_err(connection_lost)?;
+        let mut connection = Connection::open(socket, &hello).await.map_err(connection_lost)?;
         if connection.session.is_expired() {
             self.session = None;
             return Err(EXPIRED.to_owned());
@@ -263,11 +263,12 @@ impl BenchClient {
         if let Some(login) = &self.login {
             let auth = Some(Data::new(login.as_bytes()));
             let login = Auth { kind: 0, scheme: "digest".to_owned(), auth };
-            let (_, response) = connection.ask(&jute::Request::Auth(login)).await.map_err(lost)?;
+            let (_, response) =
+                connection.ask(&jute::Request::Auth(login)).await.map_err(connection_lost)?;
             response.map_err(|code| format!("zk{code}"))?;
         }
         if self.args.protocol == Protocol::Curator {
-            self.announce(&mut connection).await?;
+            self.register_with_curator(&mut connection).await?;
         }
 
         let ping_interval = self.timeout() / 3;
@@ -284,7 +285,7 @@ impl BenchClient {
     }
 
     /// Registers like Apache Curator, which deletes the znode of its previous session.
-    async fn announce(&self, connection: &mut Connection) -> Result<(), String> {
+    async fn register_with_curator(&self, connection: &mut Connection) -> Result<(), String> {
         let service = format!("/services/bench-{}", self.number % SERVICES);
         let path = format!("{service}/{}", self.instance);
         let host = self.instance.ip();
@@ -294,7 +295,7 @@ impl BenchClient {
         loop {
             let register = WriteOp::Create(Create::open(&path, data.as_bytes(), EPHEMERAL));
             let register = jute::Request::Write(register);
-            let (_, response) = connection.ask(&register).await.map_err(lost)?;
+            let (_, response) = connection.ask(&register).await.map_err(connection_lost)?;
             let repairs = match response {
                 Ok(_) => return Ok(()),
                 Err(code) if code == Code::NodeExists.number() => vec![WriteOp::delete(&path)],
@@ -307,7 +308,7 @@ impl BenchClient {
 
             for op in repairs {
                 // Ignore the result: another client may have done the same already.
-                let _ = connection.ask(&jute::Request::Write(op)).await.map_err(lost)?;
+                let _ = connection.ask(&jute::Request::Write(op)).await.map_err(connection_lost)?;
             }
         }
     }
@@ -323,20 +324,20 @@ impl BenchClient {
         let request = request
             .header(CONTENT_TYPE, "application/json")
             .header("idempotency-key", self.instance.to_string());
-        let headers = self.hosts[self.at].headers.iter();
+        let headers = self.hosts[self.host_index].headers.iter();
         let request = headers.fold(request, |request, (name, value)| request.header(name, value));
-        let request = request.body(whole(body.to_string())).expect("a path is a URI");
+        let request = request.body(full_body(body.to_string())).expect("a path is a URI");
 
-        let socket = self.dial(&[]).await.map_err(lost)?;
-        let mut connection = HttpConnection::open(socket, false).await.map_err(lost)?;
-        let response = connection.send(request).await.map_err(lost)?;
+        let socket = self.dial(&[]).await.map_err(connection_lost)?;
+        let mut connection = HttpConnection::open(socket, false).await.map_err(connection_lost)?;
+        let response = connection.send(request).await.map_err(connection_lost)?;
         if !response.status().is_success() {
             let seconds = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
             let seconds: Option<u32> = seconds.and_then(|text| text.parse().ok());
-            self.advised = Duration::from_secs(seconds.unwrap_or_default().into());
+            self.retry_after = Duration::from_secs(seconds.unwrap_or_default().into());
             let status = response.status();
-            let body = response.into_body().collect().await.map_err(lost)?.to_bytes();
-            return Err(connection::code_in(status, &body));
+            let body = response.into_body().collect().await.map_err(connection_lost)?.to_bytes();
+            return Err(connection::error_code(status, &body));
         }
 
         if self.args.protocol != Protocol::Http {
@@ -348,9 +349,10 @@ impl BenchClient {
         }))
     }
 
-    async fn follow(&self, service: String) -> Result<ConnectionLoss, String> {
+    async fn subscribe_xds(&self, service: String) -> Result<ConnectionLoss, String> {
         let kind = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
-        let request = Follow { services: vec![service], kind: kind.to_owned() }.encode_to_vec();
+        let request =
+            DiscoveryRequest { services: vec![service], kind: kind.to_owned() }.encode_to_vec();
         let method =
             "envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
         let mut grpc = self.dial_grpc().await?;
@@ -372,7 +374,7 @@ impl BenchClient {
         };
         self.lease = Some(id);
 
-        let request = LeaseId { id }.encode_to_vec();
+        let request = LeaseKeepAliveRequest { id }.encode_to_vec();
         let frame = grpc_frame(&request);
         let keep_alive_interval = self.timeout() / 3;
         let keep_alives = stream::repeat(frame).then(move |frame| async move {
@@ -397,15 +399,16 @@ impl BenchClient {
     async fn grant_lease(&self, grpc: &mut Grpc) -> Result<i64, String> {
         // Stay below 2^56, because roost uses the higher ids for sessions.
         let id = rand::rng().random_range(1..1 << 56);
-        let request = NewLease { ttl_s: self.timeout().as_secs() as i64, id }.encode_to_vec();
+        let request =
+            LeaseGrantRequest { ttl_s: self.timeout().as_secs() as i64, id }.encode_to_vec();
         let response = grpc.call("etcdserverpb.Lease/LeaseGrant", request, stream::empty().boxed());
         response.await.map(|_| id)
     }
 
     async fn dial_grpc(&self) -> Result<Grpc, String> {
-        let socket = self.dial(&["h2"]).await.map_err(lost)?;
-        let connection = HttpConnection::open(socket, true).await.map_err(lost)?;
-        Ok(Grpc { host: self.hosts[self.at].to_string(), connection })
+        let socket = self.dial(&["h2"]).await.map_err(connection_lost)?;
+        let connection = HttpConnection::open(socket, true).await.map_err(connection_lost)?;
+        Ok(Grpc { host: self.hosts[self.host_index].to_string(), connection })
     }
 }
 
@@ -434,7 +437,8 @@ impl Grpc {
             .body(StreamBody::new(frames).boxed_unsync())
             .expect("a host and a method are a URL");
 
-        let mut response = self.connection.send(request).await.map_err(lost)?.into_body();
+        let mut response =
+            self.connection.send(request).await.map_err(connection_lost)?.into_body();
         let first = next_message(&mut response).await.ok_or("refused")?;
         Ok((first, response))
     }
@@ -455,20 +459,20 @@ async fn next_message(response: &mut Incoming) -> Option<Bytes> {
 }
 
 fn is_alive(keep_alive_response: Bytes) -> bool {
-    Lease::decode(keep_alive_response).is_ok_and(|lease| lease.ttl_s > 0)
+    LeaseKeepAliveResponse::decode(keep_alive_response).is_ok_and(|lease| lease.ttl_s > 0)
 }
 
 async fn read_to_end(mut response: Incoming) {
     while let Some(Ok(_)) = response.frame().await {}
 }
 
-fn lost(_: impl Error) -> String {
+fn connection_lost(_: impl Error) -> String {
     CONNECTION_LOST.to_owned()
 }
 
 /// `envoy.service.discovery.v3.DiscoveryRequest`
 #[derive(Clone, PartialEq, Message)]
-struct Follow {
+struct DiscoveryRequest {
     #[prost(string, repeated, tag = "3")]
     services: Vec<String>,
     #[prost(string, tag = "4")]
@@ -477,7 +481,7 @@ struct Follow {
 
 /// `etcdserverpb.LeaseGrantRequest`
 #[derive(Clone, PartialEq, Message)]
-struct NewLease {
+struct LeaseGrantRequest {
     #[prost(int64, tag = "1")]
     ttl_s: i64,
     #[prost(int64, tag = "2")]
@@ -486,14 +490,14 @@ struct NewLease {
 
 /// `etcdserverpb.LeaseKeepAliveRequest`
 #[derive(Clone, PartialEq, Message)]
-struct LeaseId {
+struct LeaseKeepAliveRequest {
     #[prost(int64, tag = "1")]
     id: i64,
 }
 
 /// `etcdserverpb.LeaseKeepAliveResponse`
 #[derive(Clone, PartialEq, Message)]
-struct Lease {
+struct LeaseKeepAliveResponse {
     #[prost(int64, tag = "3")]
     ttl_s: i64,
 }

@@ -5,7 +5,7 @@ use hdrhistogram::Histogram;
 use nix::sys::resource::{UsageWho, getrusage};
 use serde::Serialize;
 
-use crate::cli::output::headed;
+use crate::cli::output::table_with_heading;
 
 /// Longer latencies are clamped to this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
@@ -31,7 +31,7 @@ impl Default for Tally {
 
 impl Tally {
     /// Records a success that took `latency` and completed at `since_start` into the measurement.
-    pub(super) fn success(&mut self, latency: Duration, since_start: Duration) {
+    pub(super) fn record_success(&mut self, latency: Duration, since_start: Duration) {
         self.latencies_us.saturating_record(micros(latency));
         let second = since_start.as_secs() as usize;
         if self.seconds.len() <= second {
@@ -40,11 +40,11 @@ impl Tally {
         self.seconds[second] += 1;
     }
 
-    pub(super) fn failure(&mut self, code: &str) {
+    pub(super) fn record_failure(&mut self, code: &str) {
         *self.errors.entry(code.to_owned()).or_default() += 1;
     }
 
-    pub(super) fn add(&mut self, other: &Tally) {
+    pub(super) fn merge(&mut self, other: &Tally) {
         self.latencies_us.add(&other.latencies_us).expect("all tallies have the same bounds");
 
         if self.seconds.len() < other.seconds.len() {
@@ -150,7 +150,7 @@ impl Report {
             let cells = QUANTILES.map(ms);
             std::iter::once((*name).to_owned()).chain(cells).collect()
         });
-        let table = headed(["LATENCY ms", "p50", "p90", "p99", "p99.9", "max"], rows);
+        let table = table_with_heading(["LATENCY ms", "p50", "p90", "p99", "p99.9", "max"], rows);
 
         let errors: Vec<_> =
             self.errors.iter().map(|(code, count)| format!("{code} {count}")).collect();
@@ -186,13 +186,13 @@ mod tests {
         let mut first = Tally::default();
         let mut second = Tally::default();
         for offset_ms in [0, 10, 1_500] {
-            first.success(MS(1), MS(offset_ms));
+            first.record_success(MS(1), MS(offset_ms));
         }
-        second.success(MS(9), MS(2_500));
-        second.failure("busy");
-        second.failure("busy");
-        all.add(&first);
-        all.add(&second);
+        second.record_success(MS(9), MS(2_500));
+        second.record_failure("busy");
+        second.record_failure("busy");
+        all.merge(&first);
+        all.merge(&second);
 
         assert_eq!((all.count(), all.errors()["busy"]), (4, 2));
         assert_eq!(all.slowest_second(MS(2_999)), Some(1), "the third second is not whole");
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn a_report_shows_rates_percentiles_and_errors() {
         let mut tally = Tally::default();
-        tally.success(MS(2), MS(0));
+        tally.record_success(MS(2), MS(0));
         let mut report = Report::new("write", 1_000, MS(500), Duration::from_micros(7_500));
         report.add("write", &tally);
         report.errors.insert("busy".to_owned(), 3);

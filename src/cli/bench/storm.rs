@@ -12,14 +12,14 @@ use roost_client::client::{Client, Error, jittered};
 use roost_net::threads::boxed;
 
 use super::args::StormArgs;
-use super::field::Field;
+use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::CliError;
 
 /// The number of attempts for one request before its session is abandoned.
 const ATTEMPTS_MAX: u32 = 60;
 /// The error codes after which a retry may succeed.
-const PASSING: [&str; 7] = [
+const RETRYABLE_CODES: [&str; 7] = [
     "busy",
     "no_leader",
     "timeout",
@@ -46,7 +46,7 @@ struct Storm {
 /// Opens all sessions, creates an ephemeral znode in each, and then closes them.
 pub(super) async fn run(
     args: &StormArgs,
-    workspace: &Field,
+    workspace: &Workspace,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let cpu_before = cpu_time();
@@ -63,7 +63,7 @@ pub(super) async fn run(
 
     let mut opening = JoinSet::new();
     for index in 0..args.clients.min(args.sessions) as usize {
-        opening.spawn(storm.clone().enter(workspace.client_from(index)?.impatient()));
+        opening.spawn(storm.clone().open_sessions(workspace.client_at(index)?.impatient()));
     }
     let opened = opening.join_all().await;
     let elapsed = storm.start.elapsed();
@@ -85,19 +85,19 @@ pub(super) async fn run(
 }
 
 impl Storm {
-    fn succeed(&self, name: &'static str, started: Instant) {
+    fn record_success(&self, name: &'static str, started: Instant) {
         let latency = started.elapsed();
         let since_start = self.start.elapsed();
-        self.tallies.lock().entry(name).or_default().success(latency, since_start);
+        self.tallies.lock().entry(name).or_default().record_success(latency, since_start);
     }
 
-    fn fail(&self, name: &'static str, code: &str) {
-        self.tallies.lock().entry(name).or_default().failure(code);
+    fn record_failure(&self, name: &'static str, code: &str) {
+        self.tallies.lock().entry(name).or_default().record_failure(code);
     }
 
     /// Retries a request with backoff until it succeeds. Records the total latency and every error.
     /// Returns `None` after a permanent error or too many attempts.
-    async fn insist<T, F: Future<Output = Result<T, Error>>>(
+    async fn retry<T, F: Future<Output = Result<T, Error>>>(
         &self,
         name: &'static str,
         request: impl Fn() -> F,
@@ -106,12 +106,12 @@ impl Storm {
         for failures in 1..=ATTEMPTS_MAX {
             match request().await {
                 Ok(response) => {
-                    self.succeed(name, started);
+                    self.record_success(name, started);
                     return Some(response);
                 }
                 Err(error) => {
-                    self.fail(name, error.code());
-                    if !PASSING.contains(&error.code()) {
+                    self.record_failure(name, error.code());
+                    if !RETRYABLE_CODES.contains(&error.code()) {
                         break;
                     }
                 }
@@ -119,13 +119,13 @@ impl Storm {
             sleep(jittered(failures)).await;
         }
 
-        self.fail(name, "gave_up");
+        self.record_failure(name, "gave_up");
         None
     }
 
     /// Opens sessions until the target count is reached, and creates an ephemeral znode in each.
     /// Returns the client and the session tokens.
-    async fn enter(self: Arc<Storm>, client: Client) -> (Client, Vec<String>) {
+    async fn open_sessions(self: Arc<Storm>, client: Client) -> (Client, Vec<String>) {
         let mut tokens = Vec::new();
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -135,7 +135,7 @@ impl Storm {
 
             let started = Instant::now();
             let open = || client.open_session(self.timeout_ms);
-            if let Some(session) = self.insist("open", open).await {
+            if let Some(session) = self.retry("open", open).await {
                 let path = format!("{}{number:07}", self.path);
                 let data = self.data.clone();
                 let create = Create { path, data, mode: Mode::Ephemeral, ..Create::default() };
@@ -148,8 +148,8 @@ impl Storm {
                         _ => Ok(()),
                     }
                 };
-                if self.insist("register", register).await.is_some() {
-                    self.succeed("both", started);
+                if self.retry("register", register).await.is_some() {
+                    self.record_success("both", started);
                 }
                 tokens.push(session.token);
             }
@@ -159,7 +159,7 @@ impl Storm {
 
     async fn close(self: Arc<Storm>, client: Client, tokens: Vec<String>) {
         for token in &tokens {
-            self.insist("close", || client.close_session(token)).await;
+            self.retry("close", || client.close_session(token)).await;
         }
     }
 }
@@ -179,7 +179,7 @@ mod tests {
 
     use super::run;
     use crate::cli::bench::args::StormArgs;
-    use crate::cli::bench::field::Field;
+    use crate::cli::bench::field::Workspace;
 
     /// The number of requests received, and the requests that were executed.
     type Calls = Arc<Mutex<(u32, Vec<String>)>>;
@@ -220,7 +220,7 @@ mod tests {
         let server = tokio::spawn(async move { axum::serve(listener, router).await });
 
         let client = Client::new(vec![endpoint]).unwrap();
-        let workspace = Field { client, path: "/bench/x".to_owned() };
+        let workspace = Workspace { client, path: "/bench/x".to_owned() };
         let args = StormArgs { sessions: 10, clients: 4, size: 8, timeout_ms: 1_000 };
         let report = run(&args, &workspace, |_| ProgressBar::hidden()).await.unwrap();
         server.abort();

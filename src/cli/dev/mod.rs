@@ -30,10 +30,10 @@ use roost_client::client::{Client, jittered};
 use roost_cluster::file_access;
 use roost_net::threads::boxed;
 use roost_protocols::config::{Config, INTERFACES};
-use roost_protocols::interface::About;
+use roost_protocols::interface::ProtocolInfo;
 
 use super::args::GlobalArgs;
-use super::output::{CliError, at, local};
+use super::output::{CliError, local, path_error};
 use super::signal::interrupted;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,9 +43,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to shut down before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A node that has run for longer than this has its crash count, and so its restart backoff, reset.
-const STEADY: Duration = Duration::from_secs(10);
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
 /// The number of consecutive quick crashes of one node after which startup is abandoned.
-const EARLY_DEATHS_MAX: u32 = 5;
+const STARTUP_CRASHES_MAX: u32 = 5;
 const CONFIG: &str = "node.toml";
 /// The loopback address, which only local processes can reach.
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -84,13 +84,13 @@ impl DevNode {
         Member {
             node: self.id(),
             peer_addr: self.config.peer.listen.to_string(),
-            http_addr: self.at(self.config.http.listen).to_string(),
+            http_addr: self.advertised(self.config.http.listen).to_string(),
             zk_addr: self.address_of("zk").map(|address| address.to_string()),
         }
     }
 
     /// Returns the address at which clients reach the listener `listen`.
-    fn at(&self, listen: SocketAddr) -> SocketAddr {
+    fn advertised(&self, listen: SocketAddr) -> SocketAddr {
         SocketAddr::new(self.host, listen.port())
     }
 
@@ -101,7 +101,7 @@ impl DevNode {
         let client = Client::new(vec![format!("{}://{LOCAL}:{port}", self.scheme())])?;
 
         let client = match &self.login {
-            Some(login) => login.log_in(client)?,
+            Some(login) => login.configure(client)?,
             None => client,
         };
         Ok(client.with_timeout(PROBE_TIMEOUT).impatient())
@@ -112,14 +112,17 @@ impl DevNode {
     }
 
     fn url(&self) -> String {
-        format!("{}://{}", self.scheme(), self.at(self.config.http.listen))
+        format!("{}://{}", self.scheme(), self.advertised(self.config.http.listen))
     }
 
     /// Returns the advertised address of another registry's protocol, if its listener is enabled.
     fn address_of(&self, interface: &str) -> Option<SocketAddr> {
         let interfaces = self.config.interfaces();
         let found = interfaces.iter().find(|candidate| candidate.about.name == interface)?;
-        found.listen.filter(|_| !self.closed.contains(&interface)).map(|listen| self.at(listen))
+        found
+            .listen
+            .filter(|_| !self.closed.contains(&interface))
+            .map(|listen| self.advertised(listen))
     }
 }
 
@@ -134,7 +137,7 @@ struct Phase {
 
 pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let temporary = args.ephemeral.then(|| tempfile::Builder::new().prefix("roost-dev-").tempdir());
-    let temporary = temporary.transpose().map_err(at("a temporary directory"))?;
+    let temporary = temporary.transpose().map_err(path_error("a temporary directory"))?;
     let dir = temporary.as_ref().map_or(args.dir.as_path(), tempfile::TempDir::path);
 
     let mut nodes = prepare(dir, &args)?;
@@ -157,7 +160,7 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
     phase.stop.cancel();
     while supervisors.join_next().await.is_some() {}
     if let Some(temporary) = temporary {
-        temporary.close().map_err(at("removing the temporary directory"))?;
+        temporary.close().map_err(path_error("removing the temporary directory"))?;
     }
     result
 }
@@ -166,8 +169,8 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
 /// `dir`.
 fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
     let &DevArgs { nodes: count, secure: is_secure, host, .. } = args;
-    fs::create_dir_all(dir).map_err(at(dir.display()))?;
-    let dir = dir.canonicalize().map_err(at(dir.display()))?;
+    fs::create_dir_all(dir).map_err(path_error(dir.display()))?;
+    let dir = dir.canonicalize().map_err(path_error(dir.display()))?;
     let file = |number: u16| dir.join(number.to_string()).join(CONFIG);
 
     // An existing cluster keeps its secret and its ports.
@@ -191,11 +194,11 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
     let login = is_secure.then(|| secure::prepare(&dir, host)).transpose()?;
     let access = login.as_ref().filter(|_| existing.is_none()).map(DevLogin::access_section);
     let planned: Vec<Value> = (1..=count)
-        .map(|number| plan(&dir, number, base_port, &secret, is_secure, access.as_ref()))
+        .map(|number| plan_config(&dir, number, base_port, &secret, is_secure, access.as_ref()))
         .collect();
 
     if existing.is_some() {
-        let is_same = |(number, planned)| is_same(&file(number), planned);
+        let is_same = |(number, planned)| matches_plan(&file(number), planned);
         if !(1..).zip(&planned).all(is_same) || dir.join((count + 1).to_string()).exists() {
             return Err(CliError::Usage(format!(
                 "{} has a cluster with another number of nodes or other ports: use its --nodes and --base-port, or another --dir",
@@ -215,7 +218,7 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
         }
 
         let file = dir.join(CONFIG);
-        write_missing(&file, &planned).map_err(at(file.display()))?;
+        add_missing_sections(&file, &planned).map_err(path_error(file.display()))?;
         let mut config = Config::load(&file).map_err(local)?;
         if host.is_some() {
             config.listen_everywhere();
@@ -228,7 +231,7 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
 }
 
 /// Builds the configuration of node `number`.
-fn plan(
+fn plan_config(
     dir: &Path,
     number: u16,
     base_port: u16,
@@ -273,7 +276,7 @@ pub(super) fn new_cluster_secret() -> String {
 
 /// Returns whether `file` configures the `planned` node. Only compares the settings that identify a
 /// node, so the user may edit the rest.
-fn is_same(file: &Path, planned: &Value) -> bool {
+fn matches_plan(file: &Path, planned: &Value) -> bool {
     // Ignore the peer port, which was different in earlier versions.
     let identity = |Config { node, http, cluster, .. }: Config| {
         (node.id, node.data_dir, http.listen, cluster.secret)
@@ -284,7 +287,7 @@ fn is_same(file: &Path, planned: &Value) -> bool {
 
 /// Appends the sections that a configuration file lacks, for example because an earlier version
 /// wrote it. Preserves the user's edits.
-fn write_missing(file: &Path, planned: &Value) -> std::io::Result<()> {
+fn add_missing_sections(file: &Path, planned: &Value) -> std::io::Result<()> {
     let mut text = if file.exists() { fs::read_to_string(file)? } else { String::new() };
     let existing: HashMap<String, IgnoredAny> =
         toml::from_str(&text).map_err(std::io::Error::other)?;
@@ -332,7 +335,7 @@ async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Resu
     }
 
     phase.ready.cancel();
-    correct_addresses(nodes).await?;
+    update_addresses(nodes).await?;
     announce(nodes, started.elapsed(), global)?;
     std::future::pending().await
 }
@@ -368,7 +371,7 @@ async fn initialize(nodes: &[DevNode]) -> Result<(), CliError> {
 }
 
 /// Updates the members' client addresses if the listeners or `--host` differ from the previous run.
-async fn correct_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
+async fn update_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
     let first = nodes[0].probe()?.with_timeout(READY_TIMEOUT);
     let known = first.cluster().await?.members;
 
@@ -391,7 +394,7 @@ async fn correct_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
 fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result<(), CliError> {
     let endpoints: Vec<String> = nodes.iter().map(DevNode::url).collect();
     let login = nodes.iter().find_map(|node| node.login.as_ref());
-    let interfaces: Vec<(&About, String)> = INTERFACES
+    let interfaces: Vec<(&ProtocolInfo, String)> = INTERFACES
         .iter()
         .map(|about| {
             let open = nodes.iter().filter_map(|node| node.address_of(about.name));
@@ -458,12 +461,12 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
     let mut crashes = 0;
     while !phase.stop.is_cancelled() {
         let started = Instant::now();
-        let reason = match start(&node) {
+        let reason = match spawn_node(&node) {
             Err(err) => format!("cannot be started: {err}"),
             Ok((mut child, stdin)) => {
                 let status = tokio::select! {
                     status = child.wait() => status,
-                    () = phase.stop.cancelled() => return end(child, stdin, id).await,
+                    () = phase.stop.cancelled() => return stop_node(child, stdin, id).await,
                 };
                 status.map_or_else(|err| err.to_string(), |status| format!("ended ({status})"))
             }
@@ -474,9 +477,9 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
             return phase.stop.cancelled().await;
         }
 
-        crashes = if started.elapsed() > STEADY { 1 } else { crashes + 1 };
+        crashes = if started.elapsed() > STABLE_UPTIME { 1 } else { crashes + 1 };
         let log = node.log_file().display().to_string();
-        if crashes >= EARLY_DEATHS_MAX && !phase.ready.is_cancelled() {
+        if crashes >= STARTUP_CRASHES_MAX && !phase.ready.is_cancelled() {
             eprintln!("roost: node {id} {reason}, {crashes} times in a row: see {log}");
             return;
         }
@@ -491,7 +494,7 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
     }
 }
 
-fn start(node: &DevNode) -> std::io::Result<(Child, ChildStdin)> {
+fn spawn_node(node: &DevNode) -> std::io::Result<(Child, ChildStdin)> {
     let log: File = OpenOptions::new().create(true).append(true).open(node.log_file())?;
     let mut child = Command::new(std::env::current_exe()?)
         .arg("serve")
@@ -515,7 +518,7 @@ fn start(node: &DevNode) -> std::io::Result<(Child, ChildStdin)> {
 }
 
 /// Asks a node to exit by closing its stdin, and kills it if it does not.
-async fn end(mut child: Child, stdin: ChildStdin, id: u64) {
+async fn stop_node(mut child: Child, stdin: ChildStdin, id: u64) {
     drop(stdin);
     if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
         eprintln!(

@@ -14,7 +14,7 @@ use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Subject};
 
 use crate::cli::cert;
-use crate::cli::output::{CliError, at, local};
+use crate::cli::output::{CliError, local, path_error};
 
 /// The name of the administrator.
 const ADMINISTRATOR: &str = "admin";
@@ -32,7 +32,7 @@ pub(super) struct DevLogin {
 
 impl DevLogin {
     /// Configures `client` to trust the cluster's CA and to authenticate.
-    pub(super) fn log_in(&self, client: Client) -> Result<Client, CliError> {
+    pub(super) fn configure(&self, client: Client) -> Result<Client, CliError> {
         let client = client.with_tls(TlsFiles { ca: Some(self.ca.clone()), ..TlsFiles::default() });
         let credentials: Credentials = self.auth.parse().map_err(local)?;
         Ok(client.with_login(credentials))
@@ -73,10 +73,10 @@ pub(super) fn prepare(dir: &Path, host: Option<IpAddr>) -> Result<DevLogin, CliE
         Ok(auth) => auth.trim().to_owned(),
         Err(err) if err.kind() == ErrorKind::NotFound => {
             let auth = format!("{ADMINISTRATOR}:{:032x}", rand::random::<u128>());
-            cert::create(&file, &format!("{auth}\n"), 0o600).map_err(at(file.display()))?;
+            cert::create(&file, &format!("{auth}\n"), 0o600).map_err(path_error(file.display()))?;
             auth
         }
-        Err(err) => return Err(at(file.display())(err)),
+        Err(err) => return Err(path_error(file.display())(err)),
     };
     Ok(DevLogin { ca: certs.join("ca.crt"), auth })
 }

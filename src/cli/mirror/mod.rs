@@ -22,17 +22,17 @@ use super::backup::{IdentityArgs, load};
 use super::output::{CliError, Output, local};
 use super::parse;
 use super::signal::interrupted;
-use super::warn_of_secret;
+use super::warn_secret_in_args;
 use crate::mirror::etcd::Etcd;
 use crate::mirror::nacos::Nacos;
 use crate::mirror::registry::Registry;
 use crate::mirror::{
-    self, Existing, Lifetimes, Mirror, MirrorError, MirrorRoot, MirrorSource, Progress, Side,
+    self, ConflictPolicy, Lifetimes, Mirror, MirrorError, MirrorRoot, MirrorSource, Progress, Side,
     Summary, Task,
 };
 
 /// How often the progress display is updated.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval between status lines while the copy is up to date.
 const STATUS_INTERVAL_MS: u64 = 60_000;
 /// The interval between status lines while the copy is behind.
@@ -45,14 +45,14 @@ const FROM_AUTH: &str = "ROOST_FROM_AUTH";
 const TO_AUTH: &str = "ROOST_TO_AUTH";
 
 /// The options that only apply when copying znodes.
-const OF_TREES: [&str; 7] =
+const TREE_ONLY_OPTIONS: [&str; 7] =
     ["follow", "verify", "path", "as_path", "existing", "kinds_from", "recheck"];
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("origin").required(true))]
 pub struct MirrorArgs {
     /// ZooKeeper or roost servers to copy from.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', group = "origin", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', group = "origin", value_parser = parse_address)]
     pub from: Vec<String>,
     /// Copy from the files of a stopped ZooKeeper server: its `dataDir` and `dataLogDir`, or a
     /// single snapshot.
@@ -67,16 +67,16 @@ pub struct MirrorArgs {
     /// Mirror instances between these Eureka servers and roost, in both directions, until
     /// interrupted. Takes one or more URLs, such as http://HOST:8761/eureka/. Use --from-auth for
     /// credentials.
-    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
+    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub eureka: Vec<String>,
     /// Like --eureka, but for a Consul agent, such as http://HOST:8500.
-    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
+    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub consul: Vec<String>,
     /// Like --eureka, but for Nacos servers, such as http://HOST:8848/nacos.
-    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
+    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub nacos: Vec<String>,
     /// Like --eureka, but for the leased keys in etcd, such as http://HOST:2379.
-    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
+    #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub etcd: Vec<String>,
     /// Finish a migration: delete the copies of ephemeral znodes, and the mirror's own records in
     /// the target.
@@ -85,13 +85,13 @@ pub struct MirrorArgs {
     /// ZooKeeper or roost servers to copy to. For roost, use the port from `zk.listen`. With
     /// --eureka, --consul, --nacos or --etcd, use the port from `eureka.listen`, `consul.listen`,
     /// `nacos.listen` or `etcd.listen` instead.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_address)]
     pub to: Vec<String>,
     /// Copy only this znode and its descendants.
-    #[arg(long, value_name = "PATH", default_value = "/", value_parser = path)]
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = parse_mirror_path)]
     pub path: ZnodePath,
     /// Destination path in the target. Defaults to the same path as in the source.
-    #[arg(long = "as", value_name = "PATH", value_parser = path)]
+    #[arg(long = "as", value_name = "PATH", value_parser = parse_mirror_path)]
     pub as_path: Option<ZnodePath>,
     /// Keep the copy up to date until interrupted. Also copies ephemeral znodes.
     #[arg(long)]
@@ -147,18 +147,21 @@ pub enum ExistingArg {
     Replace,
 }
 
-fn address(text: &str) -> Result<String, String> {
+fn parse_address(text: &str) -> Result<String, String> {
     parse::host_port(text).map(|_| text.to_owned())
 }
 
-fn path(text: &str) -> Result<ZnodePath, String> {
+fn parse_mirror_path(text: &str) -> Result<ZnodePath, String> {
     let path = ZnodePath::parse(&parse::path(text)?).map_err(|err| err.to_string())?;
-    mirror::check_place(&path)?;
+    mirror::check_root_path(&path)?;
     Ok(path)
 }
 
 /// Loads the znodes' lifetimes from a roost backup or from ZooKeeper's files.
-fn lifetimes(paths: &[PathBuf], identity: &IdentityArgs) -> Result<Option<Lifetimes>, CliError> {
+fn load_lifetimes(
+    paths: &[PathBuf],
+    identity: &IdentityArgs,
+) -> Result<Option<Lifetimes>, CliError> {
     match paths {
         [] => Ok(None),
         [backup] if backup.is_file() && !mirror::is_snapshot(backup) => {
@@ -171,13 +174,13 @@ fn lifetimes(paths: &[PathBuf], identity: &IdentityArgs) -> Result<Option<Lifeti
                 })
             })))
         }
-        paths => mirror::lifetimes(paths).map(Some).map_err(local),
+        paths => mirror::read_lifetimes(paths).map(Some).map_err(local),
     }
 }
 
 /// Returns the credentials for one side, from `file` if there is one and otherwise from the
 /// argument.
-fn logins(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
+fn read_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
     let Some(file) = file else { return Ok(given.cloned().into_iter().collect()) };
     let file_error =
         |reason: &dyn std::fmt::Display| local(format!("{}: {reason}", file.display()));
@@ -189,8 +192,11 @@ fn logins(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, Cl
 }
 
 /// Like `read_credentials`, but rejects tokens, which the ZooKeeper protocol does not support.
-fn all_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
-    let all = logins(given, file)?;
+fn read_zk_credentials(
+    given: Option<&String>,
+    file: Option<&Path>,
+) -> Result<Vec<String>, CliError> {
+    let all = read_credentials(given, file)?;
     if all.iter().all(|login| login.contains(':')) {
         Ok(all)
     } else {
@@ -206,10 +212,10 @@ fn warn_of_secrets(args: &MirrorArgs) {
 
     let mut urls = args.eureka.iter().chain(&args.consul).chain(&args.nacos).chain(&args.etcd);
     if urls.any(|url| url.contains('@')) || is_argument(&args.from_auth, FROM_AUTH) {
-        warn_of_secret("ROOST_FROM_AUTH or --from-auth-file");
+        warn_secret_in_args("ROOST_FROM_AUTH or --from-auth-file");
     }
     if is_argument(&args.to_auth, TO_AUTH) {
-        warn_of_secret("ROOST_TO_AUTH or --to-auth-file");
+        warn_secret_in_args("ROOST_TO_AUTH or --to-auth-file");
     }
 }
 
@@ -218,7 +224,7 @@ type RegistryClient = fn(Servers) -> Box<dyn Registry>;
 
 /// Mirrors instances between roost and the registry `name` at `urls`. roost serves that registry's
 /// API under `path`.
-async fn join(
+async fn mirror_registry(
     args: &MirrorArgs,
     name: &str,
     urls: &[String],
@@ -229,8 +235,8 @@ async fn join(
     let scheme = if args.to_tls { "https" } else { "http" };
     let nodes: Vec<String> =
         args.to.iter().map(|address| format!("{scheme}://{address}{path}")).collect();
-    let from = logins(args.from_auth.as_ref(), args.from_auth_file.as_deref())?;
-    let to = logins(args.to_auth.as_ref(), args.to_auth_file.as_deref())?;
+    let from = read_credentials(args.from_auth.as_ref(), args.from_auth_file.as_deref())?;
+    let to = read_credentials(args.to_auth.as_ref(), args.to_auth_file.as_deref())?;
     let servers = |urls: &[String], logins: &[String]| {
         Servers::new(urls, logins.first().map(String::as_str), global.tls.files())
     };
@@ -263,7 +269,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         warn_of_secrets(&args);
     }
     if let Some((name, urls, path, client)) = registry {
-        return join(&args, name, urls, path, client, global).await;
+        return mirror_registry(&args, name, urls, path, client, global).await;
     }
 
     let tls = |is_used: bool| is_used.then(|| global.tls.files());
@@ -271,7 +277,10 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         MirrorSource::Servers(Side {
             role: "source",
             addresses: args.from,
-            credentials: all_credentials(args.from_auth.as_ref(), args.from_auth_file.as_deref())?,
+            credentials: read_zk_credentials(
+                args.from_auth.as_ref(),
+                args.from_auth_file.as_deref(),
+            )?,
             tls: tls(args.from_tls),
         })
     } else {
@@ -280,7 +289,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     let to = Side {
         role: "target",
         addresses: args.to,
-        credentials: all_credentials(args.to_auth.as_ref(), args.to_auth_file.as_deref())?,
+        credentials: read_zk_credentials(args.to_auth.as_ref(), args.to_auth_file.as_deref())?,
         tls: tls(args.to_tls),
     };
 
@@ -296,11 +305,11 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         to,
         place: MirrorRoot { path: args.path, as_path },
         existing: match args.existing {
-            ExistingArg::Refuse => Existing::Refuse,
-            ExistingArg::Merge => Existing::Merge,
-            ExistingArg::Replace => Existing::Replace,
+            ExistingArg::Refuse => ConflictPolicy::Refuse,
+            ExistingArg::Merge => ConflictPolicy::Merge,
+            ExistingArg::Replace => ConflictPolicy::Replace,
         },
-        lifetimes: lifetimes(&args.kinds_from, &args.identity)?,
+        lifetimes: load_lifetimes(&args.kinds_from, &args.identity)?,
         recheck: args.recheck,
         progress: Arc::new(Progress::default()),
         clock: Clock::system(),
@@ -309,7 +318,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     };
 
     if args.finish {
-        let summary = mirror.finish().await.map_err(failure)?;
+        let summary = mirror.finish().await.map_err(to_cli_error)?;
         let text = format!("finished: {} copies of ephemeral znodes deleted\n", summary.deleted);
         return report(&summary, text, output);
     }
@@ -324,7 +333,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     let summary = tokio::select! {
         biased;
         result = mirror.run(task) => result,
-        display_result = show(&mirror, task, &bar, output) => return display_result,
+        display_result = show_progress(&mirror, task, &bar, output) => return display_result,
     };
     bar.finish_and_clear();
 
@@ -335,7 +344,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
             );
             return Ok(());
         }
-        summary => summary.map_err(failure)?,
+        summary => summary.map_err(to_cli_error)?,
     };
 
     let text = match (task, summary.differences) {
@@ -352,7 +361,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     report(&summary, text, output)
 }
 
-fn failure(err: MirrorError) -> CliError {
+fn to_cli_error(err: MirrorError) -> CliError {
     match err {
         MirrorError::Interrupted => local("interrupted: repeat the command to continue"),
         MirrorError::Lost(reason) => CliError::Client(client::Error::Unreachable(reason)),
@@ -376,7 +385,7 @@ fn report(summary: &Summary, mut text: String, output: Output) -> Result<(), Cli
 
 /// Shows progress, and stops the mirror on an interrupt. Only returns if the output cannot be
 /// written.
-async fn show(
+async fn show_progress(
     mirror: &Mirror,
     task: Task,
     bar: &ProgressBar,
@@ -400,11 +409,11 @@ async fn show(
                 let now_ms = mirror.clock.now_ms();
                 let interval_ms = if is_behind { BEHIND_INTERVAL_MS } else { STATUS_INTERVAL_MS };
                 if was_behind != Some(is_behind) || now_ms - shown_ms >= interval_ms {
-                    status(mirror, is_behind, lag_ms, output)?;
+                    print_status(mirror, is_behind, lag_ms, output)?;
                     (was_behind, shown_ms) = (Some(is_behind), now_ms);
                 }
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
         }
     };
 
@@ -416,7 +425,12 @@ async fn show(
 }
 
 /// Prints the copy's current lag.
-fn status(mirror: &Mirror, is_behind: bool, lag_ms: u64, output: Output) -> Result<(), CliError> {
+fn print_status(
+    mirror: &Mirror,
+    is_behind: bool,
+    lag_ms: u64,
+    output: Output,
+) -> Result<(), CliError> {
     let pending = mirror.progress.pending.load(Ordering::Relaxed);
     let state = if is_behind { "behind" } else { "current" };
     let value = json!({ "state": state, "lag_ms": lag_ms, "pending": pending });

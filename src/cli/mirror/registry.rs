@@ -13,16 +13,16 @@ use roost_net::clock::Clock;
 use crate::cli::output::{CliError, Output};
 use crate::cli::signal::interrupted;
 use crate::mirror::registry::{
-    AT_ONCE, CopyChange, Doubt, Instances, LEASE_S, MirroredName, Plan, Registry,
+    CONCURRENCY, CopyChange, InstanceKey, Instances, LEASE_S, Plan, Registry, RemovalGuard,
 };
 
 /// The minimum delay between comparisons.
-const PAUSE: Duration = Duration::from_secs(5);
+const DELAY_MIN: Duration = Duration::from_secs(5);
 /// After a slow comparison, the delay is this multiple of its duration, so that large lists do not
 /// keep the servers busy.
-const REST: u32 = 5;
+const DELAY_FACTOR: u32 = 5;
 /// The heartbeat interval for copies, which is also the maximum delay between comparisons.
-const RENEWAL: Duration = Duration::from_secs(LEASE_S / 3);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(LEASE_S / 3);
 
 /// A registry, with its instances as of the last successful read.
 struct MirroredRegistry {
@@ -32,7 +32,7 @@ struct MirroredRegistry {
 
 impl MirroredRegistry {
     /// Refreshes `known`. On failure, the previous instances are kept.
-    async fn read(&mut self) -> Result<(), Error> {
+    async fn refresh(&mut self) -> Result<(), Error> {
         self.known = Some(self.registry.instances().await?);
         Ok(())
     }
@@ -40,10 +40,10 @@ impl MirroredRegistry {
 
 /// The state of mirroring in one direction.
 #[derive(Default)]
-struct Way {
-    doubt: Doubt,
+struct Direction {
+    doubt: RemovalGuard,
     /// When each copy was last renewed, in milliseconds.
-    renewed: BTreeMap<MirroredName, u64>,
+    renewed: BTreeMap<InstanceKey, u64>,
 }
 
 /// The number of copies, and the instances that the target rejected, with reasons.
@@ -53,10 +53,10 @@ struct Copied {
     refused: Vec<String>,
 }
 
-impl Way {
+impl Direction {
     /// Brings the copies in `to` in line with the instances in `from`. Fails if a request fails, in
     /// which case the next comparison retries it.
-    async fn follow(
+    async fn sync(
         &mut self,
         from: &MirroredRegistry,
         to: &MirroredRegistry,
@@ -68,16 +68,16 @@ impl Way {
         let mut plan = Plan::new(originals, current, &mut self.doubt, now_ms);
 
         // Also remove a copy if its instance now registers in the target directly.
-        let has_moved = |name: &&MirroredName| {
+        let has_moved = |name: &&InstanceKey| {
             current.get(*name).is_some_and(|instance| instance.mark.is_none())
         };
         if to.registry.keeps_copies() {
             plan.remove.extend(self.renewed.keys().filter(has_moved).cloned());
         }
 
-        let is_due = |name: &MirroredName| {
+        let is_due = |name: &InstanceKey| {
             let renewed = self.renewed.get(name).map(|at_ms| Duration::from_millis(now_ms - at_ms));
-            renewed.is_none_or(|ago| ago >= RENEWAL)
+            renewed.is_none_or(|ago| ago >= RENEWAL_INTERVAL)
         };
         let count = plan.register.len() + plan.renew.len();
         let registry = &*to.registry;
@@ -86,9 +86,9 @@ impl Way {
         let renew = plan.renew.into_iter().filter(is_due).map(|name| (name, CopyChange::Renew));
         let remove = plan.remove.into_iter().map(|name| (name, CopyChange::Remove));
 
-        let registered = all(registry, register.collect()).await;
-        let renewed = all(registry, renew.collect()).await;
-        let removed = all(registry, remove.collect()).await;
+        let registered = apply_changes(registry, register.collect()).await;
+        let renewed = apply_changes(registry, renew.collect()).await;
+        let removed = apply_changes(registry, remove.collect()).await;
 
         self.renewed
             .extend(registered.done.into_iter().chain(renewed.done).map(|key| (key, now_ms)));
@@ -102,7 +102,7 @@ impl Way {
 /// The results of a batch of changes to copies.
 #[derive(Default)]
 struct Results {
-    done: Vec<MirroredName>,
+    done: Vec<InstanceKey>,
     /// The instances that the registry rejected, with reasons.
     refused: Vec<String>,
     /// The last error that was not specific to one instance.
@@ -110,11 +110,14 @@ struct Results {
 }
 
 /// Applies `changes` concurrently.
-async fn all(registry: &dyn Registry, changes: Vec<(MirroredName, CopyChange)>) -> Results {
-    let request = async |(name, change): (MirroredName, CopyChange)| {
+async fn apply_changes(
+    registry: &dyn Registry,
+    changes: Vec<(InstanceKey, CopyChange)>,
+) -> Results {
+    let request = async |(name, change): (InstanceKey, CopyChange)| {
         (registry.change(&name, change).await, name)
     };
-    let mut responses = futures::stream::iter(changes).map(request).buffer_unordered(AT_ONCE);
+    let mut responses = futures::stream::iter(changes).map(request).buffer_unordered(CONCURRENCY);
 
     let mut results = Results::default();
     while let Some((response, name)) = responses.next().await {
@@ -141,8 +144,8 @@ pub(super) async fn execute(
     let side = |registry| MirroredRegistry { registry, known: None };
     let mut external = side(external);
     let mut roost = side(roost);
-    let mut to_roost = Way::default();
-    let mut from_roost = Way::default();
+    let mut to_roost = Direction::default();
+    let mut from_roost = Direction::default();
     let clock = Clock::system();
 
     let mirroring = async {
@@ -150,16 +153,16 @@ pub(super) async fn execute(
         let mut previous_elapsed = Duration::ZERO;
         loop {
             let now_ms = clock.now_ms();
-            let (external_read, roost_read) = tokio::join!(external.read(), roost.read());
+            let (external_read, roost_read) = tokio::join!(external.refresh(), roost.refresh());
 
             // If one side cannot be read, the copies of its instances are kept. A failure in one
             // direction must not stop the renewals in the other.
             let to_roost = match &roost_read {
-                Ok(()) => to_roost.follow(&external, &roost, now_ms).await,
+                Ok(()) => to_roost.sync(&external, &roost, now_ms).await,
                 Err(_) => Ok(Copied::default()),
             };
             let from_roost = match &external_read {
-                Ok(()) => from_roost.follow(&roost, &external, now_ms).await,
+                Ok(()) => from_roost.sync(&roost, &external, now_ms).await,
                 Err(_) => Ok(Copied::default()),
             };
 
@@ -188,7 +191,7 @@ pub(super) async fn execute(
 /// Large lists make every comparison slow. A single slow one is usually caused by an election or a
 /// stalled server, and must not leave the copies out of date for five times as long.
 fn pause_after(latest: Duration, previous: Duration) -> Duration {
-    (latest.min(previous) * REST).clamp(PAUSE, RENEWAL)
+    (latest.min(previous) * DELAY_FACTOR).clamp(DELAY_MIN, RENEWAL_INTERVAL)
 }
 
 /// Formats the mirror's state as JSON and as text.
@@ -224,7 +227,7 @@ mod tests {
     fn one_slow_comparison_does_not_delay_the_next() {
         let slow = Duration::from_secs(6);
 
-        assert_eq!(pause_after(slow, Duration::from_millis(10)), PAUSE);
-        assert_eq!(pause_after(slow, slow), slow * REST);
+        assert_eq!(pause_after(slow, Duration::from_millis(10)), DELAY_MIN);
+        assert_eq!(pause_after(slow, slow), slow * DELAY_FACTOR);
     }
 }

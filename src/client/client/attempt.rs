@@ -3,7 +3,7 @@
 
 use hyper::StatusCode;
 
-use super::call::Repeat;
+use super::call::RetryPolicy;
 use super::error::{Error, Refusal};
 
 /// The number of rounds after which a call gives up if no endpoint accepts a connection.
@@ -13,7 +13,7 @@ const ROUNDS_UNCONNECTED_MAX: u32 = 4;
 pub(super) struct FailedAttempt {
     pub(super) error: Error,
     /// Whether a retry is safe and could succeed.
-    pub(super) can_repeat: bool,
+    pub(super) is_retryable: bool,
 }
 
 /// The combined outcome of one pass through all endpoints.
@@ -23,9 +23,9 @@ pub(super) struct Round {
     error: Option<Error>,
     /// Whether the write may have been applied, in this round or an earlier one. If so, `error` is
     /// the error that reports the unknown outcome.
-    is_unknown: bool,
+    is_outcome_unknown: bool,
     /// The longest retry delay that an endpoint has requested.
-    pub(super) after_ms: u64,
+    pub(super) retry_after_ms: u64,
     /// Whether some endpoint is not part of a cluster yet.
     is_uninitialized: bool,
     /// Whether any endpoint, other than an uninitialized one, has accepted a connection.
@@ -36,13 +36,17 @@ impl Round {
     /// Starts the next round. An unknown outcome carries over, because later errors cannot prove
     /// that the write was not applied.
     pub(super) fn next(self) -> Round {
-        let Round { error, is_unknown, .. } = self;
-        Round { error: error.filter(|_| is_unknown), is_unknown, ..Round::default() }
+        let Round { error, is_outcome_unknown: is_unknown, .. } = self;
+        Round {
+            error: error.filter(|_| is_unknown),
+            is_outcome_unknown: is_unknown,
+            ..Round::default()
+        }
     }
 
     /// Records the error of a failed attempt.
-    pub(super) fn note(&mut self, repeat: Repeat, error: Error) {
-        self.after_ms = self.after_ms.max(error.retry_after_ms());
+    pub(super) fn record_failure(&mut self, repeat: RetryPolicy, error: Error) {
+        self.retry_after_ms = self.retry_after_ms.max(error.retry_after_ms());
         if error.is("not_initialized") {
             self.is_uninitialized = true;
         } else if !matches!(error, Error::Unreachable(_)) {
@@ -51,7 +55,7 @@ impl Round {
 
         let is_timeout = matches!(error, Error::Timeout(_));
         let is_unknown =
-            repeat == Repeat::KeyedWrite && (is_timeout || error.is("outcome_unknown"));
+            repeat == RetryPolicy::KeyedWrite && (is_timeout || error.is("outcome_unknown"));
 
         // An error from a node is more informative than a timeout, and a timeout is more
         // informative than a refused connection.
@@ -62,14 +66,14 @@ impl Round {
         };
         let is_more_informative =
             self.error.as_ref().is_none_or(|known| weight(&error) >= weight(known));
-        if is_unknown || is_more_informative && !self.is_unknown {
+        if is_unknown || is_more_informative && !self.is_outcome_unknown {
             self.error = Some(error);
         }
-        self.is_unknown |= is_unknown;
+        self.is_outcome_unknown |= is_unknown;
     }
 
     /// Returns whether retrying is pointless after `round` rounds.
-    pub(super) fn is_hopeless(&self, round: u32) -> bool {
+    pub(super) fn should_give_up(&self, round: u32) -> bool {
         !self.is_connected && (self.is_uninitialized || round >= ROUNDS_UNCONNECTED_MAX)
     }
 
@@ -79,24 +83,24 @@ impl Round {
 }
 
 /// Classifies an error response as retryable or not.
-pub(super) fn refused(
+pub(super) fn classify_error_response(
     endpoint: &str,
-    repeat: Repeat,
+    repeat: RetryPolicy,
     status: StatusCode,
     body: &[u8],
 ) -> FailedAttempt {
-    let error = refusal(endpoint, status, body);
+    let error = parse_error_response(endpoint, status, body);
     let can_repeat = match status.as_u16() {
         503 => true,
         429 => error.is("busy"),
-        500 => error.is("outcome_unknown") && repeat != Repeat::Never,
+        500 => error.is("outcome_unknown") && repeat != RetryPolicy::Never,
         _ => false,
     };
-    FailedAttempt { error, can_repeat }
+    FailedAttempt { error, is_retryable: can_repeat }
 }
 
 /// Converts an error response into an `Error`.
-pub(super) fn refusal(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
+pub(super) fn parse_error_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
     match serde_json::from_slice::<Refusal>(body) {
         Ok(refusal) => Error::Refused(Refusal { status: status.as_u16(), ..refusal }),
         Err(_) => Error::BadAnswer(format!(

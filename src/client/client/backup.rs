@@ -5,7 +5,7 @@ use super::call::Call;
 use super::error::Error;
 use super::model::RecordBackup;
 use super::request::Client;
-use super::transport::next;
+use super::transport::next_chunk;
 
 /// A cluster backup that is being downloaded.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Client {
 
     async fn begin_backup(&self, plain: Option<bool>) -> Result<Backup, Error> {
         let call = self.read("/v1/cluster/backup").param("plain", plain);
-        let response = self.carry_out(&call, |response| std::future::ready(Ok(response))).await?;
+        let response = self.execute(&call, |response| std::future::ready(Ok(response))).await?;
         Ok(Backup { endpoint: self.address().to_owned(), body: response.into_body() })
     }
 }
@@ -45,7 +45,7 @@ impl Backup {
     /// Returns the next chunk of the file, or `None` at the end of the response. Only the contents
     /// show whether the file is complete.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let chunk = next(&mut self.body).await.map_err(|reason| {
+        let chunk = next_chunk(&mut self.body).await.map_err(|reason| {
             Error::Unreachable(format!("{} broke the backup off: {reason}", self.endpoint))
         })?;
         Ok(chunk.map(Vec::from))

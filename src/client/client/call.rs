@@ -10,7 +10,7 @@ const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Whether a request may be retried when it is unknown if it was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Repeat {
+pub(super) enum RetryPolicy {
     /// Safe to retry, because it changes nothing.
     Read,
     /// Safe to retry, because it has an idempotency key.
@@ -29,28 +29,29 @@ pub(super) struct Call {
     pub(super) query: String,
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) body: Bytes,
-    pub(super) repeat: Repeat,
+    pub(super) retry_policy: RetryPolicy,
     /// How long the request asks the cluster to block before responding.
     pub(super) wait: Duration,
 }
 
 impl Call {
     pub(super) fn read(path: impl Into<String>) -> Call {
-        Call::new(Method::GET, path, Repeat::Read)
+        Call::new(Method::GET, path, RetryPolicy::Read)
     }
 
     pub(super) fn write(method: Method, path: impl Into<String>) -> Call {
-        Call::new(method, path, Repeat::KeyedWrite)
+        Call::new(method, path, RetryPolicy::KeyedWrite)
     }
 
-    pub(super) fn new(method: Method, path: impl Into<String>, repeat: Repeat) -> Call {
+    pub(super) fn new(method: Method, path: impl Into<String>, repeat: RetryPolicy) -> Call {
         let path = path.into();
         let query = String::new();
         let headers = Vec::new();
         let body = Bytes::new();
-        let call = Call { method, path, query, headers, body, repeat, wait: Duration::ZERO };
+        let call =
+            Call { method, path, query, headers, body, retry_policy: repeat, wait: Duration::ZERO };
         let key =
-            (repeat == Repeat::KeyedWrite).then(|| format!("{:032x}", rand::random::<u128>()));
+            (repeat == RetryPolicy::KeyedWrite).then(|| format!("{:032x}", rand::random::<u128>()));
         call.header("Idempotency-Key", key)
     }
 
@@ -67,7 +68,7 @@ impl Call {
 
     /// Returns how much of the remaining time, `left`, one attempt may use when there are other
     /// endpoints to try: the requested blocking time plus half of the rest.
-    pub(super) fn share_of(&self, left: Duration) -> Duration {
+    pub(super) fn attempt_timeout(&self, left: Duration) -> Duration {
         let spare = left.saturating_sub(self.wait);
         left.min(self.wait + ATTEMPT_TIMEOUT_MIN.max(spare / 2))
     }

@@ -1,7 +1,7 @@
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::call::{Call, Repeat};
+use super::call::{Call, RetryPolicy};
 use super::error::Error;
 use super::model::{Cluster, DigestAnswer, Member, NewAddresses, NodeStatus};
 use super::request::Client;
@@ -63,7 +63,7 @@ impl Client {
     }
 
     async fn cluster_post(&self, action: &str, body: &Value) -> Result<Value, Error> {
-        let call = Call::new(Method::POST, format!("/v1/cluster/{action}"), Repeat::Never);
+        let call = Call::new(Method::POST, format!("/v1/cluster/{action}"), RetryPolicy::Never);
         let bytes = self.send_for_bytes(&call.json(body)).await?;
         // The body may be empty, and the caller only needs to know that the request succeeded.
         Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| json!({})))

@@ -34,18 +34,18 @@ pub enum Credentials {
 pub(super) struct CredentialSource {
     file: Option<PathBuf>,
     /// The current credentials, and when the file was last read.
-    present: Mutex<(Credentials, Instant)>,
+    current: Mutex<(Credentials, Instant)>,
 }
 
 /// How often the credentials file is reloaded.
-const FILE_INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 impl CredentialSource {
     pub(super) fn new(credentials: Credentials, file: Option<PathBuf>) -> CredentialSource {
-        CredentialSource { file, present: Mutex::new((credentials, Instant::now())) }
+        CredentialSource { file, current: Mutex::new((credentials, Instant::now())) }
     }
 
-    pub(super) fn of_file(path: &Path) -> Result<CredentialSource, Error> {
+    pub(super) fn from_file(path: &Path) -> Result<CredentialSource, Error> {
         Ok(CredentialSource::new(Credentials::from_file(path)?, Some(path.to_owned())))
     }
 
@@ -56,7 +56,7 @@ impl CredentialSource {
             (Some(text), _) => {
                 Ok(Some(CredentialSource::new(parse(&text, Credentials::AUTH)?, None)))
             }
-            (None, Some(path)) => CredentialSource::of_file(path.as_ref()).map(Some),
+            (None, Some(path)) => CredentialSource::from_file(path.as_ref()).map(Some),
             (None, None) => Ok(None),
         }
     }
@@ -64,20 +64,20 @@ impl CredentialSource {
     /// Returns the value of the `Authorization` header, first reloading the file if a reload is
     /// due.
     pub(super) fn authorization(&self) -> String {
-        let is_stale = self.present.lock().1.elapsed() >= FILE_INTERVAL;
+        let is_stale = self.current.lock().1.elapsed() >= RELOAD_INTERVAL;
         if is_stale {
-            self.read_again();
+            self.reload();
         }
-        self.present.lock().0.authorization()
+        self.current.lock().0.authorization()
     }
 
     /// Reloads the file, if there is one, and returns whether the credentials changed. Errors are
     /// ignored, because the file may be in the middle of being replaced.
-    pub(super) fn read_again(&self) -> bool {
+    pub(super) fn reload(&self) -> bool {
         let Some(file) = &self.file else { return false };
         let loaded = Credentials::from_file(file);
 
-        let mut current = self.present.lock();
+        let mut current = self.current.lock();
         current.1 = Instant::now();
         match loaded {
             Ok(loaded) if loaded != current.0 => {
@@ -98,7 +98,7 @@ impl Credentials {
     /// Returns the credentials configured in the environment, if any. Fails if they are malformed
     /// or their file cannot be read.
     pub fn from_env() -> Result<Option<Credentials>, Error> {
-        Ok(CredentialSource::from_env()?.map(|source| source.present.into_inner().0))
+        Ok(CredentialSource::from_env()?.map(|source| source.current.into_inner().0))
     }
 
     /// Returns the value of the `Authorization` header.
@@ -159,20 +159,22 @@ mod tests {
     fn file_is_reloaded_and_missing_file_keeps_credentials() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("auth");
-        assert!(CredentialSource::of_file(&path).unwrap_err().to_string().contains("cannot read"));
+        assert!(
+            CredentialSource::from_file(&path).unwrap_err().to_string().contains("cannot read")
+        );
 
         std::fs::write(&path, "ann:old\n").unwrap();
-        let source = CredentialSource::of_file(&path).unwrap();
+        let source = CredentialSource::from_file(&path).unwrap();
         let before = source.authorization();
-        assert!(!source.read_again());
+        assert!(!source.reload());
 
         std::fs::write(&path, "ann:new\n").unwrap();
-        assert!(source.read_again());
+        assert!(source.reload());
         let after = source.authorization();
         assert_ne!(after, before);
 
         std::fs::remove_file(&path).unwrap();
-        assert!(!source.read_again());
+        assert!(!source.reload());
         assert_eq!(source.authorization(), after);
     }
 

@@ -9,7 +9,7 @@ use super::call::Call;
 use super::request::Client;
 
 /// How long to wait for an endpoint before also trying the next one.
-const PATIENCE: Duration = Duration::from_millis(250);
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 impl Client {
     /// Selects the endpoint that subsequent calls try first. Prefers a ready node, then any node
@@ -29,7 +29,7 @@ impl Client {
         let mut responsive = None;
         for index in (first..first + count).map(|index| index % count) {
             let http = self.http.clone();
-            let request = self.prepare(index, &Call::read("/readyz"));
+            let request = self.build_request(index, &Call::read("/readyz"));
             requests.spawn(async move { (index, http.send(request, Body::default()).await) });
 
             // Wait briefly for any outstanding request to report a ready node.
@@ -45,7 +45,7 @@ impl Client {
                 }
                 None
             };
-            if let Ok(Some(index)) = timeout(PATIENCE, ready).await {
+            if let Ok(Some(index)) = timeout(HEDGE_DELAY, ready).await {
                 return self.set_endpoint_index(index);
             }
         }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::call::{Call, Repeat, encode_element};
+use super::call::{Call, RetryPolicy, encode_element};
 use super::error::Error;
 use super::model::{
     Access, AccessClients, AccessTested, CreateToken, Done, PolicySet, SetGrant, SetLogins,
@@ -31,7 +31,7 @@ impl Client {
         // A generated password is returned only once, so that request must not be retried.
         let call = match &user.password {
             Some(_) => Call::write(Method::PUT, path),
-            None => Call::new(Method::PUT, path, Repeat::Never),
+            None => Call::new(Method::PUT, path, RetryPolicy::Never),
         };
         self.send(&call.json(user)).await
     }
@@ -44,7 +44,7 @@ impl Client {
     /// Creates a token. Fails with `no_node` if the user does not exist.
     pub async fn create_token(&self, token: &CreateToken) -> Result<TokenCreated, Error> {
         // A retry would create a second token.
-        let call = Call::new(Method::POST, "/v1/access/tokens", Repeat::Never);
+        let call = Call::new(Method::POST, "/v1/access/tokens", RetryPolicy::Never);
         self.send(&call.json(token)).await
     }
 
@@ -71,7 +71,8 @@ impl Client {
 
     /// Checks whether an identity is allowed to perform an action.
     pub async fn test_access(&self, request: &TestAccess) -> Result<AccessTested, Error> {
-        self.send(&Call::new(Method::POST, "/v1/access/test", Repeat::Read).json(request)).await
+        self.send(&Call::new(Method::POST, "/v1/access/test", RetryPolicy::Read).json(request))
+            .await
     }
 
     /// Returns all policies, or only those of `kind`, as raw JSON.

@@ -12,11 +12,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
-use roost_net::probe::{login_in, whole, without_login};
+use roost_net::probe::{authorization_from_url, full_body, strip_credentials};
 use roost_net::tls::TlsFiles;
 
-use super::attempt::{FailedAttempt, Round, refused};
-use super::call::{Call, Repeat};
+use super::attempt::{FailedAttempt, Round, classify_error_response};
+use super::call::{Call, RetryPolicy};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
 use super::transport::{Transport, read};
@@ -36,14 +36,14 @@ pub struct Client {
 
     /// The session token, if requests belong to a session.
     token: Option<Arc<str>>,
-    login: Option<Arc<CredentialSource>>,
+    credentials: Option<Arc<CredentialSource>>,
     /// Owner credentials, read from the data directories of nodes on this machine.
     owner: Arc<[String]>,
     /// The namespace for service calls. Empty for the default namespace.
     namespace: Arc<str>,
     reads: ReadOptions,
     /// Whether to fail fast: try each endpoint once, without backing off and retrying.
-    is_impatient: bool,
+    fail_fast: bool,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ struct Endpoints {
     /// The URLs for use in requests and messages: converted to ASCII, with credentials removed.
     addresses: Vec<String>,
     /// The `Authorization` header value for each endpoint whose URL contains credentials.
-    logins: Vec<Option<String>>,
+    authorizations: Vec<Option<String>>,
     /// The index of the endpoint to try first, normally the last one that responded.
     current: AtomicUsize,
 }
@@ -74,7 +74,7 @@ impl Endpoints {
         for endpoint in endpoints.iter().filter(|text| !text.trim().is_empty()) {
             let (url, address) = normalize(endpoint, scheme)?;
             if !urls.contains(&url) {
-                logins.push(login_in(&url).or(authorization.cloned()));
+                logins.push(authorization_from_url(&url).or(authorization.cloned()));
                 urls.push(url);
                 addresses.push(address);
             }
@@ -83,7 +83,12 @@ impl Endpoints {
         if urls.is_empty() {
             return Err(Error::Invalid("no endpoint is given".to_owned()));
         }
-        Ok(Arc::new(Endpoints { urls, addresses, logins, current: AtomicUsize::new(0) }))
+        Ok(Arc::new(Endpoints {
+            urls,
+            addresses,
+            authorizations: logins,
+            current: AtomicUsize::new(0),
+        }))
     }
 }
 
@@ -101,11 +106,11 @@ impl Client {
             endpoints: Endpoints::new(&endpoints, "http", None)?,
             timeout: TIMEOUT_DEFAULT,
             token: None,
-            login: None,
+            credentials: None,
             owner: Arc::default(),
             namespace: Arc::from(""),
             reads: ReadOptions::default(),
-            is_impatient: false,
+            fail_fast: false,
         })
     }
 
@@ -138,22 +143,28 @@ impl Client {
     /// Returns a client that authenticates with `credentials`. They are sent in cleartext unless
     /// the endpoints use `https`.
     pub fn with_login(&self, credentials: Credentials) -> Client {
-        Client { login: Some(Arc::new(CredentialSource::new(credentials, None))), ..self.clone() }
+        Client {
+            credentials: Some(Arc::new(CredentialSource::new(credentials, None))),
+            ..self.clone()
+        }
     }
 
     /// Returns a client that authenticates with the credentials in the file at `path`. The file is
     /// reloaded periodically, so that passwords can be rotated. Fails if the file cannot be read or
     /// is malformed.
     pub fn with_login_file(&self, path: &Path) -> Result<Client, Error> {
-        Ok(Client { login: Some(Arc::new(CredentialSource::of_file(path)?)), ..self.clone() })
+        Ok(Client {
+            credentials: Some(Arc::new(CredentialSource::from_file(path)?)),
+            ..self.clone()
+        })
     }
 
     /// Returns a client that authenticates with the credentials from the environment, if there are
     /// any: [`Credentials::AUTH`], or the file named by [`Credentials::AUTH_FILE`]. Fails if they
     /// are malformed or the file cannot be read.
     pub fn with_login_from_env(&self) -> Result<Client, Error> {
-        let login = CredentialSource::from_env()?.map(Arc::new).or(self.login.clone());
-        Ok(Client { login, ..self.clone() })
+        let login = CredentialSource::from_env()?.map(Arc::new).or(self.credentials.clone());
+        Ok(Client { credentials: login, ..self.clone() })
     }
 
     /// Returns a client that sends owner credentials, which prove that its user can read a node's
@@ -166,8 +177,8 @@ impl Client {
 
     /// Reloads the credentials after an authentication failure. Returns whether they changed, in
     /// which case a retry may succeed.
-    pub(super) fn has_new_login(&self) -> bool {
-        self.login.as_ref().is_some_and(|login| login.read_again())
+    pub(super) fn reload_credentials(&self) -> bool {
+        self.credentials.as_ref().is_some_and(|login| login.reload())
     }
 
     /// Returns a client whose service calls apply to `namespace`. The empty string is the default
@@ -200,12 +211,12 @@ impl Client {
     /// Returns a client that fails fast: it tries each endpoint once and does not wait for any to
     /// recover. Useful for callers that have their own retry loop.
     pub fn impatient(&self) -> Client {
-        Client { is_impatient: true, ..self.clone() }
+        Client { fail_fast: true, ..self.clone() }
     }
 
     /// Returns a client that waits for its endpoints to recover, which is the default.
     pub(crate) fn patient(&self) -> Client {
-        Client { is_impatient: false, ..self.clone() }
+        Client { fail_fast: false, ..self.clone() }
     }
 
     /// Returns a client for `endpoints` that shares this client's connections and starts with the
@@ -215,7 +226,7 @@ impl Client {
     /// and an endpoint without credentials inherits those in the current endpoint's URL.
     pub fn with_endpoints(&self, endpoints: Vec<String>) -> Result<Client, Error> {
         let scheme = if self.address().starts_with("https:") { "https" } else { "http" };
-        let login = self.endpoints.logins[self.endpoint_index()].as_ref();
+        let login = self.endpoints.authorizations[self.endpoint_index()].as_ref();
         let endpoints = Endpoints::new(&endpoints, scheme, login)?;
         Ok(Client { endpoints, ..self.clone() })
     }
@@ -245,7 +256,7 @@ impl Client {
     }
 
     pub(super) fn is_impatient(&self) -> bool {
-        self.is_impatient
+        self.fail_fast
     }
 
     pub(super) fn endpoint_index(&self) -> usize {
@@ -254,7 +265,7 @@ impl Client {
 
     /// Fails over from the endpoint at index `failed` to the next one, unless a concurrent call has
     /// already done so.
-    pub(super) fn leave_endpoint(&self, failed: usize) {
+    pub(super) fn fail_over(&self, failed: usize) {
         let next = (failed + 1) % self.endpoints.urls.len();
         let current = &self.endpoints.current;
         let _ = current.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
@@ -266,12 +277,12 @@ impl Client {
 
     /// Builds the request for `call` to the endpoint at `index`, including the session token and
     /// credentials but not the body.
-    pub(super) fn prepare(&self, index: usize, call: &Call) -> Builder {
+    pub(super) fn build_request(&self, index: usize, call: &Call) -> Builder {
         let endpoint = self.address_at(index);
         let url = format!("{endpoint}{}{}", call.path, call.query);
 
-        let login = self.login.as_ref().map(|login| login.authorization());
-        let login = login.or_else(|| self.endpoints.logins[index].clone());
+        let login = self.credentials.as_ref().map(|login| login.authorization());
+        let login = login.or_else(|| self.endpoints.authorizations[index].clone());
         let token = self.token.as_ref().map(|token| ("Roost-Session", token.to_string()));
         let login = login.map(|login| ("Authorization", login));
         // Older versions only read the first `Roost-Owner` header.
@@ -307,12 +318,12 @@ impl Client {
     }
 
     pub(super) async fn send_for_bytes(&self, call: &Call) -> Result<Bytes, Error> {
-        self.carry_out(call, read).await
+        self.execute(call, read).await
     }
 
     /// Executes `call`, retrying and failing over until the timeout. A successful response is
     /// passed to `read`, whose result is returned.
-    pub(super) async fn carry_out<T, F: Future<Output = Result<T, Error>>>(
+    pub(super) async fn execute<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: &Call,
         read: impl Fn(Response<Incoming>) -> F,
@@ -332,27 +343,28 @@ impl Client {
             for _ in 0..self.endpoints.urls.len() {
                 let index = self.endpoint_index();
                 let attempt = self.attempt(index, call, deadline, &read).await;
-                let FailedAttempt { error, can_repeat } = match attempt {
+                let FailedAttempt { error, is_retryable: can_repeat } = match attempt {
                     Ok(response) => return Ok(response),
                     Err(failure) => failure,
                 };
 
                 // A 401 is worth retrying if the credentials file has changed.
-                let can_repeat = can_repeat || error.status() == Some(401) && self.has_new_login();
+                let can_repeat =
+                    can_repeat || error.status() == Some(401) && self.reload_credentials();
                 if !can_repeat {
                     return Err(error);
                 }
 
-                attempts.note(call.repeat, error);
-                self.leave_endpoint(index);
+                attempts.record_failure(call.retry_policy, error);
+                self.fail_over(index);
                 if Instant::now() >= deadline {
                     return Err(attempts.into_error());
                 }
             }
 
             round += 1;
-            let wait = wait_after(round, attempts.after_ms);
-            if self.is_impatient || attempts.is_hopeless(round) || Instant::now() + wait >= deadline
+            let wait = retry_delay(round, attempts.retry_after_ms);
+            if self.fail_fast || attempts.should_give_up(round) || Instant::now() + wait >= deadline
             {
                 return Err(attempts.into_error());
             }
@@ -370,21 +382,29 @@ impl Client {
     ) -> Result<T, FailedAttempt> {
         // Leave time for the other endpoints, unless the call cannot be retried.
         let left = deadline.saturating_duration_since(Instant::now());
-        let attempt_timeout = if self.endpoints.urls.len() > 1 && call.repeat != Repeat::Never {
-            call.share_of(left)
-        } else {
-            left
-        };
+        let attempt_timeout =
+            if self.endpoints.urls.len() > 1 && call.retry_policy != RetryPolicy::Never {
+                call.attempt_timeout(left)
+            } else {
+                left
+            };
 
         let endpoint = self.address_at(index);
         let exchange = async {
-            let response =
-                self.http.send(self.prepare(index, call), whole(call.body.clone())).await?;
+            let response = self
+                .http
+                .send(self.build_request(index, call), full_body(call.body.clone()))
+                .await?;
             let status = response.status();
             if status.is_success() {
                 return Ok(Ok(read_success(response).await?));
             }
-            Ok(Err(refused(endpoint, call.repeat, status, &read(response).await?)))
+            Ok(Err(classify_error_response(
+                endpoint,
+                call.retry_policy,
+                status,
+                &read(response).await?,
+            )))
         };
 
         let error = match timeout_at(Instant::now() + attempt_timeout, exchange).await {
@@ -407,10 +427,10 @@ impl Client {
 
         let can_repeat = match error {
             Error::Unreachable(_) => true,
-            Error::Timeout(_) => call.repeat != Repeat::Never,
+            Error::Timeout(_) => call.retry_policy != RetryPolicy::Never,
             _ => false,
         };
-        Err(FailedAttempt { error, can_repeat })
+        Err(FailedAttempt { error, is_retryable: can_repeat })
     }
 }
 
@@ -424,12 +444,12 @@ fn normalize(endpoint: &str, scheme: &str) -> Result<(String, String), Error> {
         Ok(parsed) if ["http", "https"].contains(&parsed.scheme()) => {
             // Requests need ASCII, so internationalized names such as `bücher.example` are
             // converted to the form used in DNS.
-            let address = without_login(parsed.as_str().trim_end_matches('/'));
+            let address = strip_credentials(parsed.as_str().trim_end_matches('/'));
             Ok((url.trim_end_matches('/').to_owned(), address))
         }
         _ => Err(Error::Invalid(format!(
             "{:?} is not an endpoint: expected http://host:port or https://host:port",
-            without_login(endpoint)
+            strip_credentials(endpoint)
         ))),
     }
 }
@@ -455,14 +475,14 @@ pub fn jittered(failures: u32) -> Duration {
 /// Returns the backoff delay after `failures` failed attempts, but at least the `advised_ms` that
 /// the node requested. Up to 50% of jitter is added to `advised_ms`, so that clients do not all
 /// retry at the same time.
-pub(super) fn wait_after(failures: u32, advised_ms: u64) -> Duration {
+pub(super) fn retry_delay(failures: u32, advised_ms: u64) -> Duration {
     let spread_ms = rand::rng().random_range(0..=advised_ms / 2);
     jittered(failures).max(Duration::from_millis(advised_ms.saturating_add(spread_ms)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{is_private, wait_after};
+    use super::{is_private, retry_delay};
 
     #[test]
     fn owner_credentials_are_sent_only_over_loopback_or_tls() {
@@ -476,10 +496,10 @@ mod tests {
 
     #[test]
     fn retry_delay_honours_the_requested_delay_and_adds_jitter() {
-        let waits: Vec<u128> = (0..500).map(|_| wait_after(1, 1_000).as_millis()).collect();
+        let waits: Vec<u128> = (0..500).map(|_| retry_delay(1, 1_000).as_millis()).collect();
         assert!(waits.iter().all(|ms| (1_000..=1_500).contains(ms)), "{waits:?}");
         let near = |from: u128| waits.iter().filter(|ms| (from..from + 50).contains(ms)).count();
         assert!((1_000..1_500).step_by(50).all(|from| near(from) > 10), "{waits:?}");
-        assert!((0..500).all(|_| (500..=1_000).contains(&wait_after(9, 0).as_millis())));
+        assert!((0..500).all(|_| (500..=1_000).contains(&retry_delay(9, 0).as_millis())));
     }
 }

@@ -6,8 +6,8 @@ use hyper::body::Frame;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::attempt::refusal;
-use super::call::{Call, Repeat};
+use super::attempt::parse_error_response;
+use super::call::{Call, RetryPolicy};
 use super::error::Error;
 use super::model::Member;
 use super::request::Client;
@@ -26,8 +26,8 @@ impl Client {
     ) -> Result<Value, Error> {
         let endpoint = self.address();
         let members = members.map(|members| json!(members));
-        let call = Call::new(Method::POST, "/v1/cluster/restore", Repeat::Never);
-        let request = self.prepare(self.endpoint_index(), &call.param("members", members));
+        let call = Call::new(Method::POST, "/v1/cluster/restore", RetryPolicy::Never);
+        let request = self.build_request(self.endpoint_index(), &call.param("members", members));
 
         let chunks = futures::stream::unfold(chunks, |mut chunks| async {
             let chunk = chunks.recv().await?;
@@ -44,7 +44,7 @@ impl Client {
         let body = read(response).await.map_err(upload_error)?;
 
         if !status.is_success() {
-            return Err(refusal(endpoint, status, &body));
+            return Err(parse_error_response(endpoint, status, &body));
         }
         serde_json::from_slice(&body).map_err(|err| Error::BadAnswer(format!("{endpoint}: {err}")))
     }

@@ -16,22 +16,22 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::Url;
 
-use roost_net::probe::whole;
+use roost_net::probe::full_body;
 use roost_net::tls::TlsFiles;
 
 use super::transport::{Transport, read};
 use super::{Credentials, Error, Refusal};
 
 /// The timeout for the start of a response, and again for its body.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the start of a response when there are other servers to fail over to.
-const SWITCH_PATIENCE: Duration = Duration::from_secs(5);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of Consul services that are read concurrently.
-const AT_ONCE: usize = 16;
+const CONSUL_CONCURRENCY: usize = 16;
 /// The service under which Consul lists its own servers.
 const CONSUL: &str = "consul";
 /// The etcd route that exchanges a user name and password for a token.
-const ETCD_LOGIN: [&str; 3] = ["v3", "auth", "authenticate"];
+const ETCD_AUTH_PATH: [&str; 3] = ["v3", "auth", "authenticate"];
 
 /// The interchangeable servers of another registry. Requests go to one server until it fails, then
 /// to the next.
@@ -48,7 +48,7 @@ pub struct Servers {
 struct Server {
     /// The URL, with credentials removed.
     url: Url,
-    login: Option<Credentials>,
+    credentials: Option<Credentials>,
 }
 
 impl Server {
@@ -75,7 +75,7 @@ impl Server {
             }
             None => Credentials::Token(credentials),
         });
-        Some(Server { url, login: credentials })
+        Some(Server { url, credentials })
     }
 }
 
@@ -110,7 +110,7 @@ impl Servers {
         path: &[&str],
         fields: &[(&str, String)],
     ) -> Result<T, Error> {
-        self.exchange("GET", path, fields, None).await
+        self.call_json("GET", path, fields, None).await
     }
 
     /// Posts `body` to the server's base URL. Fails unless the response has a success status.
@@ -124,9 +124,9 @@ impl Servers {
     /// Calls an etcd method through its JSON gateway, authenticating if necessary.
     pub async fn ask_etcd(&self, method: &[&str], request: Value) -> Result<Value, Error> {
         let path = [&["v3"], method].concat();
-        let response = self.exchange("POST", &path, &[], Some(request.clone())).await;
+        let response = self.call_json("POST", &path, &[], Some(request.clone())).await;
         let is_unauthorized = response.as_ref().is_err_and(|error| error.status() == Some(401));
-        let credentials = self.present().login.clone();
+        let credentials = self.current_server().credentials.clone();
         let Some(Credentials::Password { name, password }) =
             credentials.filter(|_| is_unauthorized)
         else {
@@ -135,14 +135,15 @@ impl Servers {
 
         // There is no token yet, or it has expired. Get a new one and retry.
         let credentials = Some(json!({ "name": name, "password": password }));
-        let auth_response: Value = self.exchange("POST", &ETCD_LOGIN, &[], credentials).await?;
+        let auth_response: Value =
+            self.call_json("POST", &ETCD_AUTH_PATH, &[], credentials).await?;
         *self.token.lock() =
             auth_response["token"].as_str().map(|token| Credentials::Token(token.to_owned()));
-        self.exchange("POST", &path, &[], Some(request)).await
+        self.call_json("POST", &path, &[], Some(request)).await
     }
 
     /// Sends a request and parses the JSON response. A 404 is an error here.
-    async fn exchange<T: DeserializeOwned>(
+    async fn call_json<T: DeserializeOwned>(
         &self,
         method: &str,
         path: &[&str],
@@ -152,7 +153,7 @@ impl Servers {
         let (status, text) = self.call(method, path, fields, body).await?;
         let parsed = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
         parsed.ok_or_else(|| {
-            let address = self.present().address();
+            let address = self.current_server().address();
 let path = path.join("/");
             Error::BadAnswer(format!(
                 "{address} has answered /{path} with {status} instead of JSON: is this the right port?"
@@ -171,7 +172,7 @@ let path = path.join("/");
         self.call(method, path, fields, body).await.map(drop)
     }
 
-    fn present(&self) -> &Server {
+    fn current_server(&self) -> &Server {
         &self.all[self.current.load(Ordering::Relaxed)]
     }
 
@@ -189,7 +190,7 @@ let path = path.join("/");
         let mut last_error = Error::Unreachable(String::new());
 
         for index in (first..first + self.all.len()).map(|index| index % self.all.len()) {
-            match self.ask(&self.all[index], method, path, fields, body.clone()).await {
+            match self.call_server(&self.all[index], method, path, fields, body.clone()).await {
                 Ok(response) => {
                     self.current.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -203,7 +204,7 @@ let path = path.join("/");
 
     /// Sends a request to `server`. If the request has query parameters, the credentials are
     /// appended to them, because Nacos expects them there.
-    async fn ask(
+    async fn call_server(
         &self,
         server: &Server,
         method: &str,
@@ -216,7 +217,7 @@ let path = path.join("/");
         if !fields.is_empty() {
             let mut query = url.query_pairs_mut();
             query.extend_pairs(fields);
-            match &server.login {
+            match &server.credentials {
                 Some(Credentials::Password { name, password }) => {
                     query.append_pair("username", name).append_pair("password", password);
                 }
@@ -229,10 +230,10 @@ let path = path.join("/");
         request = request.header(ACCEPT, "application/json");
         let authorization = match &*self.token.lock() {
             Some(Credentials::Token(token)) => Some(token.clone()),
-            _ => server.login.as_ref().map(Credentials::authorization),
+            _ => server.credentials.as_ref().map(Credentials::authorization),
         };
         // etcd does not issue a token if the request has an `Authorization` header.
-        if let Some(authorization) = authorization.filter(|_| path != ETCD_LOGIN) {
+        if let Some(authorization) = authorization.filter(|_| path != ETCD_AUTH_PATH) {
             request = request.header(AUTHORIZATION, authorization);
         }
         if body.is_some() {
@@ -240,16 +241,18 @@ let path = path.join("/");
         }
 
         let address = server.address();
-        let body = whole(body.unwrap_or_default());
+        let body = full_body(body.unwrap_or_default());
         let timed_out = |_| Error::Timeout(format!("{address} does not answer"));
         let unreachable =
             |error: Error| Error::Unreachable(format!("{address}: {}", error.message()));
-        let response_timeout = if self.all.len() > 1 { SWITCH_PATIENCE } else { PATIENCE };
+        let response_timeout = if self.all.len() > 1 { FAILOVER_TIMEOUT } else { RESPONSE_TIMEOUT };
         let response = timeout(response_timeout, self.transport.send(request, body)).await;
         let response = response.map_err(timed_out)?.map_err(unreachable)?;
         let status = response.status();
-        let text =
-            timeout(PATIENCE, read(response)).await.map_err(timed_out)?.map_err(unreachable)?;
+        let text = timeout(RESPONSE_TIMEOUT, read(response))
+            .await
+            .map_err(timed_out)?
+            .map_err(unreachable)?;
         let text = String::from_utf8_lossy(&text).into_owned();
 
         if status.is_success() || status == StatusCode::NOT_FOUND {
@@ -307,7 +310,7 @@ impl ConsulClient {
         });
 
         // Start a new request whenever one finishes.
-        let mut running: JoinSet<_> = lists.by_ref().take(AT_ONCE).collect();
+        let mut running: JoinSet<_> = lists.by_ref().take(CONSUL_CONCURRENCY).collect();
         let mut instances = Vec::new();
         while let Some(list) = running.join_next().await {
             instances.extend(list.expect("it is not aborted")?);
@@ -353,7 +356,7 @@ mod tests {
         ] {
             let server = Server::parse(url, credentials).unwrap();
             assert_eq!(server.url.as_str(), "http://a:1/eureka");
-            let credentials = server.login.map(|credentials| credentials.authorization());
+            let credentials = server.credentials.map(|credentials| credentials.authorization());
             assert_eq!(credentials.as_deref(), expected, "{url} {credentials:?}");
         }
 

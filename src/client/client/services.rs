@@ -5,14 +5,14 @@ use serde_json::json;
 
 use roost_core::limits::POLL_WAIT_MS_MAX;
 
-use super::call::{Call, Repeat, encode_element};
+use super::call::{Call, RetryPolicy, encode_element};
 use super::error::Error;
 use super::model::{Done, Drain, Drained, Registered, Registration, Service, Services, Versions};
 use super::request::Client;
 use super::znodes::ReadOptions;
 
 /// Builds the call that drains an instance. It may block for as long as `drain` specifies.
-fn draining(path: impl Into<String>, drain: &Drain) -> Call {
+fn drain_call(path: impl Into<String>, drain: &Drain) -> Call {
     let wait_ms = match drain.wait.as_str() {
         "none" => 0,
         _ => drain.wait_ms.unwrap_or(u64::MAX).min(drain.deadline_ms).min(POLL_WAIT_MS_MAX),
@@ -63,7 +63,7 @@ impl Client {
     /// Returns the revision and checksum of each service, which show whether its instance list has
     /// changed. The response also lists the services that the client may not subscribe to.
     pub async fn versions(&self, services: &[String]) -> Result<Versions, Error> {
-        let call = Call::new(Method::POST, "/v1/versions", Repeat::Read);
+        let call = Call::new(Method::POST, "/v1/versions", RetryPolicy::Read);
         let request = json!({ "services": services, "namespace": self.namespace() });
         self.send(&call.json(&request)).await
     }
@@ -97,7 +97,7 @@ impl Client {
     /// `method_not_allowed`.
     pub async fn drain(&self, service: &str, id: &str, drain: &Drain) -> Result<Drained, Error> {
         let path = self.provider_url(service, id) + "/drain";
-        self.send(&draining(path, drain).json(drain)).await
+        self.send(&drain_call(path, drain).json(drain)).await
     }
 
     /// Like [`drain`](Client::drain), but for a registration in any layout, identified by its
@@ -106,7 +106,7 @@ impl Client {
         let mut body =
             serde_json::to_value(drain).map_err(|err| Error::Invalid(err.to_string()))?;
         body["instance"] = path.into();
-        self.send(&draining("/v1/drain", drain).json(&body)).await
+        self.send(&drain_call("/v1/drain", drain).json(&body)).await
     }
 
     /// Waits up to `wait` until all subscribers know that the instance at `path` is leaving, and
@@ -135,7 +135,7 @@ impl Client {
             Some(service) => (self.provider_url(service, instance) + "/drain", json!({})),
             None => ("/v1/drain".to_owned(), json!({ "instance": instance })),
         };
-        let call = Call::new(Method::POST, path, Repeat::Read).param("dry_run", Some(true));
+        let call = Call::new(Method::POST, path, RetryPolicy::Read).param("dry_run", Some(true));
         let response: Drained = self.send(&call.json(&body)).await?;
         Ok(response.warning)
     }
@@ -145,13 +145,15 @@ impl Client {
 mod tests {
     use std::time::Duration;
 
-    use super::{Drain, draining};
+    use super::{Drain, drain_call};
 
     #[test]
     fn attempt_timeout_includes_the_requested_wait() {
         let share_ms = |wait: &str, deadline_ms, wait_ms, left_ms| {
             let drain = Drain { deadline_ms, wait: wait.to_owned(), wait_ms, reason: None };
-            draining(String::new(), &drain).share_of(Duration::from_millis(left_ms)).as_millis()
+            drain_call(String::new(), &drain)
+                .attempt_timeout(Duration::from_millis(left_ms))
+                .as_millis()
         };
 
         // The first case is the request of `roost drain`. The second is the SDK's, which leaves no

@@ -9,23 +9,23 @@ use tokio::time::{Instant, sleep_until};
 
 use super::call::Call;
 use super::error::Error;
-use super::request::{Client, wait_after};
+use super::request::{Client, retry_delay};
 use super::sse::{SseMessage, SseParser};
-use super::transport::next;
+use super::transport::next_chunk;
 
 /// The maximum random delay before reconnecting. It spreads out a node's clients, which all lose
 /// their connections at the same moment.
-const LOST_MS_MAX: u64 = 500;
+const RECONNECT_JITTER_MS_MAX: u64 = 500;
 
 /// Where a stream resumes if its connection is lost after a given event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resume {
     /// The event does not move the resume point.
-    AsBefore,
+    Unchanged,
     /// Resume after this zxid.
     After(u64),
     /// Start over with a new snapshot.
-    Anew,
+    FromStart,
 }
 
 /// An event, and the resume point after it.
@@ -33,14 +33,14 @@ pub(super) type Resumable<E> = (Resume, E);
 
 /// Decodes a message into an event. Returns `None` for unknown event types, which newer servers may
 /// send.
-type Interpret<E> = fn(&SseMessage) -> Result<Option<Resumable<E>>, Error>;
+type DecodeFn<E> = fn(&SseMessage) -> Result<Option<Resumable<E>>, Error>;
 
 /// A subscription that reconnects and resumes automatically. Drop it to unsubscribe.
 #[derive(Debug)]
 pub struct Stream<E> {
     client: Client,
     call: Call,
-    interpret: Interpret<E>,
+    decode: DecodeFn<E>,
     /// All events up to this zxid have been returned to the caller. `None` requests a new snapshot.
     since: Option<u64>,
     connection: Option<Connection>,
@@ -54,12 +54,12 @@ pub struct Stream<E> {
 #[derive(Debug)]
 struct Connection {
     /// The index of the connected endpoint.
-    at: usize,
+    endpoint_index: usize,
     body: Incoming,
     parser: SseParser,
 
     /// Whether any data has arrived on this connection.
-    has_spoken: bool,
+    has_received_data: bool,
 }
 
 impl<E> Stream<E> {
@@ -69,14 +69,14 @@ impl<E> Stream<E> {
         client: &Client,
         call: Call,
         since: Option<u64>,
-        interpret: Interpret<E>,
+        interpret: DecodeFn<E>,
     ) -> Stream<E> {
         let client = client.clone();
         let call = call.header("Accept", Some("text/event-stream"));
         let connection = None;
         let ready = VecDeque::new();
         let not_before = Instant::now();
-        Stream { client, call, interpret, since, connection, ready, not_before }
+        Stream { client, call, decode: interpret, since, connection, ready, not_before }
     }
 
     /// Returns the zxid up to which all events have been returned. Pass it as `since` to resume in
@@ -96,9 +96,9 @@ impl<E> Stream<E> {
         loop {
             if let Some((resume, event)) = self.ready.pop_front() {
                 match resume {
-                    Resume::AsBefore => {}
+                    Resume::Unchanged => {}
                     Resume::After(zxid) => self.since = Some(zxid),
-                    Resume::Anew => self.since = None,
+                    Resume::FromStart => self.since = None,
                 }
                 return Ok(event);
             }
@@ -111,12 +111,12 @@ impl<E> Stream<E> {
             let messages = connection.receive().await;
             let events = messages.and_then(|messages| {
                 let events =
-                    messages.iter().filter_map(|message| (self.interpret)(message).transpose());
+                    messages.iter().filter_map(|message| (self.decode)(message).transpose());
                 events.collect::<Result<Vec<_>, Error>>()
             });
             match events {
                 Ok(events) => self.ready.extend(events),
-                Err(error) => self.lose(error)?,
+                Err(error) => self.handle_disconnect(error)?,
             }
         }
     }
@@ -127,13 +127,18 @@ impl<E> Stream<E> {
         let deadline = Instant::now() + self.client.timeout();
 
         loop {
-            let result = self.client.carry_out(&call, |response| ready(Ok(response))).await;
+            let result = self.client.execute(&call, |response| ready(Ok(response))).await;
             let error = match result {
                 Ok(response) => {
                     let at = self.client.endpoint_index();
                     let body = response.into_body();
                     let parser = SseParser::default();
-                    self.connection = Some(Connection { at, body, parser, has_spoken: false });
+                    self.connection = Some(Connection {
+                        endpoint_index: at,
+                        body,
+                        parser,
+                        has_received_data: false,
+                    });
                     return Ok(());
                 }
                 // A single call gives up early when connections are refused, but a stream keeps
@@ -146,34 +151,34 @@ impl<E> Stream<E> {
                 Err(Error::Timeout(reason)) => Error::Unreachable(reason),
                 Err(error) => error,
             };
-            self.pause_after(&error);
+            self.back_off(&error);
             return Err(error);
         }
     }
 
     /// Delays the next connection attempt by the backoff that the cluster requested in `error`.
     /// Impatient callers do their own backoff.
-    fn pause_after(&mut self, error: &Error) {
+    fn back_off(&mut self, error: &Error) {
         if !self.client.is_impatient() {
-            self.not_before = Instant::now() + wait_after(1, error.retry_after_ms());
+            self.not_before = Instant::now() + retry_delay(1, error.retry_after_ms());
         }
     }
 
     /// Handles the loss of the connection. Returns `error` if the caller has to deal with it, or
     /// `Ok` if the stream should reconnect.
-    fn lose(&mut self, error: Error) -> Result<(), Error> {
+    fn handle_disconnect(&mut self, error: Error) -> Result<(), Error> {
         let Some(connection) = self.connection.take() else { return Err(error) };
-        self.client.leave_endpoint(connection.at);
+        self.client.fail_over(connection.endpoint_index);
 
         let is_impatient = self.client.is_impatient();
         if !is_impatient {
-            let pause_ms = rand::rng().random_range(0..=LOST_MS_MAX);
+            let pause_ms = rand::rng().random_range(0..=RECONNECT_JITTER_MS_MAX);
             self.not_before = Instant::now() + Duration::from_millis(pause_ms);
         }
 
         // An impatient client does not back off, so it would spin on an endpoint that closes every
         // connection immediately. Return the error instead.
-        let would_spin = is_impatient && !connection.has_spoken;
+        let would_spin = is_impatient && !connection.has_received_data;
         if would_spin || matches!(error, Error::BadAnswer(_)) { Err(error) } else { Ok(()) }
     }
 }
@@ -183,9 +188,9 @@ impl Connection {
     async fn receive(&mut self) -> Result<Vec<SseMessage>, Error> {
         let stream_ended =
             |reason: String| Error::Unreachable(format!("the watch stream ended: {reason}"));
-        let chunk = next(&mut self.body).await.map_err(stream_ended)?;
+        let chunk = next_chunk(&mut self.body).await.map_err(stream_ended)?;
         let chunk = chunk.ok_or_else(|| stream_ended("closed by the node".to_owned()))?;
-        self.has_spoken = true;
+        self.has_received_data = true;
 
         let messages = self.parser.push(&chunk);
         messages
@@ -200,7 +205,7 @@ pub(super) fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<T, Erro
 }
 
 /// Returns the zxid of a `progress` message, which only reports the position of the stream.
-pub(super) fn progress(message: &SseMessage) -> Result<u64, Error> {
+pub(super) fn parse_progress(message: &SseMessage) -> Result<u64, Error> {
     let id = message.id.as_deref().and_then(|id| id.parse().ok());
     id.ok_or_else(|| Error::BadAnswer("progress without a zxid".to_owned()))
 }
@@ -228,10 +233,10 @@ mod tests {
         };
 
         let now = Instant::now();
-        stream.pause_after(&busy(Some(3_600_000)));
+        stream.back_off(&busy(Some(3_600_000)));
         assert!(stream.not_before >= now + hour);
 
-        stream.pause_after(&busy(None));
+        stream.back_off(&busy(None));
         assert!(stream.not_before < now + hour);
     }
 
@@ -251,11 +256,11 @@ mod tests {
             let mut stream = stream(addr.to_string());
             stream.connect().await.unwrap();
             let now = Instant::now();
-            stream.lose(Error::Unreachable("it has died".to_owned())).unwrap();
+            stream.handle_disconnect(Error::Unreachable("it has died".to_owned())).unwrap();
             waits.push(stream.not_before - now);
         }
 
         let spread = *waits.iter().max().unwrap() - *waits.iter().min().unwrap();
-        assert!(spread > Duration::from_millis(LOST_MS_MAX / 2), "{waits:?}");
+        assert!(spread > Duration::from_millis(RECONNECT_JITTER_MS_MAX / 2), "{waits:?}");
     }
 }

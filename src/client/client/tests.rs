@@ -20,13 +20,13 @@ const STAT: &str = r#"{"czxid":1,"mzxid":1,"ctime_ms":0,"mtime_ms":0,"version":0
 
 /// A request as the server received it.
 #[derive(Clone, Debug)]
-struct Seen {
+struct RecordedRequest {
     line: String,
     headers: HeaderMap,
     body: Vec<u8>,
 }
 
-impl Seen {
+impl RecordedRequest {
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -38,7 +38,7 @@ type Script = VecDeque<(u16, &'static str, String)>;
 #[derive(Clone, Default)]
 struct Shared {
     script: Arc<Mutex<Script>>,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
 }
 
 /// A server that responds to each request with the next entry of its script. It stops when dropped.
@@ -62,27 +62,27 @@ impl Server {
 
     async fn start_with(script: Script) -> Server {
         let shared = Shared { script: Arc::new(Mutex::new(script)), ..Shared::default() };
-        let router = axum::Router::new().fallback(answer).with_state(shared.clone());
+        let router = axum::Router::new().fallback(handle).with_state(shared.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
         Server { endpoint, shared, task }
     }
 
-    fn seen(&self) -> Vec<Seen> {
+    fn requests(&self) -> Vec<RecordedRequest> {
         self.shared.seen.lock().clone()
     }
 
     fn lines(&self) -> Vec<String> {
-        self.seen().into_iter().map(|seen| seen.line).collect()
+        self.requests().into_iter().map(|seen| seen.line).collect()
     }
 }
 
-async fn answer(State(shared): State<Shared>, request: Request) -> Response {
+async fn handle(State(shared): State<Shared>, request: Request) -> Response {
     let line = format!("{} {}", request.method(), request.uri());
     let headers = request.headers().clone();
     let body = axum::body::to_bytes(request.into_body(), 1 << 20).await.unwrap().to_vec();
-    shared.seen.lock().push(Seen { line, headers, body });
+    shared.seen.lock().push(RecordedRequest { line, headers, body });
 
     match shared.script.lock().pop_front() {
         Some((status, content_type, body)) => {
@@ -107,7 +107,7 @@ async fn write_rejected_with_503_is_retried_with_the_same_idempotency_key() {
     let changed = client(&[&server.endpoint]).set("/a b", b"x".to_vec(), Some(3)).await.unwrap();
     assert_eq!(changed.zxid, 7);
 
-    let seen = server.seen();
+    let seen = server.requests();
     assert_eq!(server.lines(), ["PUT /v1/znodes/a%20b"; 3]);
     let key = seen[0].header("idempotency-key").unwrap();
     assert!(key.len() >= 16 && seen.iter().all(|seen| seen.header("idempotency-key") == Some(key)));
@@ -143,8 +143,8 @@ async fn unknown_outcome_is_retried_elsewhere_but_a_rejection_is_final() {
         ("node_exists", Some(409), "it exists")
     );
 
-    let first = one.seen().remove(0);
-    let second = two.seen().remove(0);
+    let first = one.requests().remove(0);
+    let second = two.requests().remove(0);
     assert_eq!(first.line, "POST /v1/znodes/e?mode=ephemeral");
     assert_eq!(first.header("idempotency-key"), second.header("idempotency-key"));
     assert_eq!(second.header("roost-session"), Some("0x1.s"));
@@ -206,7 +206,7 @@ async fn url_credentials_are_sent_but_not_shown() {
         assert!(error.contains(&server.endpoint) && !error.contains("secret"), "{error}");
     }
 
-    let seen = server.seen();
+    let seen = server.requests();
     let sent: Vec<_> = seen.iter().map(|request| request.header("authorization")).collect();
     assert_eq!(sent, [Some("Basic YW5uOnNlY3JldA=="); 2]);
 }
@@ -239,7 +239,7 @@ async fn a_read_follows_the_redirect_of_a_proxy_and_a_write_does_not() {
     let write = client.set("/a", Vec::new(), None).await.unwrap_err();
     assert!(write.to_string().contains("307"), "{write}");
 
-    let seen = server.seen();
+    let seen = server.requests();
     let headers = ["roost-session", "authorization"].map(|name| seen[0].header(name));
     assert_eq!((seen.len(), headers), (1, [None, None]), "its secrets are for the proxy");
     task.abort();
@@ -296,9 +296,9 @@ async fn broken_watch_resumes_on_another_endpoint_after_the_last_returned_event(
 
     assert_eq!(zxids, [("snapshot", 41), ("change", 42), ("progress", 45), ("change", 46)]);
     assert_eq!(watch.since(), Some(46));
-    assert_eq!(one.seen()[0].header("last-event-id"), None);
-    assert_eq!(one.seen()[0].line, "GET /v1/watch?watch=children_data%3A/s");
-    assert_eq!(two.seen()[0].header("last-event-id"), Some("42"));
+    assert_eq!(one.requests()[0].header("last-event-id"), None);
+    assert_eq!(one.requests()[0].line, "GET /v1/watch?watch=children_data%3A/s");
+    assert_eq!(two.requests()[0].header("last-event-id"), Some("42"));
 }
 
 #[tokio::test]
@@ -315,8 +315,11 @@ async fn watch_broken_between_reset_and_snapshot_requests_the_snapshot_again() {
         matches!(watch.next().await, Ok(WatchEvent::Snapshot(snapshot)) if snapshot.zxid == 91)
     );
 
-    let ids: Vec<_> =
-        server.seen().iter().map(|seen| seen.header("last-event-id").map(str::to_owned)).collect();
+    let ids: Vec<_> = server
+        .requests()
+        .iter()
+        .map(|seen| seen.header("last-event-id").map(str::to_owned))
+        .collect();
     assert_eq!(ids, [Some("5".to_owned()), None]);
 }
 
@@ -379,7 +382,7 @@ async fn broken_service_watch_resumes_after_the_last_complete_state() {
     ];
     assert_eq!(events, expected.map(|(text, since)| (text.to_owned(), since)));
 
-    let seen = server.seen();
+    let seen = server.requests();
     let ids: Vec<_> =
         seen.iter().map(|seen| seen.header("last-event-id").map(str::to_owned)).collect();
     assert_eq!(ids[..5], [None, None, Some("50".into()), Some("50".into()), Some("60".into())]);

@@ -29,7 +29,7 @@ use super::error::Error;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an idle connection stays in the pool. This is shorter than the node's idle timeout, so
 /// that a request cannot race with the node closing the connection.
-const IDLE: Duration = Duration::from_secs(60);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The TCP keepalive interval. Without keepalives, calls that have no timeout, such as a restore,
 /// would wait forever for a dead machine.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -37,25 +37,25 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const KEEPALIVES_MAX: u32 = 3;
 /// A streaming response is abandoned after this long without data. An idle node sends a keepalive
 /// every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the TLS files are checked for changes.
-const FILES_INTERVAL: Duration = Duration::from_secs(10);
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 const REDIRECTS_MAX: usize = 10;
 /// Headers that must not be forwarded when a redirect leads to another server.
-const SECRETS: [&str; 3] = ["authorization", "roost-owner", "roost-session"];
+const SENSITIVE_HEADERS: [&str; 3] = ["authorization", "roost-owner", "roost-session"];
 
 /// Reads the entire response body. Fails like [`Transport::send`].
 pub(super) async fn read(response: Response<Incoming>) -> Result<Bytes, Error> {
     let body = response.into_body().collect().await;
-    Ok(body.map_err(|err| unanswered(false, &err))?.to_bytes())
+    Ok(body.map_err(|err| classify_error(false, &err))?.to_bytes())
 }
 
 /// Returns the next chunk of a streaming response, or `None` at its end. Fails if the connection is
 /// lost or stalls. Cancel safe.
-pub(super) async fn next(body: &mut Incoming) -> Result<Option<Bytes>, String> {
-    let frame = timeout(SILENCE_MAX, body.frame()).await;
-    let frame = frame.map_err(|_| format!("silent for {} s", SILENCE_MAX.as_secs()))?;
+pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, String> {
+    let frame = timeout(STREAM_IDLE_TIMEOUT, body.frame()).await;
+    let frame = frame.map_err(|_| format!("silent for {} s", STREAM_IDLE_TIMEOUT.as_secs()))?;
     let frame = frame.transpose().map_err(|err| describe(&err))?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
@@ -69,32 +69,32 @@ type Connections = Pool<HttpsConnector<Sockets>, Body>;
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     plain: Connections,
-    secure: Arc<Secure>,
+    secure: Arc<TlsTransport>,
 }
 
 /// The TLS connection pool. It is created on first use, and recreated when the TLS files change.
 #[derive(Debug)]
-struct Secure {
+struct TlsTransport {
     files: TlsFiles,
-    state: Mutex<Option<SecurePool>>,
+    state: Mutex<Option<TlsPool>>,
 }
 
 #[derive(Debug)]
-struct SecurePool {
+struct TlsPool {
     pool: Connections,
 
     /// The modification times of the TLS files from which `pool` was built.
-    changed: Vec<Option<SystemTime>>,
+    mtimes: Vec<Option<SystemTime>>,
 
     /// When to check the files for changes again.
-    look_at: Instant,
+    next_check: Instant,
 }
 
 impl Transport {
     pub(super) fn new(files: TlsFiles) -> Transport {
-        let secure = Arc::new(Secure { files, state: Mutex::default() });
+        let secure = Arc::new(TlsTransport { files, state: Mutex::default() });
         let no_tls = TlsFiles::default().configure(None).expect("it reads no files");
-        let plain = pool(HttpsConnector::from((sockets(GaiResolver::new()), no_tls)));
+        let plain = pool(HttpsConnector::from((tcp_connector(GaiResolver::new()), no_tls)));
         Transport { plain, secure }
     }
 
@@ -121,9 +121,9 @@ impl Transport {
         let mut response = self.exchange(request).await?;
 
         for _ in 0..REDIRECTS_MAX {
-            let Some(to) = redirected(&from, &response).filter(|_| is_read) else { break };
+            let Some(to) = redirect_target(&from, &response).filter(|_| is_read) else { break };
             if (to.host(), to.port_u16()) != (from.host(), from.port_u16()) {
-                for name in SECRETS {
+                for name in SENSITIVE_HEADERS {
                     headers.remove(name);
                 }
             }
@@ -150,22 +150,22 @@ impl Transport {
             };
             response.map_err(|err| {
                 // The CA may have been rotated.
-                self.secure.look_soon();
-                unanswered(err.is_connect(), &err)
+                self.secure.force_check();
+                classify_error(err.is_connect(), &err)
             })
         })
     }
 }
 
 /// Returns the target of a redirect response, unless either URL uses TLS.
-fn redirected(from: &Uri, response: &Response<Incoming>) -> Option<Uri> {
+fn redirect_target(from: &Uri, response: &Response<Incoming>) -> Option<Uri> {
     let to = response.headers().get(LOCATION).filter(|_| response.status().is_redirection())?;
     let to = Url::parse(&from.to_string()).ok()?.join(to.to_str().ok()?).ok()?;
     to.as_str().parse().ok().filter(|_| from.scheme_str() == Some("http") && to.scheme() == "http")
 }
 
 /// Classifies a transport error by whether the server may have seen the request.
-fn unanswered(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Error {
+fn classify_error(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Error {
     match why_client_failed(err) {
         // A server rejects a client certificate before it reads the request.
         Some(reason) => Error::Unreachable(reason),
@@ -174,7 +174,7 @@ fn unanswered(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Error {
     }
 }
 
-fn sockets<R>(dns: R) -> Sockets<R> {
+fn tcp_connector<R>(dns: R) -> Sockets<R> {
     let mut sockets = HttpConnector::new_with_resolver(Timeout::new(dns, CONNECT_TIMEOUT));
     sockets.enforce_http(false);
     sockets.set_nodelay(true);
@@ -191,26 +191,26 @@ fn sockets<R>(dns: R) -> Sockets<R> {
 
 fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {
     let mut pool = Pool::builder(TokioExecutor::new());
-    pool.pool_idle_timeout(IDLE).pool_timer(TokioTimer::new()).build(connector)
+    pool.pool_idle_timeout(POOL_IDLE_TIMEOUT).pool_timer(TokioTimer::new()).build(connector)
 }
 
-impl Secure {
+impl TlsTransport {
     /// Returns the pool, first rebuilding it if a check is due and the TLS files have changed.
     fn pool(&self) -> Result<Connections, String> {
         let mut state = self.state.lock();
         let now = Instant::now();
-        if let Some(cached) = state.as_ref().filter(|cached| now < cached.look_at) {
+        if let Some(cached) = state.as_ref().filter(|cached| now < cached.next_check) {
             return Ok(cached.pool.clone());
         }
 
-        let changed = self.changed();
-        let look_at = now + FILES_INTERVAL;
+        let changed = self.read_mtimes();
+        let look_at = now + TLS_RELOAD_INTERVAL;
         let next = match state.take() {
-            Some(cached) if cached.changed == changed => SecurePool { look_at, ..cached },
-            cached => match (self.connect(), cached) {
-                (Ok(pool), _) => SecurePool { pool, changed, look_at },
+            Some(cached) if cached.mtimes == changed => TlsPool { next_check: look_at, ..cached },
+            cached => match (self.build_pool(), cached) {
+                (Ok(pool), _) => TlsPool { pool, mtimes: changed, next_check: look_at },
                 // The files are probably in the middle of being replaced. Keep the old pool.
-                (Err(_), Some(cached)) => SecurePool { look_at, ..cached },
+                (Err(_), Some(cached)) => TlsPool { next_check: look_at, ..cached },
                 (Err(reason), None) => return Err(reason),
             },
         };
@@ -218,20 +218,20 @@ impl Secure {
     }
 
     /// Makes the next request check the TLS files for changes.
-    fn look_soon(&self) {
+    fn force_check(&self) {
         if let Some(state) = self.state.lock().as_mut() {
-            state.look_at = Instant::now();
+            state.next_check = Instant::now();
         }
     }
 
-    fn changed(&self) -> Vec<Option<SystemTime>> {
+    fn read_mtimes(&self) -> Vec<Option<SystemTime>> {
         let mtime = |path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
         self.files.paths().map(mtime).collect()
     }
 
-    fn connect(&self) -> Result<Connections, String> {
+    fn build_pool(&self) -> Result<Connections, String> {
         let config = self.files.load_for_cluster()?;
-        Ok(pool(HttpsConnector::from((sockets(GaiResolver::new()), config))))
+        Ok(pool(HttpsConnector::from((tcp_connector(GaiResolver::new()), config))))
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
         let hanging_resolver =
             service_fn(|_: Name| pending::<io::Result<vec::IntoIter<SocketAddr>>>());
         let request = Request::get("http://roost-1:8081").body(Body::default()).unwrap();
-        let response = pool(sockets(hanging_resolver)).request(request);
+        let response = pool(tcp_connector(hanging_resolver)).request(request);
         let result = timeout(2 * CONNECT_TIMEOUT, response).await.expect("it ends in time");
         assert!(result.unwrap_err().is_connect());
     }

@@ -5,12 +5,12 @@ use serde_json::json;
 
 use roost_core::watch::WatchKind;
 
-use super::call::{Call, Repeat, encode_path};
+use super::call::{Call, RetryPolicy, encode_path};
 use super::error::Error;
 use super::model::{ServiceEvent, WatchEvent, WatchedService};
 use super::request::Client;
 use super::sse::SseMessage;
-use super::stream::{Resumable, Resume, Stream, parse, progress};
+use super::stream::{Resumable, Resume, Stream, parse, parse_progress};
 
 /// A path to watch, and the kind of watch. It is displayed as `kind:path`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Client {
     pub fn watch(&self, filters: &[WatchFilter], since: Option<u64>) -> Watch {
         let to_param = |filter: &WatchFilter| format!("watch={}", encode_path(&filter.to_string()));
         let query = filters.iter().map(to_param).collect::<Vec<_>>().join("&");
-        Stream::new(self, Call::read(format!("/v1/watch?{query}")), since, watch_event)
+        Stream::new(self, Call::read(format!("/v1/watch?{query}")), since, decode_watch_event)
     }
 
     /// Subscribes to up to 200 services, in any layout. For each service, the stream starts with
@@ -55,18 +55,18 @@ impl Client {
             entries.push(entry);
         }
 
-        let call = Call::new(Method::POST, "/v1/watch", Repeat::Read);
+        let call = Call::new(Method::POST, "/v1/watch", RetryPolicy::Read);
         let call = call.json(&json!({ "services": entries }));
-        Stream::new(self, call, None, service_event)
+        Stream::new(self, call, None, decode_service_event)
     }
 }
 
-fn watch_event(message: &SseMessage) -> Result<Option<Resumable<WatchEvent>>, Error> {
+fn decode_watch_event(message: &SseMessage) -> Result<Option<Resumable<WatchEvent>>, Error> {
     let event = match message.event.as_str() {
         "snapshot" => WatchEvent::Snapshot(parse(message)?),
         "change" => WatchEvent::Change(parse(message)?),
         "reset" => WatchEvent::Reset(parse(message)?),
-        "progress" => WatchEvent::Progress { zxid: progress(message)? },
+        "progress" => WatchEvent::Progress { zxid: parse_progress(message)? },
         _ => return Ok(None),
     };
 
@@ -76,18 +76,18 @@ fn watch_event(message: &SseMessage) -> Result<Option<Resumable<WatchEvent>>, Er
         WatchEvent::Progress { zxid } => Resume::After(*zxid),
         // If the connection is lost before the snapshot that follows a reset, the stream must
         // request it again.
-        WatchEvent::Reset(_) => Resume::Anew,
+        WatchEvent::Reset(_) => Resume::FromStart,
     };
     Ok(Some((resume, event)))
 }
 
-fn service_event(message: &SseMessage) -> Result<Option<Resumable<ServiceEvent>>, Error> {
+fn decode_service_event(message: &SseMessage) -> Result<Option<Resumable<ServiceEvent>>, Error> {
     let event = match message.event.as_str() {
         "snapshot" => ServiceEvent::Snapshot(parse(message)?),
         "delta" => ServiceEvent::Delta(parse(message)?),
         "reset" => ServiceEvent::Reset(parse(message)?),
         "error" => ServiceEvent::Refused(parse(message)?),
-        "progress" => ServiceEvent::Progress { zxid: progress(message)? },
+        "progress" => ServiceEvent::Progress { zxid: parse_progress(message)? },
         _ => return Ok(None),
     };
 
@@ -95,5 +95,5 @@ fn service_event(message: &SseMessage) -> Result<Option<Resumable<ServiceEvent>>
     // reset carries none, so if the connection is lost before all lists have arrived, the next
     // connection starts with a reset again.
     let reached = message.id.as_deref().and_then(|id| id.parse().ok());
-    Ok(Some((reached.map_or(Resume::AsBefore, Resume::After), event)))
+    Ok(Some((reached.map_or(Resume::Unchanged, Resume::After), event)))
 }

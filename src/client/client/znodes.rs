@@ -37,7 +37,7 @@ impl ReadOptions {
 
 /// Returns the URL path of a znode's data, children or ACL. `resource` is `znodes`, `children` or
 /// `acl`.
-fn url_of(resource: &str, path: &str) -> Result<String, Error> {
+fn znode_url(resource: &str, path: &str) -> Result<String, Error> {
     if path.starts_with('/') {
         Ok(format!("/v1/{resource}{}", encode_path(path)))
     } else {
@@ -48,7 +48,7 @@ fn url_of(resource: &str, path: &str) -> Result<String, Error> {
 impl Client {
     /// Returns a znode. Fails with `no_node` if it does not exist.
     pub async fn get(&self, path: &str, options: ReadOptions) -> Result<Znode, Error> {
-        self.send(&options.apply(Call::read(url_of("znodes", path)?))).await
+        self.send(&options.apply(Call::read(znode_url("znodes", path)?))).await
     }
 
     /// Returns all children of a znode, sorted by name. `values` and `stats` request their data and
@@ -63,7 +63,7 @@ impl Client {
         stats: bool,
         options: ReadOptions,
     ) -> Result<Children, Error> {
-        let url = url_of("children", path)?;
+        let url = znode_url("children", path)?;
         let fetch_page = async |after: Option<String>| {
             let call = Call::read(&url).param("values", values.then_some(true));
             let call = call.param("stats", stats.then_some(true)).param("after", after);
@@ -86,7 +86,7 @@ impl Client {
     /// `no_node` if the parent is missing.
     pub async fn create(&self, create: &Create) -> Result<Created, Error> {
         let acl: Vec<String> = create.acl.iter().map(AclRule::to_string).collect();
-        let call = Call::write(Method::POST, url_of("znodes", &create.path)?)
+        let call = Call::write(Method::POST, znode_url("znodes", &create.path)?)
             .param("mode", (create.mode != Mode::Persistent).then(|| create.mode.name()))
             .param("sequential", create.sequential.then_some(true))
             .param("ttl_ms", create.ttl_ms)
@@ -103,13 +103,13 @@ impl Client {
         data: Vec<u8>,
         version: Option<i32>,
     ) -> Result<Changed, Error> {
-        let call = Call::write(Method::PUT, url_of("znodes", path)?).if_match(version);
+        let call = Call::write(Method::PUT, znode_url("znodes", path)?).if_match(version);
         self.send(&Call { body: data.into(), ..call }).await
     }
 
     /// Returns a znode's ACL. Fails with `no_node` or `no_auth`.
     pub async fn acl(&self, path: &str, options: ReadOptions) -> Result<AclOf, Error> {
-        self.send(&options.apply(Call::read(url_of("acl", path)?))).await
+        self.send(&options.apply(Call::read(znode_url("acl", path)?))).await
     }
 
     /// Replaces a znode's ACL. If `aversion` is set, it must match the current ACL version. Fails
@@ -120,14 +120,14 @@ impl Client {
         acl: &[AclRule],
         aversion: Option<i32>,
     ) -> Result<Changed, Error> {
-        let call = Call::write(Method::PUT, url_of("acl", path)?);
+        let call = Call::write(Method::PUT, znode_url("acl", path)?);
         self.send(&call.json(&json!({ "acl": acl, "aversion": aversion }))).await
     }
 
     /// Deletes a znode that has no children. If `version` is set, it must match the current
     /// version. Fails with `no_node`, `not_empty` or `bad_version`.
     pub async fn delete(&self, path: &str, version: Option<i32>) -> Result<Done, Error> {
-        self.send(&Call::write(Method::DELETE, url_of("znodes", path)?).if_match(version)).await
+        self.send(&Call::write(Method::DELETE, znode_url("znodes", path)?).if_match(version)).await
     }
 
     /// Executes `ops` atomically. Fails with the error of the first op that fails, including its

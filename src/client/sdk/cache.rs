@@ -61,13 +61,13 @@ impl DiskCache {
             service: service.to_owned(),
             zxid,
             sign: format!("{:016x}", sign(&instances)),
-            check: check(&instances),
+            check: content_hash(&instances),
             instances,
         };
         let text = serde_json::to_vec(&cached)?;
 
         let path = self.path(registry, service);
-        let mut temp = NewFile::create(&path)?;
+        let mut temp = TempFile::create(&path)?;
         temp.file.write_all(&text)?;
         temp.replace(&path)
     }
@@ -80,7 +80,7 @@ impl DiskCache {
         let is_valid = cached.format == FORMAT
             && cached.registry == registry
             && cached.service == service
-            && cached.check == check(&cached.instances);
+            && cached.check == content_hash(&cached.instances);
         is_valid.then_some(cached)
     }
 
@@ -98,17 +98,17 @@ impl DiskCache {
 
 /// A temporary file with a unique name that will replace another file. It is deleted if it is
 /// dropped before then.
-struct NewFile {
+struct TempFile {
     path: PathBuf,
     file: File,
 }
 
-impl NewFile {
-    fn create(path: &Path) -> io::Result<NewFile> {
+impl TempFile {
+    fn create(path: &Path) -> io::Result<TempFile> {
         // Use a random name. Processes that share the directory may share neither memory nor a PID
         // namespace.
         let path = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
-        Ok(NewFile { file: File::create_new(&path)?, path })
+        Ok(TempFile { file: File::create_new(&path)?, path })
     }
 
     fn replace(self, path: &Path) -> io::Result<()> {
@@ -117,14 +117,14 @@ impl NewFile {
     }
 }
 
-impl Drop for NewFile {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // After a successful rename, the file no longer exists and this fails harmlessly.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-fn check(instances: &[Instance]) -> String {
+fn content_hash(instances: &[Instance]) -> String {
     let text = serde_json::to_vec(instances).expect("texts and numbers always encode");
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&text))
 }
@@ -134,7 +134,7 @@ mod tests {
     use std::io::Write;
 
     use super::super::instance::tests::instance;
-    use super::{DiskCache, NewFile, fs};
+    use super::{DiskCache, TempFile, fs};
 
     #[test]
     fn stored_list_is_loaded_and_corrupt_files_are_ignored() {
@@ -177,7 +177,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cache = DiskCache::open(dir.path()).unwrap();
         let path = cache.path("r", "web");
-        let mut slow = NewFile::create(&path).unwrap();
+        let mut slow = TempFile::create(&path).unwrap();
         slow.file.write_all(b"half of").unwrap();
 
         cache.store("r", "web", 7, vec![instance("x", 7)]).unwrap();

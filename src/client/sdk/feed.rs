@@ -20,7 +20,7 @@ const SERVICES_PER_STREAM: usize = STREAM_SERVICES_MAX / 2;
 /// The events of a set of services, combined from as many streams as necessary.
 #[derive(Debug)]
 pub(super) struct Feed {
-    parts: Vec<FeedStream>,
+    streams: Vec<FeedStream>,
     received: mpsc::Receiver<Message>,
     /// One reader task per stream. They are aborted when the feed is dropped.
     _readers: JoinSet<()>,
@@ -31,7 +31,7 @@ struct FeedStream {
     services: Vec<WatchedService>,
     /// All events up to this zxid have been delivered for every service of this stream.
     since: Option<u64>,
-    has_spoken: bool,
+    has_delivered: bool,
 }
 
 /// A message from a reader task: the index of its stream, the event, and the stream's position
@@ -57,17 +57,21 @@ impl Feed {
         let mut readers = JoinSet::new();
         let mut parts = Vec::new();
         for (index, services) in watched.chunks(SERVICES_PER_STREAM).enumerate() {
-            let reader = read(index, client.watch_services(services), sender.clone());
+            let reader = forward_events(index, client.watch_services(services), sender.clone());
             readers.spawn(boxed(reader));
-            parts.push(FeedStream { services: services.to_vec(), since: None, has_spoken: false });
+            parts.push(FeedStream {
+                services: services.to_vec(),
+                since: None,
+                has_delivered: false,
+            });
         }
-        Feed { parts, received, _readers: readers }
+        Feed { streams: parts, received, _readers: readers }
     }
 
     /// Returns, for each service, the zxid from which a new stream should resume.
     pub(super) fn positions(&self) -> BTreeMap<String, u64> {
         let mut positions = BTreeMap::new();
-        for stream in &self.parts {
+        for stream in &self.streams {
             for service in &stream.services {
                 if let Some(since) = stream.since.or(service.since) {
                     positions.insert(service.name.clone(), since);
@@ -79,7 +83,7 @@ impl Feed {
 
     /// Returns whether every stream has delivered at least one event.
     pub(super) fn is_up(&self) -> bool {
-        self.parts.iter().all(|stream| stream.has_spoken)
+        self.streams.iter().all(|stream| stream.has_delivered)
     }
 
     /// Returns the next event. After an error, the feed must not be used again. Cancel safe.
@@ -89,9 +93,9 @@ impl Feed {
             return std::future::pending().await;
         };
 
-        let stream = &mut self.parts[index];
+        let stream = &mut self.streams[index];
         let event = event?;
-        (stream.since, stream.has_spoken) = (since, true);
+        (stream.since, stream.has_delivered) = (since, true);
         if let ServiceEvent::Refused(refusal) = &event {
             // Drop the service's position, so that the next stream starts with a snapshot of it.
             stream.services.retain(|service| service.name != refusal.service);
@@ -101,7 +105,7 @@ impl Feed {
 }
 
 /// Forwards the events of `watch` to `sender` until the stream fails.
-async fn read(index: usize, mut watch: ServiceWatch, sender: mpsc::Sender<Message>) {
+async fn forward_events(index: usize, mut watch: ServiceWatch, sender: mpsc::Sender<Message>) {
     loop {
         let event = watch.next().await;
         let has_failed = event.is_err();
@@ -112,11 +116,11 @@ async fn read(index: usize, mut watch: ServiceWatch, sender: mpsc::Sender<Messag
 }
 
 /// Builds a 403 error for a service that the client may not read.
-pub(super) fn refused(code: String, message: &str) -> Error {
+pub(super) fn forbidden(code: String, message: &str) -> Error {
     Error::Refused(Refusal { status: 403, code, message: message.to_owned(), ..Refusal::default() })
 }
 
 /// Parses a checksum from its hex form.
-pub(super) fn sign_of(text: &str) -> Option<u64> {
+pub(super) fn parse_checksum(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
 }

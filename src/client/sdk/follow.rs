@@ -23,38 +23,42 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for more services before reopening the feed, so that services that are added
 /// together cause only one reconnect.
-const GATHER: Duration = Duration::from_millis(10);
+const REOPEN_DEBOUNCE: Duration = Duration::from_millis(10);
 /// A checksum mismatch triggers an immediate comparison with the registry, but no more often than
 /// this.
-const HASTE: Duration = Duration::from_secs(2);
+const COMPARE_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
 /// Keeps the instance lists of all wanted services up to date. Never returns.
-pub(super) async fn follow(shared: Arc<SubscriptionState>, index: usize, registry: Registry) {
+pub(super) async fn run_subscriber(
+    shared: Arc<SubscriptionState>,
+    index: usize,
+    registry: Registry,
+) {
     let mut wanted = shared.wanted.subscribe();
     let now = Instant::now();
-    let mut subscriber = StreamFollower {
+    let mut subscriber = RegistrySubscriber {
         compared_at: now,
-        compare_at: now + compare_after(&shared),
+        compare_at: now + compare_delay(&shared),
         shared,
         index,
         registry,
         backoff: Backoff::default(),
-        refused: BTreeSet::new(),
+        forbidden: BTreeSet::new(),
         gone: BTreeMap::new(),
-        unstored: BTreeSet::new(),
+        dirty: BTreeSet::new(),
         store_at: None,
     };
 
     let mut positions = BTreeMap::new();
     loop {
         let services = wanted.borrow_and_update().clone();
-        positions = subscriber.follow_these(&services, positions, &mut wanted).await;
-        sleep(GATHER).await;
+        positions = subscriber.run_feed(&services, positions, &mut wanted).await;
+        sleep(REOPEN_DEBOUNCE).await;
     }
 }
 
 /// The state of the task that subscribes to one registry.
-struct StreamFollower {
+struct RegistrySubscriber {
     shared: Arc<SubscriptionState>,
 
     /// The index of `registry` among the subscription's registries.
@@ -65,19 +69,19 @@ struct StreamFollower {
     compare_at: Instant,
     /// The services that this client may not read. They are skipped until a comparison shows that
     /// access has been granted.
-    refused: BTreeSet<String>,
+    forbidden: BTreeSet<String>,
     /// The services that have a local list but no longer exist at the registry, each with the zxid
     /// at which this was first noticed.
     gone: BTreeMap<String, u64>,
     /// The services whose current list has not been written to disk yet.
-    unstored: BTreeSet<String>,
+    dirty: BTreeSet<String>,
     store_at: Option<Instant>,
 }
 
-impl StreamFollower {
+impl RegistrySubscriber {
     /// Subscribes to `services`, resuming from `positions`, until the set of wanted services
     /// changes. Returns the new positions.
-    async fn follow_these(
+    async fn run_feed(
         &mut self,
         services: &[String],
         positions: BTreeMap<String, u64>,
@@ -90,13 +94,13 @@ impl StreamFollower {
             tokio::select! {
                 _ = wanted.changed() => return feed.positions(),
                 event = feed.next() => match event {
-                    Ok(event) => self.merge(event, feed.is_up()),
+                    Ok(event) => self.apply_event(event, feed.is_up()),
                     Err(error) => {
                         // One forbidden service must not block the others, so reconnect immediately
                         // without it.
-                        if !(error.is("no_auth") && self.leave_out_refused(services).await) {
-                            let wait = reopen_after(&error, &mut self.backoff, rand::random());
-                            self.shared.lose(self.index, error);
+                        if !(error.is("no_auth") && self.exclude_forbidden(services).await) {
+                            let wait = reopen_delay(&error, &mut self.backoff, rand::random());
+                            self.shared.mark_down(self.index, error);
                             tokio::select! {
                                 _ = wanted.changed() => return feed.positions(),
                                 () = sleep(wait) => self.registry.refresh_if_due().await,
@@ -122,51 +126,51 @@ impl StreamFollower {
 
     fn open(&self, services: &[String], positions: &BTreeMap<String, u64>) -> Feed {
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
-        let permitted = services.iter().filter(|service| !self.refused.contains(*service));
+        let permitted = services.iter().filter(|service| !self.forbidden.contains(*service));
         Feed::open(&client, &permitted.cloned().collect::<Vec<_>>(), positions)
     }
 
     /// Asks the registry which services are forbidden, and skips them from now on. Returns whether
     /// it found any new ones.
-    async fn leave_out_refused(&mut self, services: &[String]) -> bool {
+    async fn exclude_forbidden(&mut self, services: &[String]) -> bool {
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
         let Ok(versions) = client.versions(services).await else { return false };
 
         let mut found_new = false;
         for (service, reason) in versions.refused {
             found_new |=
-                self.leave_out(false, service, feed::refused("no_auth".to_owned(), &reason));
+                self.exclude(false, service, feed::forbidden("no_auth".to_owned(), &reason));
         }
         found_new
     }
 
     /// Excludes `service` from the next feed. Returns `false` if it was already excluded.
-    fn leave_out(&mut self, is_up: bool, service: String, error: Error) -> bool {
+    fn exclude(&mut self, is_up: bool, service: String, error: Error) -> bool {
         self.shared.update(self.index, is_up, &service, |list| list.unconfirm(error));
-        self.refused.insert(service)
+        self.forbidden.insert(service)
     }
 
     /// Applies `event` to the instance lists. `is_up` is whether every stream has delivered an
     /// event.
-    fn merge(&mut self, event: ServiceEvent, is_up: bool) {
+    fn apply_event(&mut self, event: ServiceEvent, is_up: bool) {
         let now_ms = self.shared.now_ms();
-        let hold_ms = self.hold_ms();
+        let hold_ms = self.guard_ms();
         match event {
             ServiceEvent::Snapshot(snapshot) => {
                 let service = snapshot.service.clone();
                 let zxid = snapshot.to;
-                let (entries, ..) = Entries::of(snapshot);
+                let (entries, ..) = Entries::from_delta(snapshot);
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
                     let is_changed = list.replace(zxid, entries, now_ms);
                     list.end_guard(now_ms, hold_ms) || is_changed
                 });
-                self.will_store(service, is_changed);
+                self.schedule_store(service, is_changed);
             }
             ServiceEvent::Delta(delta) => {
                 let service = delta.service.clone();
                 let zxid = delta.to;
-                let sign = delta.sign.as_deref().and_then(feed::sign_of);
-                let (entries, removes, left) = Entries::of(delta);
+                let sign = delta.sign.as_deref().and_then(feed::parse_checksum);
+                let (entries, removes, left) = Entries::from_delta(delta);
                 let mut is_mismatch = false;
 
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
@@ -180,13 +184,13 @@ impl StreamFollower {
                 });
 
                 if is_mismatch {
-                    self.compare_at = self.compare_at.min(self.compared_at + HASTE);
+                    self.compare_at = self.compare_at.min(self.compared_at + COMPARE_INTERVAL_MIN);
                 }
-                self.will_store(service, is_changed);
+                self.schedule_store(service, is_changed);
             }
             ServiceEvent::Refused(refusal) => {
-                let error = feed::refused(refusal.code, "it may not be read any more");
-                self.leave_out(is_up, refusal.service, error);
+                let error = feed::forbidden(refusal.code, "it may not be read any more");
+                self.exclude(is_up, refusal.service, error);
             }
             ServiceEvent::Progress { .. } => {
                 self.shared.update(self.index, is_up, "", |_| false);
@@ -206,14 +210,15 @@ impl StreamFollower {
         positions: &BTreeMap<String, u64>,
     ) -> Vec<String> {
         self.compared_at = Instant::now();
-        self.compare_at = self.compared_at + compare_after(&self.shared);
+        self.compare_at = self.compared_at + compare_delay(&self.shared);
 
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
         let now_ms = self.shared.now_ms();
-        let hold_ms = self.hold_ms();
+        let hold_ms = self.guard_ms();
         let differing = match client.versions(services).await {
             Ok(versions) => {
-                let differs = |service: &&String| self.differs(service, positions, &versions);
+                let differs =
+                    |service: &&String| self.needs_snapshot(service, positions, &versions);
                 services.iter().filter(differs).cloned().collect()
             }
             // Try again at the next comparison.
@@ -231,7 +236,7 @@ impl StreamFollower {
 
     /// Returns whether `service` needs a new snapshot. A mismatch does not count while the latest
     /// change has not arrived yet, because a policy may be delaying it.
-    fn differs(
+    fn needs_snapshot(
         &mut self,
         service: &String,
         positions: &BTreeMap<String, u64>,
@@ -240,13 +245,15 @@ impl StreamFollower {
         if versions.refused.contains_key(service) {
             return false;
         }
-        if self.refused.remove(service) {
+        if self.forbidden.remove(service) {
             return true;
         }
 
         let list = self.shared.list(self.index, service).unwrap_or_default();
         let version = versions.versions.get(service);
-        if list.sign() == version.and_then(|version| feed::sign_of(&version.sign)).unwrap_or(0) {
+        if list.sign()
+            == version.and_then(|version| feed::parse_checksum(&version.sign)).unwrap_or(0)
+        {
             self.gone.remove(service);
             return false;
         }
@@ -259,13 +266,13 @@ impl StreamFollower {
     }
 
     /// Returns the `guard` option in ms.
-    fn hold_ms(&self) -> u64 {
+    fn guard_ms(&self) -> u64 {
         u64::try_from(self.shared.options.guard.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn will_store(&mut self, service: String, is_changed: bool) {
+    fn schedule_store(&mut self, service: String, is_changed: bool) {
         if is_changed && self.shared.cache.is_some() {
-            self.unstored.insert(service);
+            self.dirty.insert(service);
             self.store_at.get_or_insert(Instant::now() + STORE_INTERVAL);
         }
     }
@@ -277,7 +284,7 @@ impl StreamFollower {
         let name = self.registry.name().to_owned();
 
         let mut lists: Vec<(String, u64, Vec<Instance>)> = Vec::new();
-        for service in std::mem::take(&mut self.unstored) {
+        for service in std::mem::take(&mut self.dirty) {
             let Some(list) = self.shared.list(self.index, &service) else { continue };
             if list.origin() == Origin::Registry {
                 let instances = list.shown().map(|instance| (**instance).clone()).collect();
@@ -298,28 +305,28 @@ impl StreamFollower {
 
 /// Returns the delay before reopening a failed stream: the delay that the registry requested plus
 /// jittered backoff, so that clients do not all reconnect at the same time.
-fn reopen_after(error: &Error, backoff: &mut Backoff, random: u64) -> Duration {
+fn reopen_delay(error: &Error, backoff: &mut Backoff, random: u64) -> Duration {
     Duration::from_millis(error.retry_after_ms()) + backoff.failed(random)
 }
 
 /// Returns the delay until the next comparison: the configured interval, minus up to 40% of jitter.
-fn compare_after(shared: &SubscriptionState) -> Duration {
+fn compare_delay(shared: &SubscriptionState) -> Duration {
     let ms = u64::try_from(shared.options.compare.as_millis()).unwrap_or(u64::MAX).max(1);
     Duration::from_millis(ms - rand::random_range(0..=ms * 2 / 5))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Backoff, Duration, Error, reopen_after};
+    use super::{Backoff, Duration, Error, reopen_delay};
     use crate::client::Refusal;
 
     #[test]
     fn reopen_delay_adds_jitter_to_the_requested_delay() {
         let mut backoff = Backoff::default();
         let busy = Refusal { retry_after_ms: Some(1_000), ..Refusal::default() };
-        let wait = reopen_after(&Error::Refused(busy), &mut backoff, 70);
+        let wait = reopen_delay(&Error::Refused(busy), &mut backoff, 70);
         assert_eq!(wait, Duration::from_millis(1_070));
         let gone = Error::Unreachable("gone".to_owned());
-        assert_eq!(reopen_after(&gone, &mut backoff, 150), Duration::from_millis(150));
+        assert_eq!(reopen_delay(&gone, &mut backoff, 150), Duration::from_millis(150));
     }
 }

@@ -13,7 +13,7 @@ pub struct Incarnations(Arc<Mutex<VecDeque<(String, u64)>>>);
 impl Incarnations {
     /// Records the incarnation of a new registration. 0 means that the registry does not report
     /// incarnations.
-    pub(super) fn note(&self, service: &str, incarnation: u64) {
+    pub(super) fn record(&self, service: &str, incarnation: u64) {
         let mut known = self.0.lock();
         let entry = (service.to_owned(), incarnation);
         if incarnation == 0 || known.contains(&entry) {
@@ -44,19 +44,19 @@ mod tests {
     fn rejects_other_processes_but_accepts_earlier_own_incarnations() {
         let incarnations = Incarnations::default();
         assert!(!incarnations.refuses("web", 7), "nothing is known yet");
-        incarnations.note("web", 0);
+        incarnations.record("web", 0);
         assert!(!incarnations.refuses("web", 7), "0 says nothing");
 
-        incarnations.note("web", 8);
-        incarnations.note("web", 12);
-        incarnations.note("api", 9);
+        incarnations.record("web", 8);
+        incarnations.record("web", 12);
+        incarnations.record("api", 9);
         assert!(!incarnations.refuses("web", 0), "0 is nobody's");
         let refused = |service| (7..=12).filter(|n| incarnations.refuses(service, *n)).collect();
         let (web, api): (Vec<u64>, Vec<u64>) = (refused("web"), refused("api"));
         assert_eq!((web, api), (vec![7, 9, 10, 11], vec![7, 8, 10, 11, 12]));
 
         for n in 100..100 + INCARNATIONS_MAX as u64 {
-            incarnations.note("web", n);
+            incarnations.record("web", n);
         }
         assert!(incarnations.refuses("web", 8), "that is long ago");
     }

@@ -6,7 +6,7 @@ use crate::client::model::{Opaque, ServiceDelta};
 /// Returns whether `instance`, which appears in the list of `service`, really provides that
 /// service. The list of a Dubbo interface includes every registration of the applications behind
 /// it, but only their Dubbo registrations provide the interface.
-fn offers(instance: &Instance, service: &str) -> bool {
+fn provides_service(instance: &Instance, service: &str) -> bool {
     let parent = instance.path.rsplit_once('/').map_or("", |(parent, _)| parent);
     let layouts = Layouts::default();
     let list = layouts.list_at(parent);
@@ -32,13 +32,15 @@ impl From<Vec<Instance>> for Entries {
 impl Entries {
     /// Splits `delta` into the added or changed entries, the paths of all removed entries, and the
     /// paths of those that deregistered deliberately instead of expiring.
-    pub(super) fn of(delta: ServiceDelta) -> (Entries, Vec<String>, Vec<String>) {
-        let (instances, others): (Vec<Instance>, Vec<Instance>) =
-            delta.upsert.into_iter().partition(|instance| offers(instance, &delta.service));
+    pub(super) fn from_delta(delta: ServiceDelta) -> (Entries, Vec<String>, Vec<String>) {
+        let (instances, others): (Vec<Instance>, Vec<Instance>) = delta
+            .upsert
+            .into_iter()
+            .partition(|instance| provides_service(instance, &delta.service));
 
         let mut opaque = Vec::new();
         for Opaque { path, id, incarnation, modified, .. } in delta.unparsable {
-            opaque.push((path, registry::sign(&id, incarnation, modified)));
+            opaque.push((path, registry::entry_checksum(&id, incarnation, modified)));
         }
         for instance in others {
             let checksum = sign([&instance]);
@@ -56,8 +58,9 @@ impl Entries {
 /// Returns an order-independent checksum of the instances and their versions: the sum of one hash
 /// per instance.
 pub fn sign<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> u64 {
-    let hash =
-        |instance: &Instance| registry::sign(&instance.id, instance.incarnation, instance.modified);
+    let hash = |instance: &Instance| {
+        registry::entry_checksum(&instance.id, instance.incarnation, instance.modified)
+    };
     instances.into_iter().fold(0, |sum: u64, instance| sum.wrapping_add(hash(instance)))
 }
 
@@ -108,14 +111,14 @@ pub(super) mod tests {
         ]});
         let delta: ServiceDelta = serde_json::from_value(delta).unwrap();
 
-        let (entries, ..) = Entries::of(delta);
+        let (entries, ..) = Entries::from_delta(delta);
         let ids: Vec<&str> =
             entries.instances.iter().map(|instance| instance.id.as_str()).collect();
         assert_eq!(ids, ["a", "b", "c", "e"]);
 
         let opaque: Vec<(&str, u64)> =
             entries.opaque.iter().map(|(path, sign)| (path.as_str(), *sign)).collect();
-        let expected = ["u", "d"].map(|id| registry::sign(id, 1, 2));
+        let expected = ["u", "d"].map(|id| registry::entry_checksum(id, 1, 2));
         assert_eq!(
             opaque,
             [("/ns/red/services/shop/u", expected[0]), ("/ns/red/services/shop/d", expected[1])],

@@ -36,7 +36,7 @@ pub(super) struct Update {
 
 /// The session that owns the registrations.
 #[derive(Clone, Debug)]
-struct Held {
+struct ActiveSession {
     token: String,
     ttl_ms: u64,
     /// When the last successful renewal was sent.
@@ -44,9 +44,9 @@ struct Held {
     renew_at: Instant,
 }
 
-impl Held {
+impl ActiveSession {
     /// Records a successful renewal that was sent at `sent_at`, and schedules the next one.
-    fn renewed(&mut self, sent_at: Instant, advised_ms: Option<u64>) {
+    fn record_renewal(&mut self, sent_at: Instant, advised_ms: Option<u64>) {
         self.renewed_at = sent_at;
         self.renew_at = Instant::now() + renew_after(self.ttl_ms, advised_ms, rand::random());
     }
@@ -54,10 +54,10 @@ impl Held {
 
 /// A provider and the state of its registration.
 #[derive(Debug)]
-struct KeptProvider {
+struct ProviderEntry {
     provider: ServiceProvider,
     /// Whether the provider is registered under the current session.
-    is_listed: bool,
+    is_registered: bool,
     /// The last registration that the registry accepted.
     accepted: Option<Registration>,
     /// When to retry after a rejection.
@@ -67,11 +67,11 @@ struct KeptProvider {
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
-impl KeptProvider {
-    fn new(provider: ServiceProvider, ttl: Duration) -> KeptProvider {
-        KeptProvider {
+impl ProviderEntry {
+    fn new(provider: ServiceProvider, ttl: Duration) -> ProviderEntry {
+        ProviderEntry {
             provider,
-            is_listed: false,
+            is_registered: false,
             accepted: None,
             retry_at: Instant::now(),
             // If a previous process still holds the registration, its session becomes unresponsive
@@ -83,12 +83,12 @@ impl KeptProvider {
 
     /// Returns whether the current registration still has to be sent to the registry.
     fn is_pending(&self) -> bool {
-        !self.is_listed || !self.waiting.is_empty()
+        !self.is_registered || !self.waiting.is_empty()
     }
 
     /// Marks the provider as unregistered, for example because its session has expired.
-    fn lose(&mut self) {
-        (self.is_listed, self.retry_at) = (false, Instant::now());
+    fn mark_unregistered(&mut self) {
+        (self.is_registered, self.retry_at) = (false, Instant::now());
     }
 
     fn update(&mut self, update: Update) {
@@ -102,15 +102,15 @@ impl KeptProvider {
     }
 
     fn accept(&mut self, registration: Registration) {
-        (self.is_listed, self.accepted) = (true, Some(registration));
+        (self.is_registered, self.accepted) = (true, Some(registration));
         self.backoff.succeeded();
-        self.answer(&Ok(()));
+        self.notify_waiters(&Ok(()));
     }
 
     /// Handles a rejected registration. If a change to an accepted registration is rejected
     /// permanently, the change is rolled back. Otherwise, the provider could not be registered
     /// again under the next session.
-    fn refuse(&mut self, error: &Error) {
+    fn reject(&mut self, error: &Error) {
         let wait = match Duration::from_millis(error.retry_after_ms()) {
             // Another session holds the registration, and the registry knows when it is worth
             // retrying.
@@ -129,10 +129,10 @@ impl KeptProvider {
         {
             (self.provider.registration, self.retry_at) = (accepted, Instant::now());
         }
-        self.answer(&Err(error.clone()));
+        self.notify_waiters(&Err(error.clone()));
     }
 
-    fn answer(&mut self, outcome: &Result<(), Error>) {
+    fn notify_waiters(&mut self, outcome: &Result<(), Error>) {
         for done in self.waiting.drain(..) {
             // The caller may have stopped waiting.
             let _ = done.send(outcome.clone());
@@ -144,15 +144,15 @@ impl KeptProvider {
 #[derive(Debug)]
 pub(super) struct Keeper {
     registry: Registry,
-    entries: Vec<KeptProvider>,
+    entries: Vec<ProviderEntry>,
     ttl_ms: u64,
     /// The states of all keepers, and this keeper's index among them.
     states: (watch::Sender<States>, usize),
     updates: mpsc::Receiver<Update>,
-    held: Option<Held>,
+    session: Option<ActiveSession>,
     sessions: SessionStore,
     /// The tokens of previous sessions that are still alive and may hold the same registrations.
-    earlier: Vec<String>,
+    previous_tokens: Vec<String>,
 
     /// The zxid of the last successful registration.
     zxid: u64,
@@ -173,14 +173,14 @@ impl Keeper {
             registry,
             entries: providers
                 .into_iter()
-                .map(|provider| KeptProvider::new(provider, options.ttl))
+                .map(|provider| ProviderEntry::new(provider, options.ttl))
                 .collect(),
             ttl_ms: u64::try_from(options.ttl.as_millis()).unwrap_or(u64::MAX),
             states,
             updates,
-            held: None,
+            session: None,
             sessions: options.sessions.clone(),
-            earlier: Vec::new(),
+            previous_tokens: Vec::new(),
             zxid: 0,
             incarnations,
             // After a registry outage, providers should register again within a fifth of their TTL.
@@ -190,20 +190,20 @@ impl Keeper {
 
     /// Keeps the providers registered until `shutdown` changes, then deregisters them. If
     /// `shutdown` holds options, the providers are drained first.
-    pub(super) async fn keep(
+    pub(super) async fn run(
         mut self,
         mut shutdown: watch::Receiver<Option<ShutdownOptions>>,
     ) -> Left {
         tokio::select! {
             // A step can be cancelled at any point. At worst, a session stays open until it times
             // out.
-            never = self.go_on() => match never {},
+            never = self.run_steps() => match never {},
             _ = shutdown.changed() => {}
         }
 
         let (options, registry) = (*shutdown.borrow(), self.registry.name().to_owned());
         let mut left = Left { registry, drained: Vec::new(), error: None };
-        if let Some(session) = self.held.take() {
+        if let Some(session) = self.session.take() {
             if let Some(options) = options {
                 left.drained = self.drain(&session, options).await;
             }
@@ -213,13 +213,13 @@ impl Keeper {
             }
         }
 
-        self.set(RegistrationState::Left);
+        self.set_state(RegistrationState::Left);
         left
     }
 
     /// Runs steps forever, sleeping between them for as long as each step requests. An update cuts
     /// the sleep short, unless the last step failed.
-    async fn go_on(&mut self) -> Infallible {
+    async fn run_steps(&mut self) -> Infallible {
         loop {
             let until = Instant::now() + self.step().await;
             loop {
@@ -242,10 +242,10 @@ impl Keeper {
         let wait = match self.advance().await {
             Ok(()) => {
                 self.backoff.succeeded();
-                self.wait()
+                self.idle_time()
             }
             Err(error) => {
-                self.note(error).await;
+                self.handle_error(error).await;
                 self.backoff.failed(rand::random())
             }
         };
@@ -254,8 +254,8 @@ impl Keeper {
     }
 
     /// Returns the time until the next renewal or retry is due.
-    fn wait(&self) -> Duration {
-        let Some(session) = &self.held else { return Duration::ZERO };
+    fn idle_time(&self) -> Duration {
+        let Some(session) = &self.session else { return Duration::ZERO };
         let now = Instant::now();
         let pending = self.entries.iter().filter(|entry| entry.is_pending());
         let next = pending.map(|entry| entry.retry_at).fold(session.renew_at, Instant::min);
@@ -264,7 +264,7 @@ impl Keeper {
 
     /// Returns a client whose timeout leaves time for another call within the TTL.
     fn client(&self) -> Client {
-        let ttl_ms = self.held.as_ref().map_or(self.ttl_ms, |session| session.ttl_ms);
+        let ttl_ms = self.session.as_ref().map_or(self.ttl_ms, |session| session.ttl_ms);
         let third = Duration::from_millis(ttl_ms / 3).max(CALL_TIMEOUT_MIN);
         let client = self.registry.client();
         client.with_timeout(client.timeout().min(third))
@@ -275,23 +275,23 @@ impl Keeper {
     async fn advance(&mut self) -> Result<(), Error> {
         let client = self.client();
         let now = Instant::now();
-        let Some(session) = &mut self.held else { return self.open(&client).await };
+        let Some(session) = &mut self.session else { return self.open_session(&client).await };
 
         // A renewal that is due takes priority over registrations.
-        let is_due = |entry: &KeptProvider| entry.is_pending() && entry.retry_at <= now;
+        let is_due = |entry: &ProviderEntry| entry.is_pending() && entry.retry_at <= now;
         let next = self.entries.iter().position(is_due).filter(|_| now < session.renew_at);
         let Some(index) = next else {
             let renewal = client.renew_and_count(&session.token).await?;
-            session.renewed(now, renewal.renewed.next_renew_ms);
+            session.record_renewal(now, renewal.renewed.next_renew_ms);
 
-            let registered = self.entries.iter().filter(|entry| entry.is_listed).count() as u64;
+            let registered = self.entries.iter().filter(|entry| entry.is_registered).count() as u64;
             if renewal.zxid >= self.zxid
                 && renewal.ephemerals.is_some_and(|count| count < registered)
             {
                 // An operator has deregistered some of the providers. Register all of them again,
                 // which has no effect on those that remain.
                 for entry in &mut self.entries {
-                    entry.lose();
+                    entry.mark_unregistered();
                 }
             }
             self.set_registered();
@@ -300,25 +300,25 @@ impl Keeper {
 
         let client = client.with_session(&session.token);
         let provider = self.entries[index].provider.clone();
-        match register(&client, &provider, &self.earlier).await {
+        match register(&client, &provider, &self.previous_tokens).await {
             Ok(response) => {
-                session.renewed(now, None);
+                session.record_renewal(now, None);
                 self.zxid = response.zxid;
-                self.incarnations.note(&provider.name, response.incarnation);
+                self.incarnations.record(&provider.name, response.incarnation);
                 self.entries[index].accept(provider.registration);
-                if self.entries.iter().all(|entry| entry.is_listed) {
+                if self.entries.iter().all(|entry| entry.is_registered) {
                     // Any other registrations of the previous sessions are no longer ours, and
                     // expire with those sessions.
                     self.sessions.keep(self.registry.name(), &session.token);
-                    self.earlier.clear();
+                    self.previous_tokens.clear();
                 }
                 self.set_registered();
                 Ok(())
             }
-            Err(Error::Refused(refusal)) if concerns_provider(&refusal) => {
-                let error = Error::Refused(about(&provider, refusal));
-                self.entries[index].refuse(&error);
-                if !self.entries[index].is_listed {
+            Err(Error::Refused(refusal)) if is_provider_error(&refusal) => {
+                let error = Error::Refused(with_provider_context(&provider, refusal));
+                self.entries[index].reject(&error);
+                if !self.entries[index].is_registered {
                     self.set_failed(error, false);
                 }
                 Ok(())
@@ -328,27 +328,27 @@ impl Keeper {
     }
 
     /// Opens a new session, under which all providers have to be registered again.
-    async fn open(&mut self, client: &Client) -> Result<(), Error> {
+    async fn open_session(&mut self, client: &Client) -> Result<(), Error> {
         let sent_at = Instant::now();
-        self.earlier = self.predecessors(client).await?;
+        self.previous_tokens = self.renew_previous_sessions(client).await?;
         let opened = client.open_session(self.ttl_ms).await?;
 
         for entry in &mut self.entries {
-            entry.lose();
+            entry.mark_unregistered();
         }
 
         let token = opened.token;
         let ttl_ms = opened.timeout_ms;
         self.sessions.add(self.registry.name(), &token);
-        let mut session = Held { token, ttl_ms, renewed_at: sent_at, renew_at: sent_at };
-        session.renewed(sent_at, None);
-        self.held = Some(session);
+        let mut session = ActiveSession { token, ttl_ms, renewed_at: sent_at, renew_at: sent_at };
+        session.record_renewal(sent_at, None);
+        self.session = Some(session);
         Ok(())
     }
 
     /// Returns the tokens of the previous sessions that are still alive. Renews those sessions, so
     /// that they do not expire before their registrations have been taken over.
-    async fn predecessors(&self, client: &Client) -> Result<Vec<String>, Error> {
+    async fn renew_previous_sessions(&self, client: &Client) -> Result<Vec<String>, Error> {
         let mut alive = Vec::new();
         for token in self.sessions.tokens(self.registry.name()) {
             let Err(error) = client.renew_session(&token).await else {
@@ -357,7 +357,7 @@ impl Keeper {
             };
 
             // `bad_arguments` means that the stored token is corrupt.
-            let is_stale = is_gone(&error) || error.is("bad_arguments");
+            let is_stale = is_session_gone(&error) || error.is("bad_arguments");
             if !is_stale || self.is_locked_out(&error).await {
                 return Err(error);
             }
@@ -366,7 +366,7 @@ impl Keeper {
         Ok(alive)
     }
 
-    fn set(&self, state: RegistrationState) {
+    fn set_state(&self, state: RegistrationState) {
         let (states, index) = &self.states;
         states.send_if_modified(|states| {
             let is_changed = states[*index].1 != state;
@@ -377,8 +377,8 @@ impl Keeper {
 
     /// Publishes the `Registered` state if all providers are registered.
     fn set_registered(&self) {
-        if self.entries.iter().all(|entry| entry.is_listed) {
-            self.set(RegistrationState::Registered { zxid: self.zxid });
+        if self.entries.iter().all(|entry| entry.is_registered) {
+            self.set_state(RegistrationState::Registered { zxid: self.zxid });
         }
     }
 
@@ -391,7 +391,7 @@ impl Keeper {
             _ if are_registered => RegistrationState::Late(error),
             _ => RegistrationState::Lost(error),
         };
-        self.set(next);
+        self.set_state(next);
     }
 
     /// Returns whether the registry rejected the client's credentials rather than its session
@@ -403,24 +403,29 @@ impl Keeper {
     }
 
     /// Publishes the failure of a step, and discards the session if it has expired.
-    async fn note(&mut self, error: Error) {
-        if is_gone(&error)
+    async fn handle_error(&mut self, error: Error) {
+        if is_session_gone(&error)
             && !self.is_locked_out(&error).await
-            && let Some(session) = self.held.take()
+            && let Some(session) = self.session.take()
         {
             self.sessions.remove(self.registry.name(), &session.token);
         }
 
-        let is_alive =
-            |session: &Held| session.renewed_at.elapsed() < Duration::from_millis(session.ttl_ms);
-        self.set_failed(error, self.held.as_ref().is_some_and(is_alive));
+        let is_alive = |session: &ActiveSession| {
+            session.renewed_at.elapsed() < Duration::from_millis(session.ttl_ms)
+        };
+        self.set_failed(error, self.session.as_ref().is_some_and(is_alive));
     }
 
     /// Drains the providers, renewing the session until all consumers have been notified or the
     /// drain times out.
-    async fn drain(&self, session: &Held, options: ShutdownOptions) -> Vec<(String, Drained)> {
+    async fn drain(
+        &self,
+        session: &ActiveSession,
+        options: ShutdownOptions,
+    ) -> Vec<(String, Drained)> {
         let client = self.registry.client();
-        let registered = self.entries.iter().filter(|entry| entry.is_listed);
+        let registered = self.entries.iter().filter(|entry| entry.is_registered);
         let providers: Vec<ServiceProvider> =
             registered.map(|entry| entry.provider.clone()).collect();
         let draining = drain_all(&client, &session.token, &providers, options);
@@ -441,7 +446,7 @@ impl Keeper {
 }
 
 /// Returns whether `error` means that the session has expired or is unknown to this registry.
-fn is_gone(error: &Error) -> bool {
+fn is_session_gone(error: &Error) -> bool {
     matches!(error, Error::Invalid(_)) || error.is("session_expired") || error.is("auth_failed")
 }
 
@@ -457,13 +462,13 @@ pub(super) fn is_permanent(error: &Error) -> bool {
 }
 
 /// Returns whether `refusal` is specific to the provider, rather than to its session or the node.
-fn concerns_provider(refusal: &Refusal) -> bool {
+fn is_provider_error(refusal: &Refusal) -> bool {
     (400..500).contains(&refusal.status)
         && !matches!(refusal.code.as_str(), "session_expired" | "auth_failed" | "busy")
 }
 
 /// Adds the provider's id and service to the error message.
-fn about(provider: &ServiceProvider, refusal: Refusal) -> Refusal {
+fn with_provider_context(provider: &ServiceProvider, refusal: Refusal) -> Refusal {
     let id = provider.id();
     let service = &provider.name;
     let message = format!("cannot register {id} as a provider of {service}: {}", refusal.message);
@@ -493,11 +498,11 @@ async fn register(
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Error, Instant, KeptProvider, Refusal, Registration, ServiceProvider};
+    use super::{Duration, Error, Instant, ProviderEntry, Refusal, Registration, ServiceProvider};
 
     #[tokio::test(start_paused = true)]
     async fn conflicting_registration_is_retried_after_the_requested_delay() {
-        let mut entry = KeptProvider::new(
+        let mut entry = ProviderEntry::new(
             ServiceProvider::new("web", Registration::new("a", 1)),
             Duration::from_secs(15),
         );
@@ -505,7 +510,7 @@ mod tests {
             let code = "node_exists".to_owned();
             let retry_after_ms = Some(advised_ms);
             let refusal = Refusal { status: 409, code, retry_after_ms, ..Refusal::default() };
-            entry.refuse(&Error::Refused(refusal));
+            entry.reject(&Error::Refused(refusal));
             assert_eq!(entry.retry_at, Instant::now() + Duration::from_secs(wait_s));
         }
     }

@@ -21,7 +21,7 @@ pub enum Origin {
 /// When a list becomes empty, it falls back on the members that disappeared within this window. A
 /// network outage expires all sessions within their timeouts, so they vanish at about the same
 /// time.
-const DEPARTED_TOGETHER_MS: u64 = 60_000;
+const GUARD_WINDOW_MS: u64 = 60_000;
 
 /// The instance list of one service at one registry: a snapshot plus all later changes. Times are
 /// in ms from an arbitrary fixed origin.
@@ -107,11 +107,11 @@ impl ServiceList {
         let is_same = previous == self.members;
         for (path, member) in previous {
             if !self.members.contains_key(&path) {
-                self.depart(path, member, now_ms);
+                self.record_departure(path, member, now_ms);
             }
         }
 
-        self.settle(now_ms);
+        self.update_guard(now_ms);
         !(was_confirmed && is_same)
     }
 
@@ -138,7 +138,7 @@ impl ServiceList {
         for path in removes.iter().chain(opaque_paths) {
             self.opaque.remove(path);
             if let Some(removed) = self.members.remove(path) {
-                self.depart(path.clone(), removed, now_ms);
+                self.record_departure(path.clone(), removed, now_ms);
                 is_changed = true;
             }
         }
@@ -151,7 +151,7 @@ impl ServiceList {
             is_changed |= previous.is_none_or(|previous| *previous != member);
         }
 
-        self.settle(now_ms);
+        self.update_guard(now_ms);
         is_changed
     }
 
@@ -180,7 +180,7 @@ impl ServiceList {
         self.refusal.as_ref()
     }
 
-    /// Deactivates the guard if it has been active for `hold_ms`. Returns whether it was
+    /// Deactivates the guard if it has been active for `guard_ms`. Returns whether it was
     /// deactivated.
     pub fn end_guard(&mut self, now_ms: u64, hold_ms: u64) -> bool {
         let is_expired =
@@ -193,21 +193,21 @@ impl ServiceList {
     }
 
     /// Remembers a removed member for the guard, unless it had announced that it was leaving.
-    fn depart(&mut self, path: String, member: Arc<Instance>, now_ms: u64) {
+    fn record_departure(&mut self, path: String, member: Arc<Instance>, now_ms: u64) {
         if !member.has_announced_leave() && self.departed.len() < DEPARTED_INSTANCES_MAX {
             self.departed.insert(path, (now_ms, member));
         }
     }
 
     /// Activates or deactivates the guard after a change to the members.
-    fn settle(&mut self, now_ms: u64) {
+    fn update_guard(&mut self, now_ms: u64) {
         let members = &self.members;
         self.departed.retain(|path, _| !members.contains_key(path));
         if self.is_guarded() && members.is_empty() {
             return;
         }
 
-        let oldest = now_ms.saturating_sub(DEPARTED_TOGETHER_MS);
+        let oldest = now_ms.saturating_sub(GUARD_WINDOW_MS);
         self.departed.retain(|_, (left_ms, _)| *left_ms >= oldest);
         let needs_guard = members.is_empty() && !self.departed.is_empty();
         self.guarded_since_ms = needs_guard.then_some(now_ms);

@@ -23,31 +23,31 @@ pub enum MergeRule {
 }
 
 /// Returns the range of `lists` that `rule` selects for merging.
-pub(super) fn sources(lists: &[&ServiceList], rule: MergeRule) -> Range<usize> {
+pub(super) fn select_sources(lists: &[&ServiceList], rule: MergeRule) -> Range<usize> {
     let has_traffic = |list: &ServiceList| list.shown().any(|member| member.wants_traffic());
     let chosen = match rule {
         MergeRule::Union => None,
         MergeRule::FirstWithTraffic => lists
             .iter()
-            .position(|list| is_heard(list) && has_traffic(list))
+            .position(|list| is_confirmed(list) && has_traffic(list))
             .or_else(|| lists.iter().position(|list| has_traffic(list))),
     };
     chosen.map_or(0..lists.len(), |index| index..index + 1)
 }
 
 /// Returns whether the list is confirmed by its registry. A brief disconnect does not change this.
-fn is_heard(list: &ServiceList) -> bool {
+fn is_confirmed(list: &ServiceList) -> bool {
     !list.is_guarded() && list.origin() == Origin::Registry
 }
 
 /// Merges `lists` according to `rule`. The result is sorted by id and address.
 pub fn merged(lists: &[&ServiceList], rule: MergeRule) -> Vec<Arc<Instance>> {
-    let lists = &lists[sources(lists, rule)];
+    let lists = &lists[select_sources(lists, rule)];
     let mut by_address: BTreeMap<(&str, u16), (usize, &Arc<Instance>)> = BTreeMap::new();
 
     // Confirmed lists go first, because they are more accurate than another registry's stale data.
-    let confirmed = lists.iter().filter(|list| is_heard(list));
-    let unconfirmed = lists.iter().filter(|list| !is_heard(list));
+    let confirmed = lists.iter().filter(|list| is_confirmed(list));
+    let unconfirmed = lists.iter().filter(|list| !is_confirmed(list));
     for (index, list) in confirmed.chain(unconfirmed).enumerate() {
         for member in list.shown() {
             let entry = by_address.entry((&member.host, member.port)).or_insert((index, member));

@@ -20,9 +20,9 @@ use crate::client::{Error, Probe};
 
 /// The default timeout for one attempt (see [`ServicePool::with_timeout`]), and for the first
 /// instance list to arrive.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The default number of instances that a request tries (see [`ServicePool::with_attempts`]).
-const ATTEMPTS: usize = 3;
+const ATTEMPTS_DEFAULT: usize = 3;
 
 /// Settings for how a pool detects failing instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +65,10 @@ struct Inner {
     group: Option<String>,
     source: ListSource,
     options: PoolOptions,
-    began: Instant,
+    created_at: Instant,
     state: Mutex<PoolState>,
     /// Wakes the probe task when an instance is ejected or the pool is dropped.
-    failed: Arc<Notify>,
+    wake_prober: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -80,7 +80,7 @@ struct PoolState {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.failed.notify_one();
+        self.wake_prober.notify_one();
     }
 }
 
@@ -176,7 +176,7 @@ impl ServicePool {
     /// a tokio runtime.
     pub fn new(subscription: &Subscription, service: &str, options: PoolOptions) -> ServicePool {
         subscription.want(service);
-        ServicePool::of(service, None, ListSource::Registry(subscription.clone()), options)
+        ServicePool::from_source(service, None, ListSource::Registry(subscription.clone()), options)
     }
 
     /// Creates a pool of fixed addresses that needs no registry, for example to debug one instance.
@@ -186,10 +186,10 @@ impl ServicePool {
     pub fn fixed(targets: &str, options: PoolOptions) -> Result<ServicePool, Error> {
         let instances = parse_fixed(targets)?;
         let providers = Providers { instances, revision: 1, ..Providers::default() };
-        Ok(ServicePool::of(targets, None, ListSource::Fixed(Arc::new(providers)), options))
+        Ok(ServicePool::from_source(targets, None, ListSource::Fixed(Arc::new(providers)), options))
     }
 
-    fn of(
+    fn from_source(
         service: &str,
         group: Option<String>,
         source: ListSource,
@@ -201,20 +201,21 @@ impl ServicePool {
             group,
             source,
             options,
-            began: Instant::now(),
+            created_at: Instant::now(),
             state: Mutex::new(PoolState { revision: 0, balancer: Balancer::new(options.accrual) }),
-            failed: failed.clone(),
+            wake_prober: failed.clone(),
         });
 
-        spawn(probe_failing(Arc::downgrade(&inner), failed));
-        ServicePool { inner, attempts: ATTEMPTS, timeout: TIMEOUT }
+        spawn(probe_ejected(Arc::downgrade(&inner), failed));
+        ServicePool { inner, attempts: ATTEMPTS_DEFAULT, timeout: TIMEOUT_DEFAULT }
     }
 
     /// Returns a pool that only uses the instances in `group`. Must be called within a tokio
     /// runtime.
     pub fn in_group(&self, group: &str) -> ServicePool {
         let Inner { service, source, options, .. } = &*self.inner;
-        let pool = ServicePool::of(service, Some(group.to_owned()), source.clone(), *options);
+        let pool =
+            ServicePool::from_source(service, Some(group.to_owned()), source.clone(), *options);
         ServicePool { attempts: self.attempts, timeout: self.timeout, ..pool }
     }
 
@@ -273,7 +274,7 @@ impl ServicePool {
     ) -> Result<T, RequestError<E>> {
         // Wait until the instance list is known or the registry has denied access to it.
         if let ListSource::Registry(subscription) = &self.inner.source {
-            subscription.listed(&self.inner.service, self.timeout).await;
+            subscription.wait_for_list(&self.inner.service, self.timeout).await;
         }
         self.try_each(call).await
     }
@@ -328,7 +329,7 @@ impl ServicePool {
 
 impl Inner {
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Updates the balancer with the latest instance list, then calls `f` with it.
@@ -362,14 +363,14 @@ impl Inner {
     fn report(&self, called: &Instance, is_ok: bool) {
         let now_ms = self.now_ms();
         if self.state.lock().balancer.report(called, is_ok, now_ms) && !is_ok {
-            self.failed.notify_one();
+            self.wake_prober.notify_one();
         }
     }
 }
 
 /// Probes ejected instances until they recover. The task only holds a weak reference between
 /// rounds, so it exits when the pool is dropped.
-async fn probe_failing(inner: Weak<Inner>, wake: Arc<Notify>) {
+async fn probe_ejected(inner: Weak<Inner>, wake: Arc<Notify>) {
     loop {
         let next = {
             let Some(pool) = inner.upgrade() else { return };
@@ -378,7 +379,7 @@ async fn probe_failing(inner: Weak<Inner>, wake: Arc<Notify>) {
             let due = pool.with_balancer(|balancer| balancer.due(now_ms)).unwrap_or_default();
             probe_all(&pool, due).await;
             let next_ms = pool.state.lock().balancer.next_probe_ms();
-            next_ms.map(|at_ms| pool.began + Duration::from_millis(at_ms))
+            next_ms.map(|at_ms| pool.created_at + Duration::from_millis(at_ms))
         };
 
         match next {
@@ -445,7 +446,7 @@ mod tests {
             revision: 1,
             ..Providers::default()
         }));
-        let pool = ServicePool::of("web", None, source, PoolOptions::default());
+        let pool = ServicePool::from_source("web", None, source, PoolOptions::default());
 
         let picked = |pool: &ServicePool| [0; 4].map(|_| pool.pick().unwrap().instance.port);
         let mut all_ports = picked(&pool);

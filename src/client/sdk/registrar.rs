@@ -16,7 +16,7 @@ use crate::client::Error;
 use crate::client::model::{Drained, Registration};
 
 /// The timeout for registering or updating a provider, in methods that take no timeout argument.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Settings for keeping providers registered.
 #[derive(Clone, Debug)]
@@ -146,7 +146,7 @@ pub struct Registrar {
     states: watch::Receiver<States>,
     /// Signals the keepers to shut down. The value holds the drain options, or `None` to skip
     /// draining.
-    end: watch::Sender<Option<ShutdownOptions>>,
+    shutdown_tx: watch::Sender<Option<ShutdownOptions>>,
     keepers: Vec<JoinHandle<Left>>,
     /// The current registrations. The lock is held until an update has been sent to every keeper,
     /// so that all keepers see updates in the same order.
@@ -204,7 +204,7 @@ impl Registrar {
                 receiver,
                 incarnations.clone(),
             );
-            keepers.push(tokio::spawn(keeper.keep(shutdown_rx.clone())));
+            keepers.push(tokio::spawn(keeper.run(shutdown_rx.clone())));
             updates.push(sender);
         }
 
@@ -215,7 +215,7 @@ impl Registrar {
         let providers = Arc::new(Mutex::new(providers));
         Registrar {
             states: states_rx,
-            end,
+            shutdown_tx: end,
             keepers,
             providers,
             updates,
@@ -254,7 +254,7 @@ impl Registrar {
             |states: &States| are_registered(states) || permanent_error(states).is_some();
 
         if !wait_for(&mut states, is_decided, within, self.ttl).await {
-            return Err(reason(&states.borrow(), within));
+            return Err(failure_reason(&states.borrow(), within));
         }
         permanent_error(&states.borrow()).map_or(Ok(()), Err)
     }
@@ -272,16 +272,16 @@ impl Registrar {
         service: &str,
         change: impl FnMut(&mut Registration),
     ) -> Result<(), Error> {
-        match timeout(PATIENCE, self.change(service, change)).await {
+        match timeout(TIMEOUT_DEFAULT, self.apply_update(service, change)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::Timeout(format!(
                 "not all registries have answered within {} s: they get the change of {service} later",
-                PATIENCE.as_secs()
+                TIMEOUT_DEFAULT.as_secs()
             ))),
         }
     }
 
-    async fn change(
+    async fn apply_update(
         &self,
         service: &str,
         mut change: impl FnMut(&mut Registration),
@@ -354,17 +354,17 @@ impl Registrar {
     ///
     /// Takes at most the durations in `options` plus about ten seconds.
     pub async fn shutdown(mut self, options: ShutdownOptions) -> Vec<Left> {
-        self.leave(Some(options)).await
+        self.stop_keepers(Some(options)).await
     }
 
     /// Deregisters immediately and closes the session, without draining. Use it for a provider that
     /// no longer works.
     pub async fn withdraw(mut self) -> Vec<Left> {
-        self.leave(None).await
+        self.stop_keepers(None).await
     }
 
-    async fn leave(&mut self, options: Option<ShutdownOptions>) -> Vec<Left> {
-        self.end.send_replace(options);
+    async fn stop_keepers(&mut self, options: Option<ShutdownOptions>) -> Vec<Left> {
+        self.shutdown_tx.send_replace(options);
         let mut left = Vec::new();
         for keeper in self.keepers.drain(..) {
             // A keeper that panicked has nothing to report.
@@ -391,7 +391,7 @@ impl Registry {
         registration: impl Into<Registration>,
     ) -> Result<Registrar, Error> {
         let registrar = self.start_registrar(service, registration);
-        if let Err(error) = registrar.registered(PATIENCE).await {
+        if let Err(error) = registrar.registered(TIMEOUT_DEFAULT).await {
             // Close the session in the background, so that the caller does not have to wait.
             spawn(async move { drop(registrar.withdraw().await) });
             return Err(error);
@@ -455,7 +455,7 @@ async fn wait_for(
 }
 
 /// Returns the error that explains why registration did not complete in the time `within`.
-fn reason(states: &[(Arc<str>, RegistrationState)], within: Duration) -> Error {
+fn failure_reason(states: &[(Arc<str>, RegistrationState)], within: Duration) -> Error {
     let error = states.iter().find_map(|(_, state)| state.error().cloned());
     error.unwrap_or_else(|| {
         Error::Timeout(format!(
@@ -478,7 +478,7 @@ async fn exit_unless_registered(
         return;
     }
 
-    let error = reason(&states.borrow(), within);
+    let error = failure_reason(&states.borrow(), within);
     eprintln!(
         "roost: this process exits, because it could not be registered within {} ms: {error}",
         within.as_millis()
@@ -493,11 +493,11 @@ async fn report_delay(
     service: String,
     report: impl Fn(String),
 ) {
-    if timeout(PATIENCE, states.wait_for(are_registered)).await.is_ok() {
+    if timeout(TIMEOUT_DEFAULT, states.wait_for(are_registered)).await.is_ok() {
         return;
     }
 
-    let error = reason(&states.borrow(), PATIENCE);
+    let error = failure_reason(&states.borrow(), TIMEOUT_DEFAULT);
     report(format!("{service} is not registered yet, but the client keeps trying: {error}"));
     if states.wait_for(are_registered).await.is_ok() {
         report(format!("{service} is registered now"));

@@ -138,7 +138,7 @@ impl Registry {
             .members
             .iter()
             .map(|member| member.member.http_addr.clone())
-            .filter(|addr| is_reachable(addr))
+            .filter(|addr| is_connectable(addr))
             .collect();
         if servers.is_empty() {
             return Ok(());
@@ -179,7 +179,7 @@ impl Registry {
 
 /// Returns whether a client can connect to `addr`. A node may be configured with a wildcard
 /// address, which is only valid for listening.
-fn is_reachable(addr: &str) -> bool {
+fn is_connectable(addr: &str) -> bool {
     let Some((host, port)) = addr.rsplit_once(':') else { return false };
     let host = host.trim_matches(['[', ']']);
     let is_specific = host.parse::<IpAddr>().map_or(!host.is_empty(), |ip| !ip.is_unspecified());
@@ -188,15 +188,15 @@ fn is_reachable(addr: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_reachable;
+    use super::is_connectable;
 
     #[test]
     fn wildcard_and_malformed_addresses_are_not_connectable() {
         for good in ["127.0.0.1:80", "[::1]:80", "node-1.example:8080"] {
-            assert!(is_reachable(good), "{good}");
+            assert!(is_connectable(good), "{good}");
         }
         for bad in ["0.0.0.0:80", "[::]:80", "10.0.0.1:0", "", "host", ":80", "host:x"] {
-            assert!(!is_reachable(bad), "{bad}");
+            assert!(!is_connectable(bad), "{bad}");
         }
     }
 }

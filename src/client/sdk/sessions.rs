@@ -22,12 +22,12 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, Default)]
 pub struct SessionStore {
     dir: Option<Arc<PathBuf>>,
-    noted: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
+    tokens_by_registry: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
 
 /// The contents of a session file.
 #[derive(Serialize, Deserialize)]
-struct Noted {
+struct SessionFile {
     format: u32,
     registry: String,
     /// The session tokens, oldest first.
@@ -43,12 +43,12 @@ impl SessionStore {
 
     /// Returns the tokens of the sessions that may still hold registrations, oldest first.
     pub fn tokens(&self, registry: &str) -> Vec<String> {
-        self.change(registry, |tokens| tokens.clone())
+        self.with_tokens(registry, |tokens| tokens.clone())
     }
 
     /// Adds a session. Call this before registering anything under it.
     pub fn add(&self, registry: &str, token: &str) {
-        self.change(registry, |tokens| {
+        self.with_tokens(registry, |tokens| {
             tokens.push(token.to_owned());
             if tokens.len() > SESSIONS_NOTED_MAX {
                 tokens.remove(0);
@@ -58,18 +58,18 @@ impl SessionStore {
 
     /// Removes a session that has been closed or has expired.
     pub fn remove(&self, registry: &str, token: &str) {
-        self.change(registry, |tokens| tokens.retain(|stored| stored != token));
+        self.with_tokens(registry, |tokens| tokens.retain(|stored| stored != token));
     }
 
     /// Removes all sessions except that of `token`, which now holds all registrations.
     pub fn keep(&self, registry: &str, token: &str) {
-        self.change(registry, |tokens| tokens.retain(|stored| stored == token));
+        self.with_tokens(registry, |tokens| tokens.retain(|stored| stored == token));
     }
 
     /// Applies `change` to the tokens of `registry`, and saves them if they changed. The lock is
     /// held for both the update and the write.
-    fn change<T>(&self, registry: &str, change: impl FnOnce(&mut Vec<String>) -> T) -> T {
-        let mut all_tokens = self.noted.lock();
+    fn with_tokens<T>(&self, registry: &str, change: impl FnOnce(&mut Vec<String>) -> T) -> T {
+        let mut all_tokens = self.tokens_by_registry.lock();
         let load = || self.load(registry).unwrap_or_default();
         let tokens = all_tokens.entry(registry.to_owned()).or_insert_with(load);
 
@@ -86,7 +86,7 @@ impl SessionStore {
     /// than a session's timeout.
     fn write(&self, registry: &str, tokens: Vec<String>) -> io::Result<()> {
         let Some(path) = self.path(registry) else { return Ok(()) };
-        let contents = Noted { format: FORMAT, registry: registry.to_owned(), tokens };
+        let contents = SessionFile { format: FORMAT, registry: registry.to_owned(), tokens };
         let temp_path = path.with_extension(format!("{}.new", std::process::id()));
 
         let mut options = OpenOptions::new();
@@ -101,7 +101,8 @@ impl SessionStore {
     /// Returns the stored tokens, or `None` if the file is missing, is malformed, or has a
     /// different format or registry.
     fn load(&self, registry: &str) -> Option<Vec<String>> {
-        let contents: Noted = serde_json::from_slice(&fs::read(self.path(registry)?).ok()?).ok()?;
+        let contents: SessionFile =
+            serde_json::from_slice(&fs::read(self.path(registry)?).ok()?).ok()?;
         let is_valid = contents.format == FORMAT && contents.registry == registry;
         is_valid.then_some(contents.tokens)
     }
@@ -174,11 +175,11 @@ mod tests {
     fn changes_are_made_under_the_lock() {
         let store = SessionStore::default();
         let mut was_locked = false;
-        store.change("a", |tokens| {
+        store.with_tokens("a", |tokens| {
             tokens.push("1".to_owned());
-            was_locked = store.noted.is_locked();
+            was_locked = store.tokens_by_registry.is_locked();
         });
-        assert!(was_locked && !store.noted.is_locked());
+        assert!(was_locked && !store.tokens_by_registry.is_locked());
         assert_eq!(store.tokens("a"), ["1"]);
     }
 }

@@ -17,7 +17,7 @@ use super::instance::Instance;
 use super::keeper::is_permanent;
 use super::list::{Origin, ServiceList};
 use super::lookup::{LookupError, NotReady};
-use super::merge::{MergeRule, merged, sources};
+use super::merge::{MergeRule, merged, select_sources};
 use super::registry::Registry;
 use crate::client::Error;
 
@@ -107,7 +107,7 @@ pub(super) struct SubscriptionState {
     pub(super) options: SubscriptionOptions,
     pub(super) cache: Option<DiskCache>,
     registries: Vec<Registry>,
-    began: Instant,
+    created_at: Instant,
     lists: Mutex<SubscribedLists>,
     /// The names of the subscribed services, sorted.
     pub(super) wanted: watch::Sender<Vec<String>>,
@@ -121,7 +121,7 @@ struct SubscribedLists {
     services: BTreeMap<String, (Vec<ServiceList>, Arc<Providers>)>,
 
     /// The state of the connection to each registry.
-    links: Vec<StreamState>,
+    streams: Vec<StreamState>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -165,16 +165,16 @@ impl Subscription {
             options,
             cache,
             registries: registries.to_vec(),
-            began: Instant::now(),
-            lists: Mutex::new(SubscribedLists { links, ..SubscribedLists::default() }),
+            created_at: Instant::now(),
+            lists: Mutex::new(SubscribedLists { streams: links, ..SubscribedLists::default() }),
             wanted: watch::channel(Vec::new()).0,
             changes: watch::channel(0).0,
         });
 
-        shared.want(services);
+        shared.add_services(services);
         let mut tasks = JoinSet::new();
         for (index, registry) in registries.iter().enumerate() {
-            tasks.spawn(boxed(follow::follow(shared.clone(), index, registry.clone())));
+            tasks.spawn(boxed(follow::run_subscriber(shared.clone(), index, registry.clone())));
         }
         Subscription { shared, _tasks: Arc::new(tasks) }
     }
@@ -196,7 +196,7 @@ impl Subscription {
     /// Adds `service` to the subscription. A subscription holds up to 1024 services, and the lists
     /// of any further ones remain unknown.
     pub fn want(&self, service: &str) {
-        self.shared.want(&[service.to_owned()]);
+        self.shared.add_services(&[service.to_owned()]);
     }
 
     /// Returns the providers of `service` without waiting, and adds the service to the subscription
@@ -225,7 +225,7 @@ impl Subscription {
     }
 
     /// Waits up to `within` until the list of `service` is known or has been permanently denied.
-    pub(super) async fn listed(&self, service: &str, within: Duration) {
+    pub(super) async fn wait_for_list(&self, service: &str, within: Duration) {
         let is_decided = || match self.providers(service) {
             Err(LookupError::NoKnownProviders { why, .. }) => {
                 why.is_some_and(|why| is_permanent(&why))
@@ -261,11 +261,11 @@ impl Subscription {
 
 impl SubscriptionState {
     pub(super) fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Adds `services` to the subscription, initializing their lists from the disk cache.
-    fn want(&self, services: &[String]) {
+    fn add_services(&self, services: &[String]) {
         let mut lists = self.lists.lock();
         let mut is_new = false;
         for service in services {
@@ -315,7 +315,7 @@ impl SubscriptionState {
         } else {
             let refusal = by_registry.iter().find_map(|list| list.refusal().cloned());
             let why =
-                refusal.or_else(|| lists.links.iter().find_map(|stream| stream.error.clone()));
+                refusal.or_else(|| lists.streams.iter().find_map(|stream| stream.error.clone()));
             Err(LookupError::NoKnownProviders { service, why })
         })
     }
@@ -330,7 +330,7 @@ impl SubscriptionState {
         };
         lists.services.values().all(|(by_registry, _)| {
             let has_origin = |origin| by_registry.iter().any(|list| list.origin() == origin);
-            let all_failed = || by_registry.iter().zip(&lists.links).all(has_failed);
+            let all_failed = || by_registry.iter().zip(&lists.streams).all(has_failed);
             has_origin(Origin::Registry) || (has_origin(Origin::Cache) && all_failed())
         })
     }
@@ -348,9 +348,9 @@ impl SubscriptionState {
         change: impl FnOnce(&mut ServiceList) -> bool,
     ) -> bool {
         let mut lists = self.lists.lock();
-        let came_up = is_up && !lists.links[index].is_up;
+        let came_up = is_up && !lists.streams[index].is_up;
         if is_up {
-            lists.links[index] = StreamState { is_up, error: None };
+            lists.streams[index] = StreamState { is_up, error: None };
         }
 
         let entry = lists.services.get_mut(service);
@@ -374,10 +374,10 @@ impl SubscriptionState {
     }
 
     /// Marks the stream of the registry `index` as down because of `error`.
-    pub(super) fn lose(&self, index: usize, error: Error) {
+    pub(super) fn mark_down(&self, index: usize, error: Error) {
         let mut lists = self.lists.lock();
         let down = StreamState { is_up: false, error: Some(error) };
-        let previous = std::mem::replace(&mut lists.links[index], down);
+        let previous = std::mem::replace(&mut lists.streams[index], down);
         if previous.is_up {
             lists.refresh_all(self.options.merge);
         }
@@ -404,10 +404,10 @@ impl SubscribedLists {
 
     /// Recomputes the merged providers of `service`, and bumps their revision if they changed.
     fn refresh(&mut self, service: &str, rule: MergeRule) {
-        let links = &self.links;
+        let links = &self.streams;
         let Some((by_registry, providers)) = self.services.get_mut(service) else { return };
         let lists: Vec<&ServiceList> = by_registry.iter().collect();
-        let sources = sources(&lists, rule);
+        let sources = select_sources(&lists, rule);
         let is_confirmed = |(list, stream): (&&ServiceList, &StreamState)| {
             stream.is_up && list.origin() == Origin::Registry
         };

@@ -49,17 +49,17 @@ pub enum Message {
 pub struct Connection {
     /// The server's response to the handshake.
     pub session: ConnectResponse,
-    from: ReadHalf<Box<dyn Duplex>>,
-    to: WriteHalf<Box<dyn Duplex>>,
-    arrived: BytesMut,
-    unsent: BytesMut,
+    reader: ReadHalf<Box<dyn Duplex>>,
+    writer: WriteHalf<Box<dyn Duplex>>,
+    read_buf: BytesMut,
+    write_buf: BytesMut,
     /// Whether all queued bytes, including those buffered by TLS, have been written to the socket.
     is_flushed: bool,
     last_xid: i32,
     /// The xids and opcodes of the requests that are awaiting a reply, excluding pings.
-    asked: VecDeque<(i32, i32)>,
+    pending: VecDeque<(i32, i32)>,
     /// When data was last received from the server.
-    pub(super) heard_at: Instant,
+    pub(super) last_received_at: Instant,
 }
 
 fn invalid(reason: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
@@ -86,14 +86,14 @@ impl Connection {
         let (from, to) = tokio::io::split(stream);
         let mut connection = Connection {
             session: ConnectResponse::expired(hello),
-            from,
-            to,
-            arrived: BytesMut::new(),
-            unsent: BytesMut::new(),
+            reader: from,
+            writer: to,
+            read_buf: BytesMut::new(),
+            write_buf: BytesMut::new(),
             is_flushed: true,
             last_xid: 0,
-            asked: VecDeque::new(),
-            heard_at: Instant::now(),
+            pending: VecDeque::new(),
+            last_received_at: Instant::now(),
         };
 
         let mut frame = Vec::new();
@@ -123,7 +123,7 @@ impl Connection {
             }
         };
         if xid != xids::PING {
-            self.asked.push_back((xid, opcode));
+            self.pending.push_back((xid, opcode));
         }
 
         let mut frame = Vec::new();
@@ -135,14 +135,14 @@ impl Connection {
     /// Queues raw bytes, which need not be a valid request. Any reply can only be read with
     /// [`frame`](Connection::frame).
     pub fn push_raw(&mut self, bytes: &[u8]) {
-        self.unsent.extend_from_slice(bytes);
+        self.write_buf.extend_from_slice(bytes);
         self.is_flushed = false;
     }
 
     /// Sends all queued bytes. If the server has closed the connection, reading reports it once the
     /// remaining messages have been consumed.
     pub async fn flush(&mut self) {
-        send(&mut self.to, &mut self.unsent).await;
+        send(&mut self.writer, &mut self.write_buf).await;
         self.is_flushed = true;
     }
 
@@ -173,7 +173,7 @@ impl Connection {
             }
             // Servers reply to pings out of order.
             xids::PING => opcodes::PING,
-            _ => match self.asked.pop_front() {
+            _ => match self.pending.pop_front() {
                 Some((expected_xid, opcode)) if expected_xid == xid => opcode,
                 _ => return Err(invalid(format!("the server answered {xid}, which was not next"))),
             },
@@ -191,21 +191,21 @@ impl Connection {
     /// Fails like [`open`](Connection::open). Cancel safe.
     pub async fn frame(&mut self) -> io::Result<BytesMut> {
         loop {
-            let body = split_frame(&self.arrived, FRAME_BYTES_MAX).map_err(invalid)?;
+            let body = split_frame(&self.read_buf, FRAME_BYTES_MAX).map_err(invalid)?;
             if let Some(length) = body.map(<[u8]>::len) {
-                self.arrived.advance(4);
-                return Ok(self.arrived.split_to(length));
+                self.read_buf.advance(4);
+                return Ok(self.read_buf.split_to(length));
             }
 
-            self.arrived.reserve(CHUNK_BYTES);
+            self.read_buf.reserve(CHUNK_BYTES);
             tokio::select! {
                 biased;
-                () = send(&mut self.to, &mut self.unsent), if !self.is_flushed => self.is_flushed = true,
-                received = self.from.read_buf(&mut self.arrived) => {
+                () = send(&mut self.writer, &mut self.write_buf), if !self.is_flushed => self.is_flushed = true,
+                received = self.reader.read_buf(&mut self.read_buf) => {
                     if received? == 0 {
                         return Err(ErrorKind::UnexpectedEof.into());
                     }
-                    self.heard_at = Instant::now();
+                    self.last_received_at = Instant::now();
                 }
             }
         }

@@ -25,10 +25,10 @@ type PendingRequest = (Request, oneshot::Sender<ZkReply>);
 /// A connection that several tasks can use concurrently. Dropping it closes the connection, but the
 /// session stays alive until it times out.
 pub struct SharedConnection {
-    questions: mpsc::Sender<PendingRequest>,
+    requests: mpsc::Sender<PendingRequest>,
     events: Mutex<mpsc::Receiver<WatcherEvent>>,
     /// The reason why the connection was closed.
-    ended: Arc<OnceLock<String>>,
+    close_reason: Arc<OnceLock<String>>,
     task: JoinHandle<()>,
 }
 
@@ -48,7 +48,8 @@ impl SharedConnection {
         let ended = Arc::new(OnceLock::new());
         let close_reason = Arc::clone(&ended);
         let waiting = VecDeque::new();
-        let mut exchange = Exchange { connection, questions: requests_rx, waiting, events: sender };
+        let mut exchange =
+            Driver { connection, requests: requests_rx, in_flight: waiting, events: sender };
 
         let task = spawn(async move {
             let Err(error) = exchange.run(keep_alive).await;
@@ -59,17 +60,17 @@ impl SharedConnection {
             });
         });
 
-        SharedConnection { questions, events: events.into(), ended, task }
+        SharedConnection { requests: questions, events: events.into(), close_reason: ended, task }
     }
 
     /// Returns whether the connection is still usable.
     pub fn is_open(&self) -> bool {
-        self.ended.get().is_none()
+        self.close_reason.get().is_none()
     }
 
     /// Closes the connection. Pending requests fail with `reason`.
-    pub fn end(&self, reason: &str) {
-        let _ = self.ended.set(reason.to_owned());
+    pub fn close(&self, reason: &str) {
+        let _ = self.close_reason.set(reason.to_owned());
         self.task.abort();
     }
 
@@ -79,42 +80,42 @@ impl SharedConnection {
         let mut receivers = Vec::with_capacity(requests.len());
         for request in requests {
             let (reply, receiver) = oneshot::channel();
-            self.questions.send((request, reply)).await.map_err(|_| self.why())?;
+            self.requests.send((request, reply)).await.map_err(|_| self.error_message())?;
             receivers.push(receiver);
         }
 
         let mut replies = Vec::with_capacity(receivers.len());
         for reply in receivers {
-            replies.push(reply.await.map_err(|_| self.why())?);
+            replies.push(reply.await.map_err(|_| self.error_message())?);
         }
         Ok(replies)
     }
 
     /// Waits for the next watch event. If the connection closes, fails with the reason.
     pub async fn event(&self) -> Result<WatcherEvent, String> {
-        self.events.lock().await.recv().await.ok_or_else(|| self.why())
+        self.events.lock().await.recv().await.ok_or_else(|| self.error_message())
     }
 
     /// Returns the next watch event if one has already arrived.
-    pub async fn arrived_event(&self) -> Option<WatcherEvent> {
+    pub async fn try_event(&self) -> Option<WatcherEvent> {
         self.events.lock().await.try_recv().ok()
     }
 
-    fn why(&self) -> String {
-        self.ended.get().cloned().unwrap_or_else(|| "the connection was closed".to_owned())
+    fn error_message(&self) -> String {
+        self.close_reason.get().cloned().unwrap_or_else(|| "the connection was closed".to_owned())
     }
 }
 
 /// The background task that drives a shared connection.
-struct Exchange {
+struct Driver {
     connection: Connection,
-    questions: mpsc::Receiver<PendingRequest>,
+    requests: mpsc::Receiver<PendingRequest>,
     /// The xid and reply channel of each request in flight, in the order sent.
-    waiting: VecDeque<(i32, oneshot::Sender<ZkReply>)>,
+    in_flight: VecDeque<(i32, oneshot::Sender<ZkReply>)>,
     events: mpsc::Sender<WatcherEvent>,
 }
 
-impl Exchange {
+impl Driver {
     /// Sends requests and dispatches messages until the connection fails.
     async fn run(&mut self, keep_alive: bool) -> io::Result<Infallible> {
         let timeout_ms = u64::try_from(self.connection.session.timeout_ms).unwrap_or(0).max(1);
@@ -126,12 +127,12 @@ impl Exchange {
                 biased;
                 // Check for requests first, so that requests that are made together are sent
                 // together.
-                Some((request, reply)) = self.questions.recv(), if self.waiting.len() < REQUESTS_MAX => {
-                    self.waiting.push_back((self.connection.push(&request), reply));
+                Some((request, reply)) = self.requests.recv(), if self.in_flight.len() < REQUESTS_MAX => {
+                    self.in_flight.push_back((self.connection.push(&request), reply));
                 }
-                message = self.connection.next() => self.take(message?)?,
+                message = self.connection.next() => self.dispatch(message?)?,
                 _ = pings.tick(), if keep_alive => {
-                    if self.connection.heard_at.elapsed() > read_timeout {
+                    if self.connection.last_received_at.elapsed() > read_timeout {
                         let reason = format!("no answer for {} s", read_timeout.as_secs_f64());
                         return Err(io::Error::new(ErrorKind::TimedOut, reason));
                     }
@@ -141,20 +142,36 @@ impl Exchange {
         }
     }
 
-    fn take(&mut self, message: Message) -> io::Result<()> {
+    fn dispatch(&mut self, message: Message) -> io::Result<()> {
         match message {
             Message::Event { event, .. } => self
                 .events
                 .try_send(event)
                 .map_err(|_| io::Error::other("more changes than can be kept in memory")),
             Message::Reply { xid, zxid, result } => {
-                let index = self.waiting.iter().position(|(request_xid, _)| *request_xid == xid);
-                if let Some((_, reply)) = index.and_then(|index| self.waiting.remove(index)) {
+                let index = self.in_flight.iter().position(|(request_xid, _)| *request_xid == xid);
+                if let Some((_, reply)) = index.and_then(|index| self.in_flight.remove(index)) {
                     // The caller may have stopped waiting.
                     let _ = reply.send((zxid, result));
                 }
                 Ok(())
             }
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl SharedConnection {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `close`")]
+    pub fn end(&self, reason: &str) {
+        self.close(reason)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `try_event`")]
+    pub async fn arrived_event(&self) -> Option<WatcherEvent> {
+        self.try_event().await
     }
 }

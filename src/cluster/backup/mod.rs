@@ -74,7 +74,7 @@ pub struct LogEnd {
 
 impl Head {
     /// Builds the metadata for a backup of `tree`.
-    pub fn of(tree: &Tree, cluster_id: Option<u128>, log: Option<LogEnd>) -> Head {
+    pub fn from_tree(tree: &Tree, cluster_id: Option<u128>, log: Option<LogEnd>) -> Head {
         Head {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: cluster_id.map(|id| format!("{id:032x}")),
@@ -87,6 +87,16 @@ impl Head {
             plain: false,
             voters: Vec::new(),
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Head {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_tree`")]
+    pub fn of(tree: &Tree, cluster_id: Option<u128>, log: Option<LogEnd>) -> Head {
+        Self::from_tree(tree, cluster_id, log)
     }
 }
 

@@ -28,10 +28,10 @@ pub enum Part {
 pub struct Reader {
     buffer: Vec<u8>,
     /// The file offset at which `buffer` starts.
-    at: u64,
+    offset: u64,
     checksum: crc32fast::Hasher,
     /// The kind of the previous part, or 0 before the first.
-    last: u8,
+    last_kind: u8,
 }
 
 impl Reader {
@@ -42,60 +42,60 @@ impl Reader {
         let mut parts = Vec::new();
         let mut start = 0;
 
-        if self.at == 0 {
-            if !self.has_magic()? {
+        if self.offset == 0 {
+            if !self.check_magic()? {
                 return Ok(parts);
             }
             start = MAGIC.len() + 1;
         }
 
-        while self.last != END {
+        while self.last_kind != END {
             let Some(prefix) = self.buffer[start..].first_chunk::<PREFIX_BYTES>() else { break };
             let [kind, length @ ..] = *prefix;
             let length = u32::from_le_bytes(length) as usize;
             if length > BACKUP_PART_BYTES_MAX {
-                return Err(self.damaged());
+                return Err(self.damaged_error());
             }
 
             let end = start + PREFIX_BYTES + length;
             let Some(checksum) = self.buffer.get(end..end + CHECKSUM_BYTES) else { break };
 
             // The checksum of the first part also covers the magic bytes and the format version.
-            let checksum_start = if self.at == 0 { 0 } else { start };
+            let checksum_start = if self.offset == 0 { 0 } else { start };
             self.checksum.update(&self.buffer[checksum_start..end]);
             if self.checksum.clone().finalize().to_le_bytes() != checksum {
-                return Err(self.damaged());
+                return Err(self.damaged_error());
             }
             self.checksum.update(checksum);
 
-            let part = self.part(kind, &self.buffer[start + PREFIX_BYTES..end])?;
+            let part = self.decode_part(kind, &self.buffer[start + PREFIX_BYTES..end])?;
             parts.extend(part);
-            self.last = kind;
+            self.last_kind = kind;
             self.buffer.drain(..end + CHECKSUM_BYTES);
-            self.at += (end + CHECKSUM_BYTES) as u64;
+            self.offset += (end + CHECKSUM_BYTES) as u64;
             start = 0;
         }
 
-        let has_more = self.last == END && !self.buffer.is_empty();
-        ensure!(!has_more, "other data follows the end of the backup at byte {}", self.at);
+        let has_more = self.last_kind == END && !self.buffer.is_empty();
+        ensure!(!has_more, "other data follows the end of the backup at byte {}", self.offset);
         Ok(parts)
     }
 
     /// Checks that the file was complete.
     pub fn finish(&self) -> Result<(), String> {
-        if self.last == END {
+        if self.last_kind == END {
             return Ok(());
         }
 
-        match self.at + self.buffer.len() as u64 {
+        match self.offset + self.buffer.len() as u64 {
             0 => Err("the file is empty".to_owned()),
-            1..=7 => Err(foreign()),
+            1..=7 => Err(not_a_backup_error()),
             size => Err(format!("the backup is incomplete: it breaks off after {size} bytes")),
         }
     }
 
     /// Validates the magic bytes and the format version. Returns `false` if more bytes are needed.
-    fn has_magic(&self) -> Result<bool, String> {
+    fn check_magic(&self) -> Result<bool, String> {
         let known = self.buffer.len().min(MAGIC.len());
         if self.buffer[..known] != MAGIC[..known] {
             let is_encrypted = self.buffer.starts_with(age::MAGIC);
@@ -103,7 +103,7 @@ impl Reader {
                 "the backup is encrypted: restore it with `roost restore --identity KEY_FILE`, or decrypt it with `age -d -i KEY_FILE`"
                     .to_owned()
             } else {
-                foreign()
+                not_a_backup_error()
             });
         }
 
@@ -118,37 +118,37 @@ impl Reader {
 
     /// Decodes a part and checks that it may follow the previous one. Returns `None` for the end
     /// marker.
-    fn part(&self, kind: u8, content: &[u8]) -> Result<Option<Part>, String> {
-        match (self.last, kind) {
+    fn decode_part(&self, kind: u8, content: &[u8]) -> Result<Option<Part>, String> {
+        match (self.last_kind, kind) {
             (0, HEAD) => {
                 let head = serde_json::from_slice(content);
-                head.map(|head| Some(Part::Head(head))).map_err(|_| self.damaged())
+                head.map(|head| Some(Part::Head(head))).map_err(|_| self.damaged_error())
             }
             (HEAD | DATA, DATA) => {
                 let (znodes, compressed) =
-                    content.split_first_chunk().ok_or_else(|| self.damaged())?;
+                    content.split_first_chunk().ok_or_else(|| self.damaged_error())?;
 
                 // Check the declared size before decompression allocates that much memory.
                 let size = compressed.first_chunk().map_or(0, |size| u32::from_le_bytes(*size));
                 if size as usize > SNAPSHOT_CHUNK_BYTES_MAX {
-                    return Err(self.damaged());
+                    return Err(self.damaged_error());
                 }
 
                 let bytes = lz4_flex::block::decompress_size_prepended(compressed)
-                    .map_err(|_| self.damaged())?;
+                    .map_err(|_| self.damaged_error())?;
                 Ok(Some(Part::Data { znodes: u64::from_le_bytes(*znodes), bytes }))
             }
             (DATA, END) if content.is_empty() => Ok(None),
-            _ => Err(self.damaged()),
+            _ => Err(self.damaged_error()),
         }
     }
 
-    fn damaged(&self) -> String {
-        format!("the backup is damaged behind byte {}", self.at)
+    fn damaged_error(&self) -> String {
+        format!("the backup is damaged behind byte {}", self.offset)
     }
 }
 
-fn foreign() -> String {
+fn not_a_backup_error() -> String {
     "the file is not a backup of roost".to_owned()
 }
 
@@ -177,7 +177,7 @@ impl Restorer {
     /// not match the recorded digest.
     pub fn finish(self) -> Result<(Head, Tree), String> {
         self.reader.finish()?;
-        let head = self.head.ok_or_else(foreign)?;
+        let head = self.head.ok_or_else(not_a_backup_error)?;
         let tree = self.loader.finish()?;
 
         let digest_matches = tree.digest().to_string() == head.digest;

@@ -25,10 +25,10 @@ fn tree() -> Tree {
 }
 
 fn write(tree: &Tree, log: Option<LogEnd>) -> (Head, Vec<u8>) {
-    let head = Head::of(tree, Some(0xabc), log);
+    let head = Head::from_tree(tree, Some(0xabc), log);
     let mut writer = Writer::new(tree.clone(), head.clone());
     let mut file = Vec::new();
-    while let Some(chunk) = writer.next_piece() {
+    while let Some(chunk) = writer.next_chunk() {
         file.extend(chunk);
     }
     (head, file)

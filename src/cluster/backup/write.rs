@@ -25,28 +25,28 @@ impl Writer {
 
     /// Returns the next chunk of the file (at most about 64 KiB), or `None` at the end. Each call
     /// encodes a few hundred znodes.
-    pub fn next_piece(&mut self) -> Option<Vec<u8>> {
+    pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
         if let Some(head) = self.head.take() {
             let mut out = MAGIC.to_vec();
             out.push(FORMAT);
             let head = serde_json::to_vec(&head).expect("text and numbers are JSON");
-            return Some(self.part(out, HEAD, &head));
+            return Some(self.encode_part(out, HEAD, &head));
         }
 
         let chunks = self.chunks.as_mut()?;
         let Some(chunk) = chunks.next_chunk() else {
             self.chunks = None;
-            return Some(self.part(Vec::new(), END, &[]));
+            return Some(self.encode_part(Vec::new(), END, &[]));
         };
 
         let mut content = chunks.znodes_written.to_le_bytes().to_vec();
         content.extend(lz4_flex::block::compress_prepend_size(&chunk));
-        Some(self.part(Vec::with_capacity(content.len() + 9), DATA, &content))
+        Some(self.encode_part(Vec::with_capacity(content.len() + 9), DATA, &content))
     }
 
     /// Appends a part to `out`, and returns `out`. The checksum also covers the bytes that `out`
     /// already holds.
-    fn part(&mut self, mut out: Vec<u8>, kind: u8, content: &[u8]) -> Vec<u8> {
+    fn encode_part(&mut self, mut out: Vec<u8>, kind: u8, content: &[u8]) -> Vec<u8> {
         out.push(kind);
         out.extend((content.len() as u32).to_le_bytes());
         out.extend(content);
@@ -56,5 +56,15 @@ impl Writer {
         self.checksum.update(&checksum);
         out.extend(checksum);
         out
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Writer {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `next_chunk`")]
+    pub fn next_piece(&mut self) -> Option<Vec<u8>> {
+        self.next_chunk()
     }
 }

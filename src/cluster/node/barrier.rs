@@ -21,9 +21,9 @@ use crate::peer::CallKind;
 /// the network.
 const ROUNDS_MAX: usize = 4;
 /// The delay before a failed attempt is retried. A leader change cuts it short.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long to wait for a response from a remote leader.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Waiter = oneshot::Sender<u64>;
 
@@ -40,7 +40,7 @@ impl Barrier {
     }
 
     /// Returns the number of reads that are queued for the next round.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn queue_len(&self) -> usize {
         self.queue.max_capacity() - self.queue.capacity()
     }
 
@@ -75,8 +75,8 @@ pub(crate) async fn run(node: Node, mut queue: mpsc::Receiver<Waiter>) {
         }
 
         let round_node = node.clone();
-        node.accompany(async move {
-            if let Ok(index) = round(&round_node).await {
+        node.spawn(async move {
+            if let Ok(index) = fetch_read_index(&round_node).await {
                 for waiter in waiters {
                     // The read may have been cancelled.
                     let _ = waiter.send(index);
@@ -88,7 +88,7 @@ pub(crate) async fn run(node: Node, mut queue: mpsc::Receiver<Waiter>) {
 }
 
 /// Obtains a read index from the current leader, retrying until it succeeds or the node stops.
-async fn round(node: &Node) -> Result<u64, Error> {
+async fn fetch_read_index(node: &Node) -> Result<u64, Error> {
     let Inner { consensus, peers, .. } = &*node.inner;
     let mut leadership = consensus.leadership();
 
@@ -101,8 +101,10 @@ async fn round(node: &Node) -> Result<u64, Error> {
                 result => result.ok(),
             },
             Some(leader) => {
-                let response =
-                    peers.call(leader, CallKind::ReadIndex, Bytes::new(), ATTEMPT).await.ok();
+                let response = peers
+                    .call(leader, CallKind::ReadIndex, Bytes::new(), ATTEMPT_TIMEOUT)
+                    .await
+                    .ok();
                 response.and_then(|bytes| bytes.as_ref().try_into().ok()).map(u64::from_le_bytes)
             }
         };
@@ -110,7 +112,7 @@ async fn round(node: &Node) -> Result<u64, Error> {
             return Ok(index);
         }
 
-        if let Ok(changed) = tokio::time::timeout(RETRY, leadership.changed()).await {
+        if let Ok(changed) = tokio::time::timeout(RETRY_DELAY, leadership.changed()).await {
             changed.map_err(|_| Error::Stopping)?;
         }
     }

@@ -71,20 +71,20 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
                 node.inner.applier.expiry.lock().resume(now_ms, paused_ms);
             }
             Decision::Expire => {
-                founder::go_on(&node);
+                founder::propose_bootstrap(&node);
                 expiry::expire_sessions(&node, now_ms, observation.leading_term);
                 expiry::request_liveness_checks(&node, now_ms);
 
                 if now_ms >= next_check_ms {
                     next_check_ms = now_ms + check_interval_ms;
                     delete_due(&node, empty_ms);
-                    show_members(&node, consensus);
+                    sync_zk_config(&node, consensus);
                 }
 
                 report_quotas(&node, &mut over_quota);
                 if now_ms >= next_suspects_ms {
                     next_suspects_ms = now_ms + SUSPECTS_INTERVAL_MS;
-                    suspects = protection::look(&node, &suspects, now_ms);
+                    suspects = protection::check_suspects(&node, &suspects, now_ms);
                 }
             }
         }
@@ -99,7 +99,7 @@ fn delete_due(node: &Node, container_empty_ms: u64) {
     let root = node.local();
     let cluster_ms = node.cluster_ms();
     let due = root.reapable(cluster_ms, container_empty_ms, REAPS_PER_TICK_MAX);
-    let (drained, paths) = drain::ends(&root, due);
+    let (drained, paths) = drain::split_due_drains(&root, due);
     for op in drained {
         propose_as_super(node, op);
     }
@@ -114,8 +114,8 @@ fn delete_due(node: &Node, container_empty_ms: u64) {
 }
 
 /// Updates `/zookeeper/config` if it no longer matches the membership.
-fn show_members(node: &Node, consensus: &Consensus) {
-    let lines = lines(&consensus.status().members);
+fn sync_zk_config(node: &Node, consensus: &Consensus) {
+    let lines = render_zk_config(&consensus.status().members);
     if !node.local().shows_members(&lines) {
         propose(node, Op::SetMembers { lines });
     }
@@ -126,7 +126,7 @@ fn show_members(node: &Node, consensus: &Consensus) {
 ///
 /// Clients connect to these addresses, so the result is empty until every member's ZooKeeper port
 /// is known.
-fn lines(members: &[MemberStatus]) -> String {
+fn render_zk_config(members: &[MemberStatus]) -> String {
     members.iter().map(zk_config_line).collect::<Option<String>>().unwrap_or_default()
 }
 
@@ -163,7 +163,7 @@ fn report_quotas(node: &Node, reported: &mut BTreeSet<ZnodePath>) {
 mod tests {
     use roost_core::types::{Member, MemberStatus};
 
-    use super::lines;
+    use super::render_zk_config;
 
     fn member(node: u64, zk_addr: Option<&str>, voter: bool) -> MemberStatus {
         let member = Member {
@@ -180,10 +180,10 @@ mod tests {
         let known = [member(1, Some("a:2181"), true), member(2, Some("[::1]:2182"), false)];
         let expected = "server.1=h1:7000:8000:participant;a:2181\n\
                         server.2=h2:7000:8000:observer;[::1]:2182\n";
-        assert_eq!(lines(&known), expected);
+        assert_eq!(render_zk_config(&known), expected);
 
         let [first, second] = known;
-        assert_eq!(lines(&[first, member(3, None, true), second]), "");
-        assert_eq!(lines(&[]), "");
+        assert_eq!(render_zk_config(&[first, member(3, None, true), second]), "");
+        assert_eq!(render_zk_config(&[]), "");
     }
 }

@@ -74,33 +74,35 @@ pub use access::anonymous_clients::{
 };
 pub use access::founder::Founder;
 pub use access::login::{NewToken, Purpose, SASL_REALM, md5, new_secret, sasl_hash};
-pub use access::permit::may_follow;
-pub use apply::applier::Tasks;
+pub use access::permit::may_subscribe;
+pub use apply::applier::OperationStats;
 pub use apply::channels::{CloseReason, Inbox};
-pub use instances::overrides::drain::{DrainProgress, Draining, Leaving, drain_of, may_drain};
+pub use instances::overrides::drain::{
+    ActiveDrain, DrainProgress, DrainRequest, find_drain, may_drain,
+};
 pub use instances::overrides::effects::preview as planned_effects;
 pub use instances::owners::{Owners, OwningConnection};
 pub use journal::audit::AuditLine;
 pub use journal::audit_file::AuditFile;
 pub use journal::change::on_behalf;
 pub use journal::deletions::{DeletedZnode, Deletion};
-pub use journal::departures::{Departure, HIDDEN_WITHOUT, Losing};
-pub use journal::history::{Happened, Happening};
+pub use journal::departures::{Departure, HIDDEN_EMPTY_SERVICE, ServiceLoss};
+pub use journal::history::{Happened, HistoryEntry};
 pub use journal::missed_writes::MissedWrites;
 pub use journal::totals::{MinuteTotals, TotalsByMinute};
 pub use membership::addresses::Addresses;
 pub use membership::identity::Identity;
-pub use monitoring::checkup::Surroundings;
-pub use monitoring::gauges::Measures;
+pub use monitoring::checkup::ProcessInfo;
+pub use monitoring::gauges::NodeStats;
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
-pub use roost_core::tree::PRINT_MARK;
+pub use roost_core::tree::FINGERPRINT_SEPARATOR;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
-pub use sessions::shares::AnswerMemory;
+pub use sessions::shares::ResponseMemory;
 pub use start::{NodeOptions, StartError, Storage};
-pub use watching::channel::{Channel, OwnWatches};
-pub use watching::followers::{Follower, Followers};
-pub use watching::recent::{Recent, Zxids};
+pub use watching::channel::{Channel, ChannelWatches};
+pub use watching::followers::{SubscriberInfo, SubscriberList};
+pub use watching::recent::{RecentChange, ZxidStream};
 pub use watching::subscription::{Delivery, ResetReason, Subscription, WatchList};
 
 /// Defines a borrowed handle type for each part of the node, and a `Node` method that returns it.
@@ -141,7 +143,7 @@ parts! {
 }
 
 /// How long a write or a linearizable read waits for a leader and a quorum.
-pub const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The replicated result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,7 +197,7 @@ struct Inner {
     stop: CancellationToken,
     tasks: TaskTracker,
     /// The name of the first essential task that exited while the node was still running.
-    ended: OnceLock<&'static str>,
+    failed_task: OnceLock<&'static str>,
     access: AccessState,
     cluster: ClusterState,
     instances: InstancesState,
@@ -252,14 +254,14 @@ impl Node {
             self.cluster().require(Feature::Keys).await?;
         }
 
-        self.settle_key(&mut request)?;
+        self.normalize_idempotency_key(&mut request)?;
         let _turn = self.sessions().turn_for(&request).await?;
         #[cfg(any(test, feature = "testing"))]
-        self.let_rivals_go_first();
+        self.enqueue_racing_writes();
 
         let (waiter, response) = tokio::sync::oneshot::channel();
         self.enqueue(&mut request, Waiter::Once(waiter))?;
-        match tokio::time::timeout(REQUEST_PATIENCE, response).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
             Ok(Ok(result)) => Ok(result),
             Ok(Err(_)) | Err(_) => Err(Error::OutcomeUnknown),
         }
@@ -309,7 +311,7 @@ impl Node {
     /// `Timeout` if the node cannot provide a recent enough state in time.
     pub async fn read(&self, consistency: Consistency, min_zxid: Zxid) -> Result<View, Error> {
         if consistency == Consistency::Stale {
-            return self.present();
+            return self.read_stale();
         }
         if self.cluster_id().is_none() {
             return Err(Error::NotInitialized);
@@ -329,7 +331,7 @@ impl Node {
             progress.wait_for(is_caught_up).await.map_err(|_| Error::Stopping)
         };
 
-        match tokio::time::timeout(REQUEST_PATIENCE, catch_up).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, catch_up).await {
             Ok(Ok(())) => Ok(View { tree: self.local(), age_ms: None }),
             Ok(Err(err)) => Err(err),
             Err(_) if self.cluster().is_isolated() => Err(Error::NoLeader),
@@ -338,7 +340,7 @@ impl Node {
     }
 
     /// Returns a view of the local state without waiting, like [`Node::read`] with `Stale`.
-    pub fn present(&self) -> Result<View, Error> {
+    pub fn read_stale(&self) -> Result<View, Error> {
         self.check_state()?;
         Ok(View { tree: self.local(), age_ms: self.inner.consensus.age_ms() })
     }
@@ -357,7 +359,7 @@ impl Node {
 
     /// Returns the current leader and term, as known to this node.
     pub fn leadership(&self) -> Leadership {
-        self.inner.consensus.present_leadership()
+        self.inner.consensus.current_leadership()
     }
 
     /// Returns whether this node believes that it is the leader.
@@ -391,7 +393,7 @@ impl Node {
 
     /// Checks that this node can serve stale reads: it is ready, or was ready until it lost contact
     /// with the quorum. Otherwise fails with the reason.
-    pub fn readiness_to_show(&self) -> Result<(), String> {
+    pub fn stale_read_readiness(&self) -> Result<(), String> {
         let was_ready = self.inner.consensus.age_ms().is_some();
         if self.fatal().is_none() && was_ready && self.inner.cluster.participation.is_cut_off() {
             Ok(())
@@ -406,7 +408,8 @@ impl Node {
         self.inner.consensus.shutdown().await;
 
         let applier = &self.inner.applier;
-        applier.inform(|subscribers| applier.outbox.lock().clear(&mut subscribers.channels));
+        applier
+            .with_subscribers(|subscribers| applier.outbox.lock().clear(&mut subscribers.channels));
 
         self.inner.tasks.close();
         self.inner.tasks.wait().await;
@@ -419,5 +422,57 @@ impl Node {
             inner.applier.journal.close();
         });
         drop(closing.await);
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::ActiveDrain as Draining;
+#[doc(hidden)]
+pub use self::ChannelWatches as OwnWatches;
+#[doc(hidden)]
+pub use self::DrainRequest as Leaving;
+#[doc(hidden)]
+pub use self::FINGERPRINT_SEPARATOR as PRINT_MARK;
+#[doc(hidden)]
+pub use self::HIDDEN_EMPTY_SERVICE as HIDDEN_WITHOUT;
+#[doc(hidden)]
+pub use self::HistoryEntry as Happening;
+#[doc(hidden)]
+pub use self::NodeStats as Measures;
+#[doc(hidden)]
+pub use self::OperationStats as Tasks;
+#[doc(hidden)]
+pub use self::ProcessInfo as Surroundings;
+#[doc(hidden)]
+pub use self::REQUEST_TIMEOUT as REQUEST_PATIENCE;
+#[doc(hidden)]
+pub use self::RecentChange as Recent;
+#[doc(hidden)]
+pub use self::ResponseMemory as AnswerMemory;
+#[doc(hidden)]
+pub use self::ServiceLoss as Losing;
+#[doc(hidden)]
+pub use self::SubscriberInfo as Follower;
+#[doc(hidden)]
+pub use self::SubscriberList as Followers;
+#[doc(hidden)]
+pub use self::ZxidStream as Zxids;
+#[doc(hidden)]
+pub use self::find_drain as drain_of;
+#[doc(hidden)]
+pub use self::may_subscribe as may_follow;
+impl Node {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `read_stale`")]
+    pub fn present(&self) -> Result<View, Error> {
+        self.read_stale()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `stale_read_readiness`")]
+    pub fn readiness_to_show(&self) -> Result<(), String> {
+        self.stale_read_readiness()
     }
 }

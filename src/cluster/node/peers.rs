@@ -22,7 +22,7 @@ use crate::peer::{CallKind, IdentityCheck, Net, NodeIdentity, Peer, PeerError};
 use crate::raft::Consensus;
 
 /// How long to wait for a response from the leader.
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Peers {
     net: Arc<dyn Net>,
@@ -50,14 +50,14 @@ impl Peers {
     }
 
     /// Records that `node` connected from the address `remote`.
-    pub(super) fn note_caller(&self, node: NodeId, remote: &str) {
+    pub(super) fn record_remote_host(&self, node: NodeId, remote: &str) {
         let host = parse_address(remote).map_or_else(|| remote.to_owned(), |(host, _)| host);
         self.hosts.lock().insert(node, host);
     }
 
     /// Returns whether `host` is the machine that `node` runs on, judging by where that node's
     /// connections come from.
-    pub(super) async fn is_home(&self, node: NodeId, host: &str) -> bool {
+    pub(super) async fn is_host_of(&self, node: NodeId, host: &str) -> bool {
         let ips = self.net.resolve(host).await;
         if node == self.identity.node() {
             // Binding succeeds only for an address of this machine.
@@ -115,7 +115,7 @@ impl Peers {
     }
 
     /// Like `call`, but encodes the request and decodes the response.
-    pub(super) async fn ask<A: DeserializeOwned>(
+    pub(super) async fn query<A: DeserializeOwned>(
         &self,
         node: NodeId,
         kind: CallKind,
@@ -131,7 +131,7 @@ impl Peers {
 impl Node {
     /// Sends `request` to the leader, or calls `handle_locally` if this node is the leader. Fails
     /// with `NoLeader` if there is no response.
-    pub(super) async fn ask_leader<Q: Serialize + Sync, A: DeserializeOwned>(
+    pub(super) async fn query_leader<Q: Serialize + Sync, A: DeserializeOwned>(
         &self,
         kind: CallKind,
         request: &Q,
@@ -142,14 +142,15 @@ impl Node {
             return handle_locally(self, request).ok_or(Error::NoLeader);
         }
 
-        let response = self.inner.peers.ask::<Option<A>>(leader, kind, request, ASK_PATIENCE);
+        let response =
+            self.inner.peers.query::<Option<A>>(leader, kind, request, LEADER_QUERY_TIMEOUT);
         response.await.ok().flatten().ok_or(Error::NoLeader)
     }
 
     /// Sends `request` to all other members concurrently. Returns each member's response, sorted by
     /// node id, with `local_response` for this node. The entry is `None` for a member that did not
     /// respond.
-    pub(super) async fn ask_members<T: DeserializeOwned>(
+    pub(super) async fn query_members<T: DeserializeOwned>(
         &self,
         kind: CallKind,
         request: &(impl Serialize + Sync),

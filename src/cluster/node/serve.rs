@@ -13,7 +13,7 @@ use roost_core::types::SessionId;
 
 use super::Node;
 use super::journal::deletions;
-use super::membership::{BELONGS_NOWHERE, claim, level, members};
+use super::membership::{NO_CLUSTER_PREFIX, claim, level, members};
 use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
 use super::writing::batcher::Chunk;
@@ -22,28 +22,28 @@ use crate::peer::{CallKind, Handler, Hello, StreamReceiver, StreamSender};
 use crate::raft;
 
 /// Routes each call or stream from a peer to the part of the node that handles it.
-pub(super) struct Dispatch {
+pub(super) struct PeerDispatcher {
     pub(super) node: Node,
     pub(super) batcher: mpsc::Sender<Chunk>,
 }
 
-impl Dispatch {
+impl PeerDispatcher {
     /// Returns the node if it belongs to the caller's cluster. This is checked on every call,
     /// because the connection may predate this node's membership.
-    fn member(&self, caller: &Hello) -> Result<Node, String> {
+    fn require_member(&self, caller: &Hello) -> Result<Node, String> {
         match self.node.cluster_id() {
             Some(own) if own == caller.cluster => Ok(self.node.clone()),
             Some(own) => Err(format!("this node belongs to cluster {own:032x}")),
             None => Err(format!(
-                "{BELONGS_NOWHERE}: if its disk was lost, remove it from the cluster and join under a new node.id"
+                "{NO_CLUSTER_PREFIX}: if its disk was lost, remove it from the cluster and join under a new node.id"
             )),
         }
     }
 
     /// Like `require_member`, but also checks that both this node and the caller may take part in
     /// consensus.
-    fn voter(&self, caller: &Hello) -> Result<Node, String> {
-        let node = self.member(caller)?;
+    fn require_participant(&self, caller: &Hello) -> Result<Node, String> {
+        let node = self.require_member(caller)?;
         node.inner.monitoring.vitals.check_data()?;
         node.inner.cluster.membership.check_start(caller.from, caller.start)?;
         node.inner.cluster.participation.check()?;
@@ -52,13 +52,13 @@ impl Dispatch {
 }
 
 /// Returns `node` unless it restarted too recently to know its anonymous clients.
-fn knowing_its_clients(node: Node) -> Result<Node, String> {
+fn require_clients_known(node: Node) -> Result<Node, String> {
     node.access().check_clients_known().map(|()| node)
 }
 
 /// Decodes the request, passes it to the synchronous `handler`, and returns the encoded response as
 /// a ready future.
-fn at_once<Q: DeserializeOwned, A: Serialize>(
+fn respond_now<Q: DeserializeOwned, A: Serialize>(
     node: Result<Node, String>,
     payload: &[u8],
     handler: impl FnOnce(&Node, Q) -> A,
@@ -70,7 +70,7 @@ fn at_once<Q: DeserializeOwned, A: Serialize>(
     std::future::ready(response).boxed()
 }
 
-impl Handler for Dispatch {
+impl Handler for PeerDispatcher {
     /// Admits nodes of the same cluster. A node that has no cluster yet admits any node that knows
     /// the secret, but only so that it can be invited to join.
     fn admit(&self, hello: &Hello) -> Result<(), String> {
@@ -84,8 +84,8 @@ impl Handler for Dispatch {
     }
 
     fn connected(&self, caller: &Hello) {
-        if self.member(caller).is_ok() {
-            self.node.inner.peers.note_caller(caller.from, &caller.remote);
+        if self.require_member(caller).is_ok() {
+            self.node.inner.peers.record_remote_host(caller.from, &caller.remote);
         }
     }
 
@@ -95,19 +95,19 @@ impl Handler for Dispatch {
         kind: CallKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
-        let member = self.member(caller);
+        let member = self.require_member(caller);
         let from = caller.from;
         if !matches!(kind, CallKind::Join | CallKind::About) {
-            self.node.inner.cluster.membership.note_member(caller);
+            self.node.inner.cluster.membership.record_member_call(caller);
         }
 
         match kind {
-            CallKind::Append => match self.voter(caller) {
+            CallKind::Append => match self.require_participant(caller) {
                 Ok(node) => node.consensus().serve_append(&payload),
                 Err(reason) => std::future::ready(Err(reason)).boxed(),
             },
             CallKind::Vote | CallKind::PreVote | CallKind::TransferLeader => {
-                let voter = self.voter(caller);
+                let voter = self.require_participant(caller);
                 async move { voter?.consensus().serve(kind, payload).await }.boxed()
             }
             CallKind::ReadIndex => async move {
@@ -119,36 +119,38 @@ impl Handler for Dispatch {
             CallKind::Touch => {
                 async move { liveness::serve_report(&member?, &payload).await }.boxed()
             }
-            CallKind::Lost => at_once(member, &payload, liveness::take_lost),
-            CallKind::Deaf => at_once(member, &payload, liveness::take_deaf),
-            CallKind::Gone => at_once(member, &payload, liveness::take_gone),
-            CallKind::Silent => at_once(member, &payload, |node, sessions: Vec<SessionId>| {
-                protection::silent_here(node, &sessions)
+            CallKind::Lost => respond_now(member, &payload, liveness::handle_disconnects),
+            CallKind::Deaf => respond_now(member, &payload, liveness::handle_client_stall),
+            CallKind::Gone => respond_now(member, &payload, liveness::handle_closed_connections),
+            CallKind::Silent => respond_now(member, &payload, |node, sessions: Vec<SessionId>| {
+                protection::local_still_silent(node, &sessions)
             }),
-            CallKind::TimeLeft => at_once(member, &payload, expiry::left_here_ms),
-            CallKind::DrainProgress => at_once(member, &payload, |node, draining| {
-                node.instances().progress_here(&draining)
+            CallKind::TimeLeft => respond_now(member, &payload, expiry::local_remaining_ms),
+            CallKind::DrainProgress => respond_now(member, &payload, |node, draining| {
+                node.instances().local_drain_progress(&draining)
             }),
             CallKind::Owned => {
-                at_once(member, &payload, |node, paths| node.instances().owned_here(paths))
+                respond_now(member, &payload, |node, paths| node.instances().locally_owned(paths))
             }
-            CallKind::Followers => {
-                at_once(member, &payload, |node, parent| node.watching().followers_here(&parent))
-            }
-            CallKind::Watchers => at_once(member, &payload, |node, (path, of_children)| {
-                node.watching().answer(&path, of_children)
+            CallKind::Followers => respond_now(member, &payload, |node, parent| {
+                node.watching().local_child_subscribers(&parent)
+            }),
+            CallKind::Watchers => respond_now(member, &payload, |node, (path, of_children)| {
+                node.watching().watchers_response(&path, of_children)
             }),
             CallKind::Strangers => {
-                let checked = member.and_then(knowing_its_clients);
-                at_once(checked, &payload, |node, ()| node.access().anonymous_clients_here())
+                let checked = member.and_then(require_clients_known);
+                respond_now(checked, &payload, |node, ()| node.access().local_anonymous_clients())
             }
             CallKind::Dependents => {
-                let checked = member.and_then(knowing_its_clients);
-                at_once(checked, &payload, |node, change| node.access().dependents_here(&change))
+                let checked = member.and_then(require_clients_known);
+                respond_now(checked, &payload, |node, change| {
+                    node.access().local_dependents(&change)
+                })
             }
-            CallKind::Deletions => at_once(member, &payload, deletions::answer),
+            CallKind::Deletions => respond_now(member, &payload, deletions::serve),
             CallKind::DetailedDeletions => {
-                at_once(member, &payload, deletions::answer_with_details)
+                respond_now(member, &payload, deletions::serve_with_details)
             }
             CallKind::Standing => {
                 let caller = caller.clone();
@@ -177,8 +179,8 @@ impl Handler for Dispatch {
         receiver: StreamReceiver,
     ) -> BoxFuture<'static, ()> {
         let member = match kind {
-            CallKind::Snapshot => self.voter(caller),
-            _ => self.member(caller),
+            CallKind::Snapshot => self.require_participant(caller),
+            _ => self.require_member(caller),
         };
         let from = caller.from;
         let batcher = self.batcher.clone();

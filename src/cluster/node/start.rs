@@ -34,11 +34,11 @@ use super::journal::{Journal, deletions};
 use super::membership::ClusterState;
 use super::membership::identity::Identity;
 use super::membership::own::Membership;
-use super::membership::participation::{ACKNOWLEDGED, Acknowledged, ParticipationState};
+use super::membership::participation::{ACKNOWLEDGED_FILE, Acknowledged, ParticipationState};
 use super::monitoring::MonitoringState;
-use super::monitoring::checkup::Surroundings;
+use super::monitoring::checkup::ProcessInfo;
 use super::peers::Peers;
-use super::serve::Dispatch;
+use super::serve::PeerDispatcher;
 use super::sessions::SessionsState;
 use super::writing::batcher;
 use super::writing::forward;
@@ -133,7 +133,7 @@ pub struct NodeOptions {
     /// The audit log file. With `None`, the audit log is kept only in memory.
     pub audit: Option<AuditFile>,
     /// Information about the process that hosts the node.
-    pub surroundings: Surroundings,
+    pub surroundings: ProcessInfo,
     /// For tests: a fixed interval between deliveries to a subscriber, in milliseconds. With
     /// `None`, the interval adapts to the load.
     pub window_ms: Option<u64>,
@@ -154,7 +154,7 @@ pub struct StartError {
 
 impl StartError {
     /// Creates an error that a restart cannot fix.
-    pub fn finally(why: String) -> StartError {
+    pub fn permanent(why: String) -> StartError {
         StartError { why, is_final: true }
     }
 }
@@ -178,10 +178,10 @@ impl Node {
     /// The future is boxed because every crate that awaits an async function compiles it again, and
     /// this one includes consensus and all of the node's tasks.
     pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError>> {
-        Box::pin(Node::begin(options))
+        Box::pin(Node::start_inner(options))
     }
 
-    async fn begin(options: NodeOptions) -> Result<Node, StartError> {
+    async fn start_inner(options: NodeOptions) -> Result<Node, StartError> {
         let clock = options.clock;
         let tick = options.tick;
         let raft = options.raft;
@@ -192,7 +192,7 @@ impl Node {
         let storage = options.storage.clone();
         let OpenedStorage { wal, snapshots, log, identity, acknowledged } =
             open_storage(storage, options.node, mark, clock.clone()).await?;
-        let current_start = identity.starts.present();
+        let current_start = identity.starts.current();
         let restarted_ms = (identity.cluster_id != 0).then_some(started_ms);
 
         let peer_identity =
@@ -217,14 +217,14 @@ impl Node {
         let membership =
             Membership::new(identity, peer_identity.clone(), wal.clone(), clock.clone());
         let state_machine = StateMachine::new(snapshots.clone(), applier.clone(), options.tree);
-        let dial = dial(&peers, &membership);
+        let dial = consensus_dialer(&peers, &membership);
         let starting =
             Consensus::start(options.node, &raft, clock.clone(), log, state_machine, dial);
         // Box the future, which is large and would otherwise be copied on the stack again.
         let starting = raft::seeded(options.seed, Box::pin(starting));
         let consensus = starting.await.map_err(|err| err.to_string())?;
         // Do not campaign until the other members have confirmed this node.
-        consensus.let_stand(false);
+        consensus.set_may_campaign(false);
         drop(peers.consensus.set(consensus.clone()));
 
         let (batcher, chunks) = mpsc::channel(LANE_CHUNKS_MAX);
@@ -245,7 +245,7 @@ impl Node {
                 random: Mutex::new(StdRng::seed_from_u64(options.seed)),
                 stop: stop.clone(),
                 tasks: TaskTracker::new(),
-                ended: OnceLock::new(),
+                failed_task: OnceLock::new(),
                 access: AccessState::new(options.super_digest, options.founder, restarted_ms),
                 cluster: ClusterState::new(membership, participation, options.servers),
                 instances: InstancesState { prober: options.prober, ..Default::default() },
@@ -258,11 +258,11 @@ impl Node {
         };
 
         // Start the background tasks.
-        let dispatch = Arc::new(Dispatch { node: node.clone(), batcher: batcher.clone() });
+        let dispatch = Arc::new(PeerDispatcher { node: node.clone(), batcher: batcher.clone() });
         let serving = peer::serve(options.acceptor, peer_identity, dispatch, stop);
         // The server is not cancelled from outside: it exits once all connections and their
         // requests have finished.
-        node.inner.tasks.spawn(node.essential("the server for other nodes", serving));
+        node.inner.tasks.spawn(node.wrap_essential("the server for other nodes", serving));
         node.spawn_essential("the batcher", batcher::run(node.clone(), chunks));
         node.spawn_essential(
             "the task for linearizable reads",
@@ -285,16 +285,16 @@ impl Node {
         // The node participates only after the other members have confirmed its membership.
         if let Err(reason) = node.cluster().start(tick).await {
             node.stop().await;
-            return Err(StartError::finally(reason));
+            return Err(StartError::permanent(reason));
         }
-        node.accompany(deletions::recollect(node.clone()));
+        node.spawn(deletions::fetch_missed(node.clone()));
         Ok(node)
     }
 }
 
 /// Returns the dialer that consensus uses to reach other members. It accepts only the process that
 /// this node knows to be the member.
-fn dial(peers: &Arc<Peers>, membership: &Arc<Membership>) -> Dial {
+fn consensus_dialer(peers: &Arc<Peers>, membership: &Arc<Membership>) -> Dial {
     let peers = peers.clone();
     let membership = membership.clone();
     Arc::new(move |node, addr| {
@@ -329,7 +329,7 @@ async fn open_storage(
         }
 
         let identity = recovered.records.get(&LogRecord::Identity).map(|identity| &identity[..]);
-        let identity = Identity::next(node, mark, identity).map_err(StartError::finally)?;
+        let identity = Identity::next(node, mark, identity).map_err(StartError::permanent)?;
 
         // Open the snapshot store before the first commit. The commit copies a log file, and
         // unfinished snapshots may be filling the disk.
@@ -337,7 +337,7 @@ async fn open_storage(
         let store = storage.open_snapshots(snapshot.as_ref().map(|pointer| pointer.generation))?;
         log.write_now(vec![Write::Put(LogRecord::Identity, identity.encode().into())])?;
 
-        let file = storage.directory().map(|dir| dir.join(ACKNOWLEDGED));
+        let file = storage.directory().map(|dir| dir.join(ACKNOWLEDGED_FILE));
         let acknowledged = Acknowledged::open(file);
         let log_clock = clock.clone();
         let wal = storage.start_writer(log, Box::new(move || log_clock.now_micros()))?;
@@ -376,5 +376,15 @@ async fn snapshot_when_due(node: Node, log_bytes_min: u64, interval: Duration) {
                 return;
             }
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl StartError {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `permanent`")]
+    pub fn finally(why: String) -> StartError {
+        Self::permanent(why)
     }
 }

@@ -11,7 +11,7 @@ use super::Node;
 impl Node {
     /// Wraps a task that the node cannot run without. If the task exits before the node stops,
     /// [`Node::fatal`] reports its `name`.
-    pub(super) fn essential(
+    pub(super) fn wrap_essential(
         &self,
         name: &'static str,
         work: impl Future<Output = ()> + Send + 'static,
@@ -22,7 +22,7 @@ impl Node {
             drop(AssertUnwindSafe(work).catch_unwind().await);
             if !node.inner.stop.is_cancelled() {
                 // Keep only the first name, because other tasks may exit as a consequence.
-                let _ = node.inner.ended.set(name);
+                let _ = node.inner.failed_task.set(name);
             }
         })
     }
@@ -33,20 +33,30 @@ impl Node {
         name: &'static str,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.accompany(self.essential(name, work));
+        self.spawn(self.wrap_essential(name, work));
     }
 
     /// Spawns a task that is cancelled when the node stops. A task that outlived the node would
     /// keep the store open, and the next start would have to rewrite it.
-    pub fn accompany(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.accompany_boxed(boxed(task));
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(boxed(task));
     }
 
-    fn accompany_boxed(&self, task: BoxedTask) {
+    fn spawn_boxed(&self, task: BoxedTask) {
         let stop = self.inner.stop.clone();
         self.inner.tasks.spawn(boxed(async move {
             stop.run_until_cancelled(task).await;
         }));
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Node {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `spawn`")]
+    pub fn accompany(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(task)
     }
 }
 
@@ -63,12 +73,12 @@ mod tests {
             }
 
             node.spawn_essential("the work", async move { assert!(!panics, "as it has to") });
-            while !is_stopped && node.inner.ended.get().is_none() {
+            while !is_stopped && node.inner.failed_task.get().is_none() {
                 tokio::task::yield_now().await;
             }
 
             node.stop().await;
-            assert_eq!(node.inner.ended.get().is_some(), !is_stopped, "{panics}");
+            assert_eq!(node.inner.failed_task.get().is_some(), !is_stopped, "{panics}");
         }
     }
 }

@@ -51,7 +51,7 @@ impl Node {
             secret: Secret::new(b"a secret of tests"),
             net: Arc::new(net),
             acceptor,
-            storage: Arc::new(Memory::default()),
+            storage: Arc::new(MemoryStorage::default()),
             clock: Clock::simulated(1_700_000_000_000),
             seed: id,
             raft: raft::Options {
@@ -83,21 +83,21 @@ impl Node {
 
     /// Starts a single-node cluster in memory, and waits until the node is the leader.
     pub async fn in_memory() -> Node {
-        Node::with_room_for(SESSIONS_MAX).await
+        Node::with_session_limit(SESSIONS_MAX).await
     }
 
     /// Like [`Node::in_memory`], with a different session limit.
-    pub async fn with_room_for(sessions_max: usize) -> Node {
-        Node::holding(Tree::with_room_for(sessions_max)).await
+    pub async fn with_session_limit(sessions_max: usize) -> Node {
+        Node::with_tree(Tree::with_session_limit(sessions_max)).await
     }
 
     /// Like [`Node::in_memory`], with `tree` as the initial state.
-    pub async fn holding(tree: Tree) -> Node {
-        Node::probing(tree, None).await
+    pub async fn with_tree(tree: Tree) -> Node {
+        Node::with_prober(tree, None).await
     }
 
     /// Like [`Node::in_memory`], with an initial state and a prober.
-    pub async fn probing(tree: Tree, prober: Option<Arc<dyn Prober>>) -> Node {
+    pub async fn with_prober(tree: Tree, prober: Option<Arc<dyn Prober>>) -> Node {
         // Enable all features up front, or the leader would raise the level in an extra
         // transaction.
         let tree = tree.with_all_features();
@@ -105,32 +105,32 @@ impl Node {
         let node = Node::lone_with(&MemoryLinks::default(), 1, tree, prober).await;
 
         // As after a restart, the node does not know the changes that led to this state.
-        node.inner.applier.inform(|subscribers| subscribers.hub.reset_all(zxid));
+        node.inner.applier.with_subscribers(|subscribers| subscribers.hub.reset_all(zxid));
 
         let member =
             Member { node: 1, peer_addr: "1:1".into(), http_addr: "1:2".into(), zk_addr: None };
         node.cluster().init(vec![member]).await.unwrap();
-        node.consensus().led_with_all().await;
+        node.consensus().wait_until_established_leader().await;
         node
     }
 
     /// Queues `op` to be submitted just before the next write, so that it wins the race against
     /// that write. Ops queued this way keep their order.
-    pub fn before_next(&self, session: SessionId, op: Op) {
+    pub fn submit_before_next_write(&self, session: SessionId, op: Op) {
         self.inner.rivals.lock().push(Request::new(session, Vec::new(), op));
     }
 
     /// Submits `op` in `session` and returns its reply. Panics if it fails.
-    pub async fn done(&self, session: SessionId, op: Op) -> Reply {
+    pub async fn submit_ok(&self, session: SessionId, op: Op) -> Reply {
         self.submit(Request::new(session, Vec::new(), op)).await.unwrap().result.unwrap()
     }
 
     /// Advances the clock by `ms` without really waiting.
     ///
     /// Each step first flushes pending writes, because the paused clock does not wait for the disk.
-    pub async fn pass(&self, ms: u64) {
+    pub async fn advance_time(&self, ms: u64) {
         for _ in 0..ms / 500 {
-            self.done(SessionId::NONE, Op::NOOP).await;
+            self.submit_ok(SessionId::NONE, Op::NOOP).await;
             tokio::time::pause();
             // This completes immediately while the clock is paused.
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -138,7 +138,7 @@ impl Node {
         }
     }
 
-    pub(super) fn let_rivals_go_first(&self) {
+    pub(super) fn enqueue_racing_writes(&self) {
         for mut request in std::mem::take(&mut *self.inner.rivals.lock()) {
             let (ignored, _) = tokio::sync::oneshot::channel();
             self.enqueue(&mut request, Waiter::Once(ignored)).unwrap();
@@ -152,7 +152,7 @@ pub type CommitTime = Arc<dyn Fn() -> Duration + Send + Sync>;
 /// In-memory storage for a node's log and snapshots, for tests that crash nodes without using
 /// processes.
 #[derive(Default)]
-pub struct Memory {
+pub struct MemoryStorage {
     /// The disk that holds the log.
     pub disk: MemoryDisk,
     /// The disks that hold the snapshots.
@@ -162,7 +162,7 @@ pub struct Memory {
     pub commit_time: Option<CommitTime>,
 }
 
-impl Storage for Memory {
+impl Storage for MemoryStorage {
     fn open_log(&self) -> io::Result<Arc<dyn Disk>> {
         Ok(Arc::new(self.disk.clone()))
     }

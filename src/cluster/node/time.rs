@@ -33,7 +33,7 @@ impl Node {
         let now_ms = self.now_ms();
         let applied_ms = self.local().cluster_ms();
         let term = self.leadership().term;
-        let cluster_ms = self.inner.anchor.lock().go_on(term, applied_ms, now_ms);
+        let cluster_ms = self.inner.anchor.lock().advance(term, applied_ms, now_ms);
         TxnTime { wall_ms: self.wall_ms(), cluster_ms }
     }
 
@@ -52,7 +52,7 @@ impl Anchor {
     ///
     /// The anchor is reset in a new term, and whenever `applied_ms` is ahead of it. The latter
     /// happens early in a term, while entries from previous terms are still being applied.
-    fn go_on(&mut self, term: u64, applied_ms: u64, now_ms: u64) -> u64 {
+    fn advance(&mut self, term: u64, applied_ms: u64, now_ms: u64) -> u64 {
         let cluster_ms = self.cluster_ms + now_ms.saturating_sub(self.now_ms);
         if self.term == term && cluster_ms >= applied_ms {
             return cluster_ms;
@@ -69,10 +69,10 @@ mod tests {
     #[test]
     fn clock_resumes_from_applied_time_even_if_applied_late() {
         let mut anchor = Anchor::default();
-        assert_eq!(anchor.go_on(1, 5_000, 70), 5_000);
-        assert_eq!(anchor.go_on(1, 5_000, 90), 5_020);
-        assert_eq!(anchor.go_on(3, 5_010, 100), 5_010, "another has led, and written its clock");
-        assert_eq!(anchor.go_on(3, 9_000, 110), 9_000, "its last entry was still to be applied");
-        assert_eq!(anchor.go_on(3, 9_000, 150), 9_040);
+        assert_eq!(anchor.advance(1, 5_000, 70), 5_000);
+        assert_eq!(anchor.advance(1, 5_000, 90), 5_020);
+        assert_eq!(anchor.advance(3, 5_010, 100), 5_010, "another has led, and written its clock");
+        assert_eq!(anchor.advance(3, 9_000, 110), 9_000, "its last entry was still to be applied");
+        assert_eq!(anchor.advance(3, 9_000, 150), 9_040);
     }
 }

@@ -20,7 +20,7 @@ use roost_core::types::{NodeId, opaque};
 use roost_net::threads::boxed;
 
 use super::frame::FrameReader;
-use super::handshake::{NodeIdentity, Opened, call_out};
+use super::handshake::{Established, NodeIdentity, initiate_handshake};
 use super::message::{CallKind, Message, PeerError};
 use super::net::Net;
 use super::outbox::{Outbox, Queue, outbox};
@@ -92,7 +92,7 @@ impl Peer {
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        let exchange = async { self.shared.send(kind, payload).await?.answer().await };
+        let exchange = async { self.shared.send(kind, payload).await?.wait_for_response().await };
         tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(PeerError::Timeout))
     }
 
@@ -107,7 +107,7 @@ impl Peer {
     ) -> Result<impl Future<Output = Result<Bytes, PeerError>> + use<>, PeerError> {
         let sending = tokio::time::timeout(timeout, self.shared.send(kind, payload));
         let pending = sending.await.unwrap_or(Err(PeerError::Timeout))?;
-        let response = tokio::time::timeout(timeout, pending.answer());
+        let response = tokio::time::timeout(timeout, pending.wait_for_response());
         Ok(async { response.await.unwrap_or(Err(PeerError::Timeout)) })
     }
 
@@ -121,7 +121,7 @@ impl Peer {
 
     /// Opens a new connection and returns the start (incarnation) of the node that responds.
     /// Versions before 0.4.0 report `None`.
-    pub async fn answering(&self) -> Result<Option<u64>, PeerError> {
+    pub async fn probe_start(&self) -> Result<Option<u64>, PeerError> {
         Ok(self.shared.dialer.dial(None).await?.start)
     }
 
@@ -157,9 +157,9 @@ struct Dialer {
 impl Dialer {
     /// Connects and performs the handshake. `stream` is the kind of stream to open, or `None` for a
     /// connection that carries calls.
-    async fn dial(&self, stream: Option<CallKind>) -> Result<Opened, PeerError> {
+    async fn dial(&self, stream: Option<CallKind>) -> Result<Established, PeerError> {
         let io = self.net.connect(&self.addr).await?;
-        let opened = call_out(io, &self.identity, self.to, stream).await?;
+        let opened = initiate_handshake(io, &self.identity, self.to, stream).await?;
         self.check(opened.start)?;
         Ok(opened)
     }
@@ -176,23 +176,23 @@ struct Link {
     /// The number of consecutive failed connection attempts.
     failures: u32,
     /// After a failed attempt: when the backoff ends, and the error that calls return until then.
-    pause: Option<(Instant, PeerError)>,
+    backoff: Option<(Instant, PeerError)>,
 }
 
 impl Link {
     /// Records that the connection ended, and backs off exponentially if it never opened.
-    fn lost(&mut self, error: &PeerError, was_open: bool) {
+    fn on_closed(&mut self, error: &PeerError, was_open: bool) {
         self.connection = None;
         if was_open {
             self.failures = 0;
-            self.pause = None;
+            self.backoff = None;
             return;
         }
 
         self.failures += 1;
         let doublings = (self.failures - 1).min(16);
         let backoff_ms = (PEER_BACKOFF_MS_MIN << doublings).min(PEER_BACKOFF_MS_MAX);
-        self.pause = Some((Instant::now() + Duration::from_millis(backoff_ms), error.clone()));
+        self.backoff = Some((Instant::now() + Duration::from_millis(backoff_ms), error.clone()));
     }
 }
 
@@ -204,7 +204,7 @@ impl Shared {
 
         let slot = self.slots.clone().acquire_owned().await.expect("nobody closes it");
         let connection = self.connection()?;
-        let pending = connection.enter(slot)?;
+        let pending = connection.register_call(slot)?;
 
         let message = Message::Call { kind: kind.number(), id: pending.id, payload };
         connection.outbox.push(message).await.ok_or_else(|| connection.failure())?;
@@ -222,7 +222,7 @@ impl Shared {
         if self.shutdown.is_cancelled() {
             return Err(PeerError::Stopping);
         }
-        if let Some((until, error)) = &link.pause
+        if let Some((until, error)) = &link.backoff
             && Instant::now() < *until
         {
             return Err(error.clone());
@@ -252,10 +252,10 @@ async fn drive(
 ) {
     let mut was_open = false;
     let run = async {
-        let Opened { mut reader, mut writer, start } = dialer.dial(None).await?;
+        let Established { mut reader, mut writer, start } = dialer.dial(None).await?;
         was_open = true;
         let write = async { Ok(writer.drain(&mut queue).await?) };
-        tokio::try_join!(connection.read(&mut reader, || dialer.check(start)), write)
+        tokio::try_join!(connection.read_responses(&mut reader, || dialer.check(start)), write)
     };
 
     let error = match stop.run_until_cancelled(run).await {
@@ -266,7 +266,7 @@ async fn drive(
     tracing::debug!(node = dialer.to, addr = dialer.addr, %error, "the connection to another node ended");
 
     // Clear the link before failing the calls, so that a caller can retry immediately.
-    link.lock().lost(&error, was_open);
+    link.lock().on_closed(&error, was_open);
     connection.fail(error);
 }
 
@@ -289,13 +289,13 @@ struct Calls {
 struct PendingCall {
     connection: Arc<Connection>,
     id: u64,
-    answer: oneshot::Receiver<Result<Bytes, PeerError>>,
+    response: oneshot::Receiver<Result<Bytes, PeerError>>,
     _slot: OwnedSemaphorePermit,
 }
 
 impl PendingCall {
-    async fn answer(mut self) -> Result<Bytes, PeerError> {
-        (&mut self.answer).await.unwrap_or_else(|_| Err(self.connection.failure()))
+    async fn wait_for_response(mut self) -> Result<Bytes, PeerError> {
+        (&mut self.response).await.unwrap_or_else(|_| Err(self.connection.failure()))
     }
 }
 
@@ -307,7 +307,10 @@ impl Drop for PendingCall {
 
 impl Connection {
     /// Assigns an id to a new call and registers it. Fails if the connection is already lost.
-    fn enter(self: &Arc<Self>, slot: OwnedSemaphorePermit) -> Result<PendingCall, PeerError> {
+    fn register_call(
+        self: &Arc<Self>,
+        slot: OwnedSemaphorePermit,
+    ) -> Result<PendingCall, PeerError> {
         let mut calls = self.calls.lock();
         if let Some(failure) = &calls.failure {
             return Err(failure.clone());
@@ -317,7 +320,7 @@ impl Connection {
         let id = calls.last_id;
         let (sender, answer) = oneshot::channel();
         calls.waiting.insert(id, sender);
-        Ok(PendingCall { connection: self.clone(), id, answer, _slot: slot })
+        Ok(PendingCall { connection: self.clone(), id, response: answer, _slot: slot })
     }
 
     fn fail(&self, error: PeerError) {
@@ -333,7 +336,7 @@ impl Connection {
     }
 
     /// Delivers responses to their callers until the connection fails.
-    async fn read<R: AsyncRead + Unpin>(
+    async fn read_responses<R: AsyncRead + Unpin>(
         &self,
         reader: &mut FrameReader<R>,
         check: impl Fn() -> Result<(), PeerError>,
@@ -343,10 +346,10 @@ impl Connection {
             check()?;
 
             let (id, result) = match message {
-                Some(Message::Answer { id, payload }) => (id, Ok(payload)),
+                Some(Message::Response { id, payload }) => (id, Ok(payload)),
                 Some(Message::Failure { id, reason }) => (id, Err(PeerError::Failed(reason))),
                 Some(Message::Ping) => continue,
-                _ => return Err(PeerError::misplaced()),
+                _ => return Err(PeerError::unexpected_message()),
             };
 
             // The caller may have timed out or been dropped.
@@ -354,5 +357,15 @@ impl Connection {
                 waiting.send(result).ok();
             }
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Peer {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `probe_start`")]
+    pub async fn answering(&self) -> Result<Option<u64>, PeerError> {
+        self.probe_start().await
     }
 }

@@ -65,7 +65,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     pub(super) async fn next(&mut self) -> io::Result<Bytes> {
         loop {
-            if let Some(body) = self.next_arrived()? {
+            if let Some(body) = self.next_buffered()? {
                 return Ok(body);
             }
             self.fill().await?;
@@ -73,7 +73,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Returns the next body if it is already fully buffered.
-    pub(super) fn next_arrived(&mut self) -> io::Result<Option<Bytes>> {
+    pub(super) fn next_buffered(&mut self) -> io::Result<Option<Bytes>> {
         // Check the length before the header is complete, because a response in another protocol
         // may be shorter than a header.
         if let Some(length) = self.length().filter(|length| *length > self.limit) {

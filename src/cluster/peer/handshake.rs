@@ -35,7 +35,7 @@ use roost_core::types::NodeId;
 use roost_net::tls::Duplex;
 
 use super::frame::FrameReader;
-use super::message::{CallKind, PeerError, one_line};
+use super::message::{CallKind, PeerError, sanitize_reason};
 use super::outbox::FrameWriter;
 use super::secret::Secret;
 
@@ -47,9 +47,9 @@ const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
 /// The prefix of a nonce that carries a start. It is followed by the start and then by random
 /// bytes.
-const NAMES_START: [u8; 8] = *b"ROOST\0ST";
-const ANSWER_REFUSED: u8 = 0;
-const ANSWER_ACCEPTED: u8 = 1;
+const START_PREFIX: [u8; 8] = *b"ROOST\0ST";
+const RESPONSE_REJECTED: u8 = 0;
+const RESPONSE_ACCEPTED: u8 = 1;
 const PURPOSE_CALLS: u8 = 0;
 
 /// The identity that this node presents in handshakes. Clones share the cluster id.
@@ -95,7 +95,7 @@ impl NodeIdentity {
     fn nonce(&self) -> [u8; NONCE_BYTES] {
         let mut nonce: [u8; NONCE_BYTES] = rand::random();
         if let Some(start) = self.start {
-            nonce[..8].copy_from_slice(&NAMES_START);
+            nonce[..8].copy_from_slice(&START_PREFIX);
             nonce[8..16].copy_from_slice(&start.to_le_bytes());
         }
         nonce
@@ -103,8 +103,8 @@ impl NodeIdentity {
 }
 
 /// Extracts the start from a nonce. Returns `None` for nodes older than 0.4.0.
-fn start_in(nonce: &[u8]) -> Option<u64> {
-    let start = nonce.strip_prefix(&NAMES_START)?.first_chunk()?;
+fn parse_start(nonce: &[u8]) -> Option<u64> {
+    let start = nonce.strip_prefix(&START_PREFIX)?.first_chunk()?;
     Some(u64::from_le_bytes(*start))
 }
 
@@ -132,7 +132,7 @@ impl Hello {
 }
 
 /// A connection that has completed its handshake.
-pub(super) struct Opened {
+pub(super) struct Established {
     pub(super) reader: FrameReader<ReadHalf<Box<dyn Duplex>>>,
     pub(super) writer: FrameWriter<WriteHalf<Box<dyn Duplex>>>,
     /// The start that the acceptor reported. Always `None` on the acceptor's side.
@@ -157,14 +157,14 @@ struct WelcomeFrame {
 
 /// Performs the caller's side of the handshake. `to` is the expected node id, or 0 for any node.
 /// `stream` is `None` for a connection that carries calls.
-pub(super) async fn call_out(
+pub(super) async fn initiate_handshake(
     io: Box<dyn Duplex>,
     identity: &NodeIdentity,
     to: NodeId,
     stream: Option<CallKind>,
-) -> Result<Opened, PeerError> {
-    bounded(async {
-        let mut opened = Opened::new(io);
+) -> Result<Established, PeerError> {
+    with_handshake_timeout(async {
+        let mut opened = Established::new(io);
         let cluster = identity.cluster();
         let from = identity.node;
         let purpose = stream.map_or(PURPOSE_CALLS, CallKind::number);
@@ -173,30 +173,30 @@ pub(super) async fn call_out(
         opened.writer.write_body(&hello).await?;
 
         // Prove that this node knows the secret.
-        let challenge = opened.answer().await?;
+        let challenge = opened.read_response().await?;
         let proof =
             identity.secret.own().mac(&[b"caller", &hello, &challenge]).finalize().into_bytes();
         opened.writer.write_body(&proof).await?;
 
         // Verify the acceptor's proof before trusting its cluster and node ids.
-        let welcome = opened.answer().await?;
+        let welcome = opened.read_response().await?;
         let welcome: WelcomeFrame =
             codec::decode(&welcome, PEER_HANDSHAKE_BYTES_MAX).map_err(malformed)?;
-        let welcome_fields = welcome_said(welcome.cluster, welcome.node);
+        let welcome_fields = encode_welcome_fields(welcome.cluster, welcome.node);
         let expected =
             identity.secret.own().mac(&[b"acceptor", &hello, &challenge, &welcome_fields]);
         if expected.verify_slice(&welcome.proof).is_err() {
-            return refused("the node that answered does not know the cluster's secret");
+            return reject("the node that answered does not know the cluster's secret");
         }
 
         if to != 0 && welcome.node != to {
-            return refused(format!("node {} answered instead of node {to}", welcome.node));
+            return reject(format!("node {} answered instead of node {to}", welcome.node));
         }
         if cluster != 0 && welcome.cluster != 0 && welcome.cluster != cluster {
-            return refused(format!("node {} belongs to another cluster", welcome.node));
+            return reject(format!("node {} belongs to another cluster", welcome.node));
         }
 
-        opened.start = start_in(&challenge);
+        opened.start = parse_start(&challenge);
         opened.reader.set_limit(PEER_FRAME_BYTES_MAX);
         Ok(opened)
     })
@@ -205,21 +205,24 @@ pub(super) async fn call_out(
 
 /// Performs the acceptor's side of the handshake and returns the authenticated caller. `admit` runs
 /// after all other checks have passed.
-pub(super) async fn take_in(
+pub(super) async fn accept_handshake(
     io: Box<dyn Duplex>,
     identity: &NodeIdentity,
     admit: impl Fn(&Hello) -> Result<(), String>,
-) -> Result<(Hello, Opened), PeerError> {
-    bounded(async {
-        let mut opened = Opened::new(io);
-        match opened.examine(identity, admit).await {
+) -> Result<(Hello, Established), PeerError> {
+    with_handshake_timeout(async {
+        let mut opened = Established::new(io);
+        match opened.authenticate(identity, admit).await {
             Ok(hello) => {
                 opened.reader.set_limit(PEER_FRAME_BYTES_MAX);
                 Ok((hello, opened))
             }
             Err(PeerError::Refused(reason)) => {
-                let reason = one_line(&reason);
-                opened.writer.write_body(&[&[ANSWER_REFUSED], reason.as_bytes()].concat()).await?;
+                let reason = sanitize_reason(&reason);
+                opened
+                    .writer
+                    .write_body(&[&[RESPONSE_REJECTED], reason.as_bytes()].concat())
+                    .await?;
                 opened.writer.shutdown().await?;
                 Err(PeerError::Refused(reason))
             }
@@ -229,14 +232,16 @@ pub(super) async fn take_in(
     .await
 }
 
-async fn bounded<T>(handshake: impl Future<Output = Result<T, PeerError>>) -> Result<T, PeerError> {
+async fn with_handshake_timeout<T>(
+    handshake: impl Future<Output = Result<T, PeerError>>,
+) -> Result<T, PeerError> {
     let limit = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
     timeout(limit, handshake)
         .await
         .unwrap_or_else(|_| Err(PeerError::Unreachable("the handshake took too long".to_owned())))
 }
 
-fn refused<T>(reason: impl Into<String>) -> Result<T, PeerError> {
+fn reject<T>(reason: impl Into<String>) -> Result<T, PeerError> {
     Err(PeerError::Refused(reason.into()))
 }
 
@@ -249,33 +254,35 @@ pub(super) fn hello_body(version: u16, hello: &HelloFrame) -> Vec<u8> {
 }
 
 /// Encodes the fields of the welcome frame that the acceptor's proof covers.
-fn welcome_said(cluster: u128, node: NodeId) -> [u8; 24] {
+fn encode_welcome_fields(cluster: u128, node: NodeId) -> [u8; 24] {
     let mut fields = [0; 24];
     fields[..16].copy_from_slice(&cluster.to_le_bytes());
     fields[16..].copy_from_slice(&node.to_le_bytes());
     fields
 }
 
-impl Opened {
-    fn new(io: Box<dyn Duplex>) -> Opened {
+impl Established {
+    fn new(io: Box<dyn Duplex>) -> Established {
         let (reader, writer) = tokio::io::split(io);
         let reader = FrameReader::new(reader, PEER_HANDSHAKE_BYTES_MAX);
-        Opened { reader, writer: FrameWriter::new(writer), start: None }
+        Established { reader, writer: FrameWriter::new(writer), start: None }
     }
 
     /// Reads the acceptor's next response. Fails if it is a rejection.
-    async fn answer(&mut self) -> Result<Vec<u8>, PeerError> {
+    async fn read_response(&mut self) -> Result<Vec<u8>, PeerError> {
         let body = self.reader.next().await?;
         match body.split_first() {
-            Some((&ANSWER_ACCEPTED, rest)) => Ok(rest.to_vec()),
-            Some((&ANSWER_REFUSED, reason)) => refused(one_line(&String::from_utf8_lossy(reason))),
+            Some((&RESPONSE_ACCEPTED, rest)) => Ok(rest.to_vec()),
+            Some((&RESPONSE_REJECTED, reason)) => {
+                reject(sanitize_reason(&String::from_utf8_lossy(reason)))
+            }
             _ => Err(malformed(())),
         }
     }
 
     /// Runs the acceptor's side of the handshake. A rejection is only returned; `accept_handshake`
     /// sends it.
-    async fn examine(
+    async fn authenticate(
         &mut self,
         identity: &NodeIdentity,
         admit: impl Fn(&Hello) -> Result<(), String>,
@@ -285,7 +292,7 @@ impl Opened {
         let (version, rest) = rest.split_first_chunk().ok_or(()).map_err(malformed)?;
         let version = u16::from_le_bytes(*version);
         if version != PROTOCOL_VERSION {
-            return refused(format!(
+            return reject(format!(
                 "node {} speaks version {PROTOCOL_VERSION} of the protocol, not {version}",
                 identity.node
             ));
@@ -294,35 +301,35 @@ impl Opened {
         // Challenge the caller to prove that it knows the secret.
         let hello: HelloFrame = codec::decode(rest, PEER_HANDSHAKE_BYTES_MAX).map_err(malformed)?;
         let challenge = identity.nonce();
-        self.writer.write_body(&[&[ANSWER_ACCEPTED], &challenge[..]].concat()).await?;
+        self.writer.write_body(&[&[RESPONSE_ACCEPTED], &challenge[..]].concat()).await?;
         let proof = self.reader.next().await?;
         let transcript = [b"caller", &body[..], &challenge];
-        let Some(key) = identity.secret.proved_by(&transcript, &proof) else {
-            return refused("the caller does not know the cluster's secret");
+        let Some(key) = identity.secret.verify_proof(&transcript, &proof) else {
+            return reject("the caller does not know the cluster's secret");
         };
 
         if hello.to != 0 && hello.to != identity.node {
-            return refused(format!("this is node {}, not node {}", identity.node, hello.to));
+            return reject(format!("this is node {}, not node {}", identity.node, hello.to));
         }
         let stream = CallKind::from_number(hello.purpose);
         if stream.is_none() && hello.purpose != PURPOSE_CALLS {
-            return refused(format!("no stream of kind {} is known here", hello.purpose));
+            return reject(format!("no stream of kind {} is known here", hello.purpose));
         }
 
         let cluster = hello.cluster;
         let from = hello.from;
-        let start = start_in(&hello.nonce);
+        let start = parse_start(&hello.nonce);
         let caller = Hello { cluster, from, start, stream, remote: String::new() };
         admit(&caller).map_err(PeerError::Refused)?;
 
         // Read the cluster id only now, because `admit` may have changed it.
         let cluster = identity.cluster();
         let node = identity.node;
-        let welcome_fields = welcome_said(cluster, node);
+        let welcome_fields = encode_welcome_fields(cluster, node);
         let proof = key.mac(&[b"acceptor", &body, &challenge, &welcome_fields]);
         let welcome = WelcomeFrame { cluster, node, proof: proof.finalize().into_bytes().into() };
         self.writer
-            .write_body(&[&[ANSWER_ACCEPTED], &codec::encode(&welcome)[..]].concat())
+            .write_body(&[&[RESPONSE_ACCEPTED], &codec::encode(&welcome)[..]].concat())
             .await?;
         Ok(caller)
     }

@@ -93,7 +93,7 @@ pub(super) enum Message {
     /// A request. `kind` is a raw byte because the receiver may not know it.
     Call { kind: u8, id: u64, payload: Bytes },
     /// The response to request `id`.
-    Answer { id: u64, payload: Bytes },
+    Response { id: u64, payload: Bytes },
     /// Request `id` failed.
     Failure { id: u64, reason: String },
     /// The next item of a stream.
@@ -105,7 +105,7 @@ pub(super) enum Message {
 impl Message {
     /// Appends the tag and fields to `header`, and returns the payload separately so that it need
     /// not be copied.
-    pub(super) fn split(self, header: &mut BytesMut) -> Bytes {
+    pub(super) fn encode_header(self, header: &mut BytesMut) -> Bytes {
         match self {
             Message::Ping => {
                 header.put_u8(TAG_PING);
@@ -117,7 +117,7 @@ impl Message {
                 header.put_u64_le(id);
                 payload
             }
-            Message::Answer { id, payload } => {
+            Message::Response { id, payload } => {
                 header.put_u8(TAG_ANSWER);
                 header.put_u64_le(id);
                 payload
@@ -125,7 +125,7 @@ impl Message {
             Message::Failure { id, reason } => {
                 header.put_u8(TAG_FAILURE);
                 header.put_u64_le(id);
-                Bytes::from(one_line(&reason))
+                Bytes::from(sanitize_reason(&reason))
             }
             Message::Item(payload) => {
                 header.put_u8(TAG_ITEM);
@@ -151,10 +151,13 @@ impl Message {
                 let id = id(1)?;
                 Message::Call { kind, id, payload: body.slice(10..) }
             }
-            TAG_ANSWER => Message::Answer { id: id(0)?, payload: body.slice(9..) },
+            TAG_ANSWER => Message::Response { id: id(0)?, payload: body.slice(9..) },
             TAG_FAILURE => {
                 let id = id(0)?;
-                Message::Failure { id, reason: one_line(&String::from_utf8_lossy(&rest[8..])) }
+                Message::Failure {
+                    id,
+                    reason: sanitize_reason(&String::from_utf8_lossy(&rest[8..])),
+                }
             }
             TAG_ITEM => Message::Item(body.slice(1..)),
             TAG_END if rest.is_empty() => Message::End,
@@ -164,7 +167,7 @@ impl Message {
 
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
-            Message::Call { payload, .. } | Message::Answer { payload, .. } => payload.len(),
+            Message::Call { payload, .. } | Message::Response { payload, .. } => payload.len(),
             Message::Failure { reason, .. } => reason.len(),
             Message::Item(payload) => payload.len(),
             Message::Ping | Message::End => 0,
@@ -195,7 +198,7 @@ impl PeerError {
         PeerError::Unreachable("the connection is closed".to_owned())
     }
 
-    pub(super) fn misplaced() -> PeerError {
+    pub(super) fn unexpected_message() -> PeerError {
         PeerError::Unreachable("received a message that does not belong here".to_owned())
     }
 }
@@ -234,7 +237,7 @@ impl From<PeerError> for String {
 
 /// Truncates `text` and replaces its control characters, so that a string from another node cannot
 /// forge log lines.
-pub(super) fn one_line(text: &str) -> String {
+pub(super) fn sanitize_reason(text: &str) -> String {
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().take(PEER_REASON_CHARS_MAX).map(printable).collect()
 }

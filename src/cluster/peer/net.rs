@@ -14,14 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use roost_core::limits::{PEER_CONNECT_MS_MAX, PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS_MAX};
-use roost_net::process::Holder;
+use roost_net::process::ConnectionClass;
 use roost_net::tls::{Duplex, Port, Tls, TlsMode};
 
 use crate::fair_limit::{ClientNetwork, FairLimit};
 
 /// How long to keep using plaintext with a node after a failed TLS handshake, before trying TLS
 /// again.
-const PLAIN_KEPT: Duration = Duration::from_secs(10);
+const TLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A transport for connections between nodes.
 pub trait Net: Send + Sync + 'static {
@@ -59,36 +59,39 @@ pub trait Acceptor: Send + 'static {
 #[derive(Clone, Default)]
 pub struct TcpNet {
     tls: Option<Arc<Tls>>,
-    is_required: bool,
+    is_tls_required: bool,
     /// When the TLS handshake last failed, by address. Bounded by the number of addresses in the
     /// cluster.
-    plain: Arc<Mutex<HashMap<String, Instant>>>,
+    plaintext_since: Arc<Mutex<HashMap<String, Instant>>>,
 }
 
 impl TcpNet {
     /// Creates the transport. `tls` holds the node's certificates, if it has any.
     pub fn new(tls: Option<Arc<Tls>>, mode: TlsMode) -> TcpNet {
         let tls = tls.filter(|_| mode != TlsMode::Off);
-        TcpNet { tls, is_required: mode == TlsMode::Required, plain: Arc::default() }
+        TcpNet { tls, is_tls_required: mode == TlsMode::Required, plaintext_since: Arc::default() }
     }
 
     /// Connects to `addr`, with TLS if possible.
-    async fn call(&self, addr: &str) -> io::Result<Box<dyn Duplex>> {
+    async fn open_connection(&self, addr: &str) -> io::Result<Box<dyn Duplex>> {
         let socket = dial(addr).await?;
-        let was_plain =
-            self.plain.lock().get(addr).is_some_and(|since| since.elapsed() < PLAIN_KEPT);
-        let Some(tls) = self.tls.as_ref().filter(|_| self.is_required || !was_plain) else {
+        let was_plain = self
+            .plaintext_since
+            .lock()
+            .get(addr)
+            .is_some_and(|since| since.elapsed() < TLS_RETRY_INTERVAL);
+        let Some(tls) = self.tls.as_ref().filter(|_| self.is_tls_required || !was_plain) else {
             return Ok(Box::new(socket));
         };
 
         let handshake_timeout = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
         // A timeout is an error. It does not show that the node lacks TLS, so there is no fallback.
-        let why = match timeout(handshake_timeout, tls.call_node(addr, socket)).await? {
+        let why = match timeout(handshake_timeout, tls.connect_to_peer(addr, socket)).await? {
             Ok(stream) => return Ok(Box::new(stream)),
             Err(reason) => reason,
         };
 
-        if self.is_required {
+        if self.is_tls_required {
             // Do not keep the original error kind, which callers would take to mean that nothing is
             // listening.
             return Err(io::Error::other(format!("TLS with {addr} failed: {why}")));
@@ -96,8 +99,8 @@ impl TcpNet {
 
         tracing::warn!(addr, why, "connecting to another node without TLS");
         {
-            let mut plain = self.plain.lock();
-            plain.retain(|_, since| since.elapsed() < PLAIN_KEPT);
+            let mut plain = self.plaintext_since.lock();
+            plain.retain(|_, since| since.elapsed() < TLS_RETRY_INTERVAL);
             plain.insert(addr.to_owned(), Instant::now());
         }
         Ok(Box::new(dial(addr).await?))
@@ -108,7 +111,7 @@ impl Net for TcpNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
         let net = self.clone();
         let addr = addr.to_owned();
-        async move { net.call(&addr).await }.boxed()
+        async move { net.open_connection(&addr).await }.boxed()
     }
 
     fn reach(&self, addr: &str) -> BoxFuture<'static, io::Result<()>> {
@@ -130,13 +133,13 @@ impl Net for TcpNet {
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
         let addr = addr.to_owned();
         let tls = self.tls.clone();
-        let port = tls.map_or_else(Port::default, |tls| Port::for_nodes(tls, self.is_required));
+        let port = tls.map_or_else(Port::default, |tls| Port::for_nodes(tls, self.is_tls_required));
         async move {
             let listener = TcpListener::bind(addr).await?;
             let addr = listener.local_addr()?.to_string();
             let handshakes = JoinSet::new();
             let limit = FairLimit::new(PEER_CONNECTIONS_MAX);
-            Ok(Box::new(TcpAcceptor { listener, addr, port, opening: handshakes, places: limit })
+            Ok(Box::new(TcpAcceptor { listener, addr, port, handshakes, limit })
                 as Box<dyn Acceptor>)
         }
         .boxed()
@@ -156,14 +159,14 @@ struct TcpAcceptor {
     addr: String,
     port: Port,
     /// Connections whose TLS handshake is in progress, at most [`PEER_CONNECTIONS_MAX`].
-    opening: JoinSet<Option<(Box<dyn Duplex>, String)>>,
-    places: FairLimit,
+    handshakes: JoinSet<Option<(Box<dyn Duplex>, String)>>,
+    limit: FairLimit,
 }
 
 impl TcpAcceptor {
     /// Starts the TLS handshake of an accepted socket in the background.
-    fn open(&mut self, socket: TcpStream, remote: SocketAddr) -> io::Result<()> {
-        if !Holder::Peer.may_keep(&socket) {
+    fn start_handshake(&mut self, socket: TcpStream, remote: SocketAddr) -> io::Result<()> {
+        if !ConnectionClass::Peer.may_keep(&socket) {
             let reason = "too few file descriptors are left: raise the hard limit of open files";
             return Err(io::Error::other(reason));
         }
@@ -171,11 +174,11 @@ impl TcpAcceptor {
         socket.set_nodelay(true)?;
         let port = self.port.clone();
         // Over the limit: drop the socket, which closes the connection.
-        let Some(permit) = self.places.take(ClientNetwork::of(remote.ip()), 1) else {
+        let Some(permit) = self.limit.take(ClientNetwork::from_ip(remote.ip()), 1) else {
             return Ok(());
         };
 
-        self.opening.spawn(async move {
+        self.handshakes.spawn(async move {
             let _permit = permit;
             let handshake_timeout = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
             let stream = port.open(socket, remote, handshake_timeout).await?;
@@ -189,17 +192,17 @@ impl Acceptor for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Duplex>, String)>> {
         async move {
             loop {
-                let has_capacity = self.opening.len() < PEER_CONNECTIONS_MAX;
+                let has_capacity = self.handshakes.len() < PEER_CONNECTIONS_MAX;
                 tokio::select! {
                     biased;
-                    Some(opened) = self.opening.join_next() => {
+                    Some(opened) = self.handshakes.join_next() => {
                         if let Ok(Some(connection)) = opened {
                             return Ok(connection);
                         }
                     }
                     accepted = self.listener.accept(), if has_capacity => {
                         let (socket, remote) = accepted?;
-                        self.open(socket, remote)?;
+                        self.start_handshake(socket, remote)?;
                     }
                 }
             }

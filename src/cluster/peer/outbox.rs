@@ -27,13 +27,13 @@ const PAYLOAD_BYTES_COPIED_MAX: usize = 16 << 10;
 #[derive(Clone)]
 pub(super) struct Outbox {
     messages: mpsc::UnboundedSender<Message>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 /// The receiving end of the queue. Dropping it makes all further pushes fail.
 pub(super) struct Queue {
     messages: mpsc::UnboundedReceiver<Message>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 /// Creates a queue that holds at most `PEER_QUEUE_BYTES_MAX` bytes.
@@ -42,8 +42,8 @@ pub(super) fn outbox() -> (Outbox, Queue) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let capacity = Arc::new(Semaphore::new(PEER_QUEUE_BYTES_MAX));
     (
-        Outbox { messages: sender, room: capacity.clone() },
-        Queue { messages: receiver, room: capacity },
+        Outbox { messages: sender, capacity: capacity.clone() },
+        Queue { messages: receiver, capacity },
     )
 }
 
@@ -57,7 +57,7 @@ impl Outbox {
     /// Waits for capacity and queues `message`. Returns `None` if the connection is closed. Cancel
     /// safe.
     pub(super) async fn push(&self, message: Message) -> Option<()> {
-        let permit = self.room.acquire_many(cost(&message) as u32).await.ok()?;
+        let permit = self.capacity.acquire_many(cost(&message) as u32).await.ok()?;
         self.messages.send(message).ok()?;
         // The writer releases the capacity after it has written the message.
         permit.forget();
@@ -67,7 +67,7 @@ impl Outbox {
 
 impl Drop for Queue {
     fn drop(&mut self) {
-        self.room.close();
+        self.capacity.close();
     }
 }
 
@@ -89,7 +89,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     }
 
     pub(super) async fn write(&mut self, message: Message) -> io::Result<()> {
-        self.gather(message).await?;
+        self.buffer_message(message).await?;
         self.flush(Bytes::new()).await
     }
 
@@ -113,7 +113,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     }
 
     /// Sends pings until a write fails, and returns that error.
-    pub(super) async fn idle(&mut self) -> io::Error {
+    pub(super) async fn ping_until_error(&mut self) -> io::Error {
         loop {
             tokio::time::sleep(Duration::from_millis(PEER_PING_MS)).await;
             if let Err(err) = self.write(Message::Ping).await {
@@ -133,7 +133,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         let mut next = Some(first);
         while let Some(message) = next {
             spent += cost(&message);
-            self.gather(message).await?;
+            self.buffer_message(message).await?;
             if self.buffer.len() >= WRITE_BYTES {
                 break;
             }
@@ -141,17 +141,17 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         }
 
         self.flush(Bytes::new()).await?;
-        queue.room.add_permits(spent);
+        queue.capacity.add_permits(spent);
         Ok(())
     }
 
     /// Appends a message to the buffer. A large payload is instead written immediately, together
     /// with the buffer.
-    async fn gather(&mut self, message: Message) -> io::Result<()> {
+    async fn buffer_message(&mut self, message: Message) -> io::Result<()> {
         // Reserve space for the frame header, which depends on the encoded message.
         let start = self.buffer.len();
         self.buffer.put_bytes(0, FRAME_HEADER_BYTES);
-        let payload = message.split(&mut self.buffer);
+        let payload = message.encode_header(&mut self.buffer);
         let (_, frame) = self.buffer.split_at_mut(start);
         let (header, fields) = frame.split_at_mut(FRAME_HEADER_BYTES);
         header.copy_from_slice(&frame_header([fields, &payload]));
@@ -182,9 +182,9 @@ mod tests {
 
     /// A sink that counts its writes and accepts all bytes.
     #[derive(Clone, Default)]
-    struct Writes(Arc<AtomicUsize>);
+    struct WriteCounter(Arc<AtomicUsize>);
 
-    impl AsyncWrite for Writes {
+    impl AsyncWrite for WriteCounter {
         fn poll_write(
             self: Pin<&mut Self>,
             context: &mut Context<'_>,
@@ -217,7 +217,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_payload_shares_a_write_with_earlier_messages() {
-        let writes = Writes::default();
+        let writes = WriteCounter::default();
         let (outbox, mut queue) = outbox();
         outbox.push(Message::Item(Bytes::from("small"))).await.unwrap();
         let large = Bytes::from(vec![0; PAYLOAD_BYTES_COPIED_MAX]);
@@ -230,11 +230,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_is_batched_only_while_other_calls_are_in_flight() {
-        let writes = Writes::default();
+        let writes = WriteCounter::default();
         let (outbox, mut queue) = outbox();
         let mut writer = FrameWriter::new(writes.clone());
         let mut writing = std::pin::pin!(writer.drain(&mut queue));
-        let response = |id| Message::Answer { id, payload: Bytes::new() };
+        let response = |id| Message::Response { id, payload: Bytes::new() };
         let first = outbox.clone();
         let second = outbox.clone();
 

@@ -11,7 +11,7 @@ use roost_core::types::opaque;
 const SECRETS_PUBLISHED: [&str; 1] = ["replace me by a random text"];
 /// A secret with at most this many distinct bytes is weak. A random secret of the minimum length
 /// has more, even if it is hex-encoded.
-const SECRET_BYTES_ALIKE: usize = 4;
+const WEAK_DISTINCT_BYTES_MAX: usize = 4;
 
 /// The secret shared by the nodes of a cluster. It is never logged or sent.
 ///
@@ -50,15 +50,16 @@ impl Secret {
 
     /// Derives a token for `purpose` that cannot be computed without the secret. Returns `None` if
     /// the secret is guessable.
-    pub fn code(&self, purpose: &str) -> Option<String> {
-        self.weakness().is_none().then(|| self.own.code(purpose))
+    pub fn derive_token(&self, purpose: &str) -> Option<String> {
+        self.weakness().is_none().then(|| self.own.derive_token(purpose))
     }
 
     /// Returns whether `code` is the token for `purpose` under either accepted secret. The
     /// comparison takes constant time.
-    pub fn has_code(&self, purpose: &str, code: &str) -> bool {
+    pub fn verify_token(&self, purpose: &str, code: &str) -> bool {
         let keys = [Some(&self.own), self.other.as_ref()].into_iter().flatten();
-        let is_match = |key: &Key| bool::from(key.code(purpose).as_bytes().ct_eq(code.as_bytes()));
+        let is_match =
+            |key: &Key| bool::from(key.derive_token(purpose).as_bytes().ct_eq(code.as_bytes()));
         self.weakness().is_none() && keys.fold(false, |found, key| found | is_match(key))
     }
 
@@ -68,7 +69,7 @@ impl Secret {
     }
 
     /// Returns the accepted key for which `proof` is a valid MAC of `parts`.
-    pub(super) fn proved_by(&self, parts: &[&[u8]], proof: &[u8]) -> Option<&Key> {
+    pub(super) fn verify_proof(&self, parts: &[&[u8]], proof: &[u8]) -> Option<&Key> {
         let mut accepted = [Some(&self.own), self.other.as_ref()].into_iter().flatten();
         accepted.find(|key| key.mac(parts).verify_slice(proof).is_ok())
     }
@@ -82,10 +83,10 @@ impl Key {
         }
 
         let distinct: BTreeSet<&u8> = self.0.iter().collect();
-        (distinct.len() <= SECRET_BYTES_ALIKE).then_some("has too few different characters")
+        (distinct.len() <= WEAK_DISTINCT_BYTES_MAX).then_some("has too few different characters")
     }
 
-    fn code(&self, purpose: &str) -> String {
+    fn derive_token(&self, purpose: &str) -> String {
         format!("{:x}", self.mac(&[b"roost code\0", purpose.as_bytes()]).finalize().into_bytes())
     }
 
@@ -100,6 +101,22 @@ impl Key {
 
 opaque!(Secret);
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Secret {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `derive_token`")]
+    pub fn code(&self, purpose: &str) -> Option<String> {
+        self.derive_token(purpose)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `verify_token`")]
+    pub fn has_code(&self, purpose: &str, code: &str) -> bool {
+        self.verify_token(purpose, code)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Secret;
@@ -108,18 +125,18 @@ mod tests {
     fn a_token_stays_valid_during_a_secret_rotation() {
         let old = b"an old random text".as_slice();
         let new = b"a new random text!".as_slice();
-        let code = Secret::new(old).code("x").unwrap();
+        let code = Secret::new(old).derive_token("x").unwrap();
 
         for (secret, is_accepted) in [
             (Secret::new(old), true),
             (Secret::new(new).accepting(old), true),
             (Secret::new(new), false),
         ] {
-            assert_eq!(secret.has_code("x", &code), is_accepted);
-            assert!(!secret.has_code("y", &code) && !secret.has_code("x", ""));
+            assert_eq!(secret.verify_token("x", &code), is_accepted);
+            assert!(!secret.verify_token("y", &code) && !secret.verify_token("x", ""));
         }
 
         let published = Secret::new(b"replace me by a random text");
-        assert_eq!(published.code("x"), None, "everybody could compute it");
+        assert_eq!(published.derive_token("x"), None, "everybody could compute it");
     }
 }

@@ -19,7 +19,7 @@ use roost_net::tls::Duplex;
 use crate::fair_limit::{ClientNetwork, FairLimit};
 
 use super::frame::FrameReader;
-use super::handshake::{Hello, NodeIdentity, Opened, take_in};
+use super::handshake::{Established, Hello, NodeIdentity, accept_handshake};
 use super::message::{CallKind, Message, PeerError};
 use super::net::Acceptor;
 use super::outbox::{Outbox, outbox};
@@ -27,7 +27,7 @@ use super::stream::{self, StreamReceiver, StreamSender};
 
 /// The delay after a failed accept, which usually means that the process has run out of file
 /// descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Handles incoming calls and streams.
 ///
@@ -89,12 +89,12 @@ pub async fn serve(
         // all nodes.
         let network = accepted
             .as_ref()
-            .map_or_else(|_| ClientNetwork::named(""), |(_, remote)| site_of(remote));
+            .map_or_else(|_| ClientNetwork::parse_lossy(""), |(_, remote)| client_network(remote));
         match (accepted, connection_limit.take(network, 1)) {
             (Ok((io, remote)), Some(permit)) => {
                 let server = server.clone();
                 tasks.spawn(boxed(async move {
-                    let connection = server.connection(io, &remote);
+                    let connection = server.serve_connection(io, &remote);
                     server.shutdown.run_until_cancelled(connection).await;
                     drop(permit);
                 }));
@@ -108,7 +108,7 @@ pub async fn serve(
             }
             (Err(error), _) => {
                 tracing::warn!(%error, "cannot accept a connection from another node");
-                server.shutdown.run_until_cancelled(tokio::time::sleep(ACCEPT_PAUSE)).await;
+                server.shutdown.run_until_cancelled(tokio::time::sleep(ACCEPT_BACKOFF)).await;
             }
         }
     }
@@ -120,16 +120,16 @@ pub async fn serve(
 }
 
 /// Returns the client network of a `host:port` address.
-fn site_of(remote: &str) -> ClientNetwork {
-    ClientNetwork::named(
+fn client_network(remote: &str) -> ClientNetwork {
+    ClientNetwork::parse_lossy(
         remote.rsplit_once(':').map_or(remote, |(host, _)| host.trim_matches(['[', ']'])),
     )
 }
 
 impl Server {
-    async fn connection(&self, io: Box<dyn Duplex>, remote: &str) {
+    async fn serve_connection(&self, io: Box<dyn Duplex>, remote: &str) {
         // The caller is untrusted until the handshake completes, so treat it like any other client.
-        let handshake = take_in(io, &self.identity, |hello| self.handler.admit(hello));
+        let handshake = accept_handshake(io, &self.identity, |hello| self.handler.admit(hello));
         let (hello, opened) = match for_one_client(handshake).await {
             Ok((hello, opened)) => (Hello { remote: remote.to_owned(), ..hello }, opened),
             Err(error) => {
@@ -142,7 +142,7 @@ impl Server {
 
         match hello.stream {
             None => {
-                let error = self.calls(opened, &hello).await;
+                let error = self.serve_calls(opened, &hello).await;
                 tracing::debug!(remote, node = hello.from, %error, "the connection from another node ended");
             }
             Some(kind) => {
@@ -153,18 +153,18 @@ impl Server {
     }
 
     /// Serves calls until the connection is lost, and returns the reason.
-    async fn calls(&self, opened: Opened, caller: &Hello) -> PeerError {
-        let Opened { mut reader, mut writer, .. } = opened;
+    async fn serve_calls(&self, opened: Established, caller: &Hello) -> PeerError {
+        let Established { mut reader, mut writer, .. } = opened;
         let (outbox, mut queue) = outbox();
         let write = async { Ok(writer.drain(&mut queue).await?) };
-        match tokio::try_join!(self.read(&mut reader, caller, outbox), write) {
+        match tokio::try_join!(self.dispatch_calls(&mut reader, caller, outbox), write) {
             Err(error) => error,
             Ok(_) => PeerError::closed(),
         }
     }
 
     /// Reads calls and spawns a task for each, which queues its response in `outbox`.
-    async fn read<R: AsyncRead + Unpin>(
+    async fn dispatch_calls<R: AsyncRead + Unpin>(
         &self,
         reader: &mut FrameReader<R>,
         caller: &Hello,
@@ -175,7 +175,7 @@ impl Server {
             let (kind, id, payload) = match Message::decode(reader.next().await?) {
                 Some(Message::Call { kind, id, payload }) => (kind, id, payload),
                 Some(Message::Ping) => continue,
-                _ => return Err(PeerError::misplaced()),
+                _ => return Err(PeerError::unexpected_message()),
             };
             let slot = slots.clone().acquire_owned().await.expect("nobody closes it");
 
@@ -195,7 +195,7 @@ impl Server {
                         None => Err(format!("no call of kind {kind} is known here")),
                     };
                     // If the connection was lost, the response is discarded.
-                    outbox.push(answer(id, result)).await;
+                    outbox.push(response_message(id, result)).await;
                 };
                 shutdown.run_until_cancelled(respond).await;
                 drop(slot);
@@ -204,13 +204,13 @@ impl Server {
     }
 }
 
-fn answer(id: u64, result: Result<Bytes, String>) -> Message {
+fn response_message(id: u64, result: Result<Bytes, String>) -> Message {
     match result {
         Ok(payload) if payload.len() > PEER_PAYLOAD_BYTES_MAX => {
             let reason = format!("the answer has {} bytes, which is too large", payload.len());
             Message::Failure { id, reason }
         }
-        Ok(payload) => Message::Answer { id, payload },
+        Ok(payload) => Message::Response { id, payload },
         Err(reason) => Message::Failure { id, reason },
     }
 }

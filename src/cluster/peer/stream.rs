@@ -19,7 +19,7 @@ use roost_core::limits::{PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS};
 use roost_net::threads::boxed;
 
 use super::frame::FrameReader;
-use super::handshake::Opened;
+use super::handshake::Established;
 use super::message::{Message, PeerError};
 use super::outbox::{FrameWriter, Outbox, Queue, outbox};
 
@@ -42,19 +42,19 @@ impl StreamSender {
         if payload.len() > PEER_PAYLOAD_BYTES_MAX {
             return Err(PeerError::TooLarge(payload.len()));
         }
-        self.outbox.push(Message::Item(payload)).await.ok_or_else(|| lost(&self.failure))
+        self.outbox.push(Message::Item(payload)).await.ok_or_else(|| close_reason(&self.failure))
     }
 }
 
 /// The receiving half of a stream.
 pub struct StreamReceiver {
-    arriving: mpsc::Receiver<Arrival>,
-    arrived: VecDeque<Bytes>,
-    over: bool,
+    incoming: mpsc::Receiver<StreamEvent>,
+    buffered: VecDeque<Bytes>,
+    is_finished: bool,
     failure: Arc<OnceLock<PeerError>>,
 }
 
-enum Arrival {
+enum StreamEvent {
     Items(Vec<Bytes>),
     End,
 }
@@ -65,28 +65,28 @@ impl StreamReceiver {
     ///
     /// Items are slices of the read buffer, so copy them before storing them for long.
     pub async fn next(&mut self) -> Option<Result<Bytes, PeerError>> {
-        while self.arrived.is_empty() && !self.over {
-            match self.arriving.recv().await {
-                Some(Arrival::Items(items)) => self.arrived.extend(items),
-                Some(Arrival::End) => self.over = true,
+        while self.buffered.is_empty() && !self.is_finished {
+            match self.incoming.recv().await {
+                Some(StreamEvent::Items(items)) => self.buffered.extend(items),
+                Some(StreamEvent::End) => self.is_finished = true,
                 None => {
-                    self.over = true;
-                    return Some(Err(lost(&self.failure)));
+                    self.is_finished = true;
+                    return Some(Err(close_reason(&self.failure)));
                 }
             }
         }
-        self.arrived.pop_front().map(Ok)
+        self.buffered.pop_front().map(Ok)
     }
 }
 
-fn lost(failure: &OnceLock<PeerError>) -> PeerError {
+fn close_reason(failure: &OnceLock<PeerError>) -> PeerError {
     failure.get().cloned().unwrap_or(PeerError::Unreachable("the stream is closed".to_owned()))
 }
 
 /// Turns a connection into a stream. The connection's task runs until the stream closes or
 /// `shutdown` is cancelled.
 pub(super) fn start(
-    opened: Opened,
+    opened: Established,
     tasks: &TaskTracker,
     shutdown: CancellationToken,
 ) -> (StreamSender, StreamReceiver) {
@@ -95,9 +95,9 @@ pub(super) fn start(
     let failure = Arc::new(OnceLock::new());
     let sender = StreamSender { outbox, failure: failure.clone() };
     let receiver = StreamReceiver {
-        arriving: incoming,
-        arrived: VecDeque::new(),
-        over: false,
+        incoming,
+        buffered: VecDeque::new(),
+        is_finished: false,
         failure: failure.clone(),
     };
 
@@ -119,11 +119,11 @@ pub(super) fn start(
 }
 
 async fn run(
-    opened: Opened,
+    opened: Established,
     queue: &mut Queue,
-    events: &mpsc::Sender<Arrival>,
+    events: &mpsc::Sender<StreamEvent>,
 ) -> Result<(), PeerError> {
-    let Opened { mut reader, mut writer, .. } = opened;
+    let Established { mut reader, mut writer, .. } = opened;
     let ended = CancellationToken::new();
     tokio::try_join!(read(&mut reader, events, &ended), write(&mut writer, queue, events, &ended))?;
     Ok(())
@@ -133,7 +133,7 @@ async fn run(
 /// closes the connection.
 async fn read<R: AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
-    events: &mpsc::Sender<Arrival>,
+    events: &mpsc::Sender<StreamEvent>,
     ended: &CancellationToken,
 ) -> Result<(), PeerError> {
     loop {
@@ -151,18 +151,18 @@ async fn read<R: AsyncRead + Unpin>(
                 Some(Message::Item(item)) if !ended.is_cancelled() => items.push(item),
                 Some(Message::End) if !ended.is_cancelled() => ended.cancel(),
                 Some(Message::Ping) => {}
-                _ => return Err(PeerError::misplaced()),
+                _ => return Err(PeerError::unexpected_message()),
             }
-            body = reader.next_arrived()?;
+            body = reader.next_buffered()?;
         }
 
         // Sending fails if the receiver was dropped, in which case the items are discarded.
         let has_ended = ended.is_cancelled();
         if !items.is_empty() {
-            events.send(Arrival::Items(items)).await.ok();
+            events.send(StreamEvent::Items(items)).await.ok();
         }
         if has_ended {
-            events.send(Arrival::End).await.ok();
+            events.send(StreamEvent::End).await.ok();
         }
     }
 }
@@ -172,7 +172,7 @@ async fn read<R: AsyncRead + Unpin>(
 async fn write<W: AsyncWrite + Unpin>(
     writer: &mut FrameWriter<W>,
     queue: &mut Queue,
-    events: &mpsc::Sender<Arrival>,
+    events: &mpsc::Sender<StreamEvent>,
     ended: &CancellationToken,
 ) -> Result<(), PeerError> {
     writer.drain(queue).await?;
@@ -186,7 +186,7 @@ async fn write<W: AsyncWrite + Unpin>(
     tokio::select! {
         biased;
         () = ended.cancelled() => Ok(writer.shutdown().await?),
-        err = writer.idle() => Err(err.into()),
+        err = writer.ping_until_error() => Err(err.into()),
         () = abandoned => Err(PeerError::Unreachable("both halves of the stream were dropped".to_owned())),
     }
 }

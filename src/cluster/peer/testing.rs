@@ -67,7 +67,7 @@ impl MemoryLinks {
             link.down = !up;
             if link.down {
                 for pipe in link.pipes.drain(..) {
-                    pipe.lock().cut();
+                    pipe.lock().reset();
                 }
             }
         });
@@ -196,7 +196,7 @@ impl Pipe {
         }
     }
 
-    fn cut(&mut self) {
+    fn reset(&mut self) {
         self.broken = true;
         self.chunks.clear();
         self.wake();
@@ -233,7 +233,7 @@ impl MemoryStream {
 impl Drop for MemoryStream {
     fn drop(&mut self) {
         self.outgoing.lock().end();
-        self.incoming.lock().cut();
+        self.incoming.lock().reset();
     }
 }
 

@@ -27,7 +27,7 @@ use roost_net::threads::spawn;
 use super::failover::{self, LeaderWatch};
 use super::log_store::LogStore;
 use super::network::{Dial, Network};
-use super::roster::unfinished;
+use super::roster::describe_pending_change;
 use super::state_machine::StateMachine;
 use super::typ::{EncodedBatch, LogId, Raft, TypeConfig};
 use crate::ordered_watch;
@@ -75,10 +75,10 @@ pub struct Leadership {
 #[derive(Default)]
 struct LeaderContact {
     /// When a quorum last acknowledged a leader that this node was following.
-    led_at_ms: Option<u64>,
+    leader_acked_at_ms: Option<u64>,
     /// A time at which a quorum acknowledged the leader, with the commit index from that leader's
     /// message. Cleared once this node has applied that index.
-    heard: Option<(u64, u64)>,
+    pending: Option<(u64, u64)>,
     /// The latest `pending` time whose commit index this node has applied.
     fresh_at_ms: Option<u64>,
 }
@@ -99,7 +99,7 @@ pub(super) fn quorum_ack_age_ms(raft: &Raft) -> Option<u64> {
 
 /// Returns whether the node is the leader and has applied an entry from its own term. Only then
 /// does it know everything that earlier leaders committed.
-pub(super) fn leads_with_all(metrics: &RaftMetrics<TypeConfig>) -> bool {
+pub(super) fn is_established_leader(metrics: &RaftMetrics<TypeConfig>) -> bool {
     let applied = metrics.last_applied.as_ref().map(|id| id.committed_leader_id().term);
     metrics.state.is_leader() && applied == Some(metrics.current_term)
 }
@@ -145,16 +145,16 @@ impl Consensus {
         let network = Network { dial: dial.clone(), raft: Arc::clone(&started) };
         let raft = Raft::new(node, Arc::new(config), network, log, state_machine)
             .await
-            .map_err(not_started)?;
+            .map_err(start_error)?;
         // Give the network its handle to Raft. The reference cycle is broken by `shutdown`, which
         // stops the core that owns the network.
         drop(started.set(raft.clone()));
 
         // Until the core task has run once, the metrics claim that the node is in no cluster. This
         // call waits for the task.
-        raft.is_initialized().await.map_err(not_started)?;
+        raft.is_initialized().await.map_err(start_error)?;
 
-        let leadership = follow_leadership(&raft);
+        let leadership = watch_leadership(&raft);
         let leader_watch = Arc::new(LeaderWatch::new(options, clock.clone()));
         let contact = Arc::default();
         let consensus = Consensus { raft, leader_watch, clock, leadership, contact };
@@ -163,7 +163,7 @@ impl Consensus {
     }
 
     /// Returns the current term and leader.
-    pub fn present_leadership(&self) -> Leadership {
+    pub fn current_leadership(&self) -> Leadership {
         *self.leadership.borrow()
     }
 
@@ -190,7 +190,7 @@ impl Consensus {
         async move {
             match outcome.await {
                 Ok(Ok(_applied)) => Ok(()),
-                Ok(Err(err)) => Err(refusal(&err)),
+                Ok(Err(err)) => Err(from_write_error(&err)),
                 Err(_) => Err(Error::Stopping),
             }
         }
@@ -209,29 +209,29 @@ impl Consensus {
 
     /// Records a message from a leader that a quorum acknowledged `age_ms` ago. `commit` is the
     /// leader's commit index, if this node's log matches the leader's.
-    pub(super) fn heard_from_leader(&self, age_ms: u64, commit: Option<u64>) {
+    pub(super) fn record_leader_contact(&self, age_ms: u64, commit: Option<u64>) {
         let at_ms = self.clock.now_ms().saturating_sub(age_ms);
         let mut contact = self.contact.lock();
-        contact.led_at_ms = contact.led_at_ms.max(Some(at_ms));
-        self.settle(&mut contact);
+        contact.leader_acked_at_ms = contact.leader_acked_at_ms.max(Some(at_ms));
+        self.update_freshness(&mut contact);
 
         // Do not replace a pending commit index. On a lagging node, it would keep moving out of
         // reach.
-        if let Some(commit) = commit.filter(|_| contact.heard.is_none()) {
-            contact.heard = Some((at_ms, commit));
-            self.settle(&mut contact);
+        if let Some(commit) = commit.filter(|_| contact.pending.is_none()) {
+            contact.pending = Some((at_ms, commit));
+            self.update_freshness(&mut contact);
         }
     }
 
     /// Advances `fresh_at_ms` if the pending commit index has been applied.
-    fn settle(&self, contact: &mut LeaderContact) {
-        if let Some((at_ms, commit)) = contact.heard
+    fn update_freshness(&self, contact: &mut LeaderContact) {
+        if let Some((at_ms, commit)) = contact.pending
             && self.last_applied().map(|id| id.index) >= Some(commit)
         {
             contact.fresh_at_ms = contact.fresh_at_ms.max(Some(at_ms));
-            contact.heard = None;
+            contact.pending = None;
             debug_assert!(
-                contact.fresh_at_ms <= contact.led_at_ms,
+                contact.fresh_at_ms <= contact.leader_acked_at_ms,
                 "the state cannot be fresher than the last contact with a leader"
             );
         }
@@ -242,21 +242,21 @@ impl Consensus {
     /// This is the time since a quorum acknowledged either this node as leader, or the leader whose
     /// commit index this node has applied. Returns `None` if neither has happened.
     pub fn age_ms(&self) -> Option<u64> {
-        if leads_with_all(&self.raft.metrics().borrow_watched()) {
+        if is_established_leader(&self.raft.metrics().borrow_watched()) {
             return self.quorum_ack_age_ms();
         }
 
         let mut contact = self.contact.lock();
-        self.settle(&mut contact);
+        self.update_freshness(&mut contact);
         contact.fresh_at_ms.map(|at_ms| self.clock.now_ms().saturating_sub(at_ms))
     }
 
     /// Waits until this node is the leader and has applied everything that earlier leaders
     /// committed.
     #[cfg(any(test, feature = "testing"))]
-    pub async fn led_with_all(&self) {
+    pub async fn wait_until_established_leader(&self) {
         let mut metrics = self.raft.metrics();
-        while !leads_with_all(&metrics.borrow_watched()) {
+        while !is_established_leader(&metrics.borrow_watched()) {
             metrics.changed().await.expect("consensus runs");
         }
     }
@@ -270,7 +270,7 @@ impl Consensus {
         if self.raft.is_leader() {
             return self.quorum_ack_age_ms();
         }
-        let led_at_ms = self.contact.lock().led_at_ms;
+        let led_at_ms = self.contact.lock().leader_acked_at_ms;
         led_at_ms.map(|at_ms| self.clock.now_ms().saturating_sub(at_ms))
     }
 
@@ -329,7 +329,10 @@ impl Consensus {
                 ServerState::Shutdown => "stopped",
             },
             members,
-            change: unfinished(&metrics.membership_config, &metrics.committed_membership_config),
+            change: describe_pending_change(
+                &metrics.membership_config,
+                &metrics.committed_membership_config,
+            ),
             last_log: metrics.last_log_index,
             committed: metrics.local_committed.map(|id| id.index),
             applied: metrics.last_applied.map(|id| id.index),
@@ -365,16 +368,16 @@ impl Consensus {
     }
 
     /// Returns the fatal error that stopped Raft, if any.
-    pub fn fatal(&self) -> Option<String> {
+    pub fn fatal_error(&self) -> Option<String> {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 }
 
-fn not_started(err: impl fmt::Display) -> Error {
+fn start_error(err: impl fmt::Display) -> Error {
     Error::Io(format!("cannot start consensus: {err}"))
 }
 
-fn refusal(err: &ClientWriteError<TypeConfig>) -> Error {
+fn from_write_error(err: &ClientWriteError<TypeConfig>) -> Error {
     match err {
         ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_) => {
             Error::NoLeader
@@ -383,16 +386,16 @@ fn refusal(err: &ClientWriteError<TypeConfig>) -> Error {
     }
 }
 
-pub(super) fn refused(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
+pub(super) fn from_raft_error(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
     match err {
-        RaftError::APIError(err) => refusal(err),
+        RaftError::APIError(err) => from_write_error(err),
         RaftError::Fatal(_) => Error::Stopping,
     }
 }
 
 /// Spawns a task that mirrors the term and leader from openraft's metrics into the returned
 /// channel.
-fn follow_leadership(raft: &Raft) -> ordered_watch::Receiver<Leadership> {
+fn watch_leadership(raft: &Raft) -> ordered_watch::Receiver<Leadership> {
     let mut metrics = raft.server_metrics();
     let read = |metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>| Leadership {
         term: metrics.vote.leader_id.term,
@@ -407,4 +410,27 @@ fn follow_leadership(raft: &Raft) -> ordered_watch::Receiver<Leadership> {
         }
     });
     leadership
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Consensus {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `current_leadership`")]
+    pub fn present_leadership(&self) -> Leadership {
+        self.current_leadership()
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `wait_until_established_leader`")]
+    pub async fn led_with_all(&self) {
+        self.wait_until_established_leader().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `fatal_error`")]
+    pub fn fatal(&self) -> Option<String> {
+        self.fatal_error()
+    }
 }

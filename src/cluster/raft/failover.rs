@@ -55,16 +55,16 @@ pub(super) struct LeaderWatch {
     pub(super) lease: Duration,
 
     /// When the last message from the leader arrived.
-    heard_ms: AtomicU64,
+    last_heartbeat_ms: AtomicU64,
     /// The latest term whose leader this node has found dead.
-    dead: ordered_watch::Sender<Option<u64>>,
+    dead_term: ordered_watch::Sender<Option<u64>>,
 
     /// Whether this node is allowed to campaign.
-    pub(super) may_stand: AtomicBool,
+    pub(super) may_campaign: AtomicBool,
 }
 
 /// The result of probing a leader whose heartbeats have stopped.
-enum SilentLeader {
+enum LeaderProbe {
     /// The node is still the leader and a quorum confirms it. Its heartbeats are merely late.
     Leading,
 
@@ -79,55 +79,55 @@ impl LeaderWatch {
             heartbeat: Duration::from_millis(options.heartbeat_ms),
             election_min: Duration::from_millis(options.election_ms_min),
             lease: Duration::from_millis(options.election_ms_max),
-            heard_ms: AtomicU64::new(clock.now_ms()),
-            dead: ordered_watch::channel(None).0,
-            may_stand: AtomicBool::new(true),
+            last_heartbeat_ms: AtomicU64::new(clock.now_ms()),
+            dead_term: ordered_watch::channel(None).0,
+            may_campaign: AtomicBool::new(true),
             clock,
         }
     }
 
-    fn hear(&self) {
-        self.heard_ms.store(self.clock.now_ms(), Ordering::Relaxed);
+    fn record_heartbeat(&self) {
+        self.last_heartbeat_ms.store(self.clock.now_ms(), Ordering::Relaxed);
     }
 
-    fn heard_ms(&self) -> u64 {
-        self.heard_ms.load(Ordering::Relaxed)
+    fn last_heartbeat_ms(&self) -> u64 {
+        self.last_heartbeat_ms.load(Ordering::Relaxed)
     }
 
-    fn silence(&self) -> Duration {
-        Duration::from_millis(self.clock.now_ms().saturating_sub(self.heard_ms()))
+    fn time_since_heartbeat(&self) -> Duration {
+        Duration::from_millis(self.clock.now_ms().saturating_sub(self.last_heartbeat_ms()))
     }
 
     /// Returns how long to wait before a heartbeat counts as missed.
-    fn suspicious(&self) -> Duration {
+    fn suspicion_threshold(&self) -> Duration {
         self.heartbeat * 3 / 2
     }
 }
 
 impl Consensus {
     /// Records a message from the leader of `term`. Messages from earlier terms are ignored.
-    pub(super) fn hear(&self, term: u64) {
-        if term >= self.present_leadership().term {
-            self.leader_watch.hear();
+    pub(super) fn record_heartbeat(&self, term: u64) {
+        if term >= self.current_leadership().term {
+            self.leader_watch.record_heartbeat();
         }
     }
 
     /// Returns the leader, unless there is none or it is this node.
-    fn followed(&self, leadership: Leadership) -> Option<NodeId> {
+    fn remote_leader(&self, leadership: Leadership) -> Option<NodeId> {
         leadership.leader.filter(|leader| leader != self.raft.node_id())
     }
 
     /// Briefly delays the response to a pre-vote. If the candidate has found the leader dead, this
     /// node is about to reach the same conclusion, and can then grant the vote.
-    pub(super) async fn catch_up_with_candidate(&self) {
-        let leadership = self.present_leadership();
-        if self.followed(leadership).is_some()
-            && self.leader_watch.silence() < self.leader_watch.lease
+    pub(super) async fn delay_pre_vote(&self) {
+        let leadership = self.current_leadership();
+        if self.remote_leader(leadership).is_some()
+            && self.leader_watch.time_since_heartbeat() < self.leader_watch.lease
         {
-            let mut dead = self.leader_watch.dead.subscribe();
+            let mut dead = self.leader_watch.dead_term.subscribe();
             let declared_dead = dead.wait_for(|term| *term == Some(leadership.term));
             // On timeout the lease is still in force, so openraft rejects the candidate.
-            drop(timeout(self.leader_watch.suspicious(), declared_dead).await);
+            drop(timeout(self.leader_watch.suspicion_threshold(), declared_dead).await);
         }
     }
 
@@ -135,7 +135,7 @@ impl Consensus {
     ///
     /// This injects the message that a leader sends during a leadership transfer to release the
     /// voters that are not its successor.
-    async fn end_lease(&self, term: u64, leader: NodeId) {
+    async fn expire_lease(&self, term: u64, leader: NodeId) {
         let release = TransferLeaderRequest::<TypeConfig>::new(
             Vote::new_committed(term, leader),
             leader,
@@ -147,14 +147,14 @@ impl Consensus {
 
     /// Waits for this node's turn and campaigns, unless a heartbeat arrives first. Then waits for
     /// the election to play out.
-    pub(super) async fn stand(&self, rank: u32) {
-        let heard_ms = self.leader_watch.heard_ms();
+    pub(super) async fn campaign(&self, rank: u32) {
+        let heard_ms = self.leader_watch.last_heartbeat_ms();
         sleep(self.leader_watch.heartbeat * rank).await;
 
-        if !self.leader_watch.may_stand.load(Ordering::Relaxed) {
+        if !self.leader_watch.may_campaign.load(Ordering::Relaxed) {
             // This node must not be elected before it has checked whether its disk lost data.
             sleep(self.leader_watch.election_min).await;
-        } else if self.leader_watch.heard_ms() == heard_ms {
+        } else if self.leader_watch.last_heartbeat_ms() == heard_ms {
             // Use a pre-vote, because this node may be wrong. This only fails once Raft has
             // stopped.
             drop(self.raft.trigger().elect(true).await);
@@ -167,14 +167,14 @@ impl Consensus {
     ///
     /// Returns immediately if this node is not the leader or no other voter is responsive.
     pub async fn hand_over(&self) {
-        let Some(successor) = self.heir() else { return };
+        let Some(successor) = self.pick_successor() else { return };
         tracing::info!(to = successor, "transferring leadership before this node stops");
         if self.raft.trigger().transfer_leader(successor).await.is_err() {
             return;
         }
 
         let mut leadership = self.leadership();
-        let transferred = leadership.wait_for(|current| self.followed(*current).is_some());
+        let transferred = leadership.wait_for(|current| self.remote_leader(*current).is_some());
         if timeout(self.leader_watch.election_min, transferred).await.is_err() {
             tracing::warn!(
                 to = successor,
@@ -185,7 +185,7 @@ impl Consensus {
 
     /// Returns the responsive voter with the longest replicated log, or `None` if this node is not
     /// the leader.
-    fn heir(&self) -> Option<NodeId> {
+    fn pick_successor(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication?;
         let heartbeats = metrics.heartbeat?;
@@ -206,8 +206,8 @@ pub(super) async fn run(consensus: Consensus, dial: Dial) {
     loop {
         let current = *leadership.borrow_and_update();
         let watching = async {
-            match consensus.followed(current) {
-                Some(leader) => watch(&consensus, &dial, current.term, leader).await,
+            match consensus.remote_leader(current) {
+                Some(leader) => monitor_leader(&consensus, &dial, current.term, leader).await,
                 None => std::future::pending().await,
             }
         };
@@ -222,18 +222,19 @@ pub(super) async fn run(consensus: Consensus, dial: Dial) {
 
 /// Monitors `leader` and campaigns when it fails. Never returns: the caller cancels it when the
 /// term or leader changes.
-async fn watch(consensus: &Consensus, dial: &Dial, term: u64, leader: NodeId) {
+async fn monitor_leader(consensus: &Consensus, dial: &Dial, term: u64, leader: NodeId) {
     let leader_watch = &consensus.leader_watch;
-    leader_watch.hear();
+    leader_watch.record_heartbeat();
 
     loop {
-        let silence = leader_watch.silence();
-        if silence < leader_watch.suspicious() {
-            sleep(leader_watch.suspicious() - silence).await;
+        let silence = leader_watch.time_since_heartbeat();
+        if silence < leader_watch.suspicion_threshold() {
+            sleep(leader_watch.suspicion_threshold() - silence).await;
             continue;
         }
 
-        let Some(rank) = place(consensus.raft.voter_ids(), leader, *consensus.raft.node_id())
+        let Some(rank) =
+            campaign_rank(consensus.raft.voter_ids(), leader, *consensus.raft.node_id())
         else {
             // Learners do not campaign, but this one may be promoted later.
             sleep(leader_watch.lease).await;
@@ -243,28 +244,30 @@ async fn watch(consensus: &Consensus, dial: &Dial, term: u64, leader: NodeId) {
         if silence >= leader_watch.lease {
             // The lease has expired. Wait a moment first: if this node itself was paused, the
             // leader's heartbeats are still queued.
-            let heard_ms = leader_watch.heard_ms();
+            let heard_ms = leader_watch.last_heartbeat_ms();
             sleep(leader_watch.heartbeat / 2).await;
-            if leader_watch.heard_ms() == heard_ms {
-                consensus.stand(rank).await;
+            if leader_watch.last_heartbeat_ms() == heard_ms {
+                consensus.campaign(rank).await;
             }
             continue;
         }
 
         // A heartbeat is overdue but the lease still holds. Probe the leader.
-        match timeout(leader_watch.lease - silence, ask(consensus, dial, leader)).await {
-            Ok(SilentLeader::Leading) => leader_watch.hear(),
-            Ok(SilentLeader::Dead) if leader_watch.silence() >= leader_watch.suspicious() => {
-                if *leader_watch.dead.borrow() != Some(term) {
+        match timeout(leader_watch.lease - silence, probe_leader(consensus, dial, leader)).await {
+            Ok(LeaderProbe::Leading) => leader_watch.record_heartbeat(),
+            Ok(LeaderProbe::Dead)
+                if leader_watch.time_since_heartbeat() >= leader_watch.suspicion_threshold() =>
+            {
+                if *leader_watch.dead_term.borrow() != Some(term) {
                     tracing::info!(
                         leader,
                         term,
                         "the leader is down: this node stands for election"
                     );
-                    consensus.end_lease(term, leader).await;
-                    leader_watch.dead.set(Some(term));
+                    consensus.expire_lease(term, leader).await;
+                    leader_watch.dead_term.set(Some(term));
                 }
-                consensus.stand(rank).await;
+                consensus.campaign(rank).await;
             }
             Ok(_) => sleep(leader_watch.heartbeat).await,
             // The lease expired during the probe.
@@ -275,22 +278,22 @@ async fn watch(consensus: &Consensus, dial: &Dial, term: u64, leader: NodeId) {
 
 /// Checks whether an unresponsive `leader` still leads. Uses `ReadIndex`, which every version
 /// supports.
-async fn ask(consensus: &Consensus, dial: &Dial, leader: NodeId) -> SilentLeader {
-    let Some(member) = consensus.member(leader) else { return SilentLeader::Unknown };
+async fn probe_leader(consensus: &Consensus, dial: &Dial, leader: NodeId) -> LeaderProbe {
+    let Some(member) = consensus.member(leader) else { return LeaderProbe::Unknown };
     let peer = dial(leader, &member.peer_addr);
     match peer.call(CallKind::ReadIndex, Bytes::new(), consensus.leader_watch.lease).await {
-        Ok(_) => SilentLeader::Leading,
+        Ok(_) => LeaderProbe::Leading,
         // A leader that has lost its quorum fails the call too, but only after its lease has
         // expired.
-        Err(PeerError::Failed(_)) => SilentLeader::Dead,
-        Err(PeerError::Unreachable(_)) if peer.is_refused().await => SilentLeader::Dead,
-        Err(_) => SilentLeader::Unknown,
+        Err(PeerError::Failed(_)) => LeaderProbe::Dead,
+        Err(PeerError::Unreachable(_)) if peer.is_refused().await => LeaderProbe::Dead,
+        Err(_) => LeaderProbe::Unknown,
     }
 }
 
 /// Returns how many voters campaign before `own`. Voters are ordered by id, starting after the
 /// leader and wrapping around. Returns `None` for a non-voter and for the leader.
-fn place(voters: impl Iterator<Item = NodeId>, leader: NodeId, own: NodeId) -> Option<u32> {
+fn campaign_rank(voters: impl Iterator<Item = NodeId>, leader: NodeId, own: NodeId) -> Option<u32> {
     let mut successors: Vec<NodeId> = voters.filter(|voter| *voter != leader).collect();
     successors.sort_unstable_by_key(|voter| (*voter < leader, *voter));
     successors.iter().position(|voter| *voter == own).map(|rank| rank as u32)
@@ -298,12 +301,13 @@ fn place(voters: impl Iterator<Item = NodeId>, leader: NodeId, own: NodeId) -> O
 
 #[cfg(test)]
 mod tests {
-    use super::place;
+    use super::campaign_rank;
 
     #[test]
     fn every_voter_except_the_leader_has_a_distinct_rank() {
-        let ranks =
-            |leader| [1, 2, 3, 4, 9].map(|own| place([3, 1, 2, 4].into_iter(), leader, own));
+        let ranks = |leader| {
+            [1, 2, 3, 4, 9].map(|own| campaign_rank([3, 1, 2, 4].into_iter(), leader, own))
+        };
         assert_eq!(ranks(1), [None, Some(0), Some(1), Some(2), None]);
         assert_eq!(ranks(3), [Some(1), Some(2), None, Some(0), None]);
         assert_eq!(ranks(4), [Some(0), Some(1), Some(2), None, None]);

@@ -56,5 +56,5 @@ pub fn inspect_snapshot(recovered: &Recovered, store: &SnapshotStore) -> io::Res
     let Some(pointer) = recovered.snapshot()? else { return Ok((Tree::new(), None, Vec::new())) };
     let Meta { last_log_id, membership } = Meta::decode(&pointer)?;
     let last = last_log_id.map(|id| (id.committed_leader_id().term, id.index));
-    Ok((load(&store.keep(pointer)?)?, last, voters(membership.membership())))
+    Ok((load(&store.pin(pointer)?)?, last, voters(membership.membership())))
 }

@@ -23,7 +23,7 @@ use crate::storage::{self, LogEntry, LogRecord, Recovered, WalHandle, Write};
 const BATCH: u32 = 1;
 /// The offset of the batch in an encoded entry. It follows the log id (term and index), [`BATCH`]
 /// and the batch length.
-const BATCH_AT: usize = 8 + 8 + 4 + 8;
+const BATCH_OFFSET: usize = 8 + 8 + 4 + 8;
 
 /// openraft's log, backed by the node's WAL. Entries are readable as soon as they are appended, and
 /// acknowledged once they are durable.
@@ -49,7 +49,7 @@ impl LogStore {
             reader.read(range, bytes_max)?
         } else {
             // Only followers that are far behind need entries from disk.
-            on_disk(move || reader.read(range, bytes_max)).await?
+            run_blocking_io(move || reader.read(range, bytes_max)).await?
         };
         entries.iter().map(|entry| decode_entry(&entry.bytes)).collect()
     }
@@ -62,14 +62,14 @@ pub(super) fn committed(recovered: &Recovered) -> Result<Option<LogId>, String> 
 }
 
 /// Runs disk I/O off the async runtime.
-pub(super) async fn on_disk<T: Send + 'static>(
+pub(super) async fn run_blocking_io<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     blocking::run(work).await.map_err(io::Error::other)?
 }
 
 /// Submits `write` and waits until it is durable.
-pub(crate) async fn store(wal: &WalHandle, write: Write) -> io::Result<()> {
+pub(crate) async fn write_durably(wal: &WalHandle, write: Write) -> io::Result<()> {
     let (done, stored) = oneshot::channel();
     // Sending only fails if the caller was cancelled.
     wal.submit(vec![write], Box::new(move |result| drop(done.send(result))));
@@ -87,12 +87,12 @@ pub(crate) fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
 /// Decodes an entry whose payload is a batch, without copying. The batch is the entry's last field.
 /// Returns `None` for any other payload.
 fn decode_batch(bytes: &Bytes) -> Option<Entry> {
-    let head = bytes.get(..BATCH_AT)?;
-    let batch = bytes.slice(BATCH_AT..);
-    let (log_id, kind, length): (LogIdFormat, u32, u64) = codec::decode(head, BATCH_AT).ok()?;
+    let head = bytes.get(..BATCH_OFFSET)?;
+    let batch = bytes.slice(BATCH_OFFSET..);
+    let (log_id, kind, length): (LogIdFormat, u32, u64) = codec::decode(head, BATCH_OFFSET).ok()?;
     let log_id = LogId::from_format(log_id).ok()?;
 
-    if kind != BATCH || length != (bytes.len() - BATCH_AT) as u64 {
+    if kind != BATCH || length != (bytes.len() - BATCH_OFFSET) as u64 {
         return None;
     }
     Some(Entry { log_id, payload: EntryPayload::Normal(EncodedBatch(batch)) })
@@ -166,7 +166,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let reader = self.reader.clone();
-        let last = on_disk(move || reader.last()).await?;
+        let last = run_blocking_io(move || reader.last()).await?;
         let last_log_id =
             last.map(|entry| decode_entry(&entry.bytes).map(|entry| entry.log_id())).transpose()?;
         Ok(LogState { last_purged_log_id: self.purged, last_log_id: last_log_id.or(self.purged) })
@@ -177,7 +177,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        store(&self.wal, Write::Put(LogRecord::Vote, encode(vote))).await
+        write_durably(&self.wal, Write::Put(LogRecord::Vote, encode(vote))).await
     }
 
     /// Does not force a sync, because a restarted node can learn the commit index again.
@@ -210,7 +210,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        store(&self.wal, Write::TruncateAfter(last_log_id.map(|id| id.index))).await
+        write_durably(&self.wal, Write::TruncateAfter(last_log_id.map(|id| id.index))).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {

@@ -24,28 +24,28 @@ use openraft::{ChangeMembers, Membership, Precondition, RaftMetrics, ServerState
 
 use roost_core::types::{Error, Member, NodeId};
 
-use super::consensus::{Consensus, refused};
-use super::roster::{MembershipChange, Roster, obstacle, unfinished};
-use super::snapshot::NOBODY;
+use super::consensus::{Consensus, from_raft_error};
+use super::roster::{MembershipChange, Roster, describe_pending_change, quorum_error};
+use super::snapshot::NO_NODE;
 use super::typ::{LogId, TypeConfig, Vote};
 
 /// How long a node that is catching up may be unresponsive before it counts as down. It may be busy
 /// installing a large snapshot.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of catch-up rounds for a new voter. See section 4.2.1 of the Raft thesis.
-const ROUNDS_MAX: u32 = 10;
-const RETRY: Duration = Duration::from_millis(200);
+const CATCH_UP_ROUNDS_MAX: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 type Metrics = RaftMetrics<TypeConfig>;
 
 /// Returns whether `node` responded to the leader between the metrics `before` and `now`.
-fn has_answered(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
+fn has_responded(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
     let last_ack = |metrics: &Metrics| metrics.heartbeat.as_ref()?.get(&node).copied()?;
     node == now.id || last_ack(now).is_some() && last_ack(now) != last_ack(before)
 }
 
 /// Returns whether `node` has now replicated everything that was in the leader's log at `before`.
-fn has_log_of(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
+fn has_caught_up(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
     let matched =
         |metrics: &Metrics| metrics.replication.as_ref()?.get(&node)?.as_ref().map(|id| id.index);
     node == now.id || matched(now) >= before.last_log_index
@@ -53,7 +53,7 @@ fn has_log_of(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
 
 /// Returns whether a membership change only failed because it raced with another change, so that it
 /// can be retried.
-fn is_overtaken(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> bool {
+fn is_conflict(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> bool {
     let RaftError::APIError(err) = err else { return false };
     matches!(
         err,
@@ -73,14 +73,14 @@ impl Consensus {
     /// that the caller retries on the new leader.
     pub async fn change(&self, change: &MembershipChange) -> Result<(), Error> {
         loop {
-            let (current, log_id) = self.settled().await?;
-            let next = current.after(change).map_err(Error::Refused)?;
+            let (current, log_id) = self.wait_for_stable_membership().await?;
+            let next = current.with_change(change).map_err(Error::Refused)?;
             if let MembershipChange::Promote(node) = change {
                 self.catch_up(*node).await?;
             }
             let Some(next) = next else { break };
 
-            let unresponsive = self.ask_majority(&current, &next).await?;
+            let unresponsive = self.confirm_quorum(&current, &next).await?;
             if *change == MembershipChange::Remove(self.id()) {
                 return Err(self.hand_over_before_removal(&next, &unresponsive).await);
             }
@@ -91,8 +91,8 @@ impl Consensus {
             let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: log_id };
             match self.raft.append_membership(membership, EntryPayload::Blank, [unchanged]).await {
                 Ok(_) => break,
-                Err(err) if is_overtaken(&err) => {}
-                Err(err) => return Err(refused(&err)),
+                Err(err) if is_conflict(&err) => {}
+                Err(err) => return Err(from_raft_error(&err)),
             }
         }
 
@@ -104,9 +104,9 @@ impl Consensus {
 
     /// Checks whether [`Consensus::change`] would succeed, without changing anything.
     pub async fn check(&self, change: &MembershipChange) -> Result<(), Error> {
-        let (current, _) = self.settled().await?;
-        match current.after(change).map_err(Error::Refused)? {
-            Some(next) => self.ask_majority(&current, &next).await.map(drop),
+        let (current, _) = self.wait_for_stable_membership().await?;
+        match current.with_change(change).map_err(Error::Refused)? {
+            Some(next) => self.confirm_quorum(&current, &next).await.map(drop),
             None => Ok(()),
         }
     }
@@ -137,9 +137,9 @@ impl Consensus {
         // Wait until the node is responsive and has the entire log.
         let start = self.metrics();
         let mut has_responded_yet = false;
-        let ready = self.observe(self.patience(), |now| {
-            has_responded_yet = has_answered(&start, now, node);
-            (has_responded_yet && has_log_of(&start, now, node)).then_some(())
+        let ready = self.wait_for_metrics(self.voter_timeout(), |now| {
+            has_responded_yet = has_responded(&start, now, node);
+            (has_responded_yet && has_caught_up(&start, now, node)).then_some(())
         });
         if ready.await?.is_none() {
             return reject(if has_responded_yet {
@@ -156,14 +156,14 @@ impl Consensus {
                 self.raft.trigger().transfer_leader(node).await.map_err(|_| Error::Stopping)?;
                 let elected =
                     leadership.wait_for(|now| now.term > before.term && now.leader.is_some());
-                if let Ok(elected) = tokio::time::timeout(RETRY / 4, elected).await {
+                if let Ok(elected) = tokio::time::timeout(RETRY_DELAY / 4, elected).await {
                     return elected.map_err(|_| Error::Stopping);
                 }
             }
         };
 
-        let elected = tokio::time::timeout(self.patience() * 4, electing).await;
-        let leader = self.present_leadership().leader;
+        let elected = tokio::time::timeout(self.voter_timeout() * 4, electing).await;
+        let leader = self.current_leadership().leader;
         match (elected, leader) {
             (Ok(Err(err)), _) => Err(err),
             (Ok(Ok(())), Some(leader)) if leader == node => Ok(()),
@@ -200,14 +200,14 @@ impl Consensus {
             match self.raft.change_membership(no_change, false).await {
                 Ok(_) => tracing::info!("finished an interrupted membership change"),
                 Err(RaftError::Fatal(_)) => return,
-                Err(_) => tokio::time::sleep(RETRY).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Sets whether this node may campaign.
-    pub fn let_stand(&self, allowed: bool) {
-        self.leader_watch.may_stand.store(allowed, Ordering::Relaxed);
+    pub fn set_may_campaign(&self, allowed: bool) {
+        self.leader_watch.may_campaign.store(allowed, Ordering::Relaxed);
         self.raft.runtime_config().elect(allowed);
     }
 
@@ -226,14 +226,14 @@ impl Consensus {
 
         // Vote for a nonexistent node whose log is longer than any other.
         let last_log_id = Some(LogId::new_term_index(term, u64::MAX));
-        let vote = Vote::new(term, NOBODY);
+        let vote = Vote::new(term, NO_NODE);
         let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
         self.raft.vote(request).await.map(drop).map_err(|_| Error::Stopping)
     }
 
     /// Returns the log index of the last membership that this node knows to be committed, and
     /// whether `node` is a member. A node that is being added or removed counts as a member.
-    pub fn belongs(&self, node: NodeId) -> (Option<u64>, bool) {
+    pub fn membership_of(&self, node: NodeId) -> (Option<u64>, bool) {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let committed = &metrics.committed_membership_config;
@@ -247,7 +247,7 @@ impl Consensus {
     /// knows. Empty if this node is not the leader.
     ///
     /// Uncommitted entries do not count, because a later leader may truncate them.
-    pub fn on_disk(&self) -> Vec<(NodeId, u64)> {
+    pub fn durable_indexes(&self) -> Vec<(NodeId, u64)> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let (Some(committed), Some(replication)) = (&metrics.local_committed, &metrics.replication)
@@ -275,10 +275,14 @@ impl Consensus {
 
     /// Updates a member's addresses, once the previous change is complete and a quorum responds.
     pub async fn set_addresses(&self, member: Member) -> Result<(), Error> {
-        let (current, _) = self.settled().await?;
-        self.ask_majority(&current, &current).await?;
+        let (current, _) = self.wait_for_stable_membership().await?;
+        self.confirm_quorum(&current, &current).await?;
         let change = ChangeMembers::SetNodes(BTreeMap::from([(member.node, member)]));
-        self.raft.change_membership(change, true).await.map(drop).map_err(|err| refused(&err))
+        self.raft
+            .change_membership(change, true)
+            .await
+            .map(drop)
+            .map_err(|err| from_raft_error(&err))
     }
 
     fn id(&self) -> NodeId {
@@ -290,13 +294,13 @@ impl Consensus {
     }
 
     /// Returns how long a voter may take to respond before it counts as down.
-    fn patience(&self) -> Duration {
+    fn voter_timeout(&self) -> Duration {
         self.leader_watch.lease * 3
     }
 
     /// Waits until `check` returns `Some` for the leader's metrics. Returns `None` if `limit`
     /// elapses first, and fails if this node is not the leader.
-    async fn observe<T>(
+    async fn wait_for_metrics<T>(
         &self,
         limit: Duration,
         mut check: impl FnMut(&Metrics) -> Option<T>,
@@ -323,17 +327,20 @@ impl Consensus {
 
     /// Waits until the previous membership change is complete. Returns the membership and its log
     /// id.
-    pub(super) async fn settled(&self) -> Result<(Roster, Option<LogId>), Error> {
-        let settled = self.observe(self.patience(), |now| {
+    pub(super) async fn wait_for_stable_membership(
+        &self,
+    ) -> Result<(Roster, Option<LogId>), Error> {
+        let settled = self.wait_for_metrics(self.voter_timeout(), |now| {
             let effective = &now.membership_config;
             let committed = &now.committed_membership_config;
-            let is_settled = unfinished(effective, committed).is_none();
-            is_settled.then(|| (Roster::of(effective), *effective.log_id()))
+            let is_settled = describe_pending_change(effective, committed).is_none();
+            is_settled.then(|| (Roster::from_stored(effective), *effective.log_id()))
         });
 
         settled.await?.ok_or_else(|| {
             let now = self.metrics();
-            let description = unfinished(&now.membership_config, &now.committed_membership_config);
+            let description =
+                describe_pending_change(&now.membership_config, &now.committed_membership_config);
             let description = description.unwrap_or_else(|| "the members change".into());
             Error::Refused(format!("an earlier change is not finished: {description}"))
         })
@@ -341,7 +348,7 @@ impl Consensus {
 
     /// Waits until the responsive, caught-up voters form a quorum in both `current` and `next`.
     /// Returns the remaining voters.
-    pub(super) async fn ask_majority(
+    pub(super) async fn confirm_quorum(
         &self,
         current: &Roster,
         next: &Roster,
@@ -350,15 +357,16 @@ impl Consensus {
         let voters: BTreeSet<NodeId> = current.voters.union(&next.voters).copied().collect();
         let mut unresponsive = voters.clone();
 
-        let waiting = self.observe(self.patience(), |now| {
-            let is_ready =
-                |node: &NodeId| has_answered(&start, now, *node) && has_log_of(&start, now, *node);
+        let waiting = self.wait_for_metrics(self.voter_timeout(), |now| {
+            let is_ready = |node: &NodeId| {
+                has_responded(&start, now, *node) && has_caught_up(&start, now, *node)
+            };
             unresponsive = voters.iter().copied().filter(|node| !is_ready(node)).collect();
-            obstacle(current, next, &unresponsive).is_none().then_some(())
+            quorum_error(current, next, &unresponsive).is_none().then_some(())
         });
         waiting.await?;
 
-        match obstacle(current, next, &unresponsive) {
+        match quorum_error(current, next, &unresponsive) {
             Some(reason) => Err(Error::Refused(reason)),
             None => Ok(unresponsive),
         }
@@ -369,13 +377,13 @@ impl Consensus {
     /// Each round waits until the node has the log as of the start of that round. The node has
     /// caught up once a round takes less than the minimum election timeout.
     async fn catch_up(&self, node: NodeId) -> Result<(), Error> {
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
             let start = self.metrics();
             let start_ms = self.clock.now_ms();
             loop {
                 let before = self.metrics();
-                let progress = self.observe(SILENCE_MAX, |now| {
-                    has_answered(&before, now, node).then(|| has_log_of(&start, now, node))
+                let progress = self.wait_for_metrics(CATCH_UP_TIMEOUT, |now| {
+                    has_responded(&before, now, node).then(|| has_caught_up(&start, now, node))
                 });
                 match progress.await? {
                     Some(true) => break,
@@ -416,7 +424,7 @@ impl Consensus {
         );
 
         match self.transfer(*successor).await {
-            Err(err) if self.present_leadership().leader == Some(self.id()) => err,
+            Err(err) if self.current_leadership().leader == Some(self.id()) => err,
             _ => Error::NoLeader,
         }
     }
@@ -426,10 +434,32 @@ impl Consensus {
 impl Consensus {
     /// Leaves the cluster in a joint configuration, like a leader of an earlier version that failed
     /// in the middle of a change.
-    pub(crate) async fn leave_half_done(&self) {
+    pub(crate) async fn enter_joint_config(&self) {
         let now = self.metrics();
-        let Roster { voters, members } = Roster::of(&now.membership_config);
+        let Roster { voters, members } = Roster::from_stored(&now.membership_config);
         let joint = Membership::new(vec![voters.clone(), voters], members).unwrap();
         self.raft.append_membership(joint, EntryPayload::Blank, []).await.unwrap();
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Consensus {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `set_may_campaign`")]
+    pub fn let_stand(&self, allowed: bool) {
+        self.set_may_campaign(allowed)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `membership_of`")]
+    pub fn belongs(&self, node: NodeId) -> (Option<u64>, bool) {
+        self.membership_of(node)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `durable_indexes`")]
+    pub fn on_disk(&self) -> Vec<(NodeId, u64)> {
+        self.durable_indexes()
     }
 }

@@ -41,10 +41,15 @@ pub use inspect::{Content, StoppedState, inspect_committed, inspect_entry, inspe
 pub use log_store::LogStore;
 pub use network::Dial;
 pub use roster::MembershipChange;
-pub use runtime::{Latest, Runtime, seeded};
+pub use runtime::{OrderedWatch, Runtime, seeded};
 pub use snapshot::{SnapshotData, SnapshotStats, Snapshots};
 pub use state_machine::{ApplySink, StateMachine, apply_txn, is_in_force, read_batch};
 pub use typ::{EncodedBatch, TypeConfig};
 
-pub(crate) use log_store::store;
+pub(crate) use log_store::write_durably;
 pub(crate) use snapshot::receive as receive_snapshot;
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::OrderedWatch as Latest;

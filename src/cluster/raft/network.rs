@@ -28,7 +28,7 @@ use crate::peer::{CallKind, Peer};
 
 /// How long a follower may take to persist entries. With openraft's default of one heartbeat
 /// interval, a slow disk or link would never acknowledge anything.
-const APPEND_PATIENCE: Duration = Duration::from_secs(10);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -43,7 +43,7 @@ pub(super) struct Network {
 
 /// An append request, preceded by the milliseconds since a quorum last acknowledged its sender. The
 /// age tells a follower that is partitioned together with its leader that its state is stale.
-type Append = (Option<u64>, AppendEntriesRequest<TypeConfig>);
+type AppendMessage = (Option<u64>, AppendEntriesRequest<TypeConfig>);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
@@ -86,10 +86,10 @@ impl Link {
     async fn call<A: Wire>(&self, kind: CallKind, rpc: &impl Wire, timeout: Duration) -> Rpc<A> {
         let payload = wire::encode(rpc);
         let response = self.peer().call(kind, payload, timeout).await.map_err(unreachable)?;
-        read(&response)
+        decode_response(&response)
     }
 
-    fn message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Append {
+    fn append_message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> AppendMessage {
         (self.raft.get().and_then(quorum_ack_age_ms), without_foreign_commit(rpc))
     }
 
@@ -105,12 +105,12 @@ impl Link {
         }
 
         let log_ids = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
-        let message = wire::encode(&self.message(rpc));
-        let sent = self.peer().begin(CallKind::Append, message, APPEND_PATIENCE).await;
+        let message = wire::encode(&self.append_message(rpc));
+        let sent = self.peer().begin(CallKind::Append, message, APPEND_TIMEOUT).await;
 
         async move {
             let response = sent.map_err(unreachable)?.await.map_err(unreachable)?;
-            let response: AppendEntriesResponse<TypeConfig> = read(&response)?;
+            let response: AppendEntriesResponse<TypeConfig> = decode_response(&response)?;
             let (prev, last) = log_ids;
             Ok(response.into_stream_result(prev, last.or(prev)))
         }
@@ -134,7 +134,7 @@ fn without_foreign_commit(
     rpc
 }
 
-fn read<A: Wire>(response: &Bytes) -> Rpc<A> {
+fn decode_response<A: Wire>(response: &Bytes) -> Rpc<A> {
     wire::decode(response).map_err(|reason| Unreachable::from_string(reason).into())
 }
 
@@ -151,7 +151,7 @@ fn unreachable(err: crate::peer::PeerError) -> RPCError<TypeConfig> {
 /// when a later request ends with the same entry, only the response to that later request may be
 /// reported. Otherwise an old response that a partition delayed could confirm a deposed leader,
 /// whose clients would then read stale state.
-fn answers<'s, S, B, A>(
+fn pipeline_appends<'s, S, B, A>(
     input: S,
     begin: impl Fn(AppendEntriesRequest<TypeConfig>) -> B + Send + 's,
 ) -> impl Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send + 's
@@ -193,8 +193,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
-        self.call(CallKind::Append, &self.message(rpc), timeout).await
+        let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
+        self.call(CallKind::Append, &self.append_message(rpc), timeout).await
     }
 
     /// Keeps several requests in flight. Later entries and the commit index, which the follower's
@@ -209,7 +209,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let link = &*self;
-        Box::pin(async move { Ok(answers(input, |rpc| link.begin_append(rpc)).boxed()) })
+        Box::pin(async move { Ok(pipeline_appends(input, |rpc| link.begin_append(rpc)).boxed()) })
     }
 
     async fn vote(
@@ -256,16 +256,16 @@ impl RaftNetworkV2<TypeConfig> for Link {
 }
 
 impl Consensus {
-    /// Handles an `Append` call from the leader.
+    /// Handles an `AppendMessage` call from the leader.
     ///
     /// The request has been handed to Raft by the time this returns, so pipelined requests stay in
     /// order. Otherwise the leader would have to resend them.
     pub fn serve_append(&self, payload: &Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let (age_ms, rpc): Append = match wire::decode(payload) {
+        let (age_ms, rpc): AppendMessage = match wire::decode(payload) {
             Ok(message) => message,
             Err(reason) => return std::future::ready(Err(reason.to_string())).boxed(),
         };
-        self.hear(rpc.vote.leader_id.term);
+        self.record_heartbeat(rpc.vote.leader_id.term);
 
         let consensus = self.clone();
         let serving = async move {
@@ -280,7 +280,7 @@ impl Consensus {
                 && !matches!(response, AppendEntriesResponse::HigherVote(_))
             {
                 let commit = commit.filter(|_| response.is_success());
-                consensus.heard_from_leader(age_ms, commit.map(|id| id.index));
+                consensus.record_leader_contact(age_ms, commit.map(|id| id.index));
             }
             Ok(wire::encode(&response))
         };
@@ -302,7 +302,7 @@ impl Consensus {
                 let response = match kind {
                     CallKind::Vote => self.raft.vote(rpc).await,
                     _ => {
-                        self.catch_up_with_candidate().await;
+                        self.delay_pre_vote().await;
                         self.raft.pre_vote(rpc).await
                     }
                 };
@@ -368,7 +368,7 @@ mod tests {
             waiting.unbounded_send(answer).unwrap();
             std::future::ready(answered.map(|_| Ok(Ok(None))))
         };
-        let mut answers = Box::pin(answers(input, begin));
+        let mut answers = Box::pin(pipeline_appends(input, begin));
 
         send.unbounded_send(message()).unwrap();
         assert!(answers.next().now_or_never().is_none());

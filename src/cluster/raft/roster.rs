@@ -25,14 +25,14 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    pub(super) fn of(stored: &StoredMembership) -> Roster {
+    pub(super) fn from_stored(stored: &StoredMembership) -> Roster {
         let members = stored.nodes().map(|(node, member)| (*node, member.clone()));
         Roster { voters: stored.voter_ids().collect(), members: map_of(members) }
     }
 
     /// Returns the membership after `change`, or `None` if it changes nothing. Fails with the
     /// reason if the change is invalid.
-    pub(super) fn after(&self, change: &MembershipChange) -> Result<Option<Roster>, String> {
+    pub(super) fn with_change(&self, change: &MembershipChange) -> Result<Option<Roster>, String> {
         let mut next = self.clone();
         match change {
             MembershipChange::AddLearner(member) => match self.members.get(&member.node) {
@@ -72,7 +72,7 @@ impl Roster {
     }
 
     /// Returns the `unresponsive` voters if the remaining voters do not form a quorum.
-    fn stopped_by(&self, unresponsive: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    fn blocking_voters(&self, unresponsive: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         let down: BTreeSet<NodeId> = self.voters.intersection(unresponsive).copied().collect();
         (down.len() * 2 >= self.voters.len()).then_some(down)
     }
@@ -80,41 +80,41 @@ impl Roster {
 
 /// Explains why the membership cannot go from `current` to `next` while the `unresponsive` nodes
 /// are down. Returns `None` if both have a quorum.
-pub(super) fn obstacle(
+pub(super) fn quorum_error(
     current: &Roster,
     next: &Roster,
     unresponsive: &BTreeSet<NodeId>,
 ) -> Option<String> {
-    if let Some(down) = current.stopped_by(unresponsive) {
+    if let Some(down) = current.blocking_voters(unresponsive) {
         return Some(format!(
             "the cluster has no majority, so its members cannot be changed: {}",
-            silence(&down)
+            describe_unresponsive(&down)
         ));
     }
 
-    let down = next.stopped_by(unresponsive)?;
+    let down = next.blocking_voters(unresponsive)?;
     Some(format!(
         "this would stop the cluster: {}, and the voters would be {}. First start node {} again, or remove it: roost leave \
          --node {2}",
-        silence(&down),
-        list(&next.voters),
+        describe_unresponsive(&down),
+        format_ids(&next.voters),
         down.iter().next().expect("somebody is down")
     ))
 }
 
-fn list(nodes: &BTreeSet<NodeId>) -> String {
+fn format_ids(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn silence(nodes: &BTreeSet<NodeId>) -> String {
+fn describe_unresponsive(nodes: &BTreeSet<NodeId>) -> String {
     match nodes.len() {
-        1 => format!("node {} does not answer", list(nodes)),
-        _ => format!("nodes {} do not answer", list(nodes)),
+        1 => format!("node {} does not answer", format_ids(nodes)),
+        _ => format!("nodes {} do not answer", format_ids(nodes)),
     }
 }
 
 /// Describes the membership change in progress for operators, or returns `None` if there is none.
-pub(super) fn unfinished(
+pub(super) fn describe_pending_change(
     effective: &StoredMembership,
     committed: &StoredMembership,
 ) -> Option<String> {
@@ -123,8 +123,8 @@ pub(super) fn unfinished(
         return None;
     }
 
-    let next = sets.last().map(list).unwrap_or_default();
-    let before = committed.get_joint_config().first().map(list).unwrap_or_default();
+    let next = sets.last().map(format_ids).unwrap_or_default();
+    let before = committed.get_joint_config().first().map(format_ids).unwrap_or_default();
     Some(if before == next || before.is_empty() {
         format!("the members change; a majority of the voters {next} has to confirm it")
     } else {
@@ -136,7 +136,7 @@ pub(super) fn unfinished(
 mod tests {
     use roost_core::types::{Member, NodeId};
 
-    use super::{MembershipChange, Roster, obstacle};
+    use super::{MembershipChange, Roster, quorum_error};
 
     fn member(node: NodeId) -> Member {
         Member { node, peer_addr: format!("n{node}:1"), ..Member::default() }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn a_change_affects_one_member_or_is_rejected_with_a_reason() {
         let three = roster(&[1, 2, 3], &[4]);
-        let after = |change| three.after(&change).unwrap();
+        let after = |change| three.with_change(&change).unwrap();
         assert_eq!(
             after(MembershipChange::AddLearner(member(5))),
             Some(roster(&[1, 2, 3], &[4, 5]))
@@ -169,13 +169,13 @@ mod tests {
             (MembershipChange::Promote(9), "add it as a learner first"),
             (MembershipChange::Remove(9), "not a member"),
         ] {
-            let err = three.after(&change).unwrap_err();
+            let err = three.with_change(&change).unwrap_err();
             assert!(err.contains(expected), "{change:?}: {err}");
         }
 
         assert!(
             roster(&[1], &[2])
-                .after(&MembershipChange::Remove(1))
+                .with_change(&MembershipChange::Remove(1))
                 .unwrap_err()
                 .contains("only voter")
         );
@@ -184,8 +184,8 @@ mod tests {
     #[test]
     fn a_change_needs_a_quorum_before_and_after() {
         let rejection = |change, current: &Roster, unresponsive: &[NodeId]| {
-            let next = current.after(&change).unwrap().unwrap();
-            obstacle(current, &next, &unresponsive.iter().copied().collect())
+            let next = current.with_change(&change).unwrap().unwrap();
+            quorum_error(current, &next, &unresponsive.iter().copied().collect())
         };
 
         let three = roster(&[1, 2, 3], &[4]);

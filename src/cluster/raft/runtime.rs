@@ -54,7 +54,7 @@ impl AsyncRuntime for Runtime {
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Deterministic as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = Latest;
+    type Watch = OrderedWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -126,9 +126,9 @@ impl AsyncRuntime for Runtime {
 }
 
 /// openraft's watch channel, implemented with [`ordered_watch`].
-pub struct Latest;
+pub struct OrderedWatch;
 
-impl Watch for Latest {
+impl Watch for OrderedWatch {
     type Sender<T: OptionalSend + OptionalSync> = ordered_watch::Sender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = ordered_watch::Receiver<T>;
     type Ref<'a, T: OptionalSend + 'a> = tokio::sync::watch::Ref<'a, T>;
@@ -138,7 +138,7 @@ impl Watch for Latest {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<Latest, T> for ordered_watch::Sender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for ordered_watch::Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         self.send(value).map_err(SendError)
     }
@@ -156,7 +156,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Latest, T> for ordered_watch::S
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<Latest, T> for ordered_watch::Receiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for ordered_watch::Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         self.changed().await.map_err(|_| RecvError(()))
     }

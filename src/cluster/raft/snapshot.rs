@@ -16,7 +16,7 @@ use roost_core::types::{FeatureLevel, Member, NodeId, Requirement, Zxid};
 use roost_net::clock::Clock;
 
 use super::consensus::Consensus;
-use super::log_store::{on_disk, store};
+use super::log_store::{run_blocking_io, write_durably};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, Vote};
 use super::wire;
 use crate::blocking;
@@ -28,15 +28,15 @@ use crate::storage::{
 /// The stream item that marks the end of a snapshot. Real chunks are never empty.
 const END: Bytes = Bytes::new();
 /// How long the receiver may take to persist and install a snapshot.
-const INSTALL_PATIENCE: Duration = Duration::from_secs(120);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The term and index of a cluster's initial state. The first leader is elected in the next term.
-const FIRST: (u64, u64) = (1, 1);
+const INITIAL_LOG_ID: (u64, u64) = (1, 1);
 /// A placeholder for the leader before the first election. No node has this id, so the voters are
 /// free to elect any node.
-pub(super) const NOBODY: NodeId = 0;
+pub(super) const NO_NODE: NodeId = 0;
 /// The delay after each chunk when a node snapshots its own state. With 64 KiB chunks, this limits
 /// the rate to 64 MiB/s.
-const SNAPSHOT_CHUNK_REST: Duration = Duration::from_millis(1);
+const SNAPSHOT_CHUNK_DELAY: Duration = Duration::from_millis(1);
 
 /// A snapshot's last log id and membership.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -46,13 +46,14 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    pub(super) fn of(meta: &SnapshotMeta) -> Meta {
+    pub(super) fn from_openraft(meta: &SnapshotMeta) -> Meta {
         Meta { last_log_id: meta.last_log_id, membership: meta.last_membership.clone() }
     }
 
     pub(super) fn decode(pointer: &SnapshotPointer) -> io::Result<Meta> {
-        wire::decode(&pointer.meta)
-            .map_err(|reason| invalid(format!("cannot decode the snapshot's record: {reason}")))
+        wire::decode(&pointer.meta).map_err(|reason| {
+            invalid_data(format!("cannot decode the snapshot's record: {reason}"))
+        })
     }
 
     fn into_openraft(self) -> SnapshotMeta {
@@ -63,7 +64,7 @@ impl Meta {
 /// A complete snapshot on disk, with its tree if that is in memory.
 #[derive(Clone)]
 pub struct SnapshotData {
-    home: Arc<Snapshots>,
+    owner: Arc<Snapshots>,
     /// `None` for the empty state before the first snapshot.
     pub(super) stored: Option<StoredSnapshot>,
     tree: Option<Tree>,
@@ -98,7 +99,7 @@ pub struct Snapshots {
     publishing: tokio::sync::Mutex<()>,
     clock: Clock,
     /// The feature level that a binary must support to open the store.
-    required: AtomicU32,
+    required_level: AtomicU32,
     stats: parking_lot::Mutex<SnapshotStats>,
 }
 
@@ -114,8 +115,8 @@ impl Snapshots {
         clock: Clock,
     ) -> io::Result<Arc<Snapshots>> {
         let next = current.as_ref().map_or(1, |pointer| pointer.generation + 1);
-        let current = current.map(|pointer| store.keep(pointer)).transpose()?;
-        store.tidy()?;
+        let current = current.map(|pointer| store.pin(pointer)).transpose()?;
+        store.remove_unused()?;
 
         Ok(Arc::new(Snapshots {
             store,
@@ -124,7 +125,7 @@ impl Snapshots {
             current: parking_lot::Mutex::new(current),
             publishing: tokio::sync::Mutex::default(),
             clock,
-            required: AtomicU32::new(0),
+            required_level: AtomicU32::new(0),
             stats: Default::default(),
         }))
     }
@@ -135,7 +136,7 @@ impl Snapshots {
     }
 
     /// Returns the path of a file of the current snapshot that has disappeared, if any.
-    pub fn missing(&self) -> Option<String> {
+    pub fn missing_file(&self) -> Option<String> {
         let current = self.current.lock().clone();
         current.and_then(|current| current.missing())
     }
@@ -154,26 +155,26 @@ impl Snapshots {
         while let Some(chunk) = chunks.next_chunk() {
             writer.push(&chunk)?;
             // Leave disk bandwidth and CPU time for the log and for clients.
-            std::thread::sleep(SNAPSHOT_CHUNK_REST);
+            std::thread::sleep(SNAPSHOT_CHUNK_DELAY);
         }
         writer.finish(wire::encode(meta))
     }
 
     /// Durably records that the state needs feature `level`, so that binaries that do not know it
     /// refuse to open the store.
-    pub(super) async fn require(&self, level: FeatureLevel) -> io::Result<()> {
-        if level <= self.required.load(Ordering::Relaxed) {
+    pub(super) async fn require_level(&self, level: FeatureLevel) -> io::Result<()> {
+        if level <= self.required_level.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        if let Some(requirement) = Requirement::of(level) {
-            store(
+        if let Some(requirement) = Requirement::for_level(level) {
+            write_durably(
                 &self.wal,
                 Write::Put(LogRecord::Requirement, codec::encode(&requirement).into()),
             )
             .await?;
         }
-        self.required.store(level, Ordering::Relaxed);
+        self.required_level.store(level, Ordering::Relaxed);
         Ok(())
     }
 
@@ -185,22 +186,23 @@ impl Snapshots {
         let is_newer = current.transpose()?.is_none_or(|current| last_log_id > current.last_log_id);
 
         if is_newer {
-            store(&self.wal, Write::Put(LogRecord::Snapshot, snapshot.pointer.encode())).await?;
+            write_durably(&self.wal, Write::Put(LogRecord::Snapshot, snapshot.pointer.encode()))
+                .await?;
             *self.current.lock() = Some(snapshot);
         } else {
             drop(snapshot);
         }
         drop(publishing);
 
-        self.tidy().await?;
+        self.remove_unused().await?;
         Ok(is_newer)
     }
 
     /// Deletes the snapshots that are neither current nor in use.
-    async fn tidy(self: &Arc<Self>) -> io::Result<()> {
+    async fn remove_unused(self: &Arc<Self>) -> io::Result<()> {
         let _publishing = self.publishing.lock().await;
         let snapshots = self.clone();
-        on_disk(move || snapshots.store.tidy()).await
+        run_blocking_io(move || snapshots.store.remove_unused()).await
     }
 
     pub(super) fn current(self: &Arc<Self>) -> io::Result<Option<Snapshot>> {
@@ -214,7 +216,7 @@ impl Snapshots {
         stored: Option<StoredSnapshot>,
         tree: Option<Tree>,
     ) -> SnapshotData {
-        SnapshotData { home: self.clone(), stored, tree }
+        SnapshotData { owner: self.clone(), stored, tree }
     }
 
     /// Writes a snapshot of `tree` and publishes it. Returns the current snapshot, which is a
@@ -231,7 +233,7 @@ impl Snapshots {
         let start_us = self.clock.now_micros();
         let zxid = tree.zxid();
         let snapshots = self.clone();
-        let meta = Meta::of(&meta);
+        let meta = Meta::from_openraft(&meta);
 
         let written = blocking::run(move || snapshots.write(tree, &meta));
         let published = match written.await.map_err(io::Error::other)? {
@@ -265,10 +267,10 @@ impl Snapshots {
         data: SnapshotData,
     ) -> io::Result<Tree> {
         let snapshots = self.clone();
-        let meta = Meta::of(meta);
-        let is_local = Arc::ptr_eq(self, &data.home);
+        let meta = Meta::from_openraft(meta);
+        let is_local = Arc::ptr_eq(self, &data.owner);
 
-        let adopted = on_disk(move || {
+        let adopted = run_blocking_io(move || {
             let tree = match (data.tree, &data.stored) {
                 (Some(tree), _) => tree,
                 (None, Some(stored)) => load(stored)?,
@@ -284,7 +286,7 @@ impl Snapshots {
         });
         let (tree, stored) = adopted.await?;
 
-        self.require(tree.feature_level()).await?;
+        self.require_level(tree.feature_level()).await?;
         self.publish(stored).await?;
         Ok(tree)
     }
@@ -298,13 +300,13 @@ impl Consensus {
     /// The state becomes a snapshot that includes the membership. The other voters are empty, so
     /// they vote for this node. It then sends them the snapshot, as it would to any follower that
     /// is behind the start of the log.
-    pub async fn begin_with(
+    pub async fn bootstrap_from(
         &self,
         snapshots: &Arc<Snapshots>,
         tree: Tree,
         members: BTreeMap<NodeId, Member>,
     ) -> Result<(), String> {
-        let log_id = Some(LogId::new_term_index(FIRST.0, FIRST.1));
+        let log_id = Some(LogId::new_term_index(INITIAL_LOG_ID.0, INITIAL_LOG_ID.1));
         let voters = members.keys().copied().collect();
         let membership = Membership::new(vec![voters], members).map_err(|err| err.to_string())?;
         let last_membership = StoredMembership::new(log_id, membership);
@@ -313,11 +315,11 @@ impl Consensus {
         // Write the snapshot here rather than inside Raft, where an I/O error would be fatal.
         let owner = snapshots.clone();
         let written = tree.clone();
-        let header = Meta::of(&meta);
-        let stored = on_disk(move || owner.write(written, &header)).await;
+        let header = Meta::from_openraft(&meta);
+        let stored = run_blocking_io(move || owner.write(written, &header)).await;
 
         let data = snapshots.data(Some(stored.map_err(|err| err.to_string())?), Some(tree));
-        self.install(Vote::new_committed(FIRST.0, NOBODY), meta, data).await.map(drop)
+        self.install(Vote::new_committed(INITIAL_LOG_ID.0, NO_NODE), meta, data).await.map(drop)
     }
 }
 
@@ -325,13 +327,13 @@ impl Consensus {
 pub(super) fn load(stored: &StoredSnapshot) -> io::Result<Tree> {
     let mut reader = stored.read()?;
     let mut loader = Loader::default();
-    while let Some(chunk) = reader.next_piece()? {
-        loader.push(&chunk).map_err(invalid)?;
+    while let Some(chunk) = reader.next_chunk()? {
+        loader.push(&chunk).map_err(invalid_data)?;
     }
-    loader.finish().map_err(invalid)
+    loader.finish().map_err(invalid_data)
 }
 
-fn invalid(reason: String) -> io::Error {
+fn invalid_data(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
@@ -339,12 +341,12 @@ fn invalid(reason: String) -> io::Error {
 /// [`Meta`], then the chunks, then an empty item.
 pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: Snapshot) -> Result<Bytes, String> {
     let (sender, mut receiver) = peer.open_stream(CallKind::Snapshot).await?;
-    sender.send(wire::encode(&(vote, Meta::of(&snapshot.meta)))).await?;
+    sender.send(wire::encode(&(vote, Meta::from_openraft(&snapshot.meta)))).await?;
 
     let stored = snapshot.snapshot.stored.ok_or("there is no snapshot")?;
     let mut reader = stored.read().map_err(|err| err.to_string())?;
     loop {
-        let reading = on_disk(move || Ok((reader.next_piece()?, reader)));
+        let reading = run_blocking_io(move || Ok((reader.next_chunk()?, reader)));
         let (chunk, returned) = reading.await.map_err(|err| err.to_string())?;
         let Some(chunk) = chunk else { break };
         sender.send(chunk.into()).await?;
@@ -356,7 +358,7 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: Snapshot) -> Result<
     // still installing.
     drop(stored);
 
-    let response = tokio::time::timeout(INSTALL_PATIENCE, receiver.next()).await;
+    let response = tokio::time::timeout(INSTALL_TIMEOUT, receiver.next()).await;
     match response {
         Ok(Some(response)) => Ok(response?),
         Ok(None) => Err("the receiver closed without an answer".into()),
@@ -372,14 +374,14 @@ pub(crate) async fn receive(
     sender: StreamSender,
     mut receiver: StreamReceiver,
 ) -> Result<(), String> {
-    let header = next(&mut receiver).await?;
+    let header = next_item(&mut receiver).await?;
     let (vote, meta): (Vote, Meta) = wire::decode(&header)?;
 
     // The sender does not announce the size.
     let mut writer = snapshots.begin(0).map_err(|err| err.to_string())?;
     let mut loader = Loader::default();
     loop {
-        let chunk = next(&mut receiver).await?;
+        let chunk = next_item(&mut receiver).await?;
         if chunk.is_empty() {
             break;
         }
@@ -387,17 +389,17 @@ pub(crate) async fn receive(
             return Err("a piece of the snapshot is too large".into());
         }
 
-        let pushed = on_disk(move || {
+        let pushed = run_blocking_io(move || {
             writer.push(&chunk)?;
-            loader.push(&chunk).map_err(invalid)?;
+            loader.push(&chunk).map_err(invalid_data)?;
             Ok((writer, loader))
         });
         (writer, loader) = pushed.await.map_err(|err| err.to_string())?;
     }
 
     let encoded = wire::encode(&meta);
-    let finished = on_disk(move || {
-        let tree = loader.finish().map_err(invalid)?;
+    let finished = run_blocking_io(move || {
+        let tree = loader.finish().map_err(invalid_data)?;
         Ok((tree, writer.finish(encoded)?))
     });
     let (tree, stored) = finished.await.map_err(|err| err.to_string())?;
@@ -405,13 +407,36 @@ pub(crate) async fn receive(
     let data = snapshots.data(Some(stored), Some(tree));
     let response = consensus.install(vote, meta.into_openraft(), data).await;
     // Raft ignores an outdated snapshot, which then has to be deleted.
-    snapshots.tidy().await.map_err(|err| err.to_string())?;
+    snapshots.remove_unused().await.map_err(|err| err.to_string())?;
     Ok(sender.send(response?).await?)
 }
 
-async fn next(receiver: &mut StreamReceiver) -> Result<Bytes, String> {
+async fn next_item(receiver: &mut StreamReceiver) -> Result<Bytes, String> {
     match receiver.next().await {
         Some(item) => Ok(item?),
         None => Err("the snapshot is incomplete".into()),
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Snapshots {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `missing_file`")]
+    pub fn missing(&self) -> Option<String> {
+        self.missing_file()
+    }
+}
+
+impl Consensus {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `bootstrap_from`")]
+    pub async fn begin_with(
+        &self,
+        snapshots: &Arc<Snapshots>,
+        tree: Tree,
+        members: BTreeMap<NodeId, Member>,
+    ) -> Result<(), String> {
+        self.bootstrap_from(snapshots, tree, members).await
     }
 }

@@ -20,7 +20,7 @@ use crate::blocking;
 
 /// If a batch deletes more ephemeral znodes than this, the thread's other tasks, such as
 /// heartbeats, move to another thread while it is applied.
-const DELETED_IN_PLACE_MAX: usize = 1_000;
+const INLINE_DELETIONS_MAX: usize = 1_000;
 
 /// Receives every change to the replicated state, synchronously and in log order. Implementations
 /// must not block.
@@ -108,7 +108,7 @@ impl StateMachine {
         let (time, txns) = read_batch(encoded)
             .map_err(|reason| io::Error::other(format!("log entry {index} is {reason}")))?;
 
-        let is_slow = self.ephemerals_of_ended_sessions(&txns) > DELETED_IN_PLACE_MAX
+        let is_slow = self.count_closing_ephemerals(&txns) > INLINE_DELETIONS_MAX
             || txns.iter().any(deletes_ranges);
         let apply_all = || {
             let apply = |mut txn| {
@@ -128,7 +128,7 @@ impl StateMachine {
     }
 
     /// Counts the ephemeral znodes of the sessions that `txns` close or expire.
-    fn ephemerals_of_ended_sessions(&self, txns: &[Txn]) -> usize {
+    fn count_closing_ephemerals(&self, txns: &[Txn]) -> usize {
         let ended = |txn: &Txn| match txn.op {
             Op::CloseSession { session, .. }
             | Op::ExpireSession { session, .. }
@@ -142,7 +142,7 @@ impl StateMachine {
 /// Returns whether `txn` is an etcd range delete, which can take a long time.
 fn deletes_ranges(txn: &Txn) -> bool {
     let is_range = |request: &KeyRequest| matches!(request, KeyRequest::Delete { range, .. } if !range.end.is_empty());
-    matches!(&txn.op, Op::Keys(keys) if keys.has(is_range))
+    matches!(&txn.op, Op::Keys(keys) if keys.has_request(is_range))
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -163,7 +163,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             match entry.payload {
                 EntryPayload::Normal(encoded) => {
                     self.apply_batch(entry.log_id, &encoded.0)?;
-                    self.snapshots.require(self.tree.feature_level()).await?;
+                    self.snapshots.require_level(self.tree.feature_level()).await?;
                 }
                 EntryPayload::Blank => self.sink.applied(index, 0, &self.tree, Vec::new()),
                 EntryPayload::Membership(membership) => {

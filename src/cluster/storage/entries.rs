@@ -16,7 +16,7 @@ const GAP_BYTES_MAX: u64 = 64 << 10;
 pub(super) struct EntryPosition {
     pub(super) file: u64,
     /// The offset of the entry's bytes in the file.
-    pub(super) at: u64,
+    pub(super) offset: u64,
     pub(super) length: u32,
     pub(super) crc: u32,
 }
@@ -24,11 +24,11 @@ pub(super) struct EntryPosition {
 impl EntryPosition {
     pub(super) fn new(file: u64, offset: u64, entry: &[u8]) -> EntryPosition {
         let length = u32::try_from(entry.len()).expect("an entry is far below 4 GiB");
-        EntryPosition { file, at: offset, length, crc: crc32fast::hash(entry) }
+        EntryPosition { file, offset, length, crc: crc32fast::hash(entry) }
     }
 
     pub(super) fn end(&self) -> u64 {
-        self.at + u64::from(self.length)
+        self.offset + u64::from(self.length)
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Entries {
     /// The positions of the entries that are on disk, starting at `first`.
     stored: VecDeque<EntryPosition>,
     /// The newest entries, up to the end of the log.
-    recent: VecDeque<Recent>,
+    recent: VecDeque<CachedEntry>,
     recent_bytes: usize,
     /// The cache size above which entries that are on disk are evicted from `recent`.
     pub(super) recent_bytes_max: usize,
@@ -56,14 +56,14 @@ pub(super) struct Entries {
     /// How many of those have reached the disk, which they do in the same order.
     written: u64,
     /// Incremented by every truncation and purge, so that readers can detect one and retry.
-    cuts: u64,
+    epoch: u64,
 }
 
-struct Recent {
+struct CachedEntry {
     entry: LogEntry,
     /// The value of `appended` for this entry. Unlike its index, this is not reused after a
     /// truncation.
-    number: u64,
+    sequence: u64,
 }
 
 /// The result of looking up a range of entries.
@@ -99,11 +99,11 @@ impl Entries {
 
     /// Records the positions of the next entries that have reached the disk. Entries that were
     /// truncated or purged since they were submitted are skipped.
-    pub(super) fn complete(&mut self, positions: &[EntryPosition]) {
+    pub(super) fn mark_written(&mut self, positions: &[EntryPosition]) {
         for position in positions {
             self.written += 1;
             let next = self.first + self.stored.len() as u64;
-            if self.recent_at(next).is_some_and(|recent| recent.number == self.written) {
+            if self.recent_at(next).is_some_and(|recent| recent.sequence == self.written) {
                 self.stored.push_back(*position);
             }
         }
@@ -111,9 +111,9 @@ impl Entries {
 
         // Shrink the cache, but keep every entry that is not on disk yet.
         while self.recent_bytes > self.recent_bytes_max
-            && self.recent.front().is_some_and(|recent| recent.number <= self.written)
+            && self.recent.front().is_some_and(|recent| recent.sequence <= self.written)
         {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         debug_assert!(
             self.recent_first() <= self.first + self.stored.len() as u64,
@@ -124,13 +124,13 @@ impl Entries {
     /// Adds an entry that recovery found on disk. Returns `false` if it does not follow the
     /// previous entry, which means that entries are missing.
     pub(super) fn restore(&mut self, index: u64, position: EntryPosition) -> bool {
-        self.begin_with(index);
+        self.set_start_if_new(index);
         self.stored.push_back(position);
         index + 1 == self.span().end
     }
 
     /// Restarts the log at `index`, because the files before it are missing.
-    pub(super) fn begin_at(&mut self, index: u64) {
+    pub(super) fn restart_at(&mut self, index: u64) {
         self.stored.clear();
         self.first = index.max(self.purged_end());
     }
@@ -152,7 +152,7 @@ impl Entries {
             "the cache size must match the cached entries"
         );
 
-        self.cuts += 1;
+        self.epoch += 1;
     }
 
     /// Removes all entries up to and including `upto`.
@@ -168,11 +168,11 @@ impl Entries {
         self.stored.shrink_to(2 * self.stored.len());
 
         while self.recent.front().is_some_and(|recent| recent.entry.index <= upto) {
-            self.forget_oldest();
+            self.evict_oldest();
         }
 
         self.first = self.first.max(upto + 1);
-        self.cuts += 1;
+        self.epoch += 1;
     }
 
     /// Returns the range of indexes in the log.
@@ -181,12 +181,12 @@ impl Entries {
         self.first..self.recent.back().map_or(stored_end, |recent| recent.entry.index + 1)
     }
 
-    pub(super) fn cuts(&self) -> u64 {
-        self.cuts
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     /// Returns whether `index` can be looked up without reading from disk.
-    pub(super) fn is_recent(&self, index: u64) -> bool {
+    pub(super) fn is_cached(&self, index: u64) -> bool {
         !(self.first..self.recent_first()).contains(&index)
     }
 
@@ -220,7 +220,7 @@ impl Entries {
         let is_near = |position: &&EntryPosition| {
             let last = last.replace(**position);
             last.is_none_or(|last| {
-                last.file == position.file && position.at - last.end() <= GAP_BYTES_MAX
+                last.file == position.file && position.offset - last.end() <= GAP_BYTES_MAX
             })
         };
         let positions =
@@ -229,16 +229,16 @@ impl Entries {
     }
 
     fn append(&mut self, entry: &LogEntry) {
-        self.begin_with(entry.index);
+        self.set_start_if_new(entry.index);
         assert_eq!(entry.index, self.span().end, "appended entries follow the last one");
 
         self.appended += 1;
         self.recent_bytes += cost(entry);
-        self.recent.push_back(Recent { entry: entry.clone(), number: self.appended });
+        self.recent.push_back(CachedEntry { entry: entry.clone(), sequence: self.appended });
     }
 
     /// If the log is brand new, makes it start at `index`.
-    fn begin_with(&mut self, index: u64) {
+    fn set_start_if_new(&mut self, index: u64) {
         if self.purged.is_none() && self.span().is_empty() {
             self.first = index;
         }
@@ -253,11 +253,11 @@ impl Entries {
         self.recent.front().map_or(self.span().end, |recent| recent.entry.index)
     }
 
-    fn recent_at(&self, index: u64) -> Option<&Recent> {
+    fn recent_at(&self, index: u64) -> Option<&CachedEntry> {
         self.recent.get(index.checked_sub(self.recent_first())? as usize)
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         self.recent_bytes -= self.recent.pop_front().map_or(0, |evicted| cost(&evicted.entry));
     }
 

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 
 /// Adds the store's name to a raw OS error. Other errors already include it.
-pub(super) fn named(store: impl Display, err: io::Error) -> io::Error {
+pub(super) fn with_store_name(store: impl Display, err: io::Error) -> io::Error {
     match err.get_ref() {
         Some(_) => err,
         None => io::Error::new(err.kind(), format!("{store}: {err}")),
@@ -18,7 +18,7 @@ pub(super) fn locked(store: impl Display) -> io::Error {
 }
 
 /// The store has format `found`, which a newer version of roost wrote.
-pub(super) fn newer(store: impl Display, found: u32, known: u32) -> io::Error {
+pub(super) fn newer_format(store: impl Display, found: u32, known: u32) -> io::Error {
     let message = format!(
         "{store} has format {found}, this version reads formats up to {known}: run the newer version"
     );
@@ -26,8 +26,8 @@ pub(super) fn newer(store: impl Display, found: u32, known: u32) -> io::Error {
 }
 
 /// The store cannot be opened.
-pub(super) fn lost(store: impl Display, reason: impl Display) -> io::Error {
-    without_remedy(&store, format!("{store} does not open ({reason})"))
+pub(super) fn cannot_open(store: impl Display, reason: impl Display) -> io::Error {
+    unrecoverable(&store, format!("{store} does not open ({reason})"))
 }
 
 /// A record in the store is damaged.
@@ -36,10 +36,10 @@ pub(super) fn damaged(
     record: impl Display,
     reason: impl Display,
 ) -> io::Error {
-    without_remedy(&store, format!("{store} is damaged at {record} ({reason})"))
+    unrecoverable(&store, format!("{store} is damaged at {record} ({reason})"))
 }
 
-fn without_remedy(store: &impl Display, problem: String) -> io::Error {
+fn unrecoverable(store: &impl Display, problem: String) -> io::Error {
     let message = format!(
         "{problem}: this node lost its disk ({store}): empty its whole data directory and let it join under a new node id"
     );

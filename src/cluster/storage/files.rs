@@ -16,7 +16,7 @@ use roost_core::limits::LOG_FILE_BYTES;
 
 use super::error;
 use super::legacy;
-use super::sled_store::{is_missing, lock, numbered, sync_directory};
+use super::sled_store::{is_missing, list_numbered, lock, sync_directory};
 
 /// The log's subdirectory in the store.
 pub(super) const LOG: &str = "log";
@@ -26,7 +26,7 @@ const MARK: &str = "mark";
 const UNFINISHED: &str = "new";
 /// The lock file in the store's directory. Version 0.2 locks the same file, and also keeps its mark
 /// in it.
-const LOCKED: &str = "mark";
+const LOCK_FILE: &str = "mark";
 
 /// How many bytes of zeros are written ahead of a commit.
 ///
@@ -107,18 +107,18 @@ impl LogFiles {
             // Lock a file, because on NFS other machines do not see a lock on a directory.
             let mut options = File::options();
             let options = options.read(true).write(true).create(true).truncate(false);
-            let locked = lock(options.open(store.join(LOCKED))?, store.display())?;
+            let locked = lock(options.open(store.join(LOCK_FILE))?, store.display())?;
 
             if !store.join(LOG).try_exists()? {
-                legacy::replace(store)?;
+                legacy::migrate(store)?;
             }
-            Ok(LogFiles { _lock: Some(locked), ..LogFiles::at(store, LOG) })
+            Ok(LogFiles { _lock: Some(locked), ..LogFiles::in_subdir(store, LOG) })
         };
-        open().map_err(|err| error::named(store.display(), err))
+        open().map_err(|err| error::with_store_name(store.display(), err))
     }
 
     /// Returns the log in the existing subdirectory `subdir` of `store`, without locking it.
-    pub(super) fn at(store: &Path, subdir: &str) -> LogFiles {
+    pub(super) fn in_subdir(store: &Path, subdir: &str) -> LogFiles {
         let name = store.display().to_string();
         let dir = store.join(subdir);
         LogFiles { name, dir, known: Mutex::default(), open: Mutex::new(None), _lock: None }
@@ -139,7 +139,7 @@ impl Disk for LogFiles {
     }
 
     fn files(&self) -> io::Result<Vec<u64>> {
-        let files = numbered(&self.dir)?;
+        let files = list_numbered(&self.dir)?;
         *self.known.lock() = files.iter().copied().collect();
         Ok(files)
     }

@@ -32,13 +32,13 @@ const PAGE_BYTES: usize = 4096;
 pub(super) type Frame = (Vec<Write>, Vec<EntryPosition>);
 
 /// Returns the header that a log file starts with.
-pub(super) fn begin(salt: u32) -> Vec<u8> {
+pub(super) fn encode_file_header(salt: u32) -> Vec<u8> {
     [MAGIC, &[FORMAT as u8], &salt.to_le_bytes()].concat()
 }
 
 /// Parses a file header into its format version and salt. Returns `None` if `file` is not a log
 /// file.
-pub(super) fn header(file: &[u8]) -> Option<(u32, u32)> {
+pub(super) fn parse_file_header(file: &[u8]) -> Option<(u32, u32)> {
     let mut rest = file.strip_prefix(MAGIC)?;
     Some((rest.try_get_u8().ok()?.into(), rest.try_get_u32_le().ok()?))
 }
@@ -134,7 +134,7 @@ fn checksum(salt: u32, bytes: &[u8]) -> u32 {
 
 /// Returns the offset for a frame of `length` bytes, given that the previous frame ends at
 /// `previous_end`. Skips to the next page if that avoids crossing a page boundary.
-pub(super) fn place(previous_end: u64, length: usize) -> u64 {
+pub(super) fn frame_offset(previous_end: u64, length: usize) -> u64 {
     let page_remaining = PAGE_BYTES - previous_end as usize % PAGE_BYTES;
     if length > page_remaining && length <= PAGE_BYTES {
         previous_end + page_remaining as u64
@@ -157,7 +157,7 @@ pub(super) struct Frames {
 
 impl Frames {
     pub(super) fn new(bytes: Bytes, file: u64, salt: u32) -> Frames {
-        Frames { end: begin(salt).len(), bytes, file, salt, next: file }
+        Frames { end: encode_file_header(salt).len(), bytes, file, salt, next: file }
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -170,7 +170,7 @@ impl Frames {
 
     /// Returns whether a valid frame for the next commit, or a later one, appears anywhere in the
     /// rest of the file. Once iteration has stopped, that means damage rather than a torn write.
-    pub(super) fn are_damaged(&self) -> bool {
+    pub(super) fn has_later_frame(&self) -> bool {
         let later = self.next..self.next + self.bytes.len() as u64;
         // Most pages are all zeros, which is much faster to check than searching them for frames.
         (self.end..self.bytes.len()).step_by(PAGE_BYTES).any(|page| {

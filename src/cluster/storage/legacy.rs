@@ -30,7 +30,9 @@ use super::error;
 use super::files::{Disk, LOG, LogFiles};
 use super::frame::FORMAT;
 use super::log::{Log, LogEntry, LogRecord, Write};
-use super::sled_store::{SledStore, detach, remove_directory, remove_indexes, sync_directory};
+use super::sled_store::{
+    SledStore, remove_directory, remove_indexes, split_trailer, sync_directory,
+};
 
 const COMMITS: &[u8] = b"";
 const FORMAT_KEY: &[u8] = b"\0format";
@@ -46,8 +48,8 @@ const SMALL: &str = "small";
 /// there is one.
 ///
 /// The migration is crash-safe: every startup resumes at the first step that is not complete.
-pub(super) fn replace(dir: &Path) -> io::Result<()> {
-    let old = Old::open(dir)?;
+pub(super) fn migrate(dir: &Path) -> io::Result<()> {
+    let old = LegacyStore::open(dir)?;
     let unfinished = dir.join(UNFINISHED);
     let small = dir.join(SMALL);
 
@@ -58,7 +60,7 @@ pub(super) fn replace(dir: &Path) -> io::Result<()> {
         fs::create_dir(&unfinished)?;
         // Clean up on failure. If the disk is full, the earlier version may need the space to keep
         // running.
-        old.copy(Arc::new(LogFiles::at(dir, UNFINISHED)))
+        old.copy_to(Arc::new(LogFiles::in_subdir(dir, UNFINISHED)))
             .inspect_err(|_| drop(remove_directory(&unfinished)))?;
         sync_directory(dir)?;
         refuse_old_versions(&old.store)?;
@@ -85,30 +87,30 @@ pub(super) fn replace(dir: &Path) -> io::Result<()> {
 
 /// Opens the log of a stopped node without migrating it. A log from an earlier version is copied
 /// into memory.
-pub fn look_at_log(dir: &Path) -> io::Result<Arc<dyn Disk>> {
+pub fn inspect_log(dir: &Path) -> io::Result<Arc<dyn Disk>> {
     let open = || -> io::Result<Arc<dyn Disk>> {
         if dir.join(LOG).try_exists()? {
             return Ok(Arc::new(LogFiles::open(dir)?));
         }
 
-        let old = Old::open(dir)?;
+        let old = LegacyStore::open(dir)?;
         if old.format == Some(FORMAT) {
             // The migration was interrupted just before the new log was renamed.
-            return Ok(Arc::new(LogFiles::at(dir, UNFINISHED)));
+            return Ok(Arc::new(LogFiles::in_subdir(dir, UNFINISHED)));
         }
 
-        let copy = Arc::new(Copy::default());
-        old.copy(copy.clone())?;
+        let copy = Arc::new(InMemoryLog::default());
+        old.copy_to(copy.clone())?;
         Ok(copy)
     };
-    open().map_err(|err| error::named(dir.display(), err))
+    open().map_err(|err| error::with_store_name(dir.display(), err))
 }
 
 /// An in-memory copy of a log. Every commit starts a new file.
 #[derive(Default)]
-struct Copy(Mutex<Vec<(u64, Bytes)>>);
+struct InMemoryLog(Mutex<Vec<(u64, Bytes)>>);
 
-impl Disk for Copy {
+impl Disk for InMemoryLog {
     fn name(&self) -> &str {
         "the copy of the log"
     }
@@ -171,13 +173,13 @@ fn checksum(name: &[u8], record: &[u8]) -> [u8; 4] {
 /// Named records. There are only a handful, so a list is enough.
 type Records = Vec<(Vec<u8>, Bytes)>;
 
-fn take(records: &mut Records, name: &[u8]) -> Option<Bytes> {
+fn take_record(records: &mut Records, name: &[u8]) -> Option<Bytes> {
     let index = records.iter().position(|(key, _)| key == name)?;
     Some(records.remove(index).1)
 }
 
 /// A store in the format of versions 0.1 and 0.2.
-struct Old {
+struct LegacyStore {
     store: SledStore,
     /// `None` if the store is new.
     format: Option<u32>,
@@ -187,8 +189,8 @@ struct Old {
     series: Vec<sled::Tree>,
 }
 
-impl Old {
-    fn open(dir: &Path) -> io::Result<Old> {
+impl LegacyStore {
+    fn open(dir: &Path) -> io::Result<LegacyStore> {
         let store = SledStore::open(dir)?;
         let damaged = |what: &str, reason: &str| error::damaged(&store.name, what, reason);
         let series = store.series()?;
@@ -198,19 +200,19 @@ impl Old {
         let mut stored: Records =
             stored.map(|(key, value)| (key.to_vec(), Bytes::from_owner(value))).collect();
         let number = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_le_bytes);
-        let mut commits = take(&mut stored, COMMITS).map_or(0, |commits| number(&commits));
+        let mut commits = take_record(&mut stored, COMMITS).map_or(0, |commits| number(&commits));
 
         // Apply the record changes in the newest value's note, if it is more recent than the
         // default tree.
         let newest = || series.iter().rev().find_map(|tree| tree.last().transpose()).transpose();
         if let Some((_, value)) = store.guard(newest)?
-            && let Some((_, note)) = detach(Bytes::from_owner(value))
+            && let Some((_, note)) = split_trailer(Bytes::from_owner(value))
             && let Some((note_commits, changes)) =
                 parse_note(note).filter(|(note_commits, _)| *note_commits > commits)
         {
             commits = note_commits;
             for (name, value) in changes {
-                take(&mut stored, &name);
+                take_record(&mut stored, &name);
                 stored.push((name, value));
             }
         }
@@ -237,7 +239,7 @@ impl Old {
             records.push((name.to_vec(), value.slice(4..)));
         }
 
-        let format = take(&mut records, &FORMAT_KEY[1..]);
+        let format = take_record(&mut records, &FORMAT_KEY[1..]);
         let format = match format.map(|format| format.as_ref().try_into().map(u32::from_le_bytes)) {
             None if records.is_empty() && series.is_empty() => None,
             // The store was already migrated, so the new log must exist.
@@ -246,15 +248,15 @@ impl Old {
             }
             Some(Ok(format @ FORMAT_MIN..=FORMAT)) => Some(format),
             Some(Ok(found)) if found > FORMAT => {
-                return Err(error::newer(&store.name, found, FORMAT));
+                return Err(error::newer_format(&store.name, found, FORMAT));
             }
             _ => return Err(damaged("record `format`", "no version has written this")),
         };
-        Ok(Old { format, records, series, store })
+        Ok(LegacyStore { format, records, series, store })
     }
 
     /// Copies all records and entries into a new log on `disk`.
-    fn copy(&self, disk: Arc<dyn Disk>) -> io::Result<()> {
+    fn copy_to(&self, disk: Arc<dyn Disk>) -> io::Result<()> {
         let name = &self.store.name;
         let mut log = Log::open_with_cache(disk, 0)?.0;
 
@@ -289,7 +291,7 @@ impl Old {
         // Copy the entries in batches of about one commit.
         let mut entries = Vec::new();
         let mut bytes = 0;
-        self.each_entry(next.unwrap_or(0), |entry| {
+        self.for_each_entry(next.unwrap_or(0), |entry| {
             if let Some(next) = next.filter(|next| *next != entry.index) {
                 return Err(error::damaged(name, format!("log entry {next}"), "missing"));
             }
@@ -309,7 +311,7 @@ impl Old {
 
     /// Calls `visit` for each entry from index `first` on, in order. Earlier entries were purged
     /// and may be incomplete.
-    fn each_entry(
+    fn for_each_entry(
         &self,
         first: u64,
         mut visit: impl FnMut(LogEntry) -> io::Result<()>,
@@ -326,7 +328,7 @@ impl Old {
                 let damaged = || damaged(format!("log entry {:02x?}", &key[..]));
                 let part = key.last_chunk().filter(|_| key.len() == 11).ok_or_else(damaged)?;
                 let part = u16::from_be_bytes(*part);
-                let (mut value, _) = detach(Bytes::from_owner(value)).ok_or_else(damaged)?;
+                let (mut value, _) = split_trailer(Bytes::from_owner(value)).ok_or_else(damaged)?;
 
                 while !value.is_empty() {
                     let (index, length, bytes) =

@@ -115,7 +115,7 @@ impl Recovered {
     }
 
     /// Returns the writes that recreate these records.
-    fn writes(&self) -> Vec<Write> {
+    fn to_writes(&self) -> Vec<Write> {
         let purge = self.purged.clone().map(|(upto, marker)| Write::Purge { upto, marker });
         let records = self.records.clone().into_iter();
         purge.into_iter().chain(records.map(|(record, bytes)| Write::Put(record, bytes))).collect()
@@ -139,7 +139,7 @@ pub struct Log {
     /// The mark as it was last written.
     mark: Vec<u8>,
     /// Whether the last [`Log::tend`] failed. Used to log the warning only once.
-    is_untended: bool,
+    tend_failed: bool,
 }
 
 /// The range of entries that is on disk. This can lag behind what readers see.
@@ -157,7 +157,7 @@ impl Extent {
     }
 
     /// Accounts for a write that has reached the disk.
-    pub(super) fn note(&mut self, write: &Write) {
+    pub(super) fn record(&mut self, write: &Write) {
         match write {
             Write::Append(entries) => {
                 self.end = entries.last().map_or(self.end, |last| last.index + 1);
@@ -172,7 +172,7 @@ impl Extent {
 
     /// Returns the oldest file if all of its entries are at or below `purged`. Never returns the
     /// newest file.
-    fn unneeded(&self, purged: u64) -> Option<u64> {
+    fn removable_file(&self, purged: u64) -> Option<u64> {
         let (file, end) = *self.files.front()?;
         (self.files.len() > 1 && end <= purged + 1).then_some(file)
     }
@@ -202,7 +202,8 @@ impl Log {
         disk: Arc<dyn Disk>,
         cache_bytes_max: usize,
     ) -> io::Result<(Log, Recovered)> {
-        let content = recover(disk.as_ref()).map_err(|err| error::named(disk.name(), err))?;
+        let content =
+            recover(disk.as_ref()).map_err(|err| error::with_store_name(disk.name(), err))?;
         let LogContent { records, mut entries, extent, commits, tail } = content;
         entries.recent_bytes_max = cache_bytes_max;
 
@@ -220,7 +221,7 @@ impl Log {
             tail,
             failed: None,
             mark: Vec::new(),
-            is_untended: false,
+            tend_failed: false,
         };
         Ok((log, recovered))
     }
@@ -267,11 +268,11 @@ impl Log {
         // Only now that the commit is durable, update the in-memory state.
         for write in writes {
             self.records.apply(write);
-            self.extent.note(write);
+            self.extent.record(write);
         }
-        self.shared.entries.lock().complete(&positions);
+        self.shared.entries.lock().mark_written(&positions);
         *self.shared.vote.lock() = self.records.records.get(&LogRecord::Vote).cloned();
-        self.shared.stats.lock().count(writes, bytes as u64);
+        self.shared.stats.lock().record_commit(writes, bytes as u64);
         Ok(())
     }
 
@@ -285,17 +286,17 @@ impl Log {
             return;
         }
 
-        let result = self.mark(committed).and_then(|()| self.trim());
+        let result = self.write_mark(committed).and_then(|()| self.trim());
         if let Err(err) = &result
-            && !self.is_untended
+            && !self.tend_failed
         {
             let log = self.shared.disk.name();
             tracing::warn!(log, %err, "cannot remove old files of the log, or write its mark: check the data directory");
         }
-        self.is_untended = result.is_err();
+        self.tend_failed = result.is_err();
     }
 
-    fn mark(&mut self, committed: Option<Bytes>) -> io::Result<()> {
+    fn write_mark(&mut self, committed: Option<Bytes>) -> io::Result<()> {
         debug_assert!(
             self.failed.is_none()
                 && self.tail.as_ref().is_some_and(|tail| tail.inherited.is_none()),
@@ -326,7 +327,7 @@ impl Log {
         // Append to the current file if the frame fits.
         if let Some(tail) = &mut self.tail {
             let (frame, positions) = frame::encode(tail.salt, commit, writes);
-            let offset = frame::place(tail.end, frame.len());
+            let offset = frame::frame_offset(tail.end, frame.len());
             debug_assert!(offset >= tail.end, "a commit must not overwrite an earlier one");
 
             let end = offset + frame.len() as u64;
@@ -344,9 +345,9 @@ impl Log {
             "a new file must not replace the current one"
         );
         let salt = rand::random();
-        let mut content = frame::begin(salt);
+        let mut content = frame::encode_file_header(salt);
         let offset = content.len() as u64;
-        let mut head = self.records.writes();
+        let mut head = self.records.to_writes();
         // This truncation removes nothing. It records where the log ends, so that recovery can
         // detect the loss of an earlier file.
         head.push(Write::TruncateAfter(self.extent.end.checked_sub(1)));
@@ -365,7 +366,7 @@ impl Log {
     /// that writes are not delayed for long.
     fn trim(&mut self) -> io::Result<()> {
         let purged = self.records.purged.as_ref();
-        let Some(file) = purged.and_then(|(upto, _)| self.extent.unneeded(*upto)) else {
+        let Some(file) = purged.and_then(|(upto, _)| self.extent.removable_file(*upto)) else {
             return Ok(());
         };
 
@@ -384,6 +385,6 @@ impl Log {
 fn relocate(positions: Vec<EntryPosition>, file: u64, frame_offset: u64) -> Vec<EntryPosition> {
     positions
         .into_iter()
-        .map(|position| EntryPosition { file, at: frame_offset + position.at, ..position })
+        .map(|position| EntryPosition { file, offset: frame_offset + position.offset, ..position })
         .collect()
 }

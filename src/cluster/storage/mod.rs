@@ -69,7 +69,7 @@ mod wal;
 mod tests;
 
 pub use files::{Disk, LogFiles};
-pub use legacy::look_at_log;
+pub use legacy::inspect_log;
 pub use log::{Log, LogEntry, LogRecord, Recovered, Write};
 pub use reader::LogReader;
 pub use snapshot::{
@@ -78,3 +78,8 @@ pub use snapshot::{
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{MemoryDisk, MemoryDisks};
 pub use wal::{Clock, Done, StorageStats, TEND_INTERVAL, WalHandle, WalWriter, spawn_writer, wal};
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::inspect_log as look_at_log;

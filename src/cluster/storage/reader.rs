@@ -48,14 +48,14 @@ impl LogReader {
         loop {
             let (span, epoch) = {
                 let entries = self.shared.entries.lock();
-                (entries.span(), entries.cuts())
+                (entries.span(), entries.epoch())
             };
             let range = range.start.max(span.start)..range.end.min(span.end);
-            let result = self.read_uncut(range, bytes_max, epoch);
+            let result = self.read_at_epoch(range, bytes_max, epoch);
 
             // Retry if a truncation or purge intervened. In that case, even an error may only mean
             // that a file was removed.
-            if self.shared.entries.lock().cuts() == epoch {
+            if self.shared.entries.lock().epoch() == epoch {
                 return result;
             }
         }
@@ -63,7 +63,7 @@ impl LogReader {
 
     /// Reads `range`, which must be within the log. The result is only valid if the log is still at
     /// `epoch` afterwards.
-    fn read_uncut(
+    fn read_at_epoch(
         &self,
         range: Range<u64>,
         bytes_max: usize,
@@ -75,14 +75,14 @@ impl LogReader {
         while next < range.end {
             let located = {
                 let entries = self.shared.entries.lock();
-                if entries.cuts() != epoch {
+                if entries.epoch() != epoch {
                     break;
                 }
                 entries.locate(next..range.end, found.is_empty().into(), bytes_max - bytes)
             };
             let batch = match located {
                 Located::Recent(entries) => entries,
-                Located::Stored(positions) => self.read_places(next, &positions)?,
+                Located::Stored(positions) => self.read_from_disk(next, &positions)?,
             };
             if batch.is_empty() {
                 break;
@@ -101,18 +101,18 @@ impl LogReader {
 
     /// Reads the entries at `positions` with a single read and verifies their checksums. `first` is
     /// the index of the first entry.
-    fn read_places(&self, first: u64, positions: &[EntryPosition]) -> io::Result<Vec<LogEntry>> {
+    fn read_from_disk(&self, first: u64, positions: &[EntryPosition]) -> io::Result<Vec<LogEntry>> {
         let (Some(start), Some(end)) = (positions.first(), positions.last()) else {
             return Ok(Vec::new());
         };
 
         let disk = &self.shared.disk;
-        let part = disk.read(start.file, start.at..end.end());
-        let part = part.map_err(|err| error::named(disk.name(), err))?;
+        let part = disk.read(start.file, start.offset..end.end());
+        let part = part.map_err(|err| error::with_store_name(disk.name(), err))?;
 
         let mut entries = Vec::with_capacity(positions.len());
         for (position, index) in positions.iter().zip(first..) {
-            let offset = (position.at - start.at) as usize;
+            let offset = (position.offset - start.offset) as usize;
             let bytes = offset..offset + position.length as usize;
             if part.get(bytes.clone()).map(crc32fast::hash) != Some(position.crc) {
                 let what = format!("log entry {index}");
@@ -125,7 +125,7 @@ impl LogReader {
 
     /// Returns whether a read starting at `index` is served from memory.
     pub fn is_cached(&self, index: u64) -> bool {
-        self.shared.entries.lock().is_recent(index)
+        self.shared.entries.lock().is_cached(index)
     }
 
     /// Returns the first and last index in the log, or `None` if it is empty.

@@ -40,14 +40,14 @@ impl LogContent {
                 Write::TruncateAfter(keep) if follows_gap => {
                     follows_gap = false;
                     self.extent.end = keep.map_or(0, |keep| keep + 1);
-                    self.entries.begin_at(self.extent.end);
+                    self.entries.restart_at(self.extent.end);
                 }
                 Write::TruncateAfter(keep) => self.entries.truncate(*keep),
                 Write::Purge { upto, .. } => self.entries.purge(*upto),
                 _ => {}
             }
 
-            self.extent.note(write);
+            self.extent.record(write);
             self.records.apply(write);
         }
         true
@@ -64,10 +64,10 @@ pub(super) fn recover(disk: &dyn Disk) -> io::Result<LogContent> {
     for file in disk.files()? {
         let name = || format!("file {file} of the log");
         let bytes = disk.read(file, 0..u64::MAX)?;
-        let salt = match frame::header(&bytes) {
+        let salt = match frame::parse_file_header(&bytes) {
             Some((FORMAT, salt)) => salt,
             Some((format, _)) if format > FORMAT => {
-                return Err(error::newer(disk.name(), format, FORMAT));
+                return Err(error::newer_format(disk.name(), format, FORMAT));
             }
             _ => return Err(damaged(name(), "its beginning is wrong")),
         };
@@ -87,7 +87,7 @@ pub(super) fn recover(disk: &dyn Disk) -> io::Result<LogContent> {
         }
 
         // A file is created atomically with its first commit, so it cannot be empty.
-        if frames.next_commit() == file || frames.are_damaged() {
+        if frames.next_commit() == file || frames.has_later_frame() {
             let what = format!("commit {} of the log", frames.next_commit());
             return Err(damaged(what, "wrong checksum"));
         }

@@ -29,7 +29,7 @@ const CACHE_BYTES: u64 = 8 << 20;
 /// How often to try locking. A process that has just exited, or a store that this process has just
 /// dropped, may hold the lock a little longer.
 const LOCK_ATTEMPTS: u32 = 50;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The prefix of sled's index files.
 const INDEX_PREFIX: &str = "snap.";
@@ -77,7 +77,7 @@ impl SledStore {
             sync_parent(dir)?;
             Ok(SledStore { db, file, name: dir.display().to_string(), path })
         };
-        open().map_err(|err| error::named(dir.display(), err))
+        open().map_err(|err| error::with_store_name(dir.display(), err))
     }
 
     /// Waits until everything written so far is durable.
@@ -104,7 +104,7 @@ impl SledStore {
 pub(super) fn guard<T>(store: &str, call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(sled::Error::Io(err))) => Err(error::named(store, err)),
+        Ok(Err(sled::Error::Io(err))) => Err(error::with_store_name(store, err)),
         Ok(Err(err)) => Err(io::Error::other(format!("{store}: {err}"))),
         Err(_) => Err(io::Error::other(format!("{store}: the store panicked"))),
     }
@@ -113,7 +113,7 @@ pub(super) fn guard<T>(store: &str, call: impl FnOnce() -> sled::Result<T>) -> i
 /// Splits a stored value into the value itself and the trailer (the *note*) that versions 0.1 and
 /// 0.2 appended. The last four bytes are the trailer's length. Returns `None` if `stored` is
 /// malformed.
-pub(super) fn detach(mut stored: Bytes) -> Option<(Bytes, Bytes)> {
+pub(super) fn split_trailer(mut stored: Bytes) -> Option<(Bytes, Bytes)> {
     let mut length = stored.split_off(stored.len().checked_sub(4)?);
     let trailer = stored.split_off(stored.len().checked_sub(length.get_u32_le() as usize)?);
     Some((stored, trailer))
@@ -127,7 +127,7 @@ pub(super) fn lock(mut file: File, store: impl Display) -> io::Result<Flock<File
             Err((unlocked, Errno::EWOULDBLOCK)) => file = unlocked,
             Err((_, errno)) => return Err(errno.into()),
         }
-        thread::sleep(LOCK_PAUSE);
+        thread::sleep(LOCK_RETRY_DELAY);
     }
     Err(error::locked(store))
 }
@@ -158,7 +158,7 @@ pub(super) fn sync_parent(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the numeric file names in `dir`, in ascending order.
-pub(super) fn numbered(dir: &Path) -> io::Result<Vec<u64>> {
+pub(super) fn list_numbered(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {
         numbers.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
@@ -200,11 +200,11 @@ fn open_unlocked(dir: &Path) -> io::Result<sled::Db> {
     match catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(Ok(db)) => Ok(db),
         Ok(Err(sled::Error::Io(err))) => Err(err),
-        Ok(Err(err)) => Err(error::lost(dir.display(), err)),
+        Ok(Err(err)) => Err(error::cannot_open(dir.display(), err)),
         Err(panic) => {
             let message = panic.downcast_ref::<String>().map(String::as_str);
             let message = message.or(panic.downcast_ref::<&str>().copied());
-            Err(error::lost(dir.display(), message.unwrap_or("sled panicked")))
+            Err(error::cannot_open(dir.display(), message.unwrap_or("sled panicked")))
         }
     }
 }

@@ -15,11 +15,12 @@ use roost_net::process;
 
 use super::error;
 use super::sled_store::{
-    SERIES, SledStore, detach, guard, is_missing, numbered, remove_directory, sync_parent,
+    SERIES, SledStore, guard, is_missing, list_numbered, remove_directory, split_trailer,
+    sync_parent,
 };
 
 /// An iterator over a snapshot's numbered values, in order.
-pub(super) type Stored = Box<dyn Iterator<Item = io::Result<(u64, Bytes)>> + Send>;
+pub(super) type ValueIter = Box<dyn Iterator<Item = io::Result<(u64, Bytes)>> + Send>;
 
 /// The numbered values of one snapshot, stored in sled or in memory.
 pub(super) trait Values: Send + Sync {
@@ -30,7 +31,7 @@ pub(super) trait Values: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 
     /// Iterates over the values in ascending order of their numbers.
-    fn read(&self) -> io::Result<Stored>;
+    fn read(&self) -> io::Result<ValueIter>;
 
     /// Returns the path of a file that has disappeared, if any.
     fn missing(&self) -> Option<String> {
@@ -64,7 +65,7 @@ impl SnapshotDisk for PathBuf {
     }
 
     fn generations(&self) -> io::Result<Vec<u64>> {
-        numbered(self).map_err(|err| error::named(self.display(), err))
+        list_numbered(self).map_err(|err| error::with_store_name(self.display(), err))
     }
 
     fn open(&self, generation: u64) -> io::Result<Arc<dyn Values>> {
@@ -73,7 +74,7 @@ impl SnapshotDisk for PathBuf {
 
     fn remove(&self, generation: u64) -> io::Result<()> {
         let dir = self.join(generation.to_string());
-        remove_directory(&dir).map_err(|err| error::named(dir.display(), err))
+        remove_directory(&dir).map_err(|err| error::with_store_name(dir.display(), err))
     }
 }
 
@@ -97,7 +98,7 @@ impl Values for SledStore {
         SledStore::sync(self)
     }
 
-    fn read(&self) -> io::Result<Stored> {
+    fn read(&self) -> io::Result<ValueIter> {
         let mut stored = self.series()?.into_iter().flat_map(|tree| tree.iter());
         let name = self.name.clone();
 
@@ -105,7 +106,7 @@ impl Values for SledStore {
             let next = guard(&name, || stored.next().transpose()).transpose()?;
             Some(next.and_then(|(key, value)| {
                 let number = key.last_chunk().map(|number| u64::from_be_bytes(*number));
-                let value = detach(Bytes::from_owner(value)).map(|(value, _)| value);
+                let value = split_trailer(Bytes::from_owner(value)).map(|(value, _)| value);
                 number.zip(value).ok_or_else(|| error::damaged(&name, "a value", "cut short"))
             }))
         })))
@@ -162,7 +163,7 @@ impl SnapshotPointer {
 /// same store.
 #[derive(Clone)]
 pub struct SnapshotStore {
-    place: Arc<dyn SnapshotDisk>,
+    disk: Arc<dyn SnapshotDisk>,
     /// The open generations, which are shared because sled can only open a directory once.
     open: Arc<Mutex<HashMap<u64, Arc<dyn Values>>>>,
 }
@@ -176,20 +177,20 @@ impl SnapshotStore {
     /// failure would then restore the previous one.
     pub fn open(dir: &Path, current: Option<u64>) -> io::Result<SnapshotStore> {
         let created = fs::create_dir_all(dir).and_then(|()| sync_parent(dir));
-        created.map_err(|err| error::named(dir.display(), err))?;
+        created.map_err(|err| error::with_store_name(dir.display(), err))?;
         SnapshotStore::new(Arc::new(dir.to_path_buf()), current)
     }
 
     /// Opens the store of a stopped node for reading. Removes nothing.
-    pub fn look(dir: &Path) -> SnapshotStore {
-        SnapshotStore { place: Arc::new(dir.to_path_buf()), open: Arc::default() }
+    pub fn inspect(dir: &Path) -> SnapshotStore {
+        SnapshotStore { disk: Arc::new(dir.to_path_buf()), open: Arc::default() }
     }
 
     pub(super) fn new(
         disk: Arc<dyn SnapshotDisk>,
         current: Option<u64>,
     ) -> io::Result<SnapshotStore> {
-        let store = SnapshotStore { place: disk, open: Arc::default() };
+        let store = SnapshotStore { disk, open: Arc::default() };
         store.remove_all(|generation| Some(generation) > current)?;
         Ok(store)
     }
@@ -201,7 +202,7 @@ impl SnapshotStore {
     /// less than [`LOG_ROOM_BYTES`] for the log, or on an I/O error.
     pub fn begin(&self, generation: u64, bytes: u64) -> io::Result<GenerationWriter> {
         self.remove(generation)?;
-        self.has_room(bytes)?;
+        self.check_free_space(bytes)?;
         Ok(GenerationWriter {
             store: self.clone(),
             generation,
@@ -213,10 +214,10 @@ impl SnapshotStore {
 
     /// Opens the snapshot that `pointer` identifies, which keeps it from being removed. Fails with
     /// `InvalidData` if it is missing, or on an I/O error.
-    pub fn keep(&self, pointer: SnapshotPointer) -> io::Result<StoredSnapshot> {
-        let store = self.place.name();
+    pub fn pin(&self, pointer: SnapshotPointer) -> io::Result<StoredSnapshot> {
+        let store = self.disk.name();
         let generation = pointer.generation;
-        if !self.place.generations()?.contains(&generation) {
+        if !self.disk.generations()?.contains(&generation) {
             return Err(error::damaged(store, format!("snapshot {generation}"), "missing"));
         }
         Ok(StoredSnapshot { pointer, store, values: self.values(generation)? })
@@ -224,19 +225,19 @@ impl SnapshotStore {
 
     /// Removes every generation that is not being written, read or [held](StoredSnapshot). Only
     /// call this while the current snapshot is held and its pointer is durable.
-    pub fn tidy(&self) -> io::Result<()> {
+    pub fn remove_unused(&self) -> io::Result<()> {
         self.remove_all(|_| true)
     }
 
     /// Checks that the log still has enough free space after a snapshot takes `bytes` more.
-    fn has_room(&self, bytes: u64) -> io::Result<()> {
+    fn check_free_space(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_add(LOG_ROOM_BYTES);
-        let Some(free) = self.place.free_bytes().filter(|free| *free < needed) else {
+        let Some(free) = self.disk.free_bytes().filter(|free| *free < needed) else {
             return Ok(());
         };
 
         let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
-        let name = self.place.name();
+        let name = self.disk.name();
         let message = format!("{name}: {free} MiB are free, and {needed} MiB are needed");
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
@@ -246,14 +247,14 @@ impl SnapshotStore {
         if let Some(values) = open.get(&generation) {
             return Ok(values.clone());
         }
-        let values = self.place.open(generation)?;
+        let values = self.disk.open(generation)?;
         open.insert(generation, values.clone());
         Ok(values)
     }
 
     /// Removes the generations that match `unwanted`, except those that are in use.
     fn remove_all(&self, unwanted: impl Fn(u64) -> bool) -> io::Result<()> {
-        for generation in self.place.generations()?.into_iter().filter(|&found| unwanted(found)) {
+        for generation in self.disk.generations()?.into_iter().filter(|&found| unwanted(found)) {
             match self.remove(generation) {
                 Err(err) if err.kind() == io::ErrorKind::AlreadyExists => {}
                 result => result?,
@@ -273,7 +274,7 @@ impl SnapshotStore {
         }
 
         open.remove(&generation);
-        self.place.remove(generation)
+        self.disk.remove(generation)
     }
 }
 
@@ -317,7 +318,7 @@ impl GenerationWriter {
     ///
     /// Fails with `StorageFull` like [`SnapshotStore::begin`], or on an I/O error.
     pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.store.has_room(chunk.len() as u64)?;
+        self.store.check_free_space(chunk.len() as u64)?;
 
         let compressed = lz4_flex::block::compress_prepend_size(chunk);
         let mut rest = compressed.as_slice();
@@ -338,7 +339,7 @@ impl GenerationWriter {
         let chunks = self.chunks;
         let crc = self.crc.clone().finalize();
         let pointer = SnapshotPointer { generation, chunks, crc, meta };
-        Ok(StoredSnapshot { pointer, store: self.store.place.name(), values })
+        Ok(StoredSnapshot { pointer, store: self.store.disk.name(), values })
     }
 
     fn values(&self) -> &dyn Values {
@@ -379,7 +380,7 @@ impl Drop for GenerationWriter {
 
 /// Reads one snapshot sequentially.
 pub struct SnapshotReader {
-    values: Stored,
+    values: ValueIter,
     snapshot: StoredSnapshot,
     next: u64,
     crc: crc32fast::Hasher,
@@ -391,7 +392,7 @@ impl SnapshotReader {
     /// Fails with `InvalidData` if the snapshot is damaged, or on an I/O error. The overall
     /// checksum is only verified at the end, so the snapshot is not known to be intact until this
     /// returns `None`.
-    pub fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let SnapshotPointer { chunks, crc, .. } = self.snapshot.pointer;
         debug_assert!(self.next <= chunks, "the reader must stop at the end of the snapshot");
         if self.next == chunks {
@@ -428,5 +429,35 @@ impl SnapshotReader {
     fn damaged(&self, reason: &str) -> io::Error {
         let what = format!("snapshot {} chunk {}", self.snapshot.pointer.generation, self.next);
         error::damaged(&self.snapshot.store, what, reason)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl SnapshotStore {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `inspect`")]
+    pub fn look(dir: &Path) -> SnapshotStore {
+        Self::inspect(dir)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `pin`")]
+    pub fn keep(&self, pointer: SnapshotPointer) -> io::Result<StoredSnapshot> {
+        self.pin(pointer)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `remove_unused`")]
+    pub fn tidy(&self) -> io::Result<()> {
+        self.remove_unused()
+    }
+}
+
+impl SnapshotReader {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `next_chunk`")]
+    pub fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.next_chunk()
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::files::Disk;
 use super::log::Write;
-use super::snapshot::{SnapshotDisk, SnapshotStore, Stored, Values};
+use super::snapshot::{SnapshotDisk, SnapshotStore, ValueIter, Values};
 use super::wal::WalHandle;
 
 /// The number of bytes that a disk writes atomically.
@@ -39,7 +39,7 @@ struct Files {
 #[derive(Default)]
 struct File {
     /// The content that readers see, like the page cache.
-    seen: Vec<u8>,
+    cached: Vec<u8>,
     /// The durable content, if it differs from `cached`.
     synced: Option<Vec<u8>>,
 }
@@ -48,10 +48,10 @@ impl File {
     /// Writes `bytes` at `offset`. The write is only durable if `syncs` is set.
     fn write(&mut self, offset: usize, bytes: &[u8], syncs: bool) {
         if !syncs {
-            self.synced.get_or_insert_with(|| self.seen.clone());
+            self.synced.get_or_insert_with(|| self.cached.clone());
         }
 
-        for copy in self.synced.iter_mut().filter(|_| syncs).chain([&mut self.seen]) {
+        for copy in self.synced.iter_mut().filter(|_| syncs).chain([&mut self.cached]) {
             copy.resize(copy.len().max(offset + bytes.len()), 0);
             copy[offset..offset + bytes.len()].copy_from_slice(bytes);
         }
@@ -60,15 +60,15 @@ impl File {
     /// Loses the unsynced sectors, except those that `kept` selects. See [`MemoryDisk::crash`].
     fn crash(&mut self, kept: usize) {
         let Some(mut synced) = self.synced.take() else { return };
-        synced.resize(self.seen.len(), 0);
+        synced.resize(self.cached.len(), 0);
 
-        let sectors = synced.chunks_mut(SECTOR_BYTES).zip(self.seen.chunks(SECTOR_BYTES));
+        let sectors = synced.chunks_mut(SECTOR_BYTES).zip(self.cached.chunks(SECTOR_BYTES));
         for (index, (synced, cached)) in sectors.enumerate() {
             if (kept >> (index % 2)) & 1 == 1 {
                 synced.copy_from_slice(cached);
             }
         }
-        self.seen = synced;
+        self.cached = synced;
     }
 }
 
@@ -90,7 +90,7 @@ impl MemoryDisk {
     pub fn copied(&self) -> MemoryDisk {
         let state = self.state.lock();
         let copy = |(number, file): (&u64, &File)| {
-            (*number, File { seen: file.seen.clone(), synced: None })
+            (*number, File { cached: file.cached.clone(), synced: None })
         };
         let files = state.files.iter().map(copy).collect();
         let copy = Files { files, newest: state.newest, fails: false };
@@ -104,7 +104,7 @@ impl MemoryDisk {
     }
 }
 
-fn refused() -> io::Error {
+fn write_error() -> io::Error {
     io::Error::other("the disk refuses a write")
 }
 
@@ -124,10 +124,10 @@ impl Disk for MemoryDisk {
     fn create(&self, file: u64, content: &[u8]) -> io::Result<()> {
         let state = &mut *self.state.lock();
         if mem::take(&mut state.fails) {
-            return Err(refused());
+            return Err(write_error());
         }
         state.newest = file;
-        state.files.insert(file, File { seen: content.to_vec(), synced: None });
+        state.files.insert(file, File { cached: content.to_vec(), synced: None });
         Ok(())
     }
 
@@ -136,12 +136,12 @@ impl Disk for MemoryDisk {
         let file = state.files.get_mut(&state.newest).expect("a file was created");
         let fails = mem::take(&mut state.fails);
         file.write(at as usize, bytes, !fails);
-        if fails { Err(refused()) } else { Ok(()) }
+        if fails { Err(write_error()) } else { Ok(()) }
     }
 
     fn read(&self, file: u64, part: Range<u64>) -> io::Result<Bytes> {
         let state = self.state.lock();
-        let content = &state.files.get(&file).ok_or(io::ErrorKind::NotFound)?.seen;
+        let content = &state.files.get(&file).ok_or(io::ErrorKind::NotFound)?.cached;
         let end = content.len().min(part.end as usize);
         Ok(Bytes::copy_from_slice(&content[end.min(part.start as usize)..end]))
     }
@@ -265,7 +265,7 @@ impl Values for MemoryValues {
         Ok(())
     }
 
-    fn read(&self) -> io::Result<Stored> {
+    fn read(&self) -> io::Result<ValueIter> {
         Ok(Box::new(self.values.lock().clone().into_iter().map(Ok)))
     }
 }

@@ -17,7 +17,7 @@ use super::log::{Log, LogRecord, Write};
 use super::reader::{LogReader, LogState};
 
 /// Each commit has a weight of one over this number in the moving average of commit durations.
-const RECENT_PART: u64 = 32;
+const MOVING_AVERAGE_WINDOW: u64 = 32;
 
 /// How often an idle writer calls [`WalWriter::tend`].
 pub const TEND_INTERVAL: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ pub struct StorageStats {
 }
 
 impl StorageStats {
-    pub(super) fn count(&mut self, writes: &[Write], written_bytes: u64) {
+    pub(super) fn record_commit(&mut self, writes: &[Write], written_bytes: u64) {
         self.commits += 1;
         self.written_bytes += written_bytes;
         for write in writes {
@@ -59,10 +59,13 @@ impl StorageStats {
         }
     }
 
-    pub(super) fn time_commit(&mut self, micros: u64) {
+    pub(super) fn record_duration(&mut self, micros: u64) {
         self.commit_micros_recent = match self.commit_micros_sum {
             0 => micros,
-            _ => (self.commit_micros_recent * (RECENT_PART - 1) + micros) / RECENT_PART,
+            _ => {
+                (self.commit_micros_recent * (MOVING_AVERAGE_WINDOW - 1) + micros)
+                    / MOVING_AVERAGE_WINDOW
+            }
         };
         self.commit_micros_sum += micros;
     }
@@ -72,7 +75,7 @@ impl StorageStats {
 /// when the last clone is dropped.
 #[derive(Clone)]
 pub struct WalHandle {
-    port: Arc<Port>,
+    inner: Arc<HandleInner>,
 }
 
 /// Executes the queued jobs. [`spawn_writer`] runs it on a dedicated thread, while simulations
@@ -86,7 +89,7 @@ pub struct WalWriter {
 }
 
 /// The part that all handles share. Dropping it closes the queue.
-struct Port {
+struct HandleInner {
     wal: Arc<Wal>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -94,7 +97,7 @@ struct Port {
 struct Wal {
     queue: Mutex<Queue>,
     /// Signalled when jobs leave the queue.
-    room: Condvar,
+    not_full: Condvar,
     wake: Box<dyn Fn() + Send + Sync>,
     shared: Arc<LogState>,
     /// Why all further commits fail: the error of the first failed commit, or the reason given to
@@ -122,13 +125,13 @@ struct Job {
 pub fn wal(log: Log, clock: Clock, wake: Box<dyn Fn() + Send + Sync>) -> (WalHandle, WalWriter) {
     let wal = Arc::new(Wal {
         queue: Mutex::default(),
-        room: Condvar::new(),
+        not_full: Condvar::new(),
         wake,
         shared: log.shared.clone(),
         broken: OnceLock::new(),
     });
-    let inner = Port { wal: wal.clone(), thread: Mutex::new(None) };
-    (WalHandle { port: Arc::new(inner) }, WalWriter { wal, log, clock, current: Vec::new() })
+    let inner = HandleInner { wal: wal.clone(), thread: Mutex::new(None) };
+    (WalHandle { inner: Arc::new(inner) }, WalWriter { wal, log, clock, current: Vec::new() })
 }
 
 /// Spawns the writer thread for `log`. It exits on [`WalHandle::close`], or when the last handle is
@@ -156,8 +159,8 @@ pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
 
     let writer_thread = thread.thread().clone();
     let (handle, writer) = wal(log, clock, Box::new(move || writer_thread.unpark()));
-    *handle.port.thread.lock() = Some(thread);
-    sender.send(writer).map_err(|_| closed())?;
+    *handle.inner.thread.lock() = Some(thread);
+    sender.send(writer).map_err(|_| closed_error())?;
     Ok(handle)
 }
 
@@ -169,12 +172,12 @@ impl WalHandle {
     /// appended entries do not directly follow the log.
     pub fn submit(&self, mut writes: Vec<Write>, done: Done) {
         let cost = writes.iter().map(Write::cost).sum();
-        let wal = &self.port.wal;
+        let wal = &self.inner.wal;
         let mut queue = wal.queue.lock();
-        wal.room.wait_while(&mut queue, |queue| !queue.closed && !queue.has_room(cost));
+        wal.not_full.wait_while(&mut queue, |queue| !queue.closed && !queue.has_capacity(cost));
         if queue.closed {
             drop(queue);
-            return done(Err(closed()));
+            return done(Err(closed_error()));
         }
 
         writes.extend(queue.committed.take().map(|bytes| Write::Put(LogRecord::Committed, bytes)));
@@ -190,47 +193,47 @@ impl WalHandle {
     /// Records the commit index without forcing a commit. It is written with the next job, or to
     /// the mark when the writer is idle. A crash can lose it.
     pub fn note_committed(&self, committed: Bytes) {
-        self.port.wal.queue.lock().committed = Some(committed);
+        self.inner.wal.queue.lock().committed = Some(committed);
     }
 
     /// Makes all further jobs fail with `reason`.
     pub fn fail(&self, reason: String) {
         // Keep the first reason if there is one already.
-        let _ = self.port.wal.broken.set(reason);
+        let _ = self.inner.wal.broken.set(reason);
     }
 
     /// Returns why the log no longer accepts writes, if it has failed.
-    pub fn broken(&self) -> Option<String> {
-        self.port.wal.broken.get().cloned()
+    pub fn failure(&self) -> Option<String> {
+        self.inner.wal.broken.get().cloned()
     }
 
     /// Returns the path of a log file that has disappeared, if any.
-    pub fn missing(&self) -> Option<String> {
-        self.port.wal.shared.disk.missing()
+    pub fn missing_file(&self) -> Option<String> {
+        self.inner.wal.shared.disk.missing()
     }
 
     /// Returns a reader for the log.
     pub fn reader(&self) -> LogReader {
-        LogReader { shared: self.port.wal.shared.clone() }
+        LogReader { shared: self.inner.wal.shared.clone() }
     }
 
     /// Returns the writer's statistics.
     pub fn stats(&self) -> StorageStats {
-        *self.port.wal.shared.stats.lock()
+        *self.inner.wal.shared.stats.lock()
     }
 
     /// Stops accepting jobs, and waits until the writer thread, if there is one, has finished the
     /// queued jobs. Must not be called from a callback.
     pub fn close(&self) {
-        self.port.wal.close();
-        if let Some(thread) = self.port.thread.lock().take() {
+        self.inner.wal.close();
+        if let Some(thread) = self.inner.thread.lock().take() {
             // If the writer panicked, it has already failed its jobs.
             drop(thread.join());
         }
     }
 }
 
-impl Drop for Port {
+impl Drop for HandleInner {
     /// Does not join the writer thread, because this may be running on it.
     fn drop(&mut self) {
         self.wal.close();
@@ -244,20 +247,20 @@ impl Wal {
 
     fn close(&self) {
         self.queue.lock().closed = true;
-        self.room.notify_all();
+        self.not_full.notify_all();
         (self.wake)();
     }
 }
 
 impl Queue {
     /// An empty queue accepts a job of any size.
-    fn has_room(&self, cost: usize) -> bool {
+    fn has_capacity(&self, cost: usize) -> bool {
         self.jobs.is_empty()
             || (self.jobs.len() < WAL_QUEUE_JOBS_MAX && self.bytes + cost <= WAL_QUEUE_BYTES_MAX)
     }
 
     /// Removes the jobs for the next commit: as many as fit, but at least one if there is any.
-    fn take(&mut self) -> Vec<Job> {
+    fn take_batch(&mut self) -> Vec<Job> {
         let mut bytes = 0;
         let fits = |job: &&Job| {
             bytes += job.cost;
@@ -283,11 +286,11 @@ impl WalWriter {
             self.current.is_empty(),
             "the previous commit must have run all its callbacks"
         );
-        self.current = self.wal.queue.lock().take();
+        self.current = self.wal.queue.lock().take_batch();
         if self.current.is_empty() {
             return false;
         }
-        self.wal.room.notify_all();
+        self.wal.not_full.notify_all();
 
         let writes = self.current.iter_mut().flat_map(|job| mem::take(&mut job.writes));
         let writes: Vec<Write> = writes.collect();
@@ -296,7 +299,7 @@ impl WalWriter {
         match &result {
             Ok(()) => {
                 let elapsed = (self.clock)().saturating_sub(started);
-                self.wal.shared.stats.lock().time_commit(elapsed);
+                self.wal.shared.stats.lock().record_duration(elapsed);
             }
             Err(err) => drop(self.wal.broken.set(err.to_string())),
         }
@@ -334,11 +337,27 @@ impl Drop for WalWriter {
         self.wal.close();
         let waiting = mem::take(&mut self.wal.queue.lock().jobs);
         for job in self.current.drain(..).chain(waiting) {
-            (job.done)(Err(closed()));
+            (job.done)(Err(closed_error()));
         }
     }
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl WalHandle {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `failure`")]
+    pub fn broken(&self) -> Option<String> {
+        self.failure()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `missing_file`")]
+    pub fn missing(&self) -> Option<String> {
+        self.missing_file()
+    }
 }

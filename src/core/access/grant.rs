@@ -7,7 +7,7 @@ use std::fmt;
 
 /// The client or set of clients that a grant applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Who {
+pub enum Grantee {
     /// Every client, including anonymous ones.
     Anyone,
     /// The user with this name.
@@ -18,17 +18,17 @@ pub enum Who {
     Certificate(String),
 }
 
-impl Who {
+impl Grantee {
     /// Parses `anyone`, `user:NAME`, `group:NAME` or `x509:SUBJECT`. Fails with a message that
     /// describes the expected format.
-    pub fn parse(text: &str) -> Result<Who, String> {
+    pub fn parse(text: &str) -> Result<Grantee, String> {
         let text = text.trim();
         match text.split_once(':') {
-            None if text == "anyone" => Ok(Who::Anyone),
-            Some(("user", name)) => check_name(name).map(|()| Who::User(name.to_owned())),
-            Some(("group", name)) => check_name(name).map(|()| Who::Group(name.to_owned())),
+            None if text == "anyone" => Ok(Grantee::Anyone),
+            Some(("user", name)) => check_name(name).map(|()| Grantee::User(name.to_owned())),
+            Some(("group", name)) => check_name(name).map(|()| Grantee::Group(name.to_owned())),
             Some(("x509", subject)) if (1..=ACL_ID_BYTES_MAX).contains(&subject.len()) => {
-                Ok(Who::Certificate(subject.to_owned()))
+                Ok(Grantee::Certificate(subject.to_owned()))
             }
             _ => Err(format!(
                 "{text:?} names nobody: expected user:NAME, group:NAME, x509:SUBJECT or anyone"
@@ -42,19 +42,19 @@ impl Who {
     /// This is separate from parsing because earlier versions stored grants without the check.
     pub fn check(&self) -> Result<(), String> {
         match self {
-            Who::Certificate(subject) => check_subject(subject),
+            Grantee::Certificate(subject) => check_subject(subject),
             _ => Ok(()),
         }
     }
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Grantee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Anyone => f.write_str("anyone"),
-            Who::User(name) => write!(f, "user:{name}"),
-            Who::Group(name) => write!(f, "group:{name}"),
-            Who::Certificate(subject) => write!(f, "x509:{subject}"),
+            Grantee::Anyone => f.write_str("anyone"),
+            Grantee::User(name) => write!(f, "user:{name}"),
+            Grantee::Group(name) => write!(f, "group:{name}"),
+            Grantee::Certificate(subject) => write!(f, "x509:{subject}"),
         }
     }
 }
@@ -67,25 +67,26 @@ pub struct Grant {
     /// The paths on which the right is granted.
     pub pattern: Pattern,
     /// The clients that receive the right.
-    pub to: Vec<Who>,
+    pub to: Vec<Grantee>,
 }
 
 impl Grant {
     /// Parses the data of a grant znode.
     pub fn parse(data: &[u8]) -> Result<Grant, FieldError> {
         let mut fields = Fields::parse(data)?;
-        let right = fields.need_text("may")?;
-        let right = Right::parse(&right).map_err(|reason| fields.wrong("may", reason))?;
-        let pattern = fields.need_text("pattern")?;
-        let pattern = Pattern::parse(&pattern).map_err(|reason| fields.wrong("pattern", reason))?;
+        let right = fields.require_string("may")?;
+        let right = Right::parse(&right).map_err(|reason| fields.error("may", reason))?;
+        let pattern = fields.require_string("pattern")?;
+        let pattern = Pattern::parse(&pattern).map_err(|reason| fields.error("pattern", reason))?;
 
-        let to = fields.texts("to")?.unwrap_or_default();
+        let to = fields.take_strings("to")?.unwrap_or_default();
         if !(1..=GRANT_WHO_MAX).contains(&to.len()) {
             let reason = format!("it must list 1 to {GRANT_WHO_MAX} users, groups or certificates");
-            return Err(fields.wrong("to", reason));
+            return Err(fields.error("to", reason));
         }
-        let to = to.iter().map(|text| Who::parse(text)).collect::<Result<Vec<Who>, String>>();
-        let to = to.map_err(|reason| fields.wrong("to", reason))?;
+        let to =
+            to.iter().map(|text| Grantee::parse(text)).collect::<Result<Vec<Grantee>, String>>();
+        let to = to.map_err(|reason| fields.error("to", reason))?;
 
         Ok(Grant { right, pattern, to })
     }

@@ -28,8 +28,8 @@ use crate::identity::is_super;
 use crate::policy::{Fields, Pattern};
 use crate::types::{AclId, Zxid};
 
-pub use grant::{Grant, Right, Who};
-pub use user::{StoredPassword, Token, User, check_name, check_token_id};
+pub use grant::{Grant, Grantee, Right};
+pub use user::{StoredPassword, Token, User, check_name, is_valid_token_id};
 
 /// The root znode of all access control state.
 pub const ROOT: &str = "/roost/access";
@@ -58,7 +58,7 @@ pub enum AccessZnode<'a> {
 }
 
 /// Returns the kind of access record stored at `path`, or `None` if `path` is not an access record.
-pub fn at(path: &str) -> Option<AccessZnode<'_>> {
+pub fn classify_path(path: &str) -> Option<AccessZnode<'_>> {
     let rest = path.strip_prefix(ROOT)?.strip_prefix('/')?;
     match rest.split_once('/') {
         None if rest == "logins" => Some(AccessZnode::Logins),
@@ -71,7 +71,7 @@ pub fn at(path: &str) -> Option<AccessZnode<'_>> {
 }
 
 /// Returns whether `path` is [`ROOT`] or one of its descendants.
-pub fn is_own(path: &str) -> bool {
+pub fn is_access_path(path: &str) -> bool {
     path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -93,7 +93,7 @@ pub struct Access {
     tokens: OrdMap<Arc<str>, Arc<Token>>,
     grants: OrdMap<Arc<str>, Arc<Grant>>,
     /// An index of `grants` by grantee.
-    by_who: OrdMap<Who, OrdMap<Arc<str>, Arc<Grant>>>,
+    by_who: OrdMap<Grantee, OrdMap<Arc<str>, Arc<Grant>>>,
     are_logins_required: bool,
 }
 
@@ -102,7 +102,7 @@ impl Access {
     ///
     /// An unparsable user, token or grant is treated as deleted. An unparsable authentication
     /// setting fails closed and requires authentication.
-    pub fn follow(&mut self, kind: AccessZnode<'_>, znode: Option<Record<'_>>) {
+    pub fn apply(&mut self, kind: AccessZnode<'_>, znode: Option<Record<'_>>) {
         match kind {
             AccessZnode::User(name) => {
                 if let Some(user) = znode.and_then(|record| User::parse(record).ok()) {
@@ -132,7 +132,8 @@ impl Access {
                 }
             }
             AccessZnode::Logins => {
-                let required = |record: Record<'_>| Fields::parse(record.data)?.flag("required");
+                let required =
+                    |record: Record<'_>| Fields::parse(record.data)?.take_bool("required");
                 self.are_logins_required =
                     znode.is_some_and(|record| !matches!(required(record), Ok(Some(false))));
             }
@@ -141,10 +142,10 @@ impl Access {
 
     /// Returns the state that would result from writing `data` to the znode at `path`, or from
     /// deleting the znode if `data` is `None`.
-    pub fn with(&self, path: &str, data: Option<&[u8]>, now: Zxid) -> Access {
+    pub fn with_change(&self, path: &str, data: Option<&[u8]>, now: Zxid) -> Access {
         let mut after = self.clone();
-        if let Some(kind) = at(path) {
-            after.follow(kind, data.map(|data| Record { data, created: Zxid(0), changed: now }));
+        if let Some(kind) = classify_path(path) {
+            after.apply(kind, data.map(|data| Record { data, created: Zxid(0), changed: now }));
         }
         after
     }
@@ -199,39 +200,39 @@ impl Access {
     }
 
     /// Iterates over the grants that apply to a client. Runs in O(identities · log n + result).
-    pub fn grants_of<'a>(
+    pub fn grants_for<'a>(
         &'a self,
         authority: &'a [AclId],
     ) -> impl Iterator<Item = (&'a str, &'a Grant)> {
-        let grantees = authority.iter().flat_map(|id| self.whos(id)).chain([Who::Anyone]);
+        let grantees = authority.iter().flat_map(|id| self.grantees(id)).chain([Grantee::Anyone]);
         let grants = grantees.filter_map(|who| self.by_who.get(&who));
         grants.flatten().map(|(name, grant)| (&**name, &**grant))
     }
 
     /// Returns the grantees that match the identity `id`. A deleted user matches none.
-    fn whos(&self, id: &AclId) -> Vec<Who> {
+    fn grantees(&self, id: &AclId) -> Vec<Grantee> {
         match id.scheme.as_str() {
             USER_SCHEME => {
                 let Some(user) = self.user(&id.id) else { return Vec::new() };
-                let groups = user.groups.iter().cloned().map(Who::Group);
-                [Who::User(id.id.clone())].into_iter().chain(groups).collect()
+                let groups = user.groups.iter().cloned().map(Grantee::Group);
+                [Grantee::User(id.id.clone())].into_iter().chain(groups).collect()
             }
-            "x509" => vec![Who::Certificate(id.id.clone())],
+            "x509" => vec![Grantee::Certificate(id.id.clone())],
             _ => Vec::new(),
         }
     }
 
     /// Returns the grantee that identifies a client, or `None` if the client has not authenticated.
-    pub fn name_of(&self, authority: &[AclId]) -> Option<Who> {
-        authority.iter().find_map(|id| self.whos(id).into_iter().next())
+    pub fn primary_grantee(&self, authority: &[AclId]) -> Option<Grantee> {
+        authority.iter().find_map(|id| self.grantees(id).into_iter().next())
     }
 
     /// Returns whether a client has authenticated as an existing user, as the superuser, or with a
     /// certificate that appears in a grant.
-    pub fn knows(&self, authority: &[AclId]) -> bool {
+    pub fn is_authenticated(&self, authority: &[AclId]) -> bool {
         is_super(authority)
-            || authority.iter().flat_map(|id| self.whos(id)).any(|who| match who {
-                Who::Certificate(_) => self.by_who.contains_key(&who),
+            || authority.iter().flat_map(|id| self.grantees(id)).any(|who| match who {
+                Grantee::Certificate(_) => self.by_who.contains_key(&who),
                 _ => true,
             })
     }
@@ -242,37 +243,42 @@ impl Access {
 
     /// Returns whether a client has `right` on `path`.
     pub fn may(&self, authority: &[AclId], path: &str, right: Right) -> bool {
-        self.permits_all(authority) || self.rule(authority, path, right).is_some()
+        self.permits_all(authority) || self.find_grant(authority, path, right).is_some()
     }
 
     /// Returns whether a client has `right` on `path` and on all of its descendants.
     pub fn may_below(&self, authority: &[AclId], path: &str, right: Right) -> bool {
-        self.has(authority, right, |granted| {
-            !is_own(path) && granted.has_rest && granted.matches(path)
+        self.has_grant(authority, right, |granted| {
+            !is_access_path(path) && granted.has_rest && granted.matches(path)
         })
     }
 
     /// Returns whether a client has `right` on at least one path.
     pub fn may_anywhere(&self, authority: &[AclId], right: Right) -> bool {
-        self.has(authority, right, |_| true)
+        self.has_grant(authority, right, |_| true)
     }
 
     /// Returns whether a client has `right` on a pattern that satisfies `predicate`.
-    fn has(&self, authority: &[AclId], right: Right, predicate: impl Fn(&Pattern) -> bool) -> bool {
+    fn has_grant(
+        &self,
+        authority: &[AclId],
+        right: Right,
+        predicate: impl Fn(&Pattern) -> bool,
+    ) -> bool {
         let is_match = |grant: &Grant| grant.right.includes(right) && predicate(&grant.pattern);
-        self.permits_all(authority) || self.grants_of(authority).any(|(_, grant)| is_match(grant))
+        self.permits_all(authority) || self.grants_for(authority).any(|(_, grant)| is_match(grant))
     }
 
     /// Builds the error message for a client that lacks `right` on `path`, which may be a pattern.
     /// The message suggests the narrowest grant that would allow the request.
-    pub fn refusal(&self, authority: &[AclId], path: &str, right: Right) -> String {
+    pub fn denial_message(&self, authority: &[AclId], path: &str, right: Right) -> String {
         let (right, pattern) = match path {
-            path if is_own(path) => (Right::Administer, "/".to_owned()),
+            path if is_access_path(path) => (Right::Administer, "/".to_owned()),
             path if path == "/" || path.contains('*') => (right, path.to_owned()),
             path => (right, format!("{path}/**")),
         };
 
-        let remedy = match self.name_of(authority) {
+        let remedy = match self.primary_grantee(authority) {
             Some(who) => format!(
                 "an administrator can run `roost access grant {right} '{pattern}' --to '{who}'`"
             ),
@@ -283,17 +289,19 @@ impl Access {
     }
 
     /// Returns whether a client has `right` on `path` or on any of its descendants.
-    pub fn leads_to(&self, authority: &[AclId], path: &str, right: Right) -> bool {
+    pub fn may_traverse(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.may(authority, path, right)
-            || self.has(authority, right, |granted| !is_own(path) && granted.is_below(path))
+            || self.has_grant(authority, right, |granted| {
+                !is_access_path(path) && granted.can_match_below(path)
+            })
     }
 
-    /// Returns the patterns that a client may read and that satisfy `is_wanted`, or `None` if the
+    /// Returns the patterns that a client may read and that satisfy `is_selected`, or `None` if the
     /// client may read everything.
     ///
     /// Patterns that fall inside a subtree pattern such as `/a/**` are omitted, so clients with
     /// equivalent permissions usually get the same set.
-    pub fn readable<'a>(
+    pub fn readable_patterns<'a>(
         &'a self,
         authority: &'a [AclId],
         is_wanted: impl Fn(&Pattern) -> bool,
@@ -302,16 +310,16 @@ impl Access {
             return None;
         }
 
-        let patterns = self.grants_of(authority).map(|(_, grant)| &grant.pattern);
+        let patterns = self.grants_for(authority).map(|(_, grant)| &grant.pattern);
         let patterns = patterns.filter(|pattern| is_wanted(pattern));
         let mut all: BTreeSet<&str> = patterns.map(Pattern::as_str).collect();
 
         // Drop each pattern that is covered by the subtree pattern of one of its ancestors.
-        let subtrees: BTreeSet<&str> = all.iter().copied().filter_map(whole).collect();
+        let subtrees: BTreeSet<&str> = all.iter().copied().filter_map(subtree_root).collect();
         all.retain(|pattern| {
             let ancestors =
                 pattern.match_indices('/').map(|(index, _)| &pattern[..index]).chain([*pattern]);
-            let mut ancestors = ancestors.filter(|path| whole(pattern) != Some(*path));
+            let mut ancestors = ancestors.filter(|path| subtree_root(pattern) != Some(*path));
             !ancestors.any(|path| subtrees.contains(path))
         });
 
@@ -320,44 +328,49 @@ impl Access {
 
     /// Returns whether a client has `right` on every path that `pattern` matches.
     pub fn covers(&self, authority: &[AclId], pattern: &Pattern, right: Right) -> bool {
-        self.has(authority, right, |granted| {
+        self.has_grant(authority, right, |granted| {
             granted.has_rest && granted.matches(&pattern.prefix) || granted == pattern
         })
     }
 
     /// Returns the name of a grant that gives `who` the `right` on `path`.
-    pub fn rule_for(&self, who: &Who, path: &str, right: Right) -> Option<&str> {
+    pub fn find_grant_for(&self, who: &Grantee, path: &str, right: Right) -> Option<&str> {
         let groups = match who {
-            Who::User(name) => self.user(name).map(|user| user.groups.iter()),
+            Grantee::User(name) => self.user(name).map(|user| user.groups.iter()),
             _ => None,
         };
-        let groups = groups.into_iter().flatten().cloned().map(Who::Group);
-        let grantees = [who.clone()].into_iter().chain(groups).chain([Who::Anyone]);
+        let groups = groups.into_iter().flatten().cloned().map(Grantee::Group);
+        let grantees = [who.clone()].into_iter().chain(groups).chain([Grantee::Anyone]);
 
         let grants = grantees.filter_map(|who| self.by_who.get(&who)).flatten();
-        allowing(grants.map(|(name, grant)| (&**name, &**grant)), path, right)
+        first_allowing_grant(grants.map(|(name, grant)| (&**name, &**grant)), path, right)
     }
 
     /// Returns the name of a grant that gives a client `right` on `path`, regardless of whether
     /// authentication is required.
-    pub fn rule<'a>(&'a self, authority: &'a [AclId], path: &str, right: Right) -> Option<&'a str> {
-        allowing(self.grants_of(authority), path, right)
+    pub fn find_grant<'a>(
+        &'a self,
+        authority: &'a [AclId],
+        path: &str,
+        right: Right,
+    ) -> Option<&'a str> {
+        first_allowing_grant(self.grants_for(authority), path, right)
     }
 }
 
 /// Returns the root of a subtree pattern: `/a` for `/a/**`, which matches `/a` and all of its
 /// descendants. Returns `None` for any other pattern.
-fn whole(pattern: &str) -> Option<&str> {
+fn subtree_root(pattern: &str) -> Option<&str> {
     pattern.strip_suffix("/**").filter(|path| !path.contains('*'))
 }
 
 /// Returns the name of the first of `grants` that gives `right` on `path`.
-fn allowing<'a>(
+fn first_allowing_grant<'a>(
     mut grants: impl Iterator<Item = (&'a str, &'a Grant)>,
     path: &str,
     right: Right,
 ) -> Option<&'a str> {
-    let (path, right) = if is_own(path) {
+    let (path, right) = if is_access_path(path) {
         // A client that can modify access records could grant itself every right.
         ("/", Right::Administer)
     } else {
@@ -367,6 +380,85 @@ fn allowing<'a>(
     let found =
         grants.find(|(_, grant)| grant.right.includes(right) && grant.pattern.matches(path));
     found.map(|(name, _)| name)
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::Grantee as Who;
+#[doc(hidden)]
+pub use self::classify_path as at;
+#[doc(hidden)]
+pub use self::is_access_path as is_own;
+#[doc(hidden)]
+pub use self::is_valid_token_id as check_token_id;
+impl Access {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `apply`")]
+    pub fn follow(&mut self, kind: AccessZnode<'_>, znode: Option<Record<'_>>) {
+        self.apply(kind, znode)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_change`")]
+    pub fn with(&self, path: &str, data: Option<&[u8]>, now: Zxid) -> Access {
+        self.with_change(path, data, now)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `grants_for`")]
+    pub fn grants_of<'a>(
+        &'a self,
+        authority: &'a [AclId],
+    ) -> impl Iterator<Item = (&'a str, &'a Grant)> {
+        self.grants_for(authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `primary_grantee`")]
+    pub fn name_of(&self, authority: &[AclId]) -> Option<Grantee> {
+        self.primary_grantee(authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_authenticated`")]
+    pub fn knows(&self, authority: &[AclId]) -> bool {
+        self.is_authenticated(authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `denial_message`")]
+    pub fn refusal(&self, authority: &[AclId], path: &str, right: Right) -> String {
+        self.denial_message(authority, path, right)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `may_traverse`")]
+    pub fn leads_to(&self, authority: &[AclId], path: &str, right: Right) -> bool {
+        self.may_traverse(authority, path, right)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `readable_patterns`")]
+    pub fn readable<'a>(
+        &'a self,
+        authority: &'a [AclId],
+        is_wanted: impl Fn(&Pattern) -> bool,
+    ) -> Option<BTreeSet<&'a str>> {
+        self.readable_patterns(authority, is_wanted)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `find_grant_for`")]
+    pub fn rule_for(&self, who: &Grantee, path: &str, right: Right) -> Option<&str> {
+        self.find_grant_for(who, path, right)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `find_grant`")]
+    pub fn rule<'a>(&'a self, authority: &'a [AclId], path: &str, right: Right) -> Option<&'a str> {
+        self.find_grant(authority, path, right)
+    }
 }
 
 #[cfg(test)]

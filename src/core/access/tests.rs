@@ -1,4 +1,4 @@
-use super::{Access, AccessZnode, Pattern, Record, Right, Who, at, is_own};
+use super::{Access, AccessZnode, Grantee, Pattern, Record, Right, classify_path, is_access_path};
 use crate::types::{AclId, Zxid};
 
 fn id(scheme: &str, id: &str) -> AclId {
@@ -12,7 +12,7 @@ fn record(data: &[u8], zxid: u64) -> Option<Record<'_>> {
 fn access(records: &[(AccessZnode<'_>, &str)]) -> Access {
     let mut access = Access::default();
     for (kind, data) in records {
-        access.follow(*kind, record(data.as_bytes(), 1));
+        access.apply(*kind, record(data.as_bytes(), 1));
     }
     access
 }
@@ -31,10 +31,14 @@ fn path_determines_the_kind_of_record() {
         ("/roost/access/other/a", None),
         ("/roost/accessible/users/a", None),
     ] {
-        assert_eq!(at(path), kind, "{path}");
+        assert_eq!(classify_path(path), kind, "{path}");
     }
 
-    assert!(is_own("/roost/access") && is_own("/roost/access/x") && !is_own("/roost/accessible"));
+    assert!(
+        is_access_path("/roost/access")
+            && is_access_path("/roost/access/x")
+            && !is_access_path("/roost/accessible")
+    );
 }
 
 #[test]
@@ -42,17 +46,17 @@ fn everything_is_allowed_until_authentication_is_required() {
     let mut access = access(&[]);
     assert!(access.may(&[], "/a", Right::Administer));
 
-    access.follow(REQUIRED.0, record(REQUIRED.1.as_bytes(), 2));
+    access.apply(REQUIRED.0, record(REQUIRED.1.as_bytes(), 2));
     assert!(
         !access.may(&[], "/a", Right::Read)
             && access.may(&[id("super", "")], "/a", Right::Administer)
     );
 
     // An unparsable setting must not open up the cluster.
-    access.follow(AccessZnode::Logins, record(b"{", 3));
+    access.apply(AccessZnode::Logins, record(b"{", 3));
     assert!(access.are_logins_required());
 
-    access.follow(AccessZnode::Logins, None);
+    access.apply(AccessZnode::Logins, None);
     assert!(!access.are_logins_required());
 }
 
@@ -93,16 +97,23 @@ fn grant_applies_to_its_paths_its_grantees_and_lesser_rights() {
     assert!(access.may_below(&ann, "/services/web", Right::Follow));
     assert!(!access.may_below(&ann, "/services", Right::Follow));
     assert!(!access.may_below(&[], "/public", Right::Read), "only the znode itself");
-    assert!(access.leads_to(&ann, "/services", Right::Register));
-    assert!(!access.leads_to(&bob, "/services", Right::Register));
+    assert!(access.may_traverse(&ann, "/services", Right::Register));
+    assert!(!access.may_traverse(&bob, "/services", Right::Register));
 
-    assert!(access.knows(&ann) && access.knows(&ops) && !access.knows(&[id("x509", "CN=eve")]));
-    assert_eq!(access.rule(&ann, "/services/web", Right::Read), Some("web"));
+    assert!(
+        access.is_authenticated(&ann)
+            && access.is_authenticated(&ops)
+            && !access.is_authenticated(&[id("x509", "CN=eve")])
+    );
+    assert_eq!(access.find_grant(&ann, "/services/web", Right::Read), Some("web"));
     assert_eq!(
-        access.rule_for(&Who::User("ann".to_owned()), "/services/web", Right::Read),
+        access.find_grant_for(&Grantee::User("ann".to_owned()), "/services/web", Right::Read),
         Some("web")
     );
-    assert_eq!(access.rule_for(&Who::User("bob".to_owned()), "/services/web", Right::Read), None);
+    assert_eq!(
+        access.find_grant_for(&Grantee::User("bob".to_owned()), "/services/web", Right::Read),
+        None
+    );
 }
 
 #[test]
@@ -130,12 +141,12 @@ fn equivalent_read_permissions_yield_the_same_patterns() {
     let readable = |access: &Access, name| {
         let wanted = |pattern: &Pattern| pattern.as_str().starts_with("/s");
         let authority = [id("sasl", name)];
-        let found = access.readable(&authority, wanted);
+        let found = access.readable_patterns(&authority, wanted);
         found.map(|found| found.into_iter().collect::<Vec<_>>().join(" "))
     };
 
     assert_eq!(readable(&access, "ann"), None);
-    access.follow(REQUIRED.0, record(REQUIRED.1.as_bytes(), 2));
+    access.apply(REQUIRED.0, record(REQUIRED.1.as_bytes(), 2));
     for (name, patterns) in [("ann", "/s/**"), ("bob", "/s/**"), ("eve", "/s/b/** /s/bc")] {
         assert_eq!(readable(&access, name).as_deref(), Some(patterns), "{name}");
     }
@@ -152,14 +163,14 @@ fn removing_all_records_leaves_an_empty_state() {
     let mut access = access(&records);
 
     // Changing a grant revokes it from its former grantees.
-    access.follow(
+    access.apply(
         AccessZnode::Grant("a"),
         record(br#"{"may":"read","pattern":"/a","to":["user:bob"]}"#, 2),
     );
     assert!(!access.may(&[], "/a", Right::Read));
 
     for (kind, _) in records {
-        access.follow(kind, None);
+        access.apply(kind, None);
     }
     assert_eq!(access, Access::default());
 }
@@ -189,19 +200,19 @@ fn invalid_grants_are_rejected_with_the_field_name() {
 
     let grant =
         super::Grant::parse(br#"{"may":"Read","pattern":"/**","to":[" user:ann "],"new":1}"#);
-    assert_eq!(grant.unwrap().to, [Who::User("ann".to_owned())]);
+    assert_eq!(grant.unwrap().to, [Grantee::User("ann".to_owned())]);
 }
 
 #[test]
 fn token_stays_invalid_when_its_users_name_is_reused() {
     let mut access = access(&[(AccessZnode::User("ann"), "{}")]);
     let token = br#"{"user":"ann","hash":"x"}"#;
-    access.follow(AccessZnode::Token("0"), record(token, 2));
+    access.apply(AccessZnode::Token("0"), record(token, 2));
     assert!(access.token("0").is_some());
 
-    access.follow(AccessZnode::User("ann"), None);
+    access.apply(AccessZnode::User("ann"), None);
     assert!(access.token("0").is_none());
 
-    access.follow(AccessZnode::User("ann"), record(b"{}", 3));
+    access.apply(AccessZnode::User("ann"), record(b"{}", 3));
     assert!(access.token("0").is_none() && access.tokens().next().is_none());
 }

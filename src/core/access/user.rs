@@ -42,26 +42,27 @@ impl User {
         let Record { data, created, changed } = record;
         let mut fields = Fields::parse(data)?;
 
-        let groups = fields.texts("groups")?.unwrap_or_default();
+        let groups = fields.take_strings("groups")?.unwrap_or_default();
         if groups.len() > GROUPS_PER_USER_MAX {
             let reason = format!("it lists {} groups: at most {GROUPS_PER_USER_MAX}", groups.len());
-            return Err(fields.wrong("groups", reason));
+            return Err(fields.error("groups", reason));
         }
         for name in &groups {
-            check_name(name).map_err(|reason| fields.wrong("groups", reason))?;
+            check_name(name).map_err(|reason| fields.error("groups", reason))?;
         }
 
-        let password = fields.text("password")?;
-        let md5 = fields.text("md5")?;
+        let password = fields.take_string("password")?;
+        let md5 = fields.take_string("md5")?;
 
         // Skip invalid entries instead of failing. Nodes running earlier versions ignore this
         // field, and all nodes must agree that the user exists.
-        let former = fields.objects("former").into_iter().flatten().filter_map(|mut fields| {
-            let until_ms = fields.whole("until_ms", 0..=u64::MAX).ok()??;
-            let password = fields.text("password").ok()?;
-            let md5 = fields.text("md5").ok()?;
-            Some(StoredPassword { password, md5, until_ms })
-        });
+        let former =
+            fields.take_objects("former").into_iter().flatten().filter_map(|mut fields| {
+                let until_ms = fields.take_integer("until_ms", 0..=u64::MAX).ok()??;
+                let password = fields.take_string("password").ok()?;
+                let md5 = fields.take_string("md5").ok()?;
+                Some(StoredPassword { password, md5, until_ms })
+            });
         let former = former.collect();
 
         Ok(User { groups: groups.into_iter().collect(), password, md5, former, created, changed })
@@ -94,9 +95,9 @@ impl Token {
     /// Parses a token znode.
     pub fn parse(record: Record<'_>) -> Result<Token, FieldError> {
         let mut fields = Fields::parse(record.data)?;
-        let user = fields.need_text("user")?;
-        let hash = fields.need_text("hash")?;
-        let expires_at_ms = fields.whole("expires_at_ms", 0..=u64::MAX)?.unwrap_or(0);
+        let user = fields.require_string("user")?;
+        let hash = fields.require_string("hash")?;
+        let expires_at_ms = fields.take_integer("expires_at_ms", 0..=u64::MAX)?.unwrap_or(0);
         Ok(Token { user, hash, expires_at_ms, created: record.created })
     }
 }
@@ -119,6 +120,6 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Returns whether `id` is a well-formed token ID: 16 lowercase hex digits.
-pub fn check_token_id(id: &str) -> bool {
+pub fn is_valid_token_id(id: &str) -> bool {
     id.len() == 16 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

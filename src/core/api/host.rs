@@ -15,12 +15,12 @@ pub fn callable_host(host: &str) -> Result<String, String> {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bare.unwrap_or(host).parse::<IpAddr>() {
         Ok(IpAddr::V4(_)) if bare.is_some() => Err("has brackets, which only IPv6 has".to_owned()),
-        Ok(ip) => callable_ip(ip.to_canonical()),
-        Err(_) => callable_name(host),
+        Ok(ip) => validate_ip(ip.to_canonical()),
+        Err(_) => validate_host_name(host),
     }
 }
 
-fn callable_ip(ip: IpAddr) -> Result<String, String> {
+fn validate_ip(ip: IpAddr) -> Result<String, String> {
     let is_unroutable = match ip {
         IpAddr::V4(ip) => ip.octets()[0] == 0 || ip == Ipv4Addr::BROADCAST,
         IpAddr::V6(ip) => ip.is_unspecified(),
@@ -35,7 +35,7 @@ fn callable_ip(ip: IpAddr) -> Result<String, String> {
     Ok(ip.to_string())
 }
 
-fn callable_name(host: &str) -> Result<String, String> {
+fn validate_host_name(host: &str) -> Result<String, String> {
     ensure!(!host.contains("://"), "is a URL: write only the name or IP address");
 
     let ends_in_port = |(_, port): (&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());

@@ -3,7 +3,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::znodes::encoded;
+use super::znodes::encode_data;
 use super::{AclRule, Encoding, Mode, full_name};
 
 /// A service that would lose its last instance.
@@ -153,7 +153,7 @@ pub struct FormerZnode {
 impl FormerZnode {
     /// Sets the znode's data, choosing a suitable encoding.
     pub fn with_data(self, bytes: &[u8]) -> FormerZnode {
-        let (data, encoding) = encoded(bytes);
+        let (data, encoding) = encode_data(bytes);
         FormerZnode { data: Some(data.into_owned()), encoding, ..self }
     }
 }

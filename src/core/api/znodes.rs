@@ -69,7 +69,7 @@ impl TryFrom<EncodedData> for Payload {
 }
 
 /// Encodes `bytes` for JSON: as text if they are valid UTF-8, otherwise as base64.
-pub(super) fn encoded(bytes: &[u8]) -> (Cow<'_, str>, Encoding) {
+pub(super) fn encode_data(bytes: &[u8]) -> (Cow<'_, str>, Encoding) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Cow::Borrowed(text), Encoding::Utf8),
         Err(_) => (Cow::Owned(STANDARD.encode(bytes)), Encoding::Base64),
@@ -78,7 +78,7 @@ pub(super) fn encoded(bytes: &[u8]) -> (Cow<'_, str>, Encoding) {
 
 impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (data, encoding) = self.0.as_deref().map(encoded).unzip();
+        let (data, encoding) = self.0.as_deref().map(encode_data).unzip();
 
         let mut fields = serializer.serialize_struct("Payload", 2)?;
         fields.serialize_field("data", &data)?;

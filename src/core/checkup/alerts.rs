@@ -68,12 +68,12 @@ mod tests {
     ];
 
     /// Returns the string literal at the start of `source`.
-    fn quoted(source: &str) -> Option<&str> {
+    fn leading_string_literal(source: &str) -> Option<&str> {
         source.trim_start().strip_prefix('"')?.split('"').next()
     }
 
     /// Extracts all finding codes from the source code in `SOURCES`.
-    fn found() -> BTreeSet<&'static str> {
+    fn codes_in_sources() -> BTreeSet<&'static str> {
         let after =
             |word: &'static str| SOURCES.iter().flat_map(move |source| source.split(word).skip(1));
 
@@ -81,8 +81,8 @@ mod tests {
         // first element of a tuple.
         let calls = ["Finding::new(", "about(", "about_nodes(", "about_services("];
         let calls = calls.into_iter().flat_map(after);
-        let arguments = calls.filter_map(|rest| quoted(rest.split_once(',')?.1));
-        let others = after("code: ").chain(after("Some((")).filter_map(quoted);
+        let arguments = calls.filter_map(|rest| leading_string_literal(rest.split_once(',')?.1));
+        let others = after("code: ").chain(after("Some((")).filter_map(leading_string_literal);
 
         arguments.chain(others).collect()
     }
@@ -91,7 +91,7 @@ mod tests {
     fn each_problem_has_an_alert_or_a_reason_to_have_none() {
         let others = OTHERS.iter().map(|(code, _)| *code);
         let known: BTreeSet<&str> = COUNTED.iter().copied().chain(others).collect();
-        assert_eq!(found(), known, "add new kinds of problems to COUNTED or OTHERS");
+        assert_eq!(codes_in_sources(), known, "add new kinds of problems to COUNTED or OTHERS");
 
         let rules = OTHERS.iter().filter_map(|(_, alert)| alert.ok());
         for rule in rules.chain(["RoostProblem"]) {

@@ -4,19 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use super::{Busy, Cluster, Finding, RefusedClient, Urgency, about, ago};
+use super::{BusyClient, Cluster, Finding, RejectedClient, Urgency, about, format_time_ago};
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
-    refused(cluster).into_iter().chain(busy(cluster)).collect()
+    check_rejected_clients(cluster).into_iter().chain(check_busy_clients(cluster)).collect()
 }
 
 /// Reports clients that repeat a read request in a tight loop, busiest first.
-fn busy(cluster: &Cluster<'_>) -> Option<Finding> {
-    let mut busy: Vec<&Busy> = cluster.answered().flat_map(|(_, facts)| &facts.busy).collect();
+fn check_busy_clients(cluster: &Cluster<'_>) -> Option<Finding> {
+    let mut busy: Vec<&BusyClient> =
+        cluster.reported_facts().flat_map(|(_, facts)| &facts.busy).collect();
     busy.sort_by_key(|client| std::cmp::Reverse(client.per_s));
 
-    let describe = |client: &&Busy| {
-        let Busy { address, request, per_s } = client;
+    let describe = |client: &&BusyClient| {
+        let BusyClient { address, request, per_s } = client;
         format!("{address} ({request}, {per_s} times per second)")
     };
     let descriptions: Vec<String> = busy.iter().map(describe).collect();
@@ -28,19 +29,19 @@ fn busy(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports recently rejected clients, most recent first.
-fn refused(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_rejected_clients(cluster: &Cluster<'_>) -> Option<Finding> {
     // Each node only knows about the clients that connected to it, so merge the reports.
-    let mut by_client: BTreeMap<(&str, &str), RefusedClient> = BTreeMap::new();
-    for refused in cluster.answered().flat_map(|(_, facts)| &facts.refused) {
+    let mut by_client: BTreeMap<(&str, &str), RejectedClient> = BTreeMap::new();
+    for refused in cluster.reported_facts().flat_map(|(_, facts)| &facts.refused) {
         let sum = by_client.entry((&*refused.address, &*refused.why)).or_default();
-        *sum = RefusedClient {
+        *sum = RejectedClient {
             times: sum.times + refused.times,
             last_ms: sum.last_ms.max(refused.last_ms),
             ..refused.clone()
         };
     }
 
-    let mut clients: Vec<RefusedClient> = by_client.into_values().collect();
+    let mut clients: Vec<RejectedClient> = by_client.into_values().collect();
     clients.sort_by_key(|client| std::cmp::Reverse(client.last_ms));
 
     let descriptions: Vec<String> =
@@ -51,9 +52,9 @@ fn refused(cluster: &Cluster<'_>) -> Option<Finding> {
     about(Urgency::Warning, "refused_clients", "clients are refused", &descriptions, remedy)
 }
 
-fn describe_rejection(client: &RefusedClient, now_ms: u64) -> String {
-    let RefusedClient { address, why, times, last_ms } = client;
-    let when = ago(now_ms, *last_ms);
+fn describe_rejection(client: &RejectedClient, now_ms: u64) -> String {
+    let RejectedClient { address, why, times, last_ms } = client;
+    let when = format_time_ago(now_ms, *last_ms);
     match times {
         1 => format!("{address} ({why}; {when})"),
         _ => format!("{address} ({why}; {times} times, the last one {when})"),

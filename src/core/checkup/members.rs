@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    CheckedMember, Cluster, FactsAnswer, Finding, RefusedClient, Urgency, about_nodes, ago,
-    different, named,
+    CheckedMember, Cluster, FactsResponse, Finding, RejectedClient, Urgency, about_nodes,
+    describe_mismatch, format_nodes, format_time_ago,
 };
 use crate::types::NodeId;
 
@@ -28,13 +28,13 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));
     }
 
-    findings.extend(absent(cluster));
-    findings.extend(copies(cluster));
-    findings.extend(voters(cluster));
-    findings.extend(behind(&cluster.members));
-    findings.extend(versions(cluster));
-    findings.extend(clocks(&cluster.members));
-    findings.extend(settings(cluster));
+    findings.extend(check_availability(cluster));
+    findings.extend(check_copies(cluster));
+    findings.extend(check_voter_count(cluster));
+    findings.extend(check_lag(&cluster.members));
+    findings.extend(check_versions(cluster));
+    findings.extend(check_clocks(&cluster.members));
+    findings.extend(check_settings(cluster));
     findings
 }
 
@@ -49,22 +49,22 @@ struct Unavailability {
 /// Returns why `member` is unavailable, or `None` if it is not known to be.
 fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
     match &member.answer {
-        FactsAnswer::Nothing(reason) => Some(Unavailability {
+        FactsResponse::Nothing(reason) => Some(Unavailability {
             code: "node_down",
             description: format!("does not answer: {reason}"),
             remedy: "correct what the reason names, such as another cluster.secret, or look at the node's log: `journalctl -u roost`. If its machine or disk is lost, replace it: docs/OPERATIONS.md#replace-a-dead-machine",
         }),
-        FactsAnswer::Facts(facts, _) => Some(Unavailability {
+        FactsResponse::Facts(facts, _) => Some(Unavailability {
             code: "node_failed",
             description: format!("cannot go on: {}", facts.failure.as_ref()?),
             remedy: "if its volume was unmounted, mount it again, and the node restarts. If the data are lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
         }),
-        FactsAnswer::Older => None,
+        FactsResponse::Older => None,
     }
 }
 
 /// Reports each member that is unreachable or has failed.
-fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
+fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
     let members = &cluster.members;
     let voters = members.iter().filter(|member| member.is_voter).count();
     let lost =
@@ -93,10 +93,10 @@ fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Reports processes that were started from a copy of a member's data directory.
-fn copies(cluster: &Cluster<'_>) -> Vec<Finding> {
+fn check_copies(cluster: &Cluster<'_>) -> Vec<Finding> {
     // Several nodes may have rejected a copy of the same member. Keep the most recent report.
-    let mut last: BTreeMap<NodeId, &RefusedClient> = BTreeMap::new();
-    for (node, refused) in cluster.answered().flat_map(|(_, facts)| &facts.copies) {
+    let mut last: BTreeMap<NodeId, &RejectedClient> = BTreeMap::new();
+    for (node, refused) in cluster.reported_facts().flat_map(|(_, facts)| &facts.copies) {
         let known = last.entry(*node).or_insert(refused);
         if refused.last_ms > known.last_ms {
             *known = refused;
@@ -106,7 +106,7 @@ fn copies(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, refused) in last {
         let address = &refused.address;
-        let when = ago(cluster.now_ms, refused.last_ms);
+        let when = format_time_ago(cluster.now_ms, refused.last_ms);
         let message = format!(
             "somebody has started a copy of node {node} at {address} ({when}): it was refused"
         );
@@ -118,7 +118,7 @@ fn copies(cluster: &Cluster<'_>) -> Vec<Finding> {
 
 /// Reports a single voter or an even number of voters, which tolerates fewer failures than an
 /// operator might expect.
-fn voters(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_voter_count(cluster: &Cluster<'_>) -> Option<Finding> {
     let voters = cluster.members.iter().filter(|member| member.is_voter).count();
     let message = match voters {
         1 => "the cluster has one voter: if that node fails, nothing works".to_owned(),
@@ -134,29 +134,29 @@ fn voters(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports reachable members whose log is far behind the leader's.
-fn behind(members: &[CheckedMember]) -> Option<Finding> {
+fn check_lag(members: &[CheckedMember]) -> Option<Finding> {
     let is_behind = |member: &&CheckedMember| member.lag.is_some_and(|lag| lag >= LAG_ENTRIES);
     let behind: Vec<&CheckedMember> = members
         .iter()
         .filter(is_behind)
-        .filter(|member| !matches!(member.answer, FactsAnswer::Nothing(_)))
+        .filter(|member| !matches!(member.answer, FactsResponse::Nothing(_)))
         .collect();
     let max_lag = behind.iter().filter_map(|member| member.lag).max()?;
 
     let nodes: Vec<NodeId> = behind.iter().map(|member| member.node).collect();
-    let message = format!("{} lack up to {max_lag} log entries", named(&nodes));
+    let message = format!("{} lack up to {max_lag} log entries", format_nodes(&nodes));
     let remedy = "if the number grows, look for a slow disk or network at these nodes";
     Some(Finding::new(Urgency::Warning, "lag", message, remedy).of_nodes(nodes))
 }
 
 /// Reports members that run different versions of roost.
-fn versions(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_versions(cluster: &Cluster<'_>) -> Option<Finding> {
     let version = |member: &CheckedMember| match &member.answer {
-        FactsAnswer::Facts(facts, _) => Some((member.node, facts.version.clone())),
-        FactsAnswer::Older => Some((member.node, "an older version".to_owned())),
-        FactsAnswer::Nothing(_) => None,
+        FactsResponse::Facts(facts, _) => Some((member.node, facts.version.clone())),
+        FactsResponse::Older => Some((member.node, "an older version".to_owned())),
+        FactsResponse::Nothing(_) => None,
     };
-    let (groups, nodes) = different(cluster.members.iter().filter_map(version))?;
+    let (groups, nodes) = describe_mismatch(cluster.members.iter().filter_map(version))?;
 
     let message = format!("the nodes run different versions: {groups}");
     let remedy = "finish the upgrade: new features start when every node knows them";
@@ -164,11 +164,11 @@ fn versions(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports members whose wall clock deviates from the median.
-fn clocks(members: &[CheckedMember]) -> Option<Finding> {
+fn check_clocks(members: &[CheckedMember]) -> Option<Finding> {
     let mut ahead: Vec<(i64, NodeId)> = members
         .iter()
         .filter_map(|member| match &member.answer {
-            FactsAnswer::Facts(_, ahead_ms) => Some((*ahead_ms, member.node)),
+            FactsResponse::Facts(_, ahead_ms) => Some((*ahead_ms, member.node)),
             _ => None,
         })
         .collect();
@@ -189,9 +189,9 @@ fn clocks(members: &[CheckedMember]) -> Option<Finding> {
 }
 
 /// Reports each setting that should match on all nodes but does not.
-fn settings(cluster: &Cluster<'_>) -> Vec<Finding> {
+fn check_settings(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut by_key: BTreeMap<&str, Vec<(NodeId, String)>> = BTreeMap::new();
-    for (node, facts) in cluster.answered() {
+    for (node, facts) in cluster.reported_facts() {
         for (key, value) in &facts.settings {
             by_key.entry(key).or_default().push((node, value.clone()));
         }
@@ -199,7 +199,7 @@ fn settings(cluster: &Cluster<'_>) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     for (key, values) in by_key {
-        let Some((groups, nodes)) = different(values.into_iter()) else { continue };
+        let Some((groups, nodes)) = describe_mismatch(values.into_iter()) else { continue };
         let message = format!("{key} differs: {groups}");
         let remedy =
             "set the same value in the configuration of each node, and restart one after the other";

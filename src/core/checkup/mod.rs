@@ -39,11 +39,11 @@ pub struct Facts {
     pub gauges: BTreeMap<String, f64>,
     /// The providers that expired recently and have not come back, keyed by the path of their
     /// service's provider list.
-    pub lost: BTreeMap<String, Lost>,
+    pub lost: BTreeMap<String, LostProviders>,
     /// The clients that the node rejected recently, most recent first.
-    pub refused: Vec<RefusedClient>,
+    pub refused: Vec<RejectedClient>,
     /// The clients that repeated the same read request at a high rate during the last minute.
-    pub busy: Vec<Busy>,
+    pub busy: Vec<BusyClient>,
     /// The node's TLS certificate, if it has one.
     pub certificate: Option<Certificate>,
     /// A description of the fatal error that stopped the node, if any.
@@ -52,14 +52,14 @@ pub struct Facts {
     pub snapshot_failure: Option<String>,
     /// For each member, the last process that was rejected for running on a copy of that member's
     /// data directory.
-    pub copies: BTreeMap<NodeId, RefusedClient>,
+    pub copies: BTreeMap<NodeId, RejectedClient>,
 }
 
 /// A client that was rejected because of its credentials or permissions, or a process that was
 /// rejected for running on a copy of a member's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RefusedClient {
+pub struct RejectedClient {
     /// The client's IP address.
     pub address: String,
     /// A human-readable reason for the rejection.
@@ -73,7 +73,7 @@ pub struct RefusedClient {
 /// A client that repeats a request in a tight loop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Busy {
+pub struct BusyClient {
     /// The client's IP address.
     pub address: String,
     /// The request, such as `GET /v1/services/web`.
@@ -97,7 +97,7 @@ pub struct Certificate {
 /// The providers of a service that expired recently and have not come back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Lost {
+pub struct LostProviders {
     /// The number of expired providers.
     pub providers: u64,
     /// When the last one expired, in ms since the Unix epoch.
@@ -106,7 +106,7 @@ pub struct Lost {
 
 /// The outcome of requesting a member's [`Facts`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum FactsAnswer {
+pub enum FactsResponse {
     /// The member's facts, and how far its wall clock is ahead of the requesting node's, in ms.
     Facts(Box<Facts>, i64),
     /// The member runs an older version that does not support the request.
@@ -115,14 +115,14 @@ pub enum FactsAnswer {
     Nothing(String),
 }
 
-impl FactsAnswer {
+impl FactsResponse {
     /// Returns the facts and the clock offset in ms. Fails with the reason if the member provided
     /// no facts.
     pub fn into_facts(self) -> Result<(Facts, i64), String> {
         match self {
-            FactsAnswer::Facts(facts, ahead_ms) => Ok((*facts, ahead_ms)),
-            FactsAnswer::Older => Err("it runs an older version: upgrade it".to_owned()),
-            FactsAnswer::Nothing(reason) => Err(reason),
+            FactsResponse::Facts(facts, ahead_ms) => Ok((*facts, ahead_ms)),
+            FactsResponse::Older => Err("it runs an older version: upgrade it".to_owned()),
+            FactsResponse::Nothing(reason) => Err(reason),
         }
     }
 }
@@ -137,7 +137,7 @@ pub struct CheckedMember {
     /// The number of log entries by which the member lags, according to the leader.
     pub lag: Option<u64>,
     /// The member's response to the request for its facts.
-    pub answer: FactsAnswer,
+    pub answer: FactsResponse,
 }
 
 /// The input to a checkup: the cluster as seen by the node that runs it.
@@ -157,15 +157,15 @@ pub struct Cluster<'a> {
 
 impl Cluster<'_> {
     /// Returns whether `path` may be revealed to the client.
-    fn is_shown(&self, path: &ZnodePath) -> bool {
-        self.tree.is_found(path, self.authority)
+    fn is_visible(&self, path: &ZnodePath) -> bool {
+        self.tree.is_discoverable(path, self.authority)
     }
 
     /// Iterates over the members that reported their facts.
-    fn answered(&self) -> impl Iterator<Item = (NodeId, &Facts)> {
+    fn reported_facts(&self) -> impl Iterator<Item = (NodeId, &Facts)> {
         self.members.iter().filter_map(|member| match &member.answer {
-            FactsAnswer::Facts(facts, _) => Some((member.node, &**facts)),
-            FactsAnswer::Older | FactsAnswer::Nothing(_) => None,
+            FactsResponse::Facts(facts, _) => Some((member.node, &**facts)),
+            FactsResponse::Older | FactsResponse::Nothing(_) => None,
         })
     }
 }
@@ -201,7 +201,7 @@ fn about(
         listed.push(format!("{more} more"));
     }
 
-    let message = format!("{summary}: {}", joined(listed));
+    let message = format!("{summary}: {}", join_with_and(listed));
     Some(Finding::new(urgency, code, message, remedy))
 }
 
@@ -219,7 +219,7 @@ fn about_nodes(
         return None;
     }
 
-    let message = format!("{summary}: {}", joined(details));
+    let message = format!("{summary}: {}", join_with_and(details));
     Some(Finding::new(urgency, code, message, remedy).of_nodes(nodes))
 }
 
@@ -228,7 +228,9 @@ const NAMES_IN_MESSAGE_MAX: usize = 10;
 
 /// Groups nodes by value, and returns a description of the groups along with all nodes. Returns
 /// `None` if the nodes agree.
-fn different(values: impl Iterator<Item = (NodeId, String)>) -> Option<(String, Vec<NodeId>)> {
+fn describe_mismatch(
+    values: impl Iterator<Item = (NodeId, String)>,
+) -> Option<(String, Vec<NodeId>)> {
     let mut by_value: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
     for (node, value) in values {
         by_value.entry(value).or_default().push(node);
@@ -237,18 +239,19 @@ fn different(values: impl Iterator<Item = (NodeId, String)>) -> Option<(String, 
         return None;
     }
 
-    let groups =
-        joined(by_value.iter().map(|(value, nodes)| format!("{value} on {}", named(nodes))));
+    let groups = join_with_and(
+        by_value.iter().map(|(value, nodes)| format!("{value} on {}", format_nodes(nodes))),
+    );
     Some((groups, by_value.into_values().flatten().collect()))
 }
 
 /// Quotes `text` as a single shell word.
-pub fn quoted(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
 /// Formats a time `left_s` seconds in the future, such as `in 3 days`, choosing a suitable unit.
-fn how_soon(left_s: f64) -> String {
+fn format_time_until(left_s: f64) -> String {
     const HOUR_S: f64 = 3_600.0;
 
     let (count, unit) = if left_s >= 48.0 * HOUR_S {
@@ -263,7 +266,7 @@ fn how_soon(left_s: f64) -> String {
 }
 
 /// Formats the time elapsed since `then_ms`, such as `5 min ago`.
-fn ago(now_ms: u64, then_ms: u64) -> String {
+fn format_time_ago(now_ms: u64, then_ms: u64) -> String {
     match now_ms.saturating_sub(then_ms) / 60_000 {
         0 => "just now".to_owned(),
         minutes => format!("{minutes} min ago"),
@@ -271,16 +274,31 @@ fn ago(now_ms: u64, then_ms: u64) -> String {
 }
 
 /// Formats a list of nodes, such as `node 1` or `nodes 1, 2 and 3`.
-fn named(nodes: &[NodeId]) -> String {
+fn format_nodes(nodes: &[NodeId]) -> String {
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
-    format!("{noun} {}", joined(nodes.iter().map(NodeId::to_string)))
+    format!("{noun} {}", join_with_and(nodes.iter().map(NodeId::to_string)))
 }
 
 /// Joins `items` into an English list, such as `a, b and c`.
-pub fn joined(items: impl IntoIterator<Item = String>) -> String {
+pub fn join_with_and(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     match items.pop() {
         Some(last) if !items.is_empty() => format!("{} and {last}", items.join(", ")),
         last => last.unwrap_or_default(),
     }
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::BusyClient as Busy;
+#[doc(hidden)]
+pub use self::FactsResponse as FactsAnswer;
+#[doc(hidden)]
+pub use self::LostProviders as Lost;
+#[doc(hidden)]
+pub use self::RejectedClient as RefusedClient;
+#[doc(hidden)]
+pub use self::join_with_and as joined;
+#[doc(hidden)]
+pub use self::shell_quote as quoted;

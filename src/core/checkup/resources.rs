@@ -1,13 +1,13 @@
 //! Checks each node's resource usage and performance.
 
-use super::{Cluster, Facts, Finding, Urgency, about_nodes, named};
+use super::{Cluster, Facts, Finding, Urgency, about_nodes, format_nodes};
 use crate::types::NodeId;
 
 /// The utilization at which a resource is reported as a warning.
-const NEAR: f64 = 0.8;
+const UTILIZATION_WARNING: f64 = 0.8;
 
 /// The utilization at which a resource is reported as critical.
-const NEARLY_REACHED: f64 = 0.95;
+const UTILIZATION_CRITICAL: f64 = 0.95;
 /// The durable commit latency, in seconds, at which a disk is reported as slow. It delays every
 /// write.
 const SLOW_COMMIT_S: f64 = 0.025;
@@ -20,10 +20,10 @@ const BUSY_PERCENT: f64 = 10.0;
 /// The free disk space that a node should have, as a multiple of its data size. A new snapshot,
 /// plus the log written while it is taken, needs as much space again as the data. With less
 /// headroom than this, the node may have to stop.
-const COPIES: f64 = 2.0;
+const DISK_HEADROOM_FACTOR: f64 = 2.0;
 
 /// The configuration key for the log size that triggers a snapshot.
-const SNAPSHOT_LOG: &str = "raft.snapshot_log_bytes";
+const SNAPSHOT_LOG_BYTES_KEY: &str = "raft.snapshot_log_bytes";
 
 /// A limited resource whose utilization is derived from a node's metrics.
 struct Resource {
@@ -106,27 +106,28 @@ impl Facts {
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for resource in &RESOURCES {
-        findings.extend(full(cluster, resource));
+        findings.extend(check_utilization(cluster, resource));
     }
-    findings.extend(disk_room(cluster));
-    findings.extend(snapshots(cluster));
-    findings.extend(stalled(cluster));
-    findings.extend(overloaded(cluster));
-    findings.extend(slow_disks(cluster));
+    findings.extend(check_disk_headroom(cluster));
+    findings.extend(check_snapshots(cluster));
+    findings.extend(check_stalls(cluster));
+    findings.extend(check_overload(cluster));
+    findings.extend(check_disk_latency(cluster));
     findings
 }
 
 /// Reports the nodes on which `resource` is nearly exhausted.
-fn full(cluster: &Cluster<'_>, resource: &Resource) -> Option<Finding> {
+fn check_utilization(cluster: &Cluster<'_>, resource: &Resource) -> Option<Finding> {
     let Resource { code, name, used, max, remedy } = resource;
     let utilization = |(node, facts): (NodeId, &Facts)| {
         let max = facts.gauge(max).filter(|max| *max > 0.0)?;
-        Some((node, used(facts)? / max)).filter(|(_, ratio)| *ratio >= NEAR)
+        Some((node, used(facts)? / max)).filter(|(_, ratio)| *ratio >= UTILIZATION_WARNING)
     };
-    let near_limit: Vec<(NodeId, f64)> = cluster.answered().filter_map(utilization).collect();
+    let near_limit: Vec<(NodeId, f64)> = cluster.reported_facts().filter_map(utilization).collect();
 
     let highest = near_limit.iter().map(|(_, ratio)| *ratio).reduce(f64::max)?;
-    let urgency = if highest >= NEARLY_REACHED { Urgency::Critical } else { Urgency::Warning };
+    let urgency =
+        if highest >= UTILIZATION_CRITICAL { Urgency::Critical } else { Urgency::Warning };
 
     let nodes = near_limit.into_iter().map(|(node, ratio)| {
         let percent = ratio * 100.0;
@@ -136,10 +137,10 @@ fn full(cluster: &Cluster<'_>, resource: &Resource) -> Option<Finding> {
 }
 
 /// Reports disks that lack the free space for the next snapshot, regardless of their utilization.
-fn disk_room(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_disk_headroom(cluster: &Cluster<'_>) -> Option<Finding> {
     let remedy = "free space on the disk of the data directory, or move the directory while the node is stopped";
     let nodes = cluster
-        .answered()
+        .reported_facts()
         .filter_map(|(node, facts)| Some((node, describe_disk_shortage(node, facts)?)));
     about_nodes(Urgency::Warning, "disk_room", "little disk space for snapshots", nodes, remedy)
 }
@@ -147,8 +148,8 @@ fn disk_room(cluster: &Cluster<'_>) -> Option<Finding> {
 /// Compares a node's free disk space with what it may need. Returns `None` if there is enough, or
 /// if the node did not report the numbers.
 fn describe_disk_shortage(node: NodeId, facts: &Facts) -> Option<String> {
-    let log_bytes: f64 = facts.settings.get(SNAPSHOT_LOG)?.parse().ok()?;
-    let needed = COPIES * (facts.gauge("roost_data_bytes")? + log_bytes);
+    let log_bytes: f64 = facts.settings.get(SNAPSHOT_LOG_BYTES_KEY)?.parse().ok()?;
+    let needed = DISK_HEADROOM_FACTOR * (facts.gauge("roost_data_bytes")? + log_bytes);
     let free = facts.gauge("roost_disk_free_bytes")?;
 
     let mib = |bytes: f64| (bytes / f64::from(1 << 20)).round();
@@ -158,8 +159,8 @@ fn describe_disk_shortage(node: NodeId, facts: &Facts) -> Option<String> {
 }
 
 /// Reports nodes whose log keeps growing because they cannot write a snapshot.
-fn snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let findings = cluster.answered().filter_map(|(node, facts)| {
+fn check_snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let findings = cluster.reported_facts().filter_map(|(node, facts)| {
         let reason = facts.snapshot_failure.as_ref()?;
         let message = format!("node {node} cannot write a snapshot, so its log grows: {reason}");
         let remedy = "free space on the disk of the data directory. The node tries again by itself, and stops when its log has no room left";
@@ -169,8 +170,8 @@ fn snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Reports nodes whose process was paused for much of the last minute.
-fn stalled(cluster: &Cluster<'_>) -> Option<Finding> {
-    let stalled = cluster.answered().map(|(node, facts)| (node, facts.stalled_percent));
+fn check_stalls(cluster: &Cluster<'_>) -> Option<Finding> {
+    let stalled = cluster.reported_facts().map(|(node, facts)| (node, facts.stalled_percent));
     let stalled = stalled.filter(|(_, percent)| *percent >= STALLED_PERCENT);
     let nodes = stalled.map(|(node, percent)| (node, format!("node {node} for {percent} %")));
 
@@ -180,7 +181,7 @@ fn stalled(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports nodes on which connecting clients had to queue for a session.
-fn overloaded(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_overload(cluster: &Cluster<'_>) -> Option<Finding> {
     let busy = |(node, facts): (NodeId, &Facts)| {
         let percent = facts.gauge("roost_arrivals_busy_percent")?;
         (percent >= BUSY_PERCENT).then(|| (node, format!("{percent:.0} % on node {node}")))
@@ -188,17 +189,17 @@ fn overloaded(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let what = "more clients connect than the nodes can serve at once. Part of the last minute in which clients had to wait for a session";
     let remedy = "after a restart this ends by itself. If it lasts, look for clients that reconnect again and again, or give the nodes more CPU time: docs/PERFORMANCE.md#clients-that-return-at-once";
-    let nodes = cluster.answered().filter_map(busy);
+    let nodes = cluster.reported_facts().filter_map(busy);
     about_nodes(Urgency::Warning, "overloaded", what, nodes, remedy)
 }
 
 /// Reports nodes with a high commit latency, and compares them with the other nodes.
-fn slow_disks(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_disk_latency(cluster: &Cluster<'_>) -> Option<Finding> {
     let commit_latency = |(node, facts): (NodeId, &Facts)| {
         Some((node, facts.gauge("roost_log_commit_recent_seconds")?))
     };
     let (slow, fast): (Vec<_>, Vec<_>) = cluster
-        .answered()
+        .reported_facts()
         .filter_map(commit_latency)
         .partition(|(_, latency_s)| *latency_s >= SLOW_COMMIT_S);
 
@@ -213,7 +214,7 @@ fn slow_disks(cluster: &Cluster<'_>) -> Option<Finding> {
     let message = format!(
         "slow disks: a durable commit takes up to {:.0} ms on {}{others}",
         longest_s * 1e3,
-        named(&nodes)
+        format_nodes(&nodes)
     );
     let remedy = "use a local SSD for the data directory, and keep other programs from it";
     Some(Finding::new(Urgency::Warning, "slow_disk", message, remedy).of_nodes(nodes))

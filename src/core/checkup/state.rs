@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, Finding, Lost, Urgency, about, ago, how_soon};
+use super::{Cluster, Finding, LostProviders, Urgency, about, format_time_ago, format_time_until};
 use crate::access::{Right, TOKENS};
 use crate::api::full_name;
 use crate::limits::{DATA_BYTES_MAX, ZK_FRAME_BYTES_DEFAULT};
@@ -19,31 +19,31 @@ const NAME_EXTRA_BYTES: usize = 4;
 /// The age at which a backup is reported as stale, in ms. It allows one nightly backup to fail.
 const BACKUP_MS_MAX: u64 = 50 * 3_600_000;
 /// How long before expiry a token is reported, in ms.
-const TOKEN_MS: u64 = 14 * 86_400_000;
+const TOKEN_EXPIRY_WARNING_MS: u64 = 14 * 86_400_000;
 /// Tokens with a shorter lifetime, in ms, are not reported. Their applications rotate them
 /// automatically.
-const TOKEN_LIFE_MS: u64 = 30 * 86_400_000;
+const LONG_LIVED_TOKEN_MS: u64 = 30 * 86_400_000;
 /// The number of registrations at which a single session is reported.
-const REGISTRATIONS: usize = 1_000;
+const REGISTRATIONS_NOTICE: usize = 1_000;
 /// The number of registrations at which the notice becomes a warning.
-const REGISTRATIONS_MANY: usize = 20_000;
+const REGISTRATIONS_WARNING: usize = 20_000;
 /// A session is only reported if it has this many times the registrations of any other session.
-const TIMES_MORE: usize = 10;
+const OUTLIER_FACTOR: usize = 10;
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let tree = cluster.tree;
-    let mut findings = lost_providers(cluster);
-    findings.extend(suspects(cluster));
-    findings.extend(unhealthy(cluster));
-    findings.extend(quotas(cluster));
-    findings.extend(sizes(cluster));
-    findings.extend(tokens(cluster));
-    findings.extend(many_registrations(cluster));
+    let mut findings = check_lost_providers(cluster);
+    findings.extend(check_suspects(cluster));
+    findings.extend(check_unhealthy(cluster));
+    findings.extend(check_quotas(cluster));
+    findings.extend(check_sizes(cluster));
+    findings.extend(check_tokens(cluster));
+    findings.extend(check_registration_counts(cluster));
 
     // A node that has not joined a cluster has nothing to secure or back up.
     if !cluster.members.is_empty() {
-        findings.extend(open(tree));
-        findings.extend(backup(cluster));
+        findings.extend(check_authentication(tree));
+        findings.extend(check_backup(cluster));
     }
     findings
 }
@@ -57,11 +57,11 @@ pub fn service_at(tree: &Tree, path: &str) -> String {
 
 /// The remedy for missing providers while clients are being rejected, since the rejections are the
 /// likely cause.
-const REFUSED_FIRST: &str = "some clients are refused, as another finding says, and these providers may be among them: give them a valid \
+const REJECTED_CLIENTS_REMEDY: &str = "some clients are refused, as another finding says, and these providers may be among them: give them a valid \
                              login or certificate, or correct the policy, and they return. Do not end their sessions";
 
-fn are_clients_refused(cluster: &Cluster<'_>) -> bool {
-    cluster.answered().any(|(_, facts)| !facts.refused.is_empty())
+fn has_rejected_clients(cluster: &Cluster<'_>) -> bool {
+    cluster.reported_facts().any(|(_, facts)| !facts.refused.is_empty())
 }
 
 /// Builds a finding that affects services. `details` maps each service name to its part of the
@@ -80,10 +80,10 @@ pub fn about_services(
 }
 
 /// Reports services whose providers expired and have not come back.
-fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
+fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
     // A node only knows about the losses since it started, so take the maximum across nodes.
-    let mut lost: BTreeMap<&str, Lost> = BTreeMap::new();
-    for (path, reported) in cluster.answered().flat_map(|(_, facts)| &facts.lost) {
+    let mut lost: BTreeMap<&str, LostProviders> = BTreeMap::new();
+    for (path, reported) in cluster.reported_facts().flat_map(|(_, facts)| &facts.lost) {
         let merged = lost.entry(path).or_default();
         merged.providers = merged.providers.max(reported.providers);
         merged.last_ms = merged.last_ms.max(reported.last_ms);
@@ -91,13 +91,13 @@ fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
 
     let mut emptied = BTreeMap::new();
     let mut degraded = BTreeMap::new();
-    for (path, Lost { providers, last_ms }) in lost {
-        if !ZnodePath::parse(path).is_ok_and(|path| cluster.is_shown(&path)) {
+    for (path, LostProviders { providers, last_ms }) in lost {
+        if !ZnodePath::parse(path).is_ok_and(|path| cluster.is_visible(&path)) {
             continue;
         }
 
         let remaining = cluster.tree.providers(path, cluster.tree.cluster_ms()).0;
-        let when = ago(cluster.now_ms, last_ms);
+        let when = format_time_ago(cluster.now_ms, last_ms);
         let name = service_at(cluster.tree, path);
         let description =
             format!("{name} ({providers} lost, the last one {when}; {remaining} left)");
@@ -107,8 +107,8 @@ fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
         };
     }
 
-    let remedy = if are_clients_refused(cluster) {
-        REFUSED_FIRST
+    let remedy = if has_rejected_clients(cluster) {
+        REJECTED_CLIENTS_REMEDY
     } else {
         "look for the cause on the hosts of these providers. A provider that ends normally deregisters and is not counted"
     };
@@ -120,20 +120,20 @@ fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Reports services whose unresponsive providers are held by removal protection.
-fn suspects(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_suspects(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let suspects = tree.suspects_after("").filter_map(|(_, session)| tree.suspect(session));
     let services: BTreeSet<String> = suspects.flat_map(|suspect| suspect.services).collect();
 
     let is_visible =
-        |path: &&String| ZnodePath::parse(path).is_ok_and(|path| cluster.is_shown(&path));
+        |path: &&String| ZnodePath::parse(path).is_ok_and(|path| cluster.is_visible(&path));
     let visible = services.iter().filter(is_visible);
     let details = visible.map(|path| service_at(tree, path)).map(|name| (name.clone(), name));
 
     let summary =
         "services whose silent providers stay registered, because they would lose too many at once";
-    let remedy = if are_clients_refused(cluster) {
-        REFUSED_FIRST
+    let remedy = if has_rejected_clients(cluster) {
+        REJECTED_CLIENTS_REMEDY
     } else {
         "if the providers live, look at the network between them and the nodes. If all of them are dead, end their sessions: \
                   `roost protection ls` names them, and `roost protection confirm --all --reason 'the hosts are down'` ends them"
@@ -142,10 +142,10 @@ fn suspects(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports services with instances that are failing their health probes.
-fn unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let mut by_service: BTreeMap<String, usize> = BTreeMap::new();
-    for (instance, _) in tree.unhealthy().filter(|(instance, _)| cluster.is_shown(instance)) {
+    for (instance, _) in tree.unhealthy().filter(|(instance, _)| cluster.is_visible(instance)) {
         let service = service_at(tree, instance.parent_str().unwrap_or_default());
         *by_service.entry(service).or_default() += 1;
     }
@@ -157,21 +157,21 @@ fn unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     about_services(Urgency::Warning, "unhealthy", summary, map_of(details), remedy)
 }
 
-fn quotas(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_quotas(cluster: &Cluster<'_>) -> Option<Finding> {
     let exceeded = cluster.tree.quotas().filter(|(_, quota)| quota.is_exceeded());
-    let exceeded = exceeded.filter(|(path, _)| cluster.is_shown(path));
+    let exceeded = exceeded.filter(|(path, _)| cluster.is_visible(path));
     let paths: Vec<String> = exceeded.map(|(path, _)| path.to_string()).collect();
     let remedy = "delete what is not needed there, or raise the quota with zkCli's `setquota`";
     about(Urgency::Warning, "quota", "paths that exceed their quota", &paths, remedy)
 }
 
 /// Reports znodes whose data or child list is close to the size limit.
-fn sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
+fn check_sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut large = Vec::new();
     let mut wide = Vec::new();
     for (path, znode) in cluster.tree.subtree("/") {
         let bytes = znode.data_len();
-        if bytes * 100 >= DATA_BYTES_MAX * NEAR_PERCENT && cluster.is_shown(path) {
+        if bytes * 100 >= DATA_BYTES_MAX * NEAR_PERCENT && cluster.is_visible(path) {
             large.push(path.to_string());
         }
 
@@ -182,7 +182,7 @@ fn sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
         if has_many_children
             && znode.children().map(bytes).sum::<usize>() * 100
                 >= ZK_FRAME_BYTES_DEFAULT * NEAR_PERCENT
-            && cluster.is_shown(path)
+            && cluster.is_visible(path)
         {
             wide.push(path.to_string());
         }
@@ -199,15 +199,15 @@ fn sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Reports long-lived tokens that expire soon, after which their clients will be rejected.
-fn tokens(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_tokens(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let expiring = tree.access().tokens().filter_map(|(id, token)| {
         let left_ms = token.expires_at_ms.checked_sub(cluster.now_ms)?;
         // Measure the lifetime from the last extension. An etcd client's token can be old, but it
         // is only ever extended by a few minutes.
         let extended_ms = tree.get(&format!("{TOKENS}/{id}"))?.stat().mtime_ms;
-        let is_long_lived = token.expires_at_ms.saturating_sub(extended_ms) >= TOKEN_LIFE_MS;
-        (left_ms <= TOKEN_MS && is_long_lived).then_some((left_ms, &token.user, id))
+        let is_long_lived = token.expires_at_ms.saturating_sub(extended_ms) >= LONG_LIVED_TOKEN_MS;
+        (left_ms <= TOKEN_EXPIRY_WARNING_MS && is_long_lived).then_some((left_ms, &token.user, id))
     });
     let mut expiring: Vec<(u64, &String, &str)> = expiring.collect();
     expiring.sort_unstable();
@@ -215,7 +215,7 @@ fn tokens(cluster: &Cluster<'_>) -> Option<Finding> {
     // Only administrators may see user names and token IDs.
     let is_admin = tree.may(cluster.authority, "/", Right::Administer);
     let describe = |(left_ms, user, id): &(u64, &String, &str)| {
-        let when = how_soon(*left_ms as f64 / 1e3);
+        let when = format_time_until(*left_ms as f64 / 1e3);
         if is_admin { format!("that of {user} {when} ({id})") } else { when }
     };
     let expiring: Vec<String> = expiring.iter().map(describe).collect();
@@ -226,7 +226,7 @@ fn tokens(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports a session that has far more registrations than any other.
-fn many_registrations(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_registration_counts(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
 
     // Find the largest session, and the size of the runner-up.
@@ -243,12 +243,12 @@ fn many_registrations(cluster: &Cluster<'_>) -> Option<Finding> {
             runner_up = runner_up.max(ephemerals);
         }
     }
-    if count < REGISTRATIONS || count < runner_up.saturating_mul(TIMES_MORE) {
+    if count < REGISTRATIONS_NOTICE || count < runner_up.saturating_mul(OUTLIER_FACTOR) {
         return None;
     }
 
-    let example = tree.ephemerals(session).find(|path| cluster.is_shown(path))?;
-    let urgency = if count < REGISTRATIONS_MANY { Urgency::Notice } else { Urgency::Warning };
+    let example = tree.ephemerals(session).find(|path| cluster.is_visible(path))?;
+    let urgency = if count < REGISTRATIONS_WARNING { Urgency::Notice } else { Urgency::Warning };
     let message = format!(
         "session {session} has registered {count} znodes, such as {example}, and no other session more than {runner_up}"
     );
@@ -259,7 +259,7 @@ fn many_registrations(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 /// Reports a cluster that does not require authentication.
-fn open(tree: &Tree) -> Option<Finding> {
+fn check_authentication(tree: &Tree) -> Option<Finding> {
     if tree.access().are_logins_required() {
         return None;
     }
@@ -270,7 +270,7 @@ fn open(tree: &Tree) -> Option<Finding> {
 }
 
 /// Reports a missing, stale or incomplete backup.
-fn backup(cluster: &Cluster<'_>) -> Option<Finding> {
+fn check_backup(cluster: &Cluster<'_>) -> Option<Finding> {
     let (urgency, message) = match cluster.tree.last_backup() {
         None => (Urgency::Notice, "this cluster has no backup of its own yet".to_owned()),
         Some(last) => {

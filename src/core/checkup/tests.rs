@@ -17,20 +17,20 @@ fn member(node: NodeId, facts: Facts) -> CheckedMember {
         node,
         is_voter: true,
         lag: Some(0),
-        answer: FactsAnswer::Facts(Box::new(facts), 0),
+        answer: FactsResponse::Facts(Box::new(facts), 0),
     }
 }
 
-fn three() -> Vec<CheckedMember> {
+fn three_members() -> Vec<CheckedMember> {
     (1..=3).map(|node| member(node, facts(&[]))).collect()
 }
 
-fn found(tree: &Tree, members: Vec<CheckedMember>) -> Vec<Finding> {
+fn run_checkup(tree: &Tree, members: Vec<CheckedMember>) -> Vec<Finding> {
     examine(&Cluster { tree, authority: &[], now_ms: NOW_MS, obstacle: None, members })
 }
 
 /// Returns the only finding with `code`. Panics if there is not exactly one.
-fn one(findings: &[Finding], code: &str) -> Finding {
+fn single_finding(findings: &[Finding], code: &str) -> Finding {
     let mut all = findings.iter().filter(|finding| finding.code == code);
     let first = all.next().unwrap_or_else(|| panic!("no {code} in {findings:#?}"));
     assert!(all.next().is_none(), "{findings:#?}");
@@ -39,8 +39,10 @@ fn one(findings: &[Finding], code: &str) -> Finding {
 
 #[test]
 fn healthy_cluster_only_reports_missing_setup() {
-    let codes: Vec<String> =
-        found(&Tree::new(), three()).into_iter().map(|finding| finding.code).collect();
+    let codes: Vec<String> = run_checkup(&Tree::new(), three_members())
+        .into_iter()
+        .map(|finding| finding.code)
+        .collect();
     assert_eq!(codes, ["open", "backup"]);
 }
 
@@ -52,13 +54,13 @@ fn old_backup_is_reported_and_recent_one_is_not() {
         tree(&[("/roost", Vec::new()), ("/roost/backup", record.to_data())])
     };
 
-    let old = one(&found(&last(72 * hour_ms), three()), "backup");
+    let old = single_finding(&run_checkup(&last(72 * hour_ms), three_members()), "backup");
     assert_eq!(
         (old.urgency, old.message.as_str()),
         (Urgency::Warning, "the last backup is 72 hours old")
     );
 
-    let recent = found(&last(25 * hour_ms), three());
+    let recent = run_checkup(&last(25 * hour_ms), three_members());
     assert!(recent.iter().all(|finding| finding.code != "backup"), "{recent:?}");
 }
 
@@ -141,9 +143,9 @@ fn each_problem_of_a_node_is_found_and_names_the_node() {
     ];
 
     for (gauges, code, urgency, text) in cases {
-        let mut members = three();
+        let mut members = three_members();
         members[1] = member(2, facts(gauges));
-        let finding = one(&found(&Tree::new(), members), code);
+        let finding = single_finding(&run_checkup(&Tree::new(), members), code);
         assert_eq!((finding.urgency, &finding.nodes[..]), (urgency, &[2][..]), "{finding:?}");
         assert!(finding.message.contains(text), "{finding:?}");
     }
@@ -151,7 +153,7 @@ fn each_problem_of_a_node_is_found_and_names_the_node() {
 
 #[test]
 fn certificate_problems_are_reported_with_the_reason() {
-    let mut members = three();
+    let mut members = three_members();
     let flaws = vec!["its certificate lacks roost-1".to_owned()];
     let refused_files = Some("the new certificate has expired".to_owned());
     let issued_by =
@@ -166,16 +168,16 @@ fn certificate_problems_are_reported_with_the_reason() {
         let unusable = f64::from(u8::from(certificate.refused_files.is_some()));
         let facts = facts(&[("roost_tls_files_unusable", unusable)]);
         let facts = Facts { certificate: Some(certificate), ..facts };
-        member.answer = FactsAnswer::Facts(Box::new(facts), 0);
+        member.answer = FactsResponse::Facts(Box::new(facts), 0);
     }
 
-    let findings = found(&Tree::new(), members);
+    let findings = run_checkup(&Tree::new(), members);
     for (code, text) in [
         ("certificate_names", "node 1 (its certificate lacks roost-1)"),
         ("certificate_files", "node 2 (the new certificate has expired)"),
         ("certificate_authorities", "aa on nodes 1 and 2 and bb on node 3"),
     ] {
-        let finding = one(&findings, code);
+        let finding = single_finding(&findings, code);
         assert!(finding.message.contains(text), "{finding:?}");
     }
 }
@@ -187,70 +189,70 @@ fn rejected_clients_are_reported_and_blamed_for_lost_providers() {
         ("/services/web", Vec::new()),
         ("/services/web/providers", Vec::new()),
     ]);
-    let lost = Lost { providers: 2, last_ms: NOW_MS };
+    let lost = LostProviders { providers: 2, last_ms: NOW_MS };
     let lost = || [("/services/web/providers".to_owned(), lost)].into();
-    let refused = |times| RefusedClient {
+    let refused = |times| RejectedClient {
         address: "10.0.0.5".to_owned(),
         why: "the password is wrong".to_owned(),
         times,
         last_ms: NOW_MS - 120_000,
     };
 
-    let mut members = three();
+    let mut members = three_members();
     for (member, times) in members.iter_mut().zip([3, 4]) {
         let facts = Facts { lost: lost(), refused: vec![refused(times)], ..facts(&[]) };
-        member.answer = FactsAnswer::Facts(Box::new(facts), 0);
+        member.answer = FactsResponse::Facts(Box::new(facts), 0);
     }
 
-    let findings = found(&tree, members);
+    let findings = run_checkup(&tree, members);
     let message =
         "clients are refused: 10.0.0.5 (the password is wrong; 7 times, the last one 2 min ago)";
-    assert_eq!(one(&findings, "refused_clients").message, message);
-    let remedy = one(&findings, "no_providers").remedy;
+    assert_eq!(single_finding(&findings, "refused_clients").message, message);
+    let remedy = single_finding(&findings, "no_providers").remedy;
     assert!(remedy.contains("valid login") && remedy.contains("Do not end"), "{remedy}");
 }
 
 #[test]
 fn members_are_compared_with_each_other() {
-    let mut members = three();
+    let mut members = three_members();
     let set = |value: &str| [("sessions.tick_ms".to_owned(), value.to_owned())].into();
     let reports = [("200", "1", 40), ("200", "2", -20), ("100", "1", -90_000)];
     for (member, (tick_ms, version, ahead_ms)) in members.iter_mut().zip(reports) {
         let facts = Facts { settings: set(tick_ms), version: version.to_owned(), ..facts(&[]) };
-        member.answer = FactsAnswer::Facts(Box::new(facts), ahead_ms);
+        member.answer = FactsResponse::Facts(Box::new(facts), ahead_ms);
     }
     members[0].lag = Some(50_000);
 
-    let findings = found(&Tree::new(), members);
-    let settings = one(&findings, "settings");
+    let findings = run_checkup(&Tree::new(), members);
+    let settings = single_finding(&findings, "settings");
     assert_eq!(
         settings.message,
         "sessions.tick_ms differs: 100 on node 3 and 200 on nodes 1 and 2"
     );
 
-    let versions = one(&findings, "versions").message;
+    let versions = single_finding(&findings, "versions").message;
     assert_eq!(versions, "the nodes run different versions: 1 on nodes 1 and 3 and 2 on node 2");
 
-    let clocks = one(&findings, "clocks");
+    let clocks = single_finding(&findings, "clocks");
     assert_eq!(
         (clocks.message.as_str(), &clocks.nodes[..]),
         ("wall clocks differ: node 3 is 89 s behind", &[3][..])
     );
-    assert_eq!(one(&findings, "lag").nodes, [1]);
+    assert_eq!(single_finding(&findings, "lag").nodes, [1]);
 }
 
 #[test]
 fn a_copy_of_a_node_is_reported_once_with_its_address() {
-    let mut members = three();
+    let mut members = three_members();
     for (member, ago_ms) in members.iter_mut().zip([60_000, 180_000]) {
         let address = format!("10.0.0.{}", ago_ms / 60_000);
         let refused =
-            RefusedClient { address, last_ms: NOW_MS - ago_ms, ..RefusedClient::default() };
+            RejectedClient { address, last_ms: NOW_MS - ago_ms, ..RejectedClient::default() };
         let facts = Facts { copies: [(2, refused)].into(), ..facts(&[]) };
-        member.answer = FactsAnswer::Facts(Box::new(facts), 0);
+        member.answer = FactsResponse::Facts(Box::new(facts), 0);
     }
 
-    let copy = one(&found(&Tree::new(), members), "copy");
+    let copy = single_finding(&run_checkup(&Tree::new(), members), "copy");
     assert_eq!((copy.urgency, &copy.nodes[..]), (Urgency::Warning, &[2][..]));
     assert!(copy.message.contains("copy of node 2 at 10.0.0.1 (1 min ago)"), "{copy:?}");
 }
@@ -260,20 +262,22 @@ fn unreachable_node_is_critical_if_the_next_failure_loses_the_quorum() {
     for (voters, urgency) in [(3, Urgency::Critical), (5, Urgency::Warning)] {
         let mut members: Vec<CheckedMember> =
             (1..=voters).map(|node| member(node, facts(&[]))).collect();
-        members[1].answer = FactsAnswer::Nothing("unreachable: no route".to_owned());
-        let finding = one(&found(&Tree::new(), members), "node_down");
+        members[1].answer = FactsResponse::Nothing("unreachable: no route".to_owned());
+        let finding = single_finding(&run_checkup(&Tree::new(), members), "node_down");
         assert_eq!((finding.urgency, &finding.nodes[..]), (urgency, &[2][..]), "{finding:?}");
         assert!(finding.message.contains("no route"), "{finding:?}");
     }
 
-    let mut members = three();
-    members[1].answer = FactsAnswer::Older;
+    let mut members = three_members();
+    members[1].answer = FactsResponse::Older;
     assert!(
-        one(&found(&Tree::new(), members), "versions").message.contains("older version on node 2")
+        single_finding(&run_checkup(&Tree::new(), members), "versions")
+            .message
+            .contains("older version on node 2")
     );
 
-    let two = found(&Tree::new(), three().split_off(1));
-    assert!(one(&two, "voters").message.contains("2 voters"));
+    let two = run_checkup(&Tree::new(), three_members().split_off(1));
+    assert!(single_finding(&two, "voters").message.contains("2 voters"));
 }
 
 #[test]
@@ -284,13 +288,13 @@ fn a_cluster_without_writes_gets_the_advice_for_its_cause() {
         examine(&Cluster { tree: &tree, authority: &[], now_ms: NOW_MS, obstacle, members })
     };
 
-    let mut members = three();
+    let mut members = three_members();
     for member in &mut members[1..] {
-        member.answer = FactsAnswer::Nothing("unreachable: no route".to_owned());
+        member.answer = FactsResponse::Nothing("unreachable: no route".to_owned());
     }
 
     let findings = found("there is no leader", members);
-    assert!(one(&findings, "no_writes").remedy.contains("start the nodes"));
+    assert!(single_finding(&findings, "no_writes").remedy.contains("start the nodes"));
     let mut down = findings.iter().filter(|finding| finding.code == "node_down");
     assert!(down.all(|finding| !finding.message.contains("If one more")), "{findings:?}");
 
@@ -331,14 +335,14 @@ fn services_that_lost_providers_are_named_and_those_without_any_come_first() {
         ("/services/web/providers", empty()),
     ]);
 
-    let mut members = three();
+    let mut members = three_members();
     for (member, providers) in members.iter_mut().zip([2, 5, 0]) {
-        let lost = Lost { providers, last_ms: NOW_MS - 12 * 60_000 };
+        let lost = LostProviders { providers, last_ms: NOW_MS - 12 * 60_000 };
         let lost = [("/services/web/providers".to_owned(), lost)].into();
-        member.answer = FactsAnswer::Facts(Box::new(Facts { lost, ..facts(&[]) }), 0);
+        member.answer = FactsResponse::Facts(Box::new(Facts { lost, ..facts(&[]) }), 0);
     }
 
-    let findings = found(&tree, members);
+    let findings = run_checkup(&tree, members);
     let finding = &findings[0];
     assert_eq!(
         (finding.code.as_str(), &finding.services[..]),
@@ -363,6 +367,6 @@ fn large_znodes_are_found() {
     let path = ZnodePath::parse("/closed").unwrap();
     apply(&mut tree, 5, Op::SetAcl { path, acl, aversion: None });
 
-    let message = one(&found(&tree, three()), "large_znode").message;
+    let message = single_finding(&run_checkup(&tree, three_members()), "large_znode").message;
     assert!(message.ends_with(": /large"), "who may not list /closed learns nothing: {message}");
 }

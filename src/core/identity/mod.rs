@@ -24,11 +24,51 @@ mod proof;
 mod rules;
 mod subject;
 
-pub use network::{ClientNetwork, Network, address_of, of_address};
+pub use network::{ClientNetwork, Network, address_identity, client_address};
 pub use peer::{Credentials, Peer};
-pub use proof::{SuperDigest, credentials_text, digest_of, of_password, prove};
+pub use proof::{
+    SuperDigest, auth_packet_identities, decode_credentials, generate_digest, password_identities,
+};
 pub use rules::{
-    because, called, fix_up, follows_all, guest, is_overseer, is_super, masked, name_of, overseer,
-    permits, reason_of, received, speaks_of, superuser,
+    acl_from_zk_client, client_display_name, guest, identity_label, is_read_only_superuser,
+    is_super, mask_acl, matches_authority, may_subscribe_to_all, normalize_acl, permits,
+    read_only_superuser, reason_entry, request_reason, superuser,
 };
 pub use subject::check_subject;
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::acl_from_zk_client as received;
+#[doc(hidden)]
+pub use self::address_identity as of_address;
+#[doc(hidden)]
+pub use self::auth_packet_identities as prove;
+#[doc(hidden)]
+pub use self::client_address as address_of;
+#[doc(hidden)]
+pub use self::client_display_name as called;
+#[doc(hidden)]
+pub use self::decode_credentials as credentials_text;
+#[doc(hidden)]
+pub use self::generate_digest as digest_of;
+#[doc(hidden)]
+pub use self::identity_label as name_of;
+#[doc(hidden)]
+pub use self::is_read_only_superuser as is_overseer;
+#[doc(hidden)]
+pub use self::mask_acl as masked;
+#[doc(hidden)]
+pub use self::matches_authority as speaks_of;
+#[doc(hidden)]
+pub use self::may_subscribe_to_all as follows_all;
+#[doc(hidden)]
+pub use self::normalize_acl as fix_up;
+#[doc(hidden)]
+pub use self::password_identities as of_password;
+#[doc(hidden)]
+pub use self::read_only_superuser as overseer;
+#[doc(hidden)]
+pub use self::reason_entry as because;
+#[doc(hidden)]
+pub use self::request_reason as reason_of;

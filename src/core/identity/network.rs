@@ -4,12 +4,12 @@ use core::net::{IpAddr, Ipv6Addr};
 use crate::types::AclId;
 
 /// Returns the `ip` identity for `address`. An IPv4-mapped IPv6 address is treated as IPv4.
-pub fn of_address(address: IpAddr) -> AclId {
+pub fn address_identity(address: IpAddr) -> AclId {
     AclId { scheme: "ip".to_owned(), id: address.to_canonical().to_string() }
 }
 
 /// Returns the client address in `authority`, or an empty string if there is none.
-pub fn address_of(authority: &[AclId]) -> &str {
+pub fn client_address(authority: &[AclId]) -> &str {
     authority.iter().find(|id| id.scheme == "ip").map_or("", |id| &id.id)
 }
 
@@ -20,7 +20,7 @@ pub struct ClientNetwork(IpAddr);
 
 impl ClientNetwork {
     /// Returns the client network that contains `address`.
-    pub fn of(address: IpAddr) -> ClientNetwork {
+    pub fn from_ip(address: IpAddr) -> ClientNetwork {
         ClientNetwork(match address.to_canonical() {
             IpAddr::V6(ip) => IpAddr::V6(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64)),
             ip => ip,
@@ -28,8 +28,8 @@ impl ClientNetwork {
     }
 
     /// Parses `address` and returns its client network. All unparsable strings share one network.
-    pub fn named(address: &str) -> ClientNetwork {
-        ClientNetwork::of(address.parse().unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED)))
+    pub fn parse_lossy(address: &str) -> ClientNetwork {
+        ClientNetwork::from_ip(address.parse().unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED)))
     }
 }
 
@@ -62,12 +62,12 @@ impl Network {
             None => (text, None),
         };
         let address: IpAddr = address.parse().ok()?;
-        Network::around(address, bits.unwrap_or(if address.is_ipv4() { 32 } else { 128 }))
+        Network::containing(address, bits.unwrap_or(if address.is_ipv4() { 32 } else { 128 }))
     }
 
     /// Creates the network with prefix length `bits` that contains `address`. Returns `None` if the
     /// prefix is longer than the address.
-    pub fn around(address: IpAddr, bits: u32) -> Option<Network> {
+    pub fn containing(address: IpAddr, bits: u32) -> Option<Network> {
         let address = match address {
             IpAddr::V4(address) => {
                 let host_bits = 32_u32.checked_sub(bits)?;
@@ -91,22 +91,46 @@ impl Network {
     /// Returns whether the network contains `address`. An IPv4-mapped IPv6 address is treated as
     /// IPv4.
     pub fn contains(self, address: IpAddr) -> bool {
-        Network::around(address.to_canonical(), self.bits) == Some(self)
+        Network::containing(address.to_canonical(), self.bits) == Some(self)
     }
 }
 
 /// Returns whether `network` (`addr` or `addr/bits`) contains `address`. Returns `false` if either
 /// is unparsable.
-pub(super) fn is_in(network: &str, address: &str) -> bool {
+pub(super) fn network_contains(network: &str, address: &str) -> bool {
     match (Network::parse(network), address.parse::<IpAddr>()) {
         (Some(network), Ok(address)) => network.contains(address),
         _ => false,
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl ClientNetwork {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_ip`")]
+    pub fn of(address: IpAddr) -> ClientNetwork {
+        Self::from_ip(address)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `parse_lossy`")]
+    pub fn named(address: &str) -> ClientNetwork {
+        Self::parse_lossy(address)
+    }
+}
+
+impl Network {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `containing`")]
+    pub fn around(address: IpAddr, bits: u32) -> Option<Network> {
+        Self::containing(address, bits)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{ClientNetwork, IpAddr, Network, is_in, of_address};
+    use super::{ClientNetwork, IpAddr, Network, address_identity, network_contains};
 
     #[test]
     fn network_matches_addresses_by_prefix() {
@@ -128,7 +152,7 @@ mod tests {
             ("nonsense", "::1", false),
             ("::1", "nonsense", false),
         ] {
-            assert_eq!(is_in(network, address), expected, "{address} in {network}");
+            assert_eq!(network_contains(network, address), expected, "{address} in {network}");
         }
     }
 
@@ -156,10 +180,10 @@ mod tests {
         ] {
             let network = Network::parse(network).unwrap();
             let address: IpAddr = address.parse().unwrap();
-            assert_eq!(Network::around(address, network.bits), Some(network));
+            assert_eq!(Network::containing(address, network.bits), Some(network));
         }
 
-        assert_eq!(Network::around("10.0.0.1".parse().unwrap(), 33), None);
+        assert_eq!(Network::containing("10.0.0.1".parse().unwrap(), 33), None);
     }
 
     #[test]
@@ -174,15 +198,24 @@ mod tests {
 
     #[test]
     fn address_identity_uses_the_canonical_form() {
-        let id = |text: &str| of_address(text.parse().unwrap()).id;
+        let id = |text: &str| address_identity(text.parse().unwrap()).id;
         assert_eq!(id("::ffff:10.0.0.1"), "10.0.0.1");
         assert_eq!(id("2001:0db8:0::1"), "2001:db8::1");
     }
 
     #[test]
     fn client_network_groups_ipv6_prefixes_and_mapped_ipv4_addresses() {
-        assert_eq!(ClientNetwork::named("2001:db8::1"), ClientNetwork::named("2001:db8::ffff:2"));
-        assert_ne!(ClientNetwork::named("2001:db8::1"), ClientNetwork::named("2001:db8:0:1::1"));
-        assert_eq!(ClientNetwork::named("::ffff:10.0.0.1"), ClientNetwork::named("10.0.0.1"));
+        assert_eq!(
+            ClientNetwork::parse_lossy("2001:db8::1"),
+            ClientNetwork::parse_lossy("2001:db8::ffff:2")
+        );
+        assert_ne!(
+            ClientNetwork::parse_lossy("2001:db8::1"),
+            ClientNetwork::parse_lossy("2001:db8:0:1::1")
+        );
+        assert_eq!(
+            ClientNetwork::parse_lossy("::ffff:10.0.0.1"),
+            ClientNetwork::parse_lossy("10.0.0.1")
+        );
     }
 }

@@ -15,8 +15,8 @@ pub struct Peer {
 impl Peer {
     /// Returns the client network that a request from `peer` counts against for per-address limits.
     /// All requests without a known peer share one network.
-    pub fn site_of(peer: Option<&Peer>) -> ClientNetwork {
-        ClientNetwork::named(peer.map_or("", |peer| &peer.address))
+    pub fn client_network(peer: Option<&Peer>) -> ClientNetwork {
+        ClientNetwork::parse_lossy(peer.map_or("", |peer| &peer.address))
     }
 
     /// Returns the identities that the connection itself establishes: the address and the
@@ -34,4 +34,14 @@ pub enum Credentials {
     Password(String),
     /// A token issued by the registry.
     Token(String),
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Peer {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `client_network`")]
+    pub fn site_of(peer: Option<&Peer>) -> ClientNetwork {
+        Self::client_network(peer)
+    }
 }

@@ -10,7 +10,7 @@ use crate::limits::ACL_ID_BYTES_MAX;
 use crate::types::{AclId, Code};
 
 /// Example passwords that appear in the roost and ZooKeeper documentation.
-const PASSWORDS_PUBLISHED: [&str; 4] = ["password", "test", "admin", "secret"];
+const EXAMPLE_PASSWORDS: [&str; 4] = ["password", "test", "admin", "secret"];
 
 /// The superuser's credentials, in the form `name:base64(sha1(name:password))`.
 #[derive(Clone, PartialEq, Eq)]
@@ -39,10 +39,12 @@ impl SuperDigest {
 
     /// Returns whether the password is a published example or the same as the name, in which case
     /// anyone can authenticate as `super`.
-    pub fn is_of_an_example(&self) -> bool {
+    pub fn has_example_password(&self) -> bool {
         let name = self.0.split(':').next().unwrap_or_default();
-        let passwords = PASSWORDS_PUBLISHED.into_iter().chain([name]);
-        passwords.map(|password| digest_of(&format!("{name}:{password}"))).any(|id| self.is(&id))
+        let passwords = EXAMPLE_PASSWORDS.into_iter().chain([name]);
+        passwords
+            .map(|password| generate_digest(&format!("{name}:{password}")))
+            .any(|id| self.matches(&id))
     }
 
     /// Returns a short salted hash, with which nodes that share `salt` can compare their digests
@@ -54,12 +56,12 @@ impl SuperDigest {
     }
 
     /// Returns whether `name` is the superuser's name.
-    pub fn is_of(&self, name: &str) -> bool {
+    pub fn has_name(&self, name: &str) -> bool {
         self.0.split(':').next() == Some(name)
     }
 
     /// Compares the digest with `id` in constant time.
-    fn is(&self, id: &str) -> bool {
+    fn matches(&self, id: &str) -> bool {
         self.0.as_bytes().ct_eq(id.as_bytes()).into()
     }
 }
@@ -68,7 +70,7 @@ impl SuperDigest {
 /// `name:base64(sha1(name:password))`.
 ///
 /// Source: ZooKeeper `DigestAuthenticationProvider.generateDigest`.
-pub fn digest_of(name_and_password: &str) -> String {
+pub fn generate_digest(name_and_password: &str) -> String {
     let name = name_and_password.split(':').next().unwrap_or_default();
     let hash = Sha1::digest(name_and_password.as_bytes());
     format!("{name}:{}", BASE64_STANDARD.encode(hash))
@@ -76,16 +78,16 @@ pub fn digest_of(name_and_password: &str) -> String {
 
 /// Returns the identities that `name:password` establishes: its `digest`, preceded by `super` if it
 /// matches `super_digest`. Fails with `AuthFailed` if the name is too long.
-pub fn of_password(
+pub fn password_identities(
     name_and_password: &str,
     super_digest: Option<&SuperDigest>,
 ) -> Result<Vec<AclId>, Code> {
-    let id = digest_of(name_and_password);
+    let id = generate_digest(name_and_password);
     if id.len() > ACL_ID_BYTES_MAX {
         return Err(Code::AuthFailed);
     }
 
-    let is_super = super_digest.is_some_and(|digest| digest.is(&id));
+    let is_super = super_digest.is_some_and(|digest| digest.matches(&id));
     let mut identities = Vec::with_capacity(2);
     if is_super {
         identities.push(superuser());
@@ -95,7 +97,7 @@ pub fn of_password(
 }
 
 /// Decodes credentials as UTF-8, falling back to ISO 8859-1 for clients that do not support UTF-8.
-pub fn credentials_text(bytes: &[u8]) -> Cow<'_, str> {
+pub fn decode_credentials(bytes: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Cow::Borrowed(text),
         Err(_) => bytes.iter().copied().map(char::from).collect(),
@@ -104,21 +106,37 @@ pub fn credentials_text(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Returns the identities that a ZooKeeper auth packet establishes. The `ip` scheme adds none,
 /// because the connection already has that identity.
-pub fn prove(
+pub fn auth_packet_identities(
     scheme: &str,
     auth: &[u8],
     super_digest: Option<&SuperDigest>,
 ) -> Result<Vec<AclId>, Code> {
     match scheme {
-        "digest" => of_password(&credentials_text(auth), super_digest),
+        "digest" => password_identities(&decode_credentials(auth), super_digest),
         "ip" => Ok(Vec::new()),
         _ => Err(Code::AuthFailed),
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl SuperDigest {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_example_password`")]
+    pub fn is_of_an_example(&self) -> bool {
+        self.has_example_password()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_name`")]
+    pub fn is_of(&self, name: &str) -> bool {
+        self.has_name(name)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{SuperDigest, digest_of, of_password, prove};
+    use super::{SuperDigest, auth_packet_identities, generate_digest, password_identities};
     use crate::limits::ACL_ID_BYTES_MAX;
     use crate::types::Code;
 
@@ -128,9 +146,13 @@ mod tests {
 
     #[test]
     fn digest_matches_zookeeper() {
-        assert_eq!(digest_of("super:test"), SUPER);
-        assert_eq!(digest_of("user:pass:word").split(':').count(), 2, "all behind the first colon");
-        assert!(digest_of("nameless").starts_with("nameless:"));
+        assert_eq!(generate_digest("super:test"), SUPER);
+        assert_eq!(
+            generate_digest("user:pass:word").split(':').count(),
+            2,
+            "all behind the first colon"
+        );
+        assert!(generate_digest("nameless").starts_with("nameless:"));
     }
 
     #[test]
@@ -141,8 +163,8 @@ mod tests {
             ("root:root", true),
             ("super:gT6-vX", false),
         ] {
-            let digest = SuperDigest::parse(&digest_of(text)).unwrap();
-            assert_eq!(digest.is_of_an_example(), is_known, "{text}");
+            let digest = SuperDigest::parse(&generate_digest(text)).unwrap();
+            assert_eq!(digest.has_example_password(), is_known, "{text}");
         }
     }
 
@@ -150,13 +172,13 @@ mod tests {
     fn only_the_configured_credentials_are_super() {
         let digest = SuperDigest::parse(SUPER).unwrap();
         let schemes = |text: &str| -> Vec<String> {
-            let identities = of_password(text, Some(&digest)).unwrap();
+            let identities = password_identities(text, Some(&digest)).unwrap();
             identities.into_iter().map(|id| id.scheme).collect()
         };
 
         assert_eq!(schemes("super:test"), ["super", "digest"]);
         assert_eq!(schemes("super:tesT"), ["digest"]);
-        assert_eq!(of_password("super:test", None).unwrap().len(), 1);
+        assert_eq!(password_identities("super:test", None).unwrap().len(), 1);
         assert_eq!(format!("{digest:?}"), r#"SuperDigest("super")"#);
     }
 
@@ -170,16 +192,23 @@ mod tests {
 
     #[test]
     fn auth_packet_accepts_only_digest_and_ip_schemes() {
-        assert_eq!(prove("digest", b"u:p", None).unwrap()[0].id, digest_of("u:p"));
-        assert_eq!(prove("ip", b"", None), Ok(Vec::new()));
-        let latin = prove("digest", b"m\xfcller:x", None).unwrap();
-        assert_eq!(latin, prove("digest", "müller:x".as_bytes(), None).unwrap());
+        assert_eq!(
+            auth_packet_identities("digest", b"u:p", None).unwrap()[0].id,
+            generate_digest("u:p")
+        );
+        assert_eq!(auth_packet_identities("ip", b"", None), Ok(Vec::new()));
+        let latin = auth_packet_identities("digest", b"m\xfcller:x", None).unwrap();
+        assert_eq!(latin, auth_packet_identities("digest", "müller:x".as_bytes(), None).unwrap());
 
         for (scheme, auth) in [("world", &b"anyone"[..]), ("super", b"")] {
-            assert_eq!(prove(scheme, auth, None), Err(Code::AuthFailed), "{scheme}");
+            assert_eq!(
+                auth_packet_identities(scheme, auth, None),
+                Err(Code::AuthFailed),
+                "{scheme}"
+            );
         }
 
         let long = "u".repeat(ACL_ID_BYTES_MAX);
-        assert_eq!(of_password(&long, None), Err(Code::AuthFailed));
+        assert_eq!(password_identities(&long, None), Err(Code::AuthFailed));
     }
 }

@@ -9,7 +9,7 @@ pub fn superuser() -> AclId {
 
 /// Returns the identity of a read-only superuser that cannot see secrets, such as password hashes
 /// and znodes that nobody else may read.
-pub fn overseer() -> AclId {
+pub fn read_only_superuser() -> AclId {
     AclId::new("super", "reads")
 }
 
@@ -20,13 +20,13 @@ pub fn guest() -> AclId {
 }
 
 /// Returns whether a client is a read-only superuser, which includes guests.
-pub fn is_overseer(authority: &[AclId]) -> bool {
+pub fn is_read_only_superuser(authority: &[AclId]) -> bool {
     let mut supers = authority.iter().filter(|id| id.scheme == "super").peekable();
-    supers.peek().is_some() && supers.all(|id| *id == overseer() || *id == guest())
+    supers.peek().is_some() && supers.all(|id| *id == read_only_superuser() || *id == guest())
 }
 
 /// Returns whether a client is exempt from subscription rules.
-pub fn follows_all(authority: &[AclId]) -> bool {
+pub fn may_subscribe_to_all(authority: &[AclId]) -> bool {
     authority.iter().any(|id| id.scheme == "super" && *id != guest())
 }
 
@@ -45,15 +45,19 @@ pub fn permits(acl: &[Acl], authority: &[AclId], wanted: Perms) -> bool {
     let is_secret = || acl.iter().all(|rule| rule.perms == Perms(0));
     acl.is_empty()
         || is_super(authority)
-            && (!is_overseer(authority) || wanted.allows(Perms::READ) && !is_secret())
-        || acl.iter().any(|rule| rule.perms.allows(wanted) && speaks_of(&rule.id, authority))
+            && (!is_read_only_superuser(authority) || wanted.allows(Perms::READ) && !is_secret())
+        || acl
+            .iter()
+            .any(|rule| rule.perms.allows(wanted) && matches_authority(&rule.id, authority))
 }
 
 /// Returns whether the identity in an ACL rule matches a client with `authority`.
-pub fn speaks_of(rule: &AclId, authority: &[AclId]) -> bool {
+pub fn matches_authority(rule: &AclId, authority: &[AclId]) -> bool {
     match rule.scheme.as_str() {
         "world" => true,
-        "ip" => authority.iter().any(|id| id.scheme == "ip" && network::is_in(&rule.id, &id.id)),
+        "ip" => authority
+            .iter()
+            .any(|id| id.scheme == "ip" && network::network_contains(&rule.id, &id.id)),
         _ => authority.contains(rule),
     }
 }
@@ -65,7 +69,11 @@ pub fn speaks_of(rule: &AclId, authority: &[AclId]) -> bool {
 /// `sasl` refers to a user. Fails with `InvalidAcl`.
 ///
 /// Source: ZooKeeper `PrepRequestProcessor.fixupACL`.
-pub fn fix_up(rules: &[Acl], authority: &[AclId], has_users: bool) -> Result<Vec<Acl>, Code> {
+pub fn normalize_acl(
+    rules: &[Acl],
+    authority: &[AclId],
+    has_users: bool,
+) -> Result<Vec<Acl>, Code> {
     if rules.len() > ACL_RULES_MAX {
         return Err(Code::InvalidAcl);
     }
@@ -78,7 +86,7 @@ pub fn fix_up(rules: &[Acl], authority: &[AclId], has_users: bool) -> Result<Vec
         }
 
         let mut authenticated =
-            authority.iter().filter(|id| is_proof(&id.scheme, has_users)).peekable();
+            authority.iter().filter(|id| is_authenticated_scheme(&id.scheme, has_users)).peekable();
         if authenticated.peek().is_none() {
             return Err(Code::InvalidAcl);
         }
@@ -111,7 +119,7 @@ fn push_rule(acl: &mut Vec<Acl>, perms: Perms, id: &AclId, has_users: bool) -> R
 }
 
 /// Returns whether identities of `scheme` result from authentication and can appear in an ACL.
-fn is_proof(scheme: &str, has_users: bool) -> bool {
+fn is_authenticated_scheme(scheme: &str, has_users: bool) -> bool {
     matches!(scheme, "digest" | "x509") || (has_users && scheme == "sasl")
 }
 
@@ -137,7 +145,7 @@ fn is_well_formed(identity: &AclId, has_users: bool) -> bool {
 /// An empty ACL is open to everyone in roost, but invalid in the ZooKeeper protocol. It is replaced
 /// with a malformed rule, so that the tree rejects it with `InvalidAcl` at the usual point in its
 /// checks.
-pub fn received(rules: Vec<Acl>) -> Vec<Acl> {
+pub fn acl_from_zk_client(rules: Vec<Acl>) -> Vec<Acl> {
     if !rules.is_empty() {
         return rules;
     }
@@ -149,7 +157,7 @@ pub fn received(rules: Vec<Acl>) -> Vec<Acl> {
 /// has the ADMIN permission.
 ///
 /// Source: ZooKeeper `FinalRequestProcessor`.
-pub fn masked(acl: &[Acl], authority: &[AclId]) -> Vec<Acl> {
+pub fn mask_acl(acl: &[Acl], authority: &[AclId]) -> Vec<Acl> {
     let mut acl_copy = acl.to_vec();
     if permits(acl, authority, Perms::ADMIN) {
         return acl_copy;
@@ -165,27 +173,27 @@ pub fn masked(acl: &[Acl], authority: &[AclId]) -> Vec<Acl> {
 }
 
 /// The pseudo-scheme that carries the reason for a request. ACLs cannot contain it.
-const REASON: &str = "reason";
+const REASON_SCHEME: &str = "reason";
 
 /// Creates the authority entry that carries the reason for a request.
-pub fn because(reason: &str) -> AclId {
-    AclId::new(REASON, reason)
+pub fn reason_entry(reason: &str) -> AclId {
+    AclId::new(REASON_SCHEME, reason)
 }
 
 /// Returns the reason that `authority` carries, if any.
-pub fn reason_of(authority: &[AclId]) -> Option<&str> {
-    authority.iter().find(|id| id.scheme == REASON).map(|id| id.id.as_str())
+pub fn request_reason(authority: &[AclId]) -> Option<&str> {
+    authority.iter().find(|id| id.scheme == REASON_SCHEME).map(|id| id.id.as_str())
 }
 
 /// Returns a client's display name: its user name if it has one, otherwise its `identity_label`.
-pub fn called(authority: &[AclId]) -> String {
+pub fn client_display_name(authority: &[AclId]) -> String {
     let user = authority.iter().find(|id| id.scheme == "sasl");
-    user.map_or_else(|| name_of(authority), |user| user.id.clone())
+    user.map_or_else(|| identity_label(authority), |user| user.id.clone())
 }
 
 /// Formats a client's primary identity as `scheme:id`, preferring an authenticated identity to its
 /// address.
-pub fn name_of(authority: &[AclId]) -> String {
+pub fn identity_label(authority: &[AclId]) -> String {
     let digest = authority.iter().find(|id| id.scheme == "digest").map(|id| {
         let name = id.id.split(':').next().unwrap_or_default();
         format!("digest:{name}")
@@ -205,12 +213,12 @@ pub fn name_of(authority: &[AclId]) -> String {
 mod tests {
     use super::*;
 
-    fn who(scheme: &str, id: &str) -> AclId {
+    fn identity(scheme: &str, id: &str) -> AclId {
         AclId::new(scheme, id)
     }
 
     fn rule(perms: Perms, scheme: &str, id: &str) -> Acl {
-        Acl { perms, id: who(scheme, id) }
+        Acl { perms, id: identity(scheme, id) }
     }
 
     #[test]
@@ -240,53 +248,60 @@ mod tests {
         ] {
             let rules = [rule(Perms::READ, scheme, id)];
             let expected = if is_valid { Ok(rules.to_vec()) } else { Err(Code::InvalidAcl) };
-            assert_eq!(fix_up(&rules, &[], false), expected, "{scheme}:{id}");
+            assert_eq!(normalize_acl(&rules, &[], false), expected, "{scheme}:{id}");
         }
 
         assert_eq!(
-            fix_up(&[rule(Perms(32), "world", "anyone")], &[], false),
+            normalize_acl(&[rule(Perms(32), "world", "anyone")], &[], false),
             Err(Code::InvalidAcl)
         );
         let many = vec![rule(Perms::READ, "world", "anyone"); ACL_RULES_MAX + 1];
-        assert_eq!(fix_up(&many, &[], false), Err(Code::InvalidAcl));
+        assert_eq!(normalize_acl(&many, &[], false), Err(Code::InvalidAcl));
     }
 
     #[test]
     fn auth_expands_to_authenticated_identities_without_duplicates() {
-        let authority =
-            [who("ip", "10.0.0.1"), who("digest", "u:h"), who("super", ""), who("x509", "CN=u")];
+        let authority = [
+            identity("ip", "10.0.0.1"),
+            identity("digest", "u:h"),
+            identity("super", ""),
+            identity("x509", "CN=u"),
+        ];
         let rules = [rule(Perms::ALL, "auth", "whatever"), rule(Perms::ALL, "digest", "u:h")];
         let expected = vec![rule(Perms::ALL, "digest", "u:h"), rule(Perms::ALL, "x509", "CN=u")];
-        assert_eq!(fix_up(&rules, &authority, false), Ok(expected));
-        assert_eq!(fix_up(&rules, &authority[..1], false), Err(Code::InvalidAcl));
+        assert_eq!(normalize_acl(&rules, &authority, false), Ok(expected));
+        assert_eq!(normalize_acl(&rules, &authority[..1], false), Err(Code::InvalidAcl));
     }
 
     #[test]
     fn sasl_rules_require_user_support() {
         let rules = [rule(Perms::READ, "sasl", "ann")];
-        assert_eq!(fix_up(&rules, &[], true), Ok(rules.to_vec()));
+        assert_eq!(normalize_acl(&rules, &[], true), Ok(rules.to_vec()));
 
         let auth = [rule(Perms::READ, "auth", "")];
-        assert_eq!(fix_up(&auth, &[who("sasl", "ann")], true), Ok(rules.to_vec()));
-        assert_eq!(fix_up(&auth, &[who("sasl", "ann")], false), Err(Code::InvalidAcl));
+        assert_eq!(normalize_acl(&auth, &[identity("sasl", "ann")], true), Ok(rules.to_vec()));
+        assert_eq!(normalize_acl(&auth, &[identity("sasl", "ann")], false), Err(Code::InvalidAcl));
     }
 
     #[test]
     fn empty_acl_is_open_internally_but_rejected_from_zookeeper_clients() {
-        assert_eq!(fix_up(&[], &[], false), Ok(Vec::new()));
-        assert_eq!(fix_up(&received(Vec::new()), &[], false), Err(Code::InvalidAcl));
+        assert_eq!(normalize_acl(&[], &[], false), Ok(Vec::new()));
+        assert_eq!(
+            normalize_acl(&acl_from_zk_client(Vec::new()), &[], false),
+            Err(Code::InvalidAcl)
+        );
 
         let open = vec![rule(Perms::ALL, "world", "anyone")];
-        assert_eq!(received(open.clone()), open);
-        assert_eq!(fix_up(&open, &[], false), Ok(Vec::new()));
+        assert_eq!(acl_from_zk_client(open.clone()), open);
+        assert_eq!(normalize_acl(&open, &[], false), Ok(Vec::new()));
     }
 
     #[test]
     fn only_acl_admins_see_password_hashes() {
         let acl = [rule(Perms::ALL, "digest", "u:hash"), rule(Perms::READ, "ip", "::1")];
-        assert_eq!(masked(&acl, &[who("digest", "u:hash")]), acl);
-        assert_eq!(masked(&acl, &[who("super", "")]), acl);
-        let shown = masked(&acl, &[who("ip", "::1")]);
+        assert_eq!(mask_acl(&acl, &[identity("digest", "u:hash")]), acl);
+        assert_eq!(mask_acl(&acl, &[identity("super", "")]), acl);
+        let shown = mask_acl(&acl, &[identity("ip", "::1")]);
         assert_eq!(shown, [rule(Perms::ALL, "digest", "u:x"), acl[1].clone()]);
     }
 
@@ -294,35 +309,37 @@ mod tests {
     fn read_only_superuser_reads_everything_except_secrets() {
         let acl = [rule(Perms::READ, "digest", "u:hash")];
         let secret = [rule(Perms(0), "world", "anyone")];
-        let overseer = [who("ip", "::1"), overseer()];
+        let overseer = [identity("ip", "::1"), read_only_superuser()];
 
         assert!(permits(&acl, &overseer, Perms::READ) && !permits(&acl, &overseer, Perms::WRITE));
         assert!(!permits(&secret, &overseer, Perms::READ));
-        assert_eq!(masked(&acl, &overseer), [rule(Perms::READ, "digest", "u:x")]);
+        assert_eq!(mask_acl(&acl, &overseer), [rule(Perms::READ, "digest", "u:x")]);
 
         // Operations that the registry performs on behalf of such a client have full superuser
         // rights.
-        let lent = [overseer[1].clone(), who("super", "lent")];
+        let lent = [overseer[1].clone(), identity("super", "lent")];
         assert!(permits(&secret, &lent, Perms::ALL));
     }
 
     #[test]
     fn a_rule_gives_only_its_permissions_and_only_to_its_client() {
         let acl = [rule(Perms(5), "digest", "u:h"), rule(Perms::WRITE, "ip", "10.0.0.0/8")];
-        let user = [who("digest", "u:h")];
-        let near = [who("ip", "10.9.9.9")];
+        let user = [identity("digest", "u:h")];
+        let near = [identity("ip", "10.9.9.9")];
 
         assert!(permits(&acl, &user, Perms::READ) && permits(&acl, &user, Perms::CREATE));
         assert!(!permits(&acl, &user, Perms::WRITE) && permits(&acl, &near, Perms::WRITE));
-        assert!(!permits(&acl, &[], Perms::ALL) && permits(&acl, &[who("super", "")], Perms::ALL));
-        assert!(!permits(&acl, &[who("digest", "u:x")], Perms::ALL));
+        assert!(
+            !permits(&acl, &[], Perms::ALL) && permits(&acl, &[identity("super", "")], Perms::ALL)
+        );
+        assert!(!permits(&acl, &[identity("digest", "u:x")], Perms::ALL));
     }
 
     #[test]
     fn identity_label_prefers_authenticated_identities_to_the_address() {
         let ids = [("ip", "10.0.0.1"), ("x509", "CN=ann"), ("digest", "bob:HASH")];
         let ids = ids.map(|(scheme, id)| AclId::new(scheme, id));
-        let names: Vec<String> = (0..=3).map(|count| name_of(&ids[..count])).collect();
+        let names: Vec<String> = (0..=3).map(|count| identity_label(&ids[..count])).collect();
         assert_eq!(names, ["nobody", "ip:10.0.0.1", "x509:CN=ann", "digest:bob"]);
     }
 }

@@ -6,7 +6,7 @@ const KEYWORDS: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "U
 pub fn check_subject(text: &str) -> Result<(), String> {
     let expected = "expected the subject of a certificate, such as CN=ann,O=Example: `roost whoami --cert FILE --key FILE` prints it";
 
-    for attribute in attributes(text) {
+    for attribute in split_attributes(text) {
         let is_oid =
             |key: &str| key.contains('.') && key.split('.').all(|part| part.parse::<u64>().is_ok());
         let is_known = match attribute.split_once('=') {
@@ -22,7 +22,7 @@ pub fn check_subject(text: &str) -> Result<(), String> {
 }
 
 /// Splits a subject at each unescaped comma or plus sign.
-fn attributes(text: &str) -> Vec<&str> {
+fn split_attributes(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut start = 0;
     let mut is_escaped = false;

@@ -18,7 +18,7 @@ impl Jute for Acl {
 /// string.
 impl Jute for AclId {
     fn read(reader: &mut Reader<'_>) -> Result<AclId, DecodeError> {
-        let mut read_string = || Ok(lenient(reader.bytes()?.unwrap_or_default()));
+        let mut read_string = || Ok(decode_lossy(reader.bytes()?.unwrap_or_default()));
         Ok(AclId { scheme: read_string()?, id: read_string()? })
     }
 
@@ -33,7 +33,7 @@ impl Jute for AclId {
 /// Java encodes a character above U+FFFF as two surrogates of three bytes each. This function joins
 /// such pairs, so that names from Java clients equal the same names from other clients. Any other
 /// invalid sequence becomes U+FFFD.
-fn lenient(bytes: &[u8]) -> String {
+fn decode_lossy(bytes: &[u8]) -> String {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return text.to_owned();
     }
@@ -69,18 +69,18 @@ fn surrogate_pair(bytes: &[u8]) -> Option<char> {
 
 #[cfg(test)]
 mod tests {
-    use super::lenient;
+    use super::decode_lossy;
 
     #[test]
     fn java_surrogate_pairs_are_joined() {
         // U+1F600 in UTF-16 is D83D DE00.
-        assert_eq!(lenient(b"a\xed\xa0\xbd\xed\xb8\x80b"), "a\u{1f600}b");
-        assert_eq!(lenient("a\u{1f600}b".as_bytes()), "a\u{1f600}b");
-        assert_eq!(lenient(b"\xed\xaf\xbf\xed\xbf\xbf"), "\u{10ffff}");
+        assert_eq!(decode_lossy(b"a\xed\xa0\xbd\xed\xb8\x80b"), "a\u{1f600}b");
+        assert_eq!(decode_lossy("a\u{1f600}b".as_bytes()), "a\u{1f600}b");
+        assert_eq!(decode_lossy(b"\xed\xaf\xbf\xed\xbf\xbf"), "\u{10ffff}");
     }
 
     #[test]
     fn invalid_utf8_is_replaced() {
-        assert!(lenient(b"x\xff\xed\xa0\xbd").starts_with("x\u{fffd}"));
+        assert!(decode_lossy(b"x\xff\xed\xa0\xbd").starts_with("x\u{fffd}"));
     }
 }

@@ -128,7 +128,7 @@ impl ConnectResponse {
 
     /// Returns the request that resumes this session on a new connection, to a server that has
     /// reached `last_zxid_seen`.
-    pub fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
+    pub fn resume_request(&self, last_zxid_seen: i64) -> ConnectRequest {
         let session = self.session;
         let password = self.password.clone();
         ConnectRequest { last_zxid_seen, session, password, ..ConnectRequest::new(self.timeout_ms) }
@@ -171,5 +171,15 @@ record! {
         pub state: i32,
         /// The path that changed.
         pub path: String,
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl ConnectResponse {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `resume_request`")]
+    pub fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
+        self.resume_request(last_zxid_seen)
     }
 }

@@ -2,9 +2,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::index::{Matches, Reach};
-use super::rule::{Rule, Rules, Side, What};
-use super::{FieldError, Fields, Kind, Mode, Named, Policies, Terms};
-use crate::identity::{follows_all, is_super};
+use super::rule::{Rule, RuleAction, Rules, Side};
+use super::{FieldError, Fields, Kind, Mode, NamedPolicy, Policies, PolicySpec};
+use crate::identity::{is_super, may_subscribe_to_all};
 use crate::types::AclId;
 
 /// Controls which clients may register, what they may register, and who may subscribe, on the paths
@@ -26,7 +26,7 @@ struct AccessLists {
 
 /// A write that is subject to admission control.
 #[derive(Clone, Copy, Debug)]
-pub struct Proposed<'a> {
+pub struct WriteRequest<'a> {
     /// The target path. For a sequential znode, whose number is not yet known, this is a path that
     /// it could be given.
     pub path: &'a str,
@@ -64,54 +64,54 @@ impl Admission {
             Admission { register: AccessLists::default(), subscribe: AccessLists::default() };
 
         let has_allow = fields.has("allow");
-        let allow = rules(fields, "allow")?;
+        let allow = parse_rules(fields, "allow")?;
         if has_allow && allow.is_empty() {
             // An explicitly empty allow list denies all registrations.
             admission.register.allow = Some(Rules::default());
         }
         for (what, rule) in allow {
-            admission.lists(what).allow.get_or_insert_default().push(rule);
+            admission.lists_mut(what).allow.get_or_insert_default().push(rule);
         }
 
-        let deny = rules(fields, "deny")?;
+        let deny = parse_rules(fields, "deny")?;
         if !has_allow && deny.is_empty() {
-            return Err(fields.wrong("allow", "at least one rule in allow or deny is required"));
+            return Err(fields.error("allow", "at least one rule in allow or deny is required"));
         }
         for (what, rule) in deny {
-            admission.lists(what).deny.push(rule);
+            admission.lists_mut(what).deny.push(rule);
         }
 
         Ok(admission)
     }
 
-    fn lists(&mut self, what: What) -> &mut AccessLists {
+    fn lists_mut(&mut self, what: RuleAction) -> &mut AccessLists {
         match what {
-            What::Register => &mut self.register,
-            What::Subscribe => &mut self.subscribe,
+            RuleAction::Register => &mut self.register,
+            RuleAction::Subscribe => &mut self.subscribe,
         }
     }
 
     /// Returns whether the policy has subscription rules.
-    pub(super) fn is_about_following(&self) -> bool {
+    pub(super) fn has_subscribe_rules(&self) -> bool {
         self.subscribe != AccessLists::default()
     }
 }
 
 /// Parses the rule list in the field `name`. Rule IDs default to `NAME-INDEX`.
-fn rules(fields: &mut Fields, name: &str) -> Result<Vec<(What, Rule)>, FieldError> {
-    let rules = fields.objects(name)?.into_iter().enumerate();
+fn parse_rules(fields: &mut Fields, name: &str) -> Result<Vec<(RuleAction, Rule)>, FieldError> {
+    let rules = fields.take_objects(name)?.into_iter().enumerate();
     rules.map(|(index, fields)| Rule::parse(format!("{name}-{index}"), fields)).collect()
 }
 
 /// Rejects duplicate rule IDs in a new admission policy.
-pub(super) fn check_sense(fields: &mut Fields) -> Result<(), FieldError> {
+pub(super) fn lint(fields: &mut Fields) -> Result<(), FieldError> {
     let mut seen = BTreeSet::new();
     for name in ["allow", "deny"] {
-        for (index, mut rule) in fields.objects(name)?.into_iter().enumerate() {
-            let id = rule.text("id")?.unwrap_or_else(|| format!("{name}-{index}"));
+        for (index, mut rule) in fields.take_objects(name)?.into_iter().enumerate() {
+            let id = rule.take_string("id")?.unwrap_or_else(|| format!("{name}-{index}"));
             if let Some(duplicate) = seen.replace(id) {
                 return Err(
-                    rule.wrong("id", format!("{duplicate:?} is the id of another rule too"))
+                    rule.error("id", format!("{duplicate:?} is the id of another rule too"))
                 );
             }
         }
@@ -121,20 +121,20 @@ pub(super) fn check_sense(fields: &mut Fields) -> Result<(), FieldError> {
 
 /// A function that returns the reason that a rule does not match the request, or `None` if it
 /// matches.
-type Misfit<'a> = dyn FnMut(&Rule, Side) -> Option<String> + 'a;
+type MismatchFn<'a> = dyn FnMut(&Rule, Side) -> Option<String> + 'a;
 
 impl AccessLists {
     /// Returns the reason that the request is denied, along with the ID of the deny rule if one
     /// matched. Returns `None` if the request is allowed.
     ///
     /// `mismatch` is called for each rule that applies to the client.
-    fn denies(
+    fn find_denial(
         &self,
         authority: &[AclId],
         compared: &mut usize,
-        mismatch: &mut Misfit<'_>,
+        mismatch: &mut MismatchFn<'_>,
     ) -> Option<(Option<&str>, String)> {
-        for rule in self.deny.of(authority, compared) {
+        for rule in self.deny.for_client(authority, compared) {
             *compared += 1;
             if mismatch(rule, Side::Deny).is_none() {
                 return Some((Some(&rule.id), "a rule denies it".to_owned()));
@@ -142,7 +142,7 @@ impl AccessLists {
         }
 
         let mut last_mismatch = None;
-        for rule in self.allow.as_ref()?.of(authority, compared) {
+        for rule in self.allow.as_ref()?.for_client(authority, compared) {
             *compared += 1;
             match mismatch(rule, Side::Allow) {
                 None => return None,
@@ -160,20 +160,20 @@ impl AccessLists {
 
 /// Evaluates the matching policies. The first enforced denial wins, followed by the first observed
 /// one.
-fn decide(
+fn evaluate(
     matches: Matches<'_>,
     lists: fn(&Admission) -> &AccessLists,
     authority: &[AclId],
-    mismatch: &mut Misfit<'_>,
+    mismatch: &mut MismatchFn<'_>,
 ) -> Verdict {
     let mut verdict = Verdict { denial: None, compared: matches.steps };
     for (name, policy) in matches.policies {
-        let Terms::Admission(admission) = &policy.terms else { continue };
+        let PolicySpec::Admission(admission) = &policy.terms else { continue };
         if policy.mode == Mode::Off {
             continue;
         }
 
-        let denied = lists(admission).denies(authority, &mut verdict.compared, mismatch);
+        let denied = lists(admission).find_denial(authority, &mut verdict.compared, mismatch);
         let Some((rule, why)) = denied else { continue };
         let rule = rule.map_or_else(|| name.to_string(), |rule| format!("{name}/{rule}"));
         let is_enforced = policy.mode == Mode::Enforce;
@@ -192,8 +192,8 @@ fn decide(
 ///
 /// The superuser is exempt. So are the registry's own znodes, which are protected by permissions
 /// instead, so that a faulty policy can always be corrected.
-pub fn weighed(policies: &Policies, proposed: &Proposed<'_>) -> Verdict {
-    let Proposed { path, data, is_ephemeral, authority } = *proposed;
+pub fn evaluate_write(policies: &Policies, proposed: &WriteRequest<'_>) -> Verdict {
+    let WriteRequest { path, data, is_ephemeral, authority } = *proposed;
     let is_system = path == "/roost" || path.starts_with("/roost/");
     if policies.has_none(Kind::Admission) || is_super(authority) || is_system {
         return Verdict::default();
@@ -202,7 +202,7 @@ pub fn weighed(policies: &Policies, proposed: &Proposed<'_>) -> Verdict {
     let mut matches = policies.find(Kind::Admission, path);
     let layouts = policies.layouts();
     let is_registration =
-        || layouts.has(path) || is_ephemeral && layouts.claim(path, data).is_some();
+        || layouts.contains_path(path) || is_ephemeral && layouts.claim(path, data).is_some();
     // A catch-all pattern such as `/**` only applies to registrations. To restrict other znodes, a
     // pattern must start with a literal segment.
     matches.policies.retain(|(_, policy)| policy.pattern.prefix.len() > 1 || is_registration());
@@ -213,20 +213,20 @@ pub fn weighed(policies: &Policies, proposed: &Proposed<'_>) -> Verdict {
     let mut mismatch = |rule: &Rule, side: Side| {
         let claim = cached_claim.get_or_insert_with(|| layouts.read_claim(path, data));
         if !is_parent || !claim.addresses.is_empty() {
-            rule.misfit(side, authority, claim)
-        } else if side == Side::Deny && rule.is_of_registrations() {
+            rule.mismatch(side, authority, claim)
+        } else if side == Side::Deny && rule.has_registration_conditions() {
             Some("a parent znode registers no instance".to_owned())
         } else {
             None
         }
     };
 
-    decide(matches, |admission| &admission.register, authority, &mut mismatch)
+    evaluate(matches, |admission| &admission.register, authority, &mut mismatch)
 }
 
 /// Returns the reason that a write is denied, or `None` if it is allowed. See `evaluate_write`.
-pub fn denial(policies: &Policies, proposed: &Proposed<'_>) -> Option<Denial> {
-    weighed(policies, proposed).denial
+pub fn write_denial(policies: &Policies, proposed: &WriteRequest<'_>) -> Option<Denial> {
+    evaluate_write(policies, proposed).denial
 }
 
 /// Returns the reason that a client may not subscribe to `path` with the given `reach`, or `None`
@@ -235,37 +235,37 @@ pub fn denial(policies: &Policies, proposed: &Proposed<'_>) -> Option<Denial> {
 /// Every policy that covers a path whose changes the client would receive must allow the
 /// subscription. The superuser is exempt. The cost is the same as for `evaluate_write`, plus
 /// O(policies in the subtree) for a subtree.
-pub fn following_denial(
+pub fn subscribe_denial(
     policies: &Policies,
     path: &str,
     reach: Reach,
     authority: &[AclId],
 ) -> Option<Denial> {
-    if policies.has_none_about_following() || follows_all(authority) {
+    if policies.has_no_subscribe_rules() || may_subscribe_to_all(authority) {
         return None;
     }
-    let matches = policies.find_about_following(path, reach);
-    decide(matches, |admission| &admission.subscribe, authority, &mut |_, _| None).denial
+    let matches = policies.find_subscribe_policies(path, reach);
+    evaluate(matches, |admission| &admission.subscribe, authority, &mut |_, _| None).denial
 }
 
 /// Returns whether the enforced policies allow a client to subscribe to `path`.
-pub fn may_follow(policies: &Policies, path: &str, reach: Reach, authority: &[AclId]) -> bool {
-    following_denial(policies, path, reach, authority).is_none_or(|denial| !denial.is_enforced)
+pub fn may_subscribe(policies: &Policies, path: &str, reach: Reach, authority: &[AclId]) -> bool {
+    subscribe_denial(policies, path, reach, authority).is_none_or(|denial| !denial.is_enforced)
 }
 
 /// Iterates over the names of the enforced policies that deny a client subscriptions to their
 /// paths. Clients that are denied by the same policies may subscribe to the same paths.
-pub fn denying_following<'a>(
+pub fn policies_denying_subscribe<'a>(
     policies: &'a Policies,
     authority: &[AclId],
 ) -> impl Iterator<Item = &'a Arc<str>> {
-    let is_exempt = policies.has_none_about_following() || follows_all(authority);
+    let is_exempt = policies.has_no_subscribe_rules() || may_subscribe_to_all(authority);
     let candidates =
-        (!is_exempt).then(|| policies.find_about_following("/", Reach::Subtree).policies);
+        (!is_exempt).then(|| policies.find_subscribe_policies("/", Reach::Subtree).policies);
 
-    let denies = move |(_, policy): &Named<'_>| match &policy.terms {
-        Terms::Admission(admission) if policy.mode == Mode::Enforce => {
-            admission.subscribe.denies(authority, &mut 0, &mut |_, _| None).is_some()
+    let denies = move |(_, policy): &NamedPolicy<'_>| match &policy.terms {
+        PolicySpec::Admission(admission) if policy.mode == Mode::Enforce => {
+            admission.subscribe.find_denial(authority, &mut 0, &mut |_, _| None).is_some()
         }
         _ => false,
     };
@@ -275,7 +275,10 @@ pub fn denying_following<'a>(
 #[cfg(test)]
 mod tests {
     use super::super::{Kind, Policies, Policy, Reach};
-    use super::{Denial, Proposed, denial, denying_following, following_denial, weighed};
+    use super::{
+        Denial, WriteRequest, evaluate_write, policies_denying_subscribe, subscribe_denial,
+        write_denial,
+    };
     use crate::types::AclId;
 
     fn policies(rules: &[(&str, &str)]) -> Policies {
@@ -292,9 +295,14 @@ mod tests {
         AclId::new(scheme, id)
     }
 
-    fn ask(policies: &Policies, path: &str, data: &str, authority: &[AclId]) -> Option<Denial> {
+    fn try_register(
+        policies: &Policies,
+        path: &str,
+        data: &str,
+        authority: &[AclId],
+    ) -> Option<Denial> {
         let data = Some(data.as_bytes());
-        denial(policies, &Proposed { path, data, is_ephemeral: true, authority })
+        write_denial(policies, &WriteRequest { path, data, is_ephemeral: true, authority })
     }
 
     const PATH: &str = "/services/web/providers/a";
@@ -304,14 +312,17 @@ mod tests {
         let rules =
             r#""pattern":"/services/*/providers/**","allow":[{"who":["10.0.0.0/8","digest:u:h"]}]"#;
         let policies = policies(&[("prod", rules)]);
-        let from = |text| ask(&policies, PATH, "", &[id("ip", text)]);
+        let from = |text| try_register(&policies, PATH, "", &[id("ip", text)]);
 
         assert_eq!(from("10.1.2.3"), None);
         let denied = from("192.168.0.1").unwrap();
         assert_eq!((denied.rule.as_str(), denied.is_enforced), ("prod", true));
-        assert_eq!(ask(&policies, PATH, "", &[id("ip", "192.168.0.1"), id("digest", "u:h")]), None);
-        assert_eq!(ask(&policies, PATH, "", &[id("super", "")]), None);
-        assert_eq!(ask(&policies, "/locks/a", "", &[]), None);
+        assert_eq!(
+            try_register(&policies, PATH, "", &[id("ip", "192.168.0.1"), id("digest", "u:h")]),
+            None
+        );
+        assert_eq!(try_register(&policies, PATH, "", &[id("super", "")]), None);
+        assert_eq!(try_register(&policies, "/locks/a", "", &[]), None);
     }
 
     #[test]
@@ -324,7 +335,7 @@ mod tests {
             let url = format!(
                 "/dubbo/com.a.B/providers/dubbo%3A%2F%2F{host}%3A1%2Fcom.a.B%3Fenv%3D{env}"
             );
-            ask(&policies, &url, "10.0.0.1", &peer)
+            try_register(&policies, &url, "10.0.0.1", &peer)
         };
 
         assert_eq!(register("10.0.0.1", "prod"), None);
@@ -338,12 +349,12 @@ mod tests {
             assert!(denied.why.contains(word) && denied.why.contains("prod-only"), "{denied:?}");
         }
 
-        let opaque = ask(&policies, "/dubbo/com.a.B/providers/x", "", &peer).unwrap();
+        let opaque = try_register(&policies, "/dubbo/com.a.B/providers/x", "", &peer).unwrap();
         assert!(opaque.why.contains("no host"), "{opaque:?}");
 
         let path = "/dubbo/com.a.B/providers/x";
-        let parent = Proposed { path, data: None, is_ephemeral: false, authority: &peer };
-        assert_eq!(denial(&policies, &parent), None, "a parent znode registers no instance");
+        let parent = WriteRequest { path, data: None, is_ephemeral: false, authority: &peer };
+        assert_eq!(write_denial(&policies, &parent), None, "a parent znode registers no instance");
     }
 
     #[test]
@@ -358,9 +369,13 @@ mod tests {
             let rules = format!(r#""pattern":"/**","deny":[{{"who":["anyone"],{rest}}}]"#);
             let policies = policies(&[("lab", &rules)]);
 
-            let proposed =
-                |is_ephemeral, data| Proposed { path: PATH, data, is_ephemeral, authority: &[] };
-            let is_denied = |proposed| denial(&policies, &proposed).is_some();
+            let proposed = |is_ephemeral, data| WriteRequest {
+                path: PATH,
+                data,
+                is_ephemeral,
+                authority: &[],
+            };
+            let is_denied = |proposed| write_denial(&policies, &proposed).is_some();
             assert_eq!(is_denied(proposed(false, None)), denies_folders, "{rest}");
             assert!(is_denied(proposed(true, Some(&data[..]))), "{rest}");
             // A persistent znode with an address in its data is also a registration.
@@ -385,13 +400,13 @@ mod tests {
             ("/ns/test/config/db", false, false),
             ("/roost/policies/admission/all", false, false),
         ] {
-            let proposed = Proposed { path, data, is_ephemeral, authority: &[] };
-            assert_eq!(denial(&everything, &proposed).is_some(), is_denied, "{path}");
+            let proposed = WriteRequest { path, data, is_ephemeral, authority: &[] };
+            assert_eq!(write_denial(&everything, &proposed).is_some(), is_denied, "{path}");
         }
 
         let path = "/config/db";
-        let named = Proposed { path, data, is_ephemeral: false, authority: &[] };
-        assert!(denial(&config, &named).is_some(), "the pattern names it");
+        let named = WriteRequest { path, data, is_ephemeral: false, authority: &[] };
+        assert!(write_denial(&config, &named).is_some(), "the pattern names it");
     }
 
     #[test]
@@ -400,7 +415,7 @@ mod tests {
             {"id":"self","who":["10.8.0.1"],"host":["peer"]}]"#;
         let policies = policies(&[("all", rules)]);
         let registers = |data: &str| {
-            let denied = ask(&policies, PATH, data, &[id("ip", "10.8.0.1")]);
+            let denied = try_register(&policies, PATH, data, &[id("ip", "10.8.0.1")]);
             denied.map(|denial| denial.rule)
         };
         let both = |first, second| {
@@ -422,8 +437,9 @@ mod tests {
         let rules = r#""pattern":"/**","allow":[{"who":["anyone"]}],
             "deny":[{"id":"lab","who":["10.9.0.0/16"]},{"who":["anyone"],"labels":{"env":"test"}}]"#;
         let policies = policies(&[("all", rules)]);
-        let from =
-            |text, data| ask(&policies, PATH, data, &[id("ip", text)]).map(|denial| denial.rule);
+        let from = |text, data| {
+            try_register(&policies, PATH, data, &[id("ip", text)]).map(|denial| denial.rule)
+        };
 
         assert_eq!(from("10.9.1.1", "{}").as_deref(), Some("all/lab"));
         assert_eq!(from("10.8.1.1", "{}"), None);
@@ -440,11 +456,12 @@ mod tests {
         let enforce = deny("enforce");
         let off = deny("off");
 
-        let observed = ask(&policies(&[("a", &observe)]), PATH, "", &[]).unwrap();
+        let observed = try_register(&policies(&[("a", &observe)]), PATH, "", &[]).unwrap();
         assert!(!observed.is_enforced);
-        let both = ask(&policies(&[("a", &observe), ("b", &enforce)]), PATH, "", &[]).unwrap();
+        let both =
+            try_register(&policies(&[("a", &observe), ("b", &enforce)]), PATH, "", &[]).unwrap();
         assert_eq!((both.rule.as_str(), both.is_enforced), ("b/deny-0", true));
-        assert_eq!(ask(&policies(&[("a", &off)]), PATH, "", &[]), None);
+        assert_eq!(try_register(&policies(&[("a", &off)]), PATH, "", &[]), None);
     }
 
     #[test]
@@ -466,8 +483,8 @@ mod tests {
         }
     }
 
-    fn follow(policies: &Policies, path: &str, reach: Reach, from: &str) -> Option<Denial> {
-        following_denial(policies, path, reach, &[id("ip", from)])
+    fn try_subscribe(policies: &Policies, path: &str, reach: Reach, from: &str) -> Option<Denial> {
+        subscribe_denial(policies, path, reach, &[id("ip", from)])
     }
 
     #[test]
@@ -476,7 +493,8 @@ mod tests {
             {"what":"subscribe","who":["10.1.0.0/16"]}],"deny":[{"id":"lab","what":"subscribe","who":["10.1.9.9"]}]"#;
         let both = policies(&[("prod", rules)]);
         let list = "/services/web/providers";
-        let denied = |from| follow(&both, list, Reach::Children, from).map(|denial| denial.rule);
+        let denied =
+            |from| try_subscribe(&both, list, Reach::Children, from).map(|denial| denial.rule);
 
         assert_eq!(denied("10.1.0.1"), None);
         assert_eq!(denied("10.2.0.1").as_deref(), Some("prod"));
@@ -484,37 +502,43 @@ mod tests {
 
         for (from, names) in [("10.1.0.1", vec![]), ("10.2.0.1", vec!["prod"])] {
             let authority = [id("ip", from)];
-            let denying = denying_following(&both, &authority).map(|name| &**name);
+            let denying = policies_denying_subscribe(&both, &authority).map(|name| &**name);
             assert_eq!(denying.collect::<Vec<_>>(), names);
         }
 
-        assert_eq!(ask(&both, PATH, "", &[id("ip", "10.2.0.1")]), None, "it may register");
-        assert!(ask(&both, PATH, "", &[id("ip", "11.0.0.1")]).is_some());
+        assert_eq!(try_register(&both, PATH, "", &[id("ip", "10.2.0.1")]), None, "it may register");
+        assert!(try_register(&both, PATH, "", &[id("ip", "11.0.0.1")]).is_some());
 
-        assert_eq!(follow(&both, "/services/web", Reach::Children, "10.2.0.1"), None);
-        let subtree = follow(&both, "/services", Reach::Subtree, "10.2.0.1");
+        assert_eq!(try_subscribe(&both, "/services/web", Reach::Children, "10.2.0.1"), None);
+        let subtree = try_subscribe(&both, "/services", Reach::Subtree, "10.2.0.1");
         assert!(subtree.is_some(), "who follows all of it follows what is below");
         let superuser = [id("super", "")];
-        assert_eq!(following_denial(&both, list, Reach::Entries, &superuser), None);
+        assert_eq!(subscribe_denial(&both, list, Reach::Entries, &superuser), None);
 
         // A policy with rules for only one action does not restrict the other.
         let allowing =
             |rule: &str| policies(&[("a", &format!(r#""pattern":"/**","allow":[{rule}]"#))]);
         let registering = allowing(r#"{"who":["10.0.0.1"]}"#);
-        assert_eq!(follow(&registering, list, Reach::Subtree, "10.9.9.9"), None);
+        assert_eq!(try_subscribe(&registering, list, Reach::Subtree, "10.9.9.9"), None);
         let subscribing = allowing(r#"{"what":"subscribe","who":["10.0.0.1"]}"#);
-        assert_eq!(ask(&subscribing, PATH, "", &[id("ip", "10.9.9.9")]), None);
-        assert!(ask(&allowing(""), PATH, "", &[id("ip", "10.9.9.9")]).is_some(), "an empty list");
+        assert_eq!(try_register(&subscribing, PATH, "", &[id("ip", "10.9.9.9")]), None);
+        assert!(
+            try_register(&allowing(""), PATH, "", &[id("ip", "10.9.9.9")]).is_some(),
+            "an empty list"
+        );
     }
 
     /// Counts the comparisons needed for two writes from 10.3.7.7: one to the service `svc-7`, and
     /// one to a service without its own policy.
-    fn compared(policies: &Policies) -> [usize; 2] {
+    fn count_comparisons(policies: &Policies) -> [usize; 2] {
         ["/services/svc-7/providers/a", "/services/other/providers/a"].map(|path| {
             let authority = [id("ip", "10.3.7.7"), id("digest", "u:h")];
             let data = Some(&br#"{"host":"10.3.7.7","port":1}"#[..]);
-            weighed(policies, &Proposed { path, data, is_ephemeral: true, authority: &authority })
-                .compared
+            evaluate_write(
+                policies,
+                &WriteRequest { path, data, is_ephemeral: true, authority: &authority },
+            )
+            .compared
         })
     }
 
@@ -538,8 +562,8 @@ mod tests {
         let literal: fn(u32) -> String = |index| format!("/services/svc-{index}/providers/*");
         let after_wildcard: fn(u32) -> String = |index| format!("/*/svc-{index}/**");
         for pattern in [literal, after_wildcard] {
-            let few = compared(&per_service(10, &pattern));
-            assert_eq!(compared(&per_service(10_000, &pattern)), few);
+            let few = count_comparisons(&per_service(10, &pattern));
+            assert_eq!(count_comparisons(&per_service(10_000, &pattern)), few);
             assert!(few[0] <= 8 && few[1] <= 4, "{few:?}");
         }
 
@@ -552,8 +576,8 @@ mod tests {
             policies(&[("all", &rest)])
         };
 
-        let few = compared(&per_client(800));
-        let many = compared(&per_client(2_500));
+        let few = count_comparisons(&per_client(800));
+        let many = count_comparisons(&per_client(2_500));
         assert_eq!(many, few);
         assert!(many[0] <= 8, "{many:?}");
     }

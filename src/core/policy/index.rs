@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::pattern::{PathElement, Pattern};
-use super::{Named, Policy};
+use super::pattern::{Pattern, Segment};
+use super::{NamedPolicy, Policy};
 
 /// The scope of the changes that a subscriber to a path receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +24,11 @@ pub enum Reach {
 /// The result of a lookup: the matching policies, and the number of trie nodes visited.
 #[derive(Debug, Default)]
 pub(super) struct Matches<'a> {
-    pub(super) policies: Vec<Named<'a>>,
+    pub(super) policies: Vec<NamedPolicy<'a>>,
     pub(super) steps: usize,
 }
 
-pub(super) type ByName = OrdMap<Arc<str>, Arc<Policy>>;
+pub(super) type PoliciesByName = OrdMap<Arc<str>, Arc<Policy>>;
 
 /// The maximum depth of the trie. Recursing over the two thousand segments of the longest pattern
 /// would overflow the stack of the thread that applies the log.
@@ -40,41 +40,42 @@ const DEPTH_MAX: usize = 32;
 pub(super) struct PatternNode {
     /// The policies whose patterns end at this node, apart from a trailing `**`, or are longer than
     /// [`DEPTH_MAX`].
-    here: ByName,
+    policies: PoliciesByName,
     /// The children for patterns that continue with a literal segment.
-    names: OrdMap<Arc<str>, Arc<PatternNode>>,
+    literals: OrdMap<Arc<str>, Arc<PatternNode>>,
     /// The child for patterns that continue with `*`.
-    any: Option<Arc<PatternNode>>,
+    wildcard: Option<Arc<PatternNode>>,
 }
 
 impl PatternNode {
     /// Inserts a policy under its pattern. Runs in O(segments · log n).
-    pub(super) fn enter(&mut self, name: &Arc<str>, policy: &Arc<Policy>) {
-        self.change(leading(&policy.pattern), &|policies: &mut ByName| {
+    pub(super) fn insert(&mut self, name: &Arc<str>, policy: &Arc<Policy>) {
+        self.update(indexed_segments(&policy.pattern), &|policies: &mut PoliciesByName| {
             policies.insert(Arc::clone(name), Arc::clone(policy));
         });
     }
 
     /// Removes the policy `name`, which was inserted under `pattern`. Runs in O(segments · log n).
-    pub(super) fn leave(&mut self, name: &str, pattern: &Pattern) {
-        self.change(leading(pattern), &|policies: &mut ByName| {
+    pub(super) fn remove(&mut self, name: &str, pattern: &Pattern) {
+        self.update(indexed_segments(pattern), &|policies: &mut PoliciesByName| {
             policies.remove(name);
         });
     }
 
     /// Applies `change` to the policies of the node reached by following `parts`, and prunes nodes
     /// that become empty.
-    fn change(&mut self, parts: &[PathElement], change: &dyn Fn(&mut ByName)) {
+    fn update(&mut self, parts: &[Segment], change: &dyn Fn(&mut PoliciesByName)) {
         match parts {
-            [] => change(&mut self.here),
-            [PathElement::One, rest @ ..] => {
-                self.any = PatternNode::update_child(self.any.as_ref(), rest, change);
+            [] => change(&mut self.policies),
+            [Segment::Wildcard, rest @ ..] => {
+                self.wildcard = PatternNode::update_child(self.wildcard.as_ref(), rest, change);
             }
-            [PathElement::Name(name), rest @ ..] => {
-                if let Some(node) = PatternNode::update_child(self.names.get(name), rest, change) {
-                    self.names.insert(Arc::clone(name), node);
+            [Segment::Literal(name), rest @ ..] => {
+                if let Some(node) = PatternNode::update_child(self.literals.get(name), rest, change)
+                {
+                    self.literals.insert(Arc::clone(name), node);
                 } else {
-                    self.names.remove(name);
+                    self.literals.remove(name);
                 }
             }
         }
@@ -83,11 +84,11 @@ impl PatternNode {
     /// Returns an updated copy of `child`, or `None` if the copy is empty.
     fn update_child(
         child: Option<&Arc<PatternNode>>,
-        parts: &[PathElement],
-        change: &dyn Fn(&mut ByName),
+        parts: &[Segment],
+        change: &dyn Fn(&mut PoliciesByName),
     ) -> Option<Arc<PatternNode>> {
         let mut node = child.map(|node| PatternNode::clone(node)).unwrap_or_default();
-        node.change(parts, change);
+        node.update(parts, change);
         if node == PatternNode::default() { None } else { Some(Arc::new(node)) }
     }
 
@@ -105,19 +106,19 @@ impl PatternNode {
     fn visit<'a>(&'a self, path: &str, rest: Option<&str>, reach: Reach, found: &mut Matches<'a>) {
         found.steps += 1;
         let applicable =
-            self.here.iter().filter(|(_, policy)| concerns(&policy.pattern, path, reach));
+            self.policies.iter().filter(|(_, policy)| applies_to(&policy.pattern, path, reach));
         found.policies.extend(applicable.map(|(name, policy)| (name, policy.as_ref())));
 
-        if let Some((name, rest)) = rest.and_then(first) {
-            let next = [self.names.get(name), self.any.as_ref()];
+        if let Some((name, rest)) = rest.and_then(split_first_segment) {
+            let next = [self.literals.get(name), self.wildcard.as_ref()];
             for node in next.into_iter().flatten() {
                 node.visit(path, Some(rest), reach, found);
             }
         } else if reach == Reach::Subtree || rest.is_some() && reach != Reach::Znode {
             // The path is used up, but the subscription reaches below it. Only a wildcard can match
             // all children.
-            let names = self.names.values().filter(|_| reach != Reach::Children);
-            for node in names.chain(self.any.as_ref()) {
+            let names = self.literals.values().filter(|_| reach != Reach::Children);
+            for node in names.chain(self.wildcard.as_ref()) {
                 node.visit(path, None, reach, found);
             }
         }
@@ -125,23 +126,23 @@ impl PatternNode {
 }
 
 /// Returns the leading segments of `pattern` that the trie indexes.
-fn leading(pattern: &Pattern) -> &[PathElement] {
-    &pattern.parts[..pattern.parts.len().min(DEPTH_MAX)]
+fn indexed_segments(pattern: &Pattern) -> &[Segment] {
+    &pattern.segments[..pattern.segments.len().min(DEPTH_MAX)]
 }
 
 /// Returns whether `pattern` applies to a subscriber of `path`, as defined by
 /// [`PatternNode::find`]. Runs in O(length).
-fn concerns(pattern: &Pattern, path: &str, reach: Reach) -> bool {
+fn applies_to(pattern: &Pattern, path: &str, reach: Reach) -> bool {
     match (pattern.rest_after(path), reach) {
         (None, _) => false,
         (Some([]), _) | (Some(_), Reach::Subtree) => true,
-        (Some([_]), Reach::Entries) | (Some([PathElement::One]), Reach::Children) => true,
+        (Some([_]), Reach::Entries) | (Some([Segment::Wildcard]), Reach::Children) => true,
         _ => false,
     }
 }
 
 /// Splits `path` into its first segment and the rest. Returns `None` if there are no segments.
-fn first(path: &str) -> Option<(&str, &str)> {
+fn split_first_segment(path: &str) -> Option<(&str, &str)> {
     let path = path.strip_prefix('/').unwrap_or(path);
     let end = path.find('/').unwrap_or(path.len());
     (!path.is_empty()).then(|| path.split_at(end))
@@ -163,7 +164,7 @@ mod tests {
     fn index(patterns: &[&str]) -> PatternNode {
         let mut index = PatternNode::default();
         for pattern in patterns {
-            index.enter(&Arc::from(*pattern), &policy(pattern));
+            index.insert(&Arc::from(*pattern), &policy(pattern));
         }
         index
     }
@@ -189,7 +190,7 @@ mod tests {
 
         let mut emptied = index;
         for pattern in PATTERNS {
-            emptied.leave(pattern, &Pattern::parse(pattern).unwrap());
+            emptied.remove(pattern, &Pattern::parse(pattern).unwrap());
         }
         assert_eq!(emptied, PatternNode::default());
     }
@@ -214,7 +215,7 @@ mod tests {
                     let path = format!("{prefix}{path}");
                     let mut expected = patterns.clone();
                     expected.retain(|candidate| {
-                        concerns(&Pattern::parse(candidate).unwrap(), &path, reach)
+                        applies_to(&Pattern::parse(candidate).unwrap(), &path, reach)
                     });
                     expected.sort();
                     assert_eq!(find(&index, &path, reach), expected, "{path} {reach:?}");
@@ -230,7 +231,7 @@ mod tests {
             let mut index = index(&[&longest]);
             assert_eq!(find(&index, &longest, Reach::Znode), [&*longest]);
             assert_eq!(find(&index, "/a", Reach::Subtree), [&*longest]);
-            index.leave(&longest, &Pattern::parse(&longest).unwrap());
+            index.remove(&longest, &Pattern::parse(&longest).unwrap());
             assert_eq!(index, PatternNode::default());
         };
 

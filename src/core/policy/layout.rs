@@ -1,27 +1,27 @@
 use std::sync::Arc;
 
 use super::{FieldError, Fields};
-use crate::registry::{CustomLayout, JsonFields, Keys, Reading, Template, ValueSource};
+use crate::registry::{CustomLayout, EntryFormat, JsonFields, Keys, Template, ValueSource};
 
 /// Parses a layout policy, which describes a framework that is not built in. `pattern` is a
 /// template with captures for the paths of the framework's registrations.
 pub(super) fn parse(pattern: &str, fields: &mut Fields) -> Result<CustomLayout, FieldError> {
     let template = Template::parse(pattern).map_err(|reason| FieldError::new("pattern", reason))?;
 
-    let reading = match fields.need_text("read")?.as_str() {
-        "url_name" => Reading::Url(ValueSource::Name),
-        "url_data" => Reading::Url(ValueSource::Data),
-        "address_name" => Reading::Address(ValueSource::Name),
-        "address_data" => Reading::Address(ValueSource::Data),
-        "json" => Reading::Json(json(fields)?),
-        "curator" => Reading::Curator,
-        "kratos" => Reading::Kratos,
-        "serverset" => Reading::Serverset,
+    let reading = match fields.require_string("read")?.as_str() {
+        "url_name" => EntryFormat::Url(ValueSource::Name),
+        "url_data" => EntryFormat::Url(ValueSource::Data),
+        "address_name" => EntryFormat::Address(ValueSource::Name),
+        "address_data" => EntryFormat::Address(ValueSource::Data),
+        "json" => EntryFormat::Json(parse_json_fields(fields)?),
+        "curator" => EntryFormat::Curator,
+        "kratos" => EntryFormat::Kratos,
+        "serverset" => EntryFormat::Serverset,
         other => {
             let reason = format!(
                 "{other:?} is not one of url_name, url_data, address_name, address_data, json, curator, kratos, serverset"
             );
-            return Err(fields.wrong("read", reason));
+            return Err(fields.error("read", reason));
         }
     };
     Ok(CustomLayout { name: Arc::default(), template, reading })
@@ -29,16 +29,16 @@ pub(super) fn parse(pattern: &str, fields: &mut Fields) -> Result<CustomLayout, 
 
 /// Parses the mapping from instance attributes to JSON fields. For example, `/net/port` refers to
 /// the field `port` of the object `net`.
-fn json(fields: &mut Fields) -> Result<JsonFields, FieldError> {
+fn parse_json_fields(fields: &mut Fields) -> Result<JsonFields, FieldError> {
     let mut json = JsonFields::default();
-    for (name, location) in fields.labels("fields")? {
+    for (name, location) in fields.take_string_map("fields")? {
         let keys: Keys = match location.strip_prefix('/') {
             Some(rest) => rest.split('/').map(str::to_owned).collect(),
             None => vec![location.clone()],
         };
         if keys.iter().any(String::is_empty) {
             return Err(
-                fields.wrong(&format!("fields.{name}"), format!("{location:?} has no name"))
+                fields.error(&format!("fields.{name}"), format!("{location:?} has no name"))
             );
         }
 
@@ -51,7 +51,7 @@ fn json(fields: &mut Fields) -> Result<JsonFields, FieldError> {
             "group" => json.group = keys,
             "version" => json.release = keys,
             "metadata" => json.metadata = keys,
-            _ => return Err(fields.wrong(&format!("fields.{name}"), "unknown field")),
+            _ => return Err(fields.error(&format!("fields.{name}"), "unknown field")),
         }
     }
     Ok(json)
@@ -59,7 +59,7 @@ fn json(fields: &mut Fields) -> Result<JsonFields, FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Kind, Policy, Terms};
+    use super::super::{Kind, Policy, PolicySpec};
     use super::*;
 
     fn parse(rest: &str) -> Result<Policy, String> {
@@ -72,7 +72,8 @@ mod tests {
         let whole = r#""pattern":"/our/{service}/nodes/{id}","read":"json","fields":{"port":"/net/port","host":"ip"}"#;
         let policy = parse(whole).unwrap();
         assert_eq!(policy.pattern.as_str(), "/our/*/nodes/*");
-        let Terms::Layout(CustomLayout { reading: Reading::Json(fields), .. }) = policy.terms
+        let PolicySpec::Layout(CustomLayout { reading: EntryFormat::Json(fields), .. }) =
+            policy.terms
         else {
             panic!("{policy:?}")
         };

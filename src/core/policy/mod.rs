@@ -47,17 +47,17 @@ use crate::registry::{CustomLayout, LayoutKind, Template};
 use crate::types::table;
 
 pub use admission::{
-    Admission, Denial, Proposed, Verdict, denial, denying_following, following_denial, may_follow,
-    weighed,
+    Admission, Denial, Verdict, WriteRequest, evaluate_write, may_subscribe,
+    policies_denying_subscribe, subscribe_denial, write_denial,
 };
 pub use fields::{FieldError, Fields};
 pub use index::Reach;
 pub use notify::{Notify, Urgency};
 pub use overrides::{Overrides, Target, pointer_to};
-pub use pattern::{Pattern, tops};
-pub use probe::{Manner, Probing, Rounds};
+pub use pattern::{Pattern, covering_roots};
+pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;
-pub use set::{Named, Policies, built_in_data};
+pub use set::{NamedPolicy, Policies, built_in_data};
 
 /// The root znode of all policies. It has one child per kind.
 pub const ROOT: &str = "/roost/policies";
@@ -147,7 +147,7 @@ impl Mode {
 
 /// The kind-specific fields of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Terms {
+pub enum PolicySpec {
     /// The fields of a [`Kind::Removal`] policy.
     Removal(Removal),
     /// The fields of a [`Kind::Admission`] policy.
@@ -161,7 +161,7 @@ pub enum Terms {
     /// The fields of a [`Kind::Overrides`] policy.
     Overrides(Overrides),
     /// The fields of a [`Kind::Probe`] policy.
-    Probe(Probing),
+    Probe(ProbePolicy),
     /// The fields of a [`Kind::Notify`] policy.
     Notify(Notify),
     /// The fields of a [`Kind::Layout`] policy.
@@ -170,24 +170,24 @@ pub enum Terms {
     Curator,
 }
 
-impl Terms {
+impl PolicySpec {
     /// Parses the fields that are specific to `kind`. `pattern` is the pattern as written in the
     /// policy.
-    fn parse(kind: Kind, pattern: &str, fields: &mut Fields) -> Result<Terms, FieldError> {
+    fn parse(kind: Kind, pattern: &str, fields: &mut Fields) -> Result<PolicySpec, FieldError> {
         Ok(match kind {
-            Kind::Removal => Terms::Removal(Removal::parse(fields)?),
-            Kind::Admission => Terms::Admission(Box::new(Admission::parse(fields)?)),
+            Kind::Removal => PolicySpec::Removal(Removal::parse(fields)?),
+            Kind::Admission => PolicySpec::Admission(Box::new(Admission::parse(fields)?)),
             Kind::Disconnect => {
                 let range = u64::from(GRACE_MS_MIN)..=u64::from(GRACE_MS_MAX);
-                let grace_ms = fields.whole("grace_ms", range)?;
-                let grace_ms = grace_ms.ok_or_else(|| fields.wrong("grace_ms", "it is missing"))?;
-                Terms::Disconnect { grace_ms: grace_ms as u32 }
+                let grace_ms = fields.take_integer("grace_ms", range)?;
+                let grace_ms = grace_ms.ok_or_else(|| fields.error("grace_ms", "it is missing"))?;
+                PolicySpec::Disconnect { grace_ms: grace_ms as u32 }
             }
-            Kind::Overrides => Terms::Overrides(Overrides::parse(fields)?),
-            Kind::Probe => Terms::Probe(Probing::parse(fields)?),
-            Kind::Notify => Terms::Notify(Notify::parse(fields)?),
-            Kind::Layout => Terms::Layout(layout::parse(pattern, fields)?),
-            Kind::Curator => Terms::Curator,
+            Kind::Overrides => PolicySpec::Overrides(Overrides::parse(fields)?),
+            Kind::Probe => PolicySpec::Probe(ProbePolicy::parse(fields)?),
+            Kind::Notify => PolicySpec::Notify(Notify::parse(fields)?),
+            Kind::Layout => PolicySpec::Layout(layout::parse(pattern, fields)?),
+            Kind::Curator => PolicySpec::Curator,
         })
     }
 }
@@ -211,7 +211,7 @@ pub struct Policy {
     /// Whether the policy is enforced.
     pub mode: Mode,
     /// The kind-specific fields.
-    pub terms: Terms,
+    pub terms: PolicySpec,
     /// Whether the policy is built in, and therefore has no znode.
     pub is_built_in: bool,
 }
@@ -227,22 +227,22 @@ impl Policy {
         }
 
         let mut fields = Fields::parse(data)?;
-        let raw_pattern = fields.need_text("pattern")?;
+        let raw_pattern = fields.require_string("pattern")?;
         let pattern = match kind {
             Kind::Layout => Template::parse(&raw_pattern).map(|template| template.pattern()),
             _ => Ok(raw_pattern.clone()),
         };
 
         let policy = Policy {
-            set_by: fields.need_text("set_by")?,
-            reason: fields.need_text("reason")?,
-            set_at_ms: fields.whole("set_at_ms", 0..=u64::MAX)?.unwrap_or(0),
-            expires_at_ms: fields.whole("expires_at_ms", 0..=u64::MAX)?,
+            set_by: fields.require_string("set_by")?,
+            reason: fields.require_string("reason")?,
+            set_at_ms: fields.take_integer("set_at_ms", 0..=u64::MAX)?.unwrap_or(0),
+            expires_at_ms: fields.take_integer("expires_at_ms", 0..=u64::MAX)?,
             pattern: pattern
                 .and_then(|text| Pattern::parse(&text))
                 .map_err(|reason| FieldError::new("pattern", reason))?,
-            mode: Mode::parse(kind, fields.text("mode")?)?,
-            terms: Terms::parse(kind, &raw_pattern, &mut fields)?,
+            mode: Mode::parse(kind, fields.take_string("mode")?)?,
+            terms: PolicySpec::parse(kind, &raw_pattern, &mut fields)?,
             is_built_in: false,
         };
 
@@ -251,14 +251,14 @@ impl Policy {
     }
 
     /// Returns whether the policy has subscription rules.
-    fn is_about_following(&self) -> bool {
-        matches!(&self.terms, Terms::Admission(admission) if admission.is_about_following())
+    fn has_subscribe_rules(&self) -> bool {
+        matches!(&self.terms, PolicySpec::Admission(admission) if admission.has_subscribe_rules())
     }
 }
 
 /// Checks that a policy that expires, or is required to, is stored in a TTL znode (`is_ttl`).
 /// Otherwise a temporary exception would stay in effect forever.
-pub fn check_end(kind: Kind, policy: &Policy, is_ttl: bool) -> Result<(), FieldError> {
+pub fn check_expiry(kind: Kind, policy: &Policy, is_ttl: bool) -> Result<(), FieldError> {
     if is_ttl {
         return Ok(());
     }
@@ -278,7 +278,7 @@ pub fn check_end(kind: Kind, policy: &Policy, is_ttl: bool) -> Result<(), FieldE
 
 /// Checks a new policy for values that parse but are probably mistakes. Policies that are already
 /// stored may contain such values.
-pub fn check_sense(kind: Kind, name: &str, data: &[u8]) -> Result<(), FieldError> {
+pub fn lint(kind: Kind, name: &str, data: &[u8]) -> Result<(), FieldError> {
     let mut fields = Fields::parse(data)?;
     match kind {
         Kind::Removal => match fields.take("max_ratio") {
@@ -287,8 +287,8 @@ pub fn check_sense(kind: Kind, name: &str, data: &[u8]) -> Result<(), FieldError
             }
             _ => Ok(()),
         },
-        Kind::Overrides => overrides::check_sense(&mut fields),
-        Kind::Admission => admission::check_sense(&mut fields),
+        Kind::Overrides => overrides::lint(&mut fields),
+        Kind::Admission => admission::lint(&mut fields),
         Kind::Layout if LayoutKind::BUILT_IN.iter().any(|layout| layout.name() == name) => {
             let reason = format!("{name} is the name of a built-in layout: choose another");
             Err(FieldError::new("name", reason))
@@ -298,32 +298,32 @@ pub fn check_sense(kind: Kind, name: &str, data: &[u8]) -> Result<(), FieldError
 }
 
 /// Returns the path of a policy's znode.
-pub fn path_of(kind: Kind, name: &str) -> String {
-    format!("{}/{name}", folder_of(kind))
+pub fn policy_path(kind: Kind, name: &str) -> String {
+    format!("{}/{name}", kind_path(kind))
 }
 
 /// Returns the path of the parent znode of all policies of `kind`.
-pub fn folder_of(kind: Kind) -> String {
+pub fn kind_path(kind: Kind) -> String {
     format!("{ROOT}/{}", kind.name())
 }
 
 /// Returns the kind and name of the policy stored at `path`, or `None` if `path` is not a policy
 /// znode.
-pub fn at(path: &str) -> Option<(Kind, &str)> {
-    let (kind, name) = below_root(path)?.split_once('/')?;
+pub fn parse_path(path: &str) -> Option<(Kind, &str)> {
+    let (kind, name) = strip_root(path)?.split_once('/')?;
     let kind = Kind::parse(kind).ok()?;
     (!name.is_empty() && !name.contains('/')).then_some((kind, name))
 }
 
 /// Returns `path` relative to the policy root, or `None` if it is not under the root.
-fn below_root(path: &str) -> Option<&str> {
+fn strip_root(path: &str) -> Option<&str> {
     path.strip_prefix(ROOT)?.strip_prefix('/')
 }
 
 /// Checks whether `data` may be written to `path`. Under [`ROOT`], only valid policies may be
 /// written, and one that expires must be a TTL znode (`is_ttl`).
 pub fn check_write(path: &str, data: Option<&[u8]>, is_ttl: bool) -> Result<(), FieldError> {
-    let Some(rest) = below_root(path) else { return Ok(()) };
+    let Some(rest) = strip_root(path) else { return Ok(()) };
     let (kind, name) = match rest.split_once('/') {
         None => return Kind::parse(rest).map(drop),
         Some((kind, name)) => (Kind::parse(kind)?, name),
@@ -334,13 +334,50 @@ pub fn check_write(path: &str, data: Option<&[u8]>, is_ttl: bool) -> Result<(), 
 
     let data = data.unwrap_or_default();
     let policy = Policy::parse(kind, data)?;
-    check_sense(kind, name, data)?;
-    check_end(kind, &policy, is_ttl)
+    lint(kind, name, data)?;
+    check_expiry(kind, &policy, is_ttl)
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::ContinuousProbe as Rounds;
+#[doc(hidden)]
+pub use self::NamedPolicy as Named;
+#[doc(hidden)]
+pub use self::PolicySpec as Terms;
+#[doc(hidden)]
+pub use self::ProbeKind as Manner;
+#[doc(hidden)]
+pub use self::ProbePolicy as Probing;
+#[doc(hidden)]
+pub use self::WriteRequest as Proposed;
+#[doc(hidden)]
+pub use self::check_expiry as check_end;
+#[doc(hidden)]
+pub use self::covering_roots as tops;
+#[doc(hidden)]
+pub use self::evaluate_write as weighed;
+#[doc(hidden)]
+pub use self::kind_path as folder_of;
+#[doc(hidden)]
+pub use self::lint as check_sense;
+#[doc(hidden)]
+pub use self::may_subscribe as may_follow;
+#[doc(hidden)]
+pub use self::parse_path as at;
+#[doc(hidden)]
+pub use self::policies_denying_subscribe as denying_following;
+#[doc(hidden)]
+pub use self::policy_path as path_of;
+#[doc(hidden)]
+pub use self::subscribe_denial as following_denial;
+#[doc(hidden)]
+pub use self::write_denial as denial;
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Mode, Policy, at, check_write};
+    use super::{Kind, Mode, Policy, check_write, parse_path};
 
     const GOOD: &str =
         r#"{"set_by":"a","reason":"b","set_at_ms":1,"pattern":"/services/**","max_ratio":0.25}"#;
@@ -413,10 +450,10 @@ mod tests {
 
     #[test]
     fn policy_path_is_parsed_into_kind_and_name() {
-        assert_eq!(at("/roost/policies/removal/a"), Some((Kind::Removal, "a")));
+        assert_eq!(parse_path("/roost/policies/removal/a"), Some((Kind::Removal, "a")));
         for path in ["/roost/policies/removal", "/roost/policies/colour/a", "/a/removal/b", "/"] {
-            assert_eq!(at(path), None, "{path}");
+            assert_eq!(parse_path(path), None, "{path}");
         }
-        assert_eq!(at("/roost/policies/removal/a/b"), None);
+        assert_eq!(parse_path("/roost/policies/removal/a/b"), None);
     }
 }

@@ -34,21 +34,24 @@ pub struct Notify {
 
 impl Notify {
     pub(super) fn parse(fields: &mut Fields) -> Result<Notify, FieldError> {
-        let permille = fields.whole("ratio_permille", 1..=1_000)?.unwrap_or(PERMILLE_DEFAULT);
+        let permille =
+            fields.take_integer("ratio_permille", 1..=1_000)?.unwrap_or(PERMILLE_DEFAULT);
         let range = NOTIFY_INTERVAL_MS_MIN..=NOTIFY_INTERVAL_MS_MAX;
-        let interval_ms = fields.whole("wave_interval_ms", range)?.unwrap_or(INTERVAL_MS_DEFAULT);
+        let interval_ms =
+            fields.take_integer("wave_interval_ms", range)?.unwrap_or(INTERVAL_MS_DEFAULT);
         let waves = 1_000_u64.div_ceil(permille);
         if waves * interval_ms > NOTIFY_ROUND_MS_MAX {
             let reason = format!(
                 "{waves} waves, {interval_ms} ms apart, take longer than {NOTIFY_ROUND_MS_MAX} ms"
             );
-            return Err(fields.wrong("wave_interval_ms", reason));
+            return Err(fields.error("wave_interval_ms", reason));
         }
 
-        let exempt = fields.texts("exempt")?.unwrap_or_else(|| EXEMPT.map(str::to_owned).to_vec());
+        let exempt =
+            fields.take_strings("exempt")?.unwrap_or_else(|| EXEMPT.map(str::to_owned).to_vec());
         if let Some(other) = exempt.iter().find(|word| !EXEMPT.contains(&word.as_str())) {
             let reason = format!("{other:?} is not one of {}", EXEMPT.join(", "));
-            return Err(fields.wrong("exempt", reason));
+            return Err(fields.error("exempt", reason));
         }
         let is_listed = |wanted: &str| exempt.iter().any(|word| word == wanted);
         let exempt = Urgency { is_drain: is_listed(EXEMPT[0]), is_override: is_listed(EXEMPT[1]) };
@@ -57,27 +60,43 @@ impl Notify {
             waves,
             interval_ms,
             exempt,
-            events_per_s: fields.whole("auto_events_per_s", 1..=u64::MAX)?,
+            events_per_s: fields.take_integer("auto_events_per_s", 1..=u64::MAX)?,
         })
     }
 
     /// Returns whether a transaction with the given `urgency` is delivered in waves at the current
     /// event rate.
-    pub fn spreads(&self, urgency: Urgency, events_per_s: u64) -> bool {
+    pub fn should_stagger(&self, urgency: Urgency, events_per_s: u64) -> bool {
         let is_exempt = self.exempt.is_drain && urgency.is_drain
             || self.exempt.is_override && urgency.is_override;
-        !is_exempt && self.is_on(events_per_s)
+        !is_exempt && self.is_active(events_per_s)
     }
 
     /// Returns whether the policy is active at the given event rate.
-    pub fn is_on(&self, events_per_s: u64) -> bool {
+    pub fn is_active(&self, events_per_s: u64) -> bool {
         self.events_per_s.is_none_or(|threshold| events_per_s > threshold)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Notify {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `should_stagger`")]
+    pub fn spreads(&self, urgency: Urgency, events_per_s: u64) -> bool {
+        self.should_stagger(urgency, events_per_s)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_active`")]
+    pub fn is_on(&self, events_per_s: u64) -> bool {
+        self.is_active(events_per_s)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Kind, Policy, Terms};
+    use super::super::{Kind, Policy, PolicySpec};
     use super::{Notify, Urgency};
 
     fn parse(terms: &str) -> Result<Notify, String> {
@@ -85,7 +104,7 @@ mod tests {
             r#"{{"set_by":"a","reason":"b","expires_at_ms":1,"pattern":"/services/**"{terms}}}"#
         );
         match Policy::parse(Kind::Notify, json.as_bytes()) {
-            Ok(Policy { terms: Terms::Notify(notify), .. }) => Ok(notify),
+            Ok(Policy { terms: PolicySpec::Notify(notify), .. }) => Ok(notify),
             Ok(other) => panic!("{other:?}"),
             Err(err) => Err(err.field),
         }
@@ -117,11 +136,14 @@ mod tests {
     fn exempt_changes_and_low_event_rates_are_not_staggered() {
         let drain = Urgency { is_drain: true, is_override: false };
         let plain = parse(r#","exempt":["drain"]"#).unwrap();
-        assert!(plain.spreads(Urgency::default(), 0) && !plain.spreads(drain, 0));
-        assert!(plain.spreads(Urgency { is_drain: false, is_override: true }, 0));
+        assert!(plain.should_stagger(Urgency::default(), 0) && !plain.should_stagger(drain, 0));
+        assert!(plain.should_stagger(Urgency { is_drain: false, is_override: true }, 0));
 
         let auto = parse(r#","auto_events_per_s":500"#).unwrap();
-        assert!(!auto.spreads(Urgency::default(), 500) && auto.spreads(Urgency::default(), 501));
-        assert!(!auto.spreads(drain, 501));
+        assert!(
+            !auto.should_stagger(Urgency::default(), 500)
+                && auto.should_stagger(Urgency::default(), 501)
+        );
+        assert!(!auto.should_stagger(drain, 501));
     }
 }

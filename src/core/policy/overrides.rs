@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{FieldError, Fields, Pattern};
 use crate::registry::{Claim, STATUSES};
-use crate::types::{parse_address, says_ip};
+use crate::types::{is_ip_address, parse_address};
 
 /// The maximum weight, which is the highest that Nacos clients can register.
 const WEIGHT_MAX: u64 = 1_000_000;
@@ -25,8 +25,8 @@ pub enum Target {
 impl Target {
     /// Parses an IP address with an optional port. Returns `None` for anything else, including host
     /// names.
-    pub fn at(ip: &str) -> Option<Target> {
-        let (host, port) = parse_address(ip).filter(|_| says_ip(ip))?;
+    pub fn from_ip(ip: &str) -> Option<Target> {
+        let (host, port) = parse_address(ip).filter(|_| is_ip_address(ip))?;
         Some(Target::Address(host, port))
     }
 
@@ -42,8 +42,8 @@ impl Target {
                 };
                 name == id || claim.addresses.iter().any(is_same_address)
             }
-            Target::Address(host, port) => claim.is_at(host, *port),
-            Target::Selector(labels) => claim.has(labels),
+            Target::Address(host, port) => claim.has_address(host, *port),
+            Target::Selector(labels) => claim.has_labels(labels),
         }
     }
 }
@@ -64,7 +64,7 @@ pub struct Overrides {
 
 impl Overrides {
     /// Returns whether the override stops traffic to its instances.
-    pub fn take_traffic_away(&self) -> bool {
+    pub fn stops_traffic(&self) -> bool {
         self.weight == Some(0) || self.status.as_deref().is_some_and(|status| status != "up")
     }
 
@@ -133,9 +133,9 @@ impl Overrides {
     }
 
     pub(super) fn parse(fields: &mut Fields) -> Result<Overrides, FieldError> {
-        let instance = fields.text("instance")?;
-        let ip = fields.text("ip")?;
-        let selector = fields.labels("selector")?;
+        let instance = fields.take_string("instance")?;
+        let ip = fields.take_string("ip")?;
+        let selector = fields.take_string_map("selector")?;
         let target = match (instance, ip, selector.is_empty()) {
             (None, None, true) => Target::All,
             (Some(id), None, true) if !id.is_empty() => Target::Instance(id),
@@ -158,14 +158,14 @@ impl Overrides {
             }
         };
 
-        let status = fields.text("status")?;
+        let status = fields.take_string("status")?;
         if let Some(status) = status.as_deref().filter(|status| !STATUSES.contains(status)) {
             let reason = format!("{status:?} is not one of {}", STATUSES.join(", "));
             return Err(FieldError::new("status", reason));
         }
 
-        let weight = fields.whole("weight", 0..=WEIGHT_MAX)?.map(|weight| weight as u32);
-        let labels = fields.labels("labels")?;
+        let weight = fields.take_integer("weight", 0..=WEIGHT_MAX)?.map(|weight| weight as u32);
+        let labels = fields.take_string_map("labels")?;
         if status.is_none() && weight.is_none() && labels.is_empty() {
             let reason = "at least one of status, weight and labels is required";
             return Err(FieldError::new("status", reason.to_owned()));
@@ -182,13 +182,13 @@ pub fn pointer_to(parent: &str, key: &str) -> String {
 }
 
 /// Rejects an empty selector, and a host name in `ip`, in a new override policy.
-pub(super) fn check_sense(fields: &mut Fields) -> Result<(), FieldError> {
-    if fields.has("selector") && fields.labels("selector")?.is_empty() {
+pub(super) fn lint(fields: &mut Fields) -> Result<(), FieldError> {
+    if fields.has("selector") && fields.take_string_map("selector")?.is_empty() {
         return Err(FieldError::new("selector", "it is empty, which would select all instances"));
     }
 
-    match fields.text("ip")? {
-        Some(ip) if !says_ip(&ip) => Err(FieldError::new(
+    match fields.take_string("ip")? {
+        Some(ip) if !is_ip_address(&ip) => Err(FieldError::new(
             "ip",
             format!("{ip:?} is not an IP address: expected ADDRESS or ADDRESS:PORT"),
         )),
@@ -196,11 +196,29 @@ pub(super) fn check_sense(fields: &mut Fields) -> Result<(), FieldError> {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Target {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_ip`")]
+    pub fn at(ip: &str) -> Option<Target> {
+        Self::from_ip(ip)
+    }
+}
+
+impl Overrides {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `stops_traffic`")]
+    pub fn take_traffic_away(&self) -> bool {
+        self.stops_traffic()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::{Kind, Policy, Terms};
+    use super::super::{Kind, Policy, PolicySpec};
     use super::{Claim, Overrides, Target};
 
     fn parse(terms: &str) -> Result<Overrides, String> {
@@ -208,7 +226,7 @@ mod tests {
             r#"{{"set_by":"a","reason":"b","pattern":"/services/web/providers/*"{terms}}}"#
         );
         match Policy::parse(Kind::Overrides, json.as_bytes()) {
-            Ok(Policy { terms: Terms::Overrides(overrides), .. }) => Ok(overrides),
+            Ok(Policy { terms: PolicySpec::Overrides(overrides), .. }) => Ok(overrides),
             Ok(other) => panic!("{other:?}"),
             Err(err) => Err(err.field),
         }

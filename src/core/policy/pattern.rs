@@ -7,11 +7,11 @@ use crate::types::{ZnodePath, ensure};
 
 /// One segment of a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum PathElement {
-    Name(Arc<str>),
+pub(super) enum Segment {
+    Literal(Arc<str>),
 
     /// `*`, which matches any single segment.
-    One,
+    Wildcard,
 }
 
 /// A path pattern, in which `*` matches any single segment and a trailing `**` matches zero or more
@@ -26,7 +26,7 @@ pub struct Pattern {
     /// of it.
     pub prefix: Arc<str>,
     /// The segments, excluding a trailing `**`.
-    pub(super) parts: Vec<PathElement>,
+    pub(super) segments: Vec<Segment>,
     /// Whether the pattern ends with `**`.
     pub has_rest: bool,
 }
@@ -46,21 +46,20 @@ impl Pattern {
             text[1..].split('/').filter(|parse_element| !parse_element.is_empty()).collect();
         let has_rest = elements.pop_if(|last| *last == "**").is_some();
         let parse_element = |element: &&str| match *element {
-            "*" => Ok(PathElement::One),
+            "*" => Ok(Segment::Wildcard),
             "**" => Err("** is only allowed at the end".to_owned()),
             name if name.contains('*') => {
                 Err(format!("{name:?} contains *, which must be a whole element"))
             }
-            name => Ok(PathElement::Name(Arc::from(name))),
+            name => Ok(Segment::Literal(Arc::from(name))),
         };
-        let parts =
-            elements.iter().map(parse_element).collect::<Result<Vec<PathElement>, String>>()?;
+        let parts = elements.iter().map(parse_element).collect::<Result<Vec<Segment>, String>>()?;
 
         let literal = elements.iter().take_while(|element| **element != "*");
         let prefix: String = literal.flat_map(|name| ["/", name]).collect();
         let prefix = if prefix.is_empty() { "/" } else { &prefix };
 
-        Ok(Pattern { text: Arc::from(text), prefix: Arc::from(prefix), parts, has_rest })
+        Ok(Pattern { text: Arc::from(text), prefix: Arc::from(prefix), segments: parts, has_rest })
     }
 
     /// Returns the pattern as it was written.
@@ -70,12 +69,12 @@ impl Pattern {
 
     /// Matches `path` against the start of the pattern and returns the remaining segments. Returns
     /// `None` on a mismatch. Runs in O(length).
-    pub(super) fn rest_after(&self, path: &str) -> Option<&[PathElement]> {
-        let mut parts = &self.parts[..];
+    pub(super) fn rest_after(&self, path: &str) -> Option<&[Segment]> {
+        let mut parts = &self.segments[..];
         for name in path.split('/').filter(|name| !name.is_empty()) {
             parts = match parts.split_first() {
                 None => return self.has_rest.then_some(parts),
-                Some((PathElement::Name(expected), _)) if **expected != *name => return None,
+                Some((Segment::Literal(expected), _)) if **expected != *name => return None,
                 Some((_, parts)) => parts,
             };
         }
@@ -84,30 +83,30 @@ impl Pattern {
 
     /// Returns whether `path` matches the pattern. Runs in O(length).
     pub fn matches(&self, path: &str) -> bool {
-        self.rest_after(path).is_some_and(<[PathElement]>::is_empty)
+        self.rest_after(path).is_some_and(<[Segment]>::is_empty)
     }
 
     /// Returns whether the pattern can match descendants of `path`. Runs in O(length).
-    pub fn is_below(&self, path: &str) -> bool {
+    pub fn can_match_below(&self, path: &str) -> bool {
         self.rest_after(path).is_some_and(|rest| self.has_rest || !rest.is_empty())
     }
 
     /// Returns whether the pattern starts with a literal segment rather than a wildcard.
-    pub fn names_folder(&self) -> bool {
+    pub fn has_literal_prefix(&self) -> bool {
         &*self.prefix != "/"
     }
 
     /// Returns a sort key for patterns that match the same path. A more specific pattern has a
     /// greater key.
     pub fn specificity(&self) -> (usize, usize, bool) {
-        let names = self.parts.iter().filter(|part| matches!(part, PathElement::Name(_))).count();
-        (names, self.parts.len(), !self.has_rest)
+        let names = self.segments.iter().filter(|part| matches!(part, Segment::Literal(_))).count();
+        (names, self.segments.len(), !self.has_rest)
     }
 }
 
 /// Returns the roots of disjoint subtrees that together contain every path that `patterns` can
 /// match.
-pub fn tops<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> Vec<&'a str> {
+pub fn covering_roots<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> Vec<&'a str> {
     let prefixes: BTreeSet<&str> = patterns.map(|pattern| &*pattern.prefix).collect();
     let is_nested = |path: &str| {
         let mut ancestors = path.match_indices('/').map(|(index, _)| &path[..index.max(1)]);
@@ -122,16 +121,32 @@ impl fmt::Display for Pattern {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Pattern {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `can_match_below`")]
+    pub fn is_below(&self, path: &str) -> bool {
+        self.can_match_below(path)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_literal_prefix`")]
+    pub fn names_folder(&self) -> bool {
+        self.has_literal_prefix()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Pattern, tops};
+    use super::{Pattern, covering_roots};
 
     #[test]
     fn covering_roots_are_complete_and_disjoint() {
         let roots = |texts: &[&str]| {
             let patterns: Vec<Pattern> =
                 texts.iter().map(|text| Pattern::parse(text).unwrap()).collect();
-            tops(patterns.iter()).into_iter().map(str::to_owned).collect::<Vec<_>>()
+            covering_roots(patterns.iter()).into_iter().map(str::to_owned).collect::<Vec<_>>()
         };
 
         assert_eq!(roots(&["/a/**", "/a/x", "/a/*", "/a-b", "/c/*/d"]), ["/a", "/a-b", "/c"]);
@@ -153,7 +168,7 @@ mod tests {
             ("/a", "/b", false),
         ] {
             assert_eq!(
-                Pattern::parse(pattern).unwrap().is_below(path),
+                Pattern::parse(pattern).unwrap().can_match_below(path),
                 expected,
                 "{pattern} {path}"
             );

@@ -18,7 +18,7 @@ const FALL_DEFAULT: u64 = 3;
 
 /// The check that a probe performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum ProbeKind {
     /// Succeeds if the port accepts a connection.
     Tcp,
     /// Succeeds if a GET request for this path returns a 2xx status.
@@ -30,7 +30,7 @@ pub enum Manner {
 
 /// The schedule and thresholds of continuous probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rounds {
+pub struct ContinuousProbe {
     /// The interval between probes, in ms.
     pub interval_ms: u64,
     /// The number of consecutive successful probes after which an instance becomes healthy.
@@ -39,14 +39,14 @@ pub struct Rounds {
     pub fall: u64,
 }
 
-impl Rounds {
-    fn parse(fields: &mut Fields) -> Result<Rounds, FieldError> {
+impl ContinuousProbe {
+    fn parse(fields: &mut Fields) -> Result<ContinuousProbe, FieldError> {
         let interval_ms =
-            fields.whole("interval_ms", PROBE_INTERVAL_MS_MIN..=PROBE_INTERVAL_MS_MAX)?;
-        let rise = fields.whole("rise", 1..=PROBE_ROW_MAX)?;
-        let fall = fields.whole("fall", 1..=PROBE_ROW_MAX)?;
+            fields.take_integer("interval_ms", PROBE_INTERVAL_MS_MIN..=PROBE_INTERVAL_MS_MAX)?;
+        let rise = fields.take_integer("rise", 1..=PROBE_ROW_MAX)?;
+        let fall = fields.take_integer("fall", 1..=PROBE_ROW_MAX)?;
 
-        Ok(Rounds {
+        Ok(ContinuousProbe {
             interval_ms: interval_ms.unwrap_or(INTERVAL_MS_DEFAULT),
             rise: rise.unwrap_or(RISE_DEFAULT),
             fall: fall.unwrap_or(FALL_DEFAULT),
@@ -57,92 +57,93 @@ impl Rounds {
 /// Configures the registry to probe providers: either unresponsive ones before they expire, or all
 /// of them continuously. The pattern is matched against the providers' parent znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Probing {
+pub struct ProbePolicy {
     /// The check that each probe performs.
-    pub manner: Manner,
+    pub manner: ProbeKind,
     /// The probe timeout, in ms.
     pub timeout_ms: u64,
     /// The schedule of continuous probes, or `None` if only unresponsive providers are probed.
-    pub rounds: Option<Rounds>,
+    pub rounds: Option<ContinuousProbe>,
     /// The networks whose addresses may be probed.
     pub networks: Vec<Network>,
 }
 
-impl Probing {
-    pub(super) fn parse(fields: &mut Fields) -> Result<Probing, FieldError> {
-        let rounds = match fields.text("on")?.as_deref() {
+impl ProbePolicy {
+    pub(super) fn parse(fields: &mut Fields) -> Result<ProbePolicy, FieldError> {
+        let rounds = match fields.take_string("on")?.as_deref() {
             None | Some("expiry") => {
                 let schedule_fields = ["interval_ms", "rise", "fall"];
                 if let Some(name) = schedule_fields.into_iter().find(|name| fields.has(name)) {
                     return Err(
-                        fields.wrong(name, "only a probe with \"on\": \"continuous\" can have it")
+                        fields.error(name, "only a probe with \"on\": \"continuous\" can have it")
                     );
                 }
                 None
             }
-            Some("continuous") => Some(Rounds::parse(fields)?),
+            Some("continuous") => Some(ContinuousProbe::parse(fields)?),
             Some(other) => {
                 let reason = format!("{other:?} is neither expiry nor continuous");
-                return Err(fields.wrong("on", reason));
+                return Err(fields.error("on", reason));
             }
         };
 
-        let path = fields.text("path")?;
-        let service = fields.text("service")?;
-        let manner = match (fields.need_text("probe")?.as_str(), path, service) {
-            ("tcp", None, None) => Manner::Tcp,
+        let path = fields.take_string("path")?;
+        let service = fields.take_string("service")?;
+        let manner = match (fields.require_string("probe")?.as_str(), path, service) {
+            ("tcp", None, None) => ProbeKind::Tcp,
             ("http", path, None) => {
                 let path = path.unwrap_or_else(|| "/".to_owned());
                 let is_path = path.starts_with('/') && path.chars().all(|c| c.is_ascii_graphic());
                 if !is_path || path.contains('#') {
                     return Err(
-                        fields.wrong("path", "it must be the path of a URL, such as /health")
+                        fields.error("path", "it must be the path of a URL, such as /health")
                     );
                 }
-                Manner::Http(path)
+                ProbeKind::Http(path)
             }
             ("grpc", None, service) => {
                 let service = service.unwrap_or_default();
                 if !service.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-                    return Err(fields.wrong("service", "it must be the name of a gRPC service"));
+                    return Err(fields.error("service", "it must be the name of a gRPC service"));
                 }
-                Manner::Grpc(service)
+                ProbeKind::Grpc(service)
             }
             ("tcp" | "grpc", Some(_), _) => {
-                return Err(fields.wrong("path", "only http probes can have it"));
+                return Err(fields.error("path", "only http probes can have it"));
             }
             ("tcp" | "http", _, Some(_)) => {
-                return Err(fields.wrong("service", "only grpc probes can have it"));
+                return Err(fields.error("service", "only grpc probes can have it"));
             }
             (other, ..) => {
                 return Err(
-                    fields.wrong("probe", format!("{other:?} is not one of tcp, http, grpc"))
+                    fields.error("probe", format!("{other:?} is not one of tcp, http, grpc"))
                 );
             }
         };
 
-        let timeout_ms = fields.whole("timeout_ms", PROBE_TIMEOUT_MS_MIN..=PROBE_TIMEOUT_MS_MAX)?;
+        let timeout_ms =
+            fields.take_integer("timeout_ms", PROBE_TIMEOUT_MS_MIN..=PROBE_TIMEOUT_MS_MAX)?;
         let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
         if rounds.is_some_and(|rounds| rounds.interval_ms < timeout_ms) {
-            return Err(fields.wrong("timeout_ms", "it must not be longer than interval_ms"));
+            return Err(fields.error("timeout_ms", "it must not be longer than interval_ms"));
         }
 
-        let texts = fields.texts("networks")?.unwrap_or_default();
+        let texts = fields.take_strings("networks")?.unwrap_or_default();
         if texts.is_empty() || texts.len() > PROBE_NETWORKS_MAX {
             let reason = format!("list 1 to {PROBE_NETWORKS_MAX} networks that may be probed");
-            return Err(fields.wrong("networks", reason));
+            return Err(fields.error("networks", reason));
         }
 
         let parse_network = |text: &String| {
             Network::parse(text).ok_or_else(|| {
-                fields.wrong(
+                fields.error(
                     "networks",
                     format!("{text:?} is not a network: expected ADDRESS or ADDRESS/BITS"),
                 )
             })
         };
 
-        Ok(Probing {
+        Ok(ProbePolicy {
             manner,
             timeout_ms,
             rounds,
@@ -158,27 +159,30 @@ impl Probing {
 
 #[cfg(test)]
 mod tests {
-    use super::{Fields, Manner, Probing, Rounds};
+    use super::{ContinuousProbe, Fields, ProbeKind, ProbePolicy};
 
-    fn parse(json: &str) -> Result<Probing, String> {
+    fn parse(json: &str) -> Result<ProbePolicy, String> {
         let mut fields = Fields::parse(json.as_bytes()).unwrap();
-        Probing::parse(&mut fields).map_err(|err| err.field)
+        ProbePolicy::parse(&mut fields).map_err(|err| err.field)
     }
 
     #[test]
     fn a_probe_needs_a_kind_and_networks() {
         let http = parse(r#"{"probe":"http","path":"/health?x=1","networks":["10.0.0.0/8"]}"#);
         let http = http.unwrap();
-        assert_eq!((&http.manner, http.timeout_ms), (&Manner::Http("/health?x=1".to_owned()), 500));
+        assert_eq!(
+            (&http.manner, http.timeout_ms),
+            (&ProbeKind::Http("/health?x=1".to_owned()), 500)
+        );
         assert!(http.allows("10.9.9.9".parse().unwrap()));
         assert!(!http.allows("11.0.0.1".parse().unwrap()));
 
         let grpc = parse(r#"{"probe":"grpc","service":"a.B","timeout_ms":50,"networks":["::1"]}"#);
         let grpc = grpc.unwrap();
-        assert_eq!((&grpc.manner, grpc.rounds), (&Manner::Grpc("a.B".to_owned()), None));
+        assert_eq!((&grpc.manner, grpc.rounds), (&ProbeKind::Grpc("a.B".to_owned()), None));
 
         let always = parse(r#"{"probe":"tcp","on":"continuous","networks":["::1"]}"#).unwrap();
-        let rounds = Rounds { interval_ms: 5_000, rise: 2, fall: 3 };
+        let rounds = ContinuousProbe { interval_ms: 5_000, rise: 2, fall: 3 };
         assert_eq!((always.timeout_ms, always.rounds), (500, Some(rounds)));
 
         for (json, field) in [

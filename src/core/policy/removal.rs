@@ -43,16 +43,16 @@ impl Removal {
         let to_ms = |value: Option<u64>, default_ms: u64| value.map_or(default_ms, |s| s * 1000);
 
         Ok(Removal {
-            max_permille: fields.permille("max_ratio")?.unwrap_or(default.max_permille),
+            max_permille: fields.take_permille("max_ratio")?.unwrap_or(default.max_permille),
             window_ms: to_ms(
-                fields.whole("window_s", 1..=PROTECTION_WINDOW_S_MAX)?,
+                fields.take_integer("window_s", 1..=PROTECTION_WINDOW_S_MAX)?,
                 default.window_ms,
             ),
             max_hold_ms: to_ms(
-                fields.whole("max_hold_s", 1..=PROTECTION_HOLD_S_MAX)?,
+                fields.take_integer("max_hold_s", 1..=PROTECTION_HOLD_S_MAX)?,
                 default.max_hold_ms,
             ),
-            min_keep: fields.whole("min_keep", 0..=u64::from(u32::MAX))?.unwrap_or(0),
+            min_keep: fields.take_integer("min_keep", 0..=u64::from(u32::MAX))?.unwrap_or(0),
         })
     }
 

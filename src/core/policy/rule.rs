@@ -2,7 +2,7 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, HashMap};
 
 use super::{FieldError, Fields};
-use crate::identity::{Network, fix_up};
+use crate::identity::{Network, normalize_acl};
 use crate::registry::Claim;
 use crate::types::{Acl, AclId, Perms};
 
@@ -15,7 +15,7 @@ pub(super) struct Rules {
     ids: HashMap<AclId, Vec<usize>>,
     networks: HashMap<Network, Vec<usize>>,
     /// The distinct prefix lengths in `networks`. A lookup tries each of them.
-    widths: Vec<u32>,
+    prefix_lengths: Vec<u32>,
 }
 
 /// An admission rule. It applies to the clients in `who`, and matches registrations that have the
@@ -23,10 +23,10 @@ pub(super) struct Rules {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) id: String,
-    who: Vec<Who>,
+    who: Vec<Principal>,
     /// If not empty, an allow rule requires all registered hosts to match, and a deny rule requires
     /// only one. Registering an extra host therefore cannot evade a rule.
-    hosts: Vec<Host>,
+    hosts: Vec<HostMatcher>,
     labels: BTreeMap<String, String>,
 }
 
@@ -39,14 +39,14 @@ pub(super) enum Side {
 
 /// The kind of request that a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum RuleAction {
     Register,
     Subscribe,
 }
 
 /// The clients that a rule applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Who {
+enum Principal {
     Anyone,
     Network(Network),
     Identity(AclId),
@@ -54,7 +54,7 @@ enum Who {
 
 /// A condition on the hosts that a client registers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Host {
+enum HostMatcher {
     /// The host must be the client's own address.
     Peer,
     Network(Network),
@@ -65,11 +65,11 @@ impl Rules {
         let index = self.rules.len();
         for who in &rule.who {
             match who {
-                Who::Anyone => self.anyone.push(index),
-                Who::Identity(id) => self.ids.entry(id.clone()).or_default().push(index),
-                Who::Network(network) => {
-                    if !self.widths.contains(&network.bits) {
-                        self.widths.push(network.bits);
+                Principal::Anyone => self.anyone.push(index),
+                Principal::Identity(id) => self.ids.entry(id.clone()).or_default().push(index),
+                Principal::Network(network) => {
+                    if !self.prefix_lengths.contains(&network.bits) {
+                        self.prefix_lengths.push(network.bits);
                     }
                     self.networks.entry(*network).or_default().push(index);
                 }
@@ -81,7 +81,11 @@ impl Rules {
 
     /// Returns the rules that apply to a client, in order. Adds the number of comparisons to
     /// `compared`.
-    pub(super) fn of<'a>(&'a self, authority: &[AclId], compared: &mut usize) -> Vec<&'a Rule> {
+    pub(super) fn for_client<'a>(
+        &'a self,
+        authority: &[AclId],
+        compared: &mut usize,
+    ) -> Vec<&'a Rule> {
         let mut indexes: Vec<usize> = self.anyone.clone();
         if !self.ids.is_empty() {
             for id in authority {
@@ -91,7 +95,9 @@ impl Rules {
         }
 
         for address in addresses(authority) {
-            for network in self.widths.iter().filter_map(|bits| Network::around(address, *bits)) {
+            for network in
+                self.prefix_lengths.iter().filter_map(|bits| Network::containing(address, *bits))
+            {
                 *compared += 1;
                 indexes.extend(self.networks.get(&network).into_iter().flatten());
             }
@@ -107,62 +113,67 @@ impl Rule {
     pub(super) fn parse(
         default_id: String,
         mut fields: Fields,
-    ) -> Result<(What, Rule), FieldError> {
-        let id = fields.text("id")?.unwrap_or(default_id);
-        let action = match fields.text("what")?.as_deref() {
-            None | Some("register") => What::Register,
-            Some("subscribe") => What::Subscribe,
+    ) -> Result<(RuleAction, Rule), FieldError> {
+        let id = fields.take_string("id")?.unwrap_or(default_id);
+        let action = match fields.take_string("what")?.as_deref() {
+            None | Some("register") => RuleAction::Register,
+            Some("subscribe") => RuleAction::Subscribe,
             Some(other) => {
                 let reason = format!("{other:?} is neither register nor subscribe");
-                return Err(fields.wrong("what", reason));
+                return Err(fields.error("what", reason));
             }
         };
 
-        let texts = fields.texts("who")?.unwrap_or_default();
-        let who = texts.iter().map(|text| Who::parse(text));
+        let texts = fields.take_strings("who")?.unwrap_or_default();
+        let who = texts.iter().map(|text| Principal::parse(text));
         let who = who
-            .collect::<Result<Vec<Who>, String>>()
-            .map_err(|reason| fields.wrong("who", reason))?;
+            .collect::<Result<Vec<Principal>, String>>()
+            .map_err(|reason| fields.error("who", reason))?;
         if who.is_empty() {
             return Err(
-                fields.wrong("who", "it is missing: list networks, identities or \"anyone\"")
+                fields.error("who", "it is missing: list networks, identities or \"anyone\"")
             );
         }
 
-        if action == What::Subscribe
+        if action == RuleAction::Subscribe
             && let Some(name) = ["host", "labels"].into_iter().find(|name| fields.has(name))
         {
             let reason =
                 "only rules about registering can have it, because subscribers register nothing";
-            return Err(fields.wrong(name, reason));
+            return Err(fields.error(name, reason));
         }
 
-        let texts = fields.texts("host")?.unwrap_or_default();
-        let hosts = texts.iter().map(|text| Host::parse(text));
+        let texts = fields.take_strings("host")?.unwrap_or_default();
+        let hosts = texts.iter().map(|text| HostMatcher::parse(text));
         let hosts = hosts
-            .collect::<Result<Vec<Host>, String>>()
-            .map_err(|reason| fields.wrong("host", reason))?;
+            .collect::<Result<Vec<HostMatcher>, String>>()
+            .map_err(|reason| fields.error("host", reason))?;
 
-        let labels = fields.labels("labels")?;
+        let labels = fields.take_string_map("labels")?;
         fields.finish()?;
         Ok((action, Rule { id, who, hosts, labels }))
     }
 
     /// Returns whether the rule has conditions on the registration, in addition to the client.
-    pub(super) fn is_of_registrations(&self) -> bool {
+    pub(super) fn has_registration_conditions(&self) -> bool {
         !self.hosts.is_empty() || !self.labels.is_empty()
     }
 
     /// Returns the reason that the registration in `claim` does not match the rule, or `None` if it
     /// matches.
-    pub(super) fn misfit(&self, side: Side, authority: &[AclId], claim: &Claim) -> Option<String> {
+    pub(super) fn mismatch(
+        &self,
+        side: Side,
+        authority: &[AclId],
+        claim: &Claim,
+    ) -> Option<String> {
         if !self.hosts.is_empty() {
             if claim.addresses.is_empty() {
                 return Some("it registers no host that can be read".to_owned());
             }
 
             let is_match = |(host, _): &&(String, Option<u16>)| {
-                self.hosts.iter().any(|rule| rule.fits(host, authority))
+                self.hosts.iter().any(|rule| rule.matches(host, authority))
             };
             let mut hosts = claim.addresses.iter();
             let mismatched = match side {
@@ -185,14 +196,14 @@ impl Rule {
     }
 }
 
-impl Who {
+impl Principal {
     /// Parses `anyone`, a network, or `scheme:id` as in an ACL.
-    fn parse(text: &str) -> Result<Who, String> {
+    fn parse(text: &str) -> Result<Principal, String> {
         if text == "anyone" {
-            return Ok(Who::Anyone);
+            return Ok(Principal::Anyone);
         }
         if let Some(network) = Network::parse(text) {
-            return Ok(Who::Network(network));
+            return Ok(Principal::Network(network));
         }
 
         // Reuse the ACL validation to check that the identity is well formed.
@@ -200,8 +211,8 @@ impl Who {
         let scheme = if scheme == "user" { "sasl" } else { scheme };
         let id = AclId::new(scheme, id);
         let rule = Acl { perms: Perms::ALL, id: id.clone() };
-        match fix_up(&[rule], &[], true) {
-            Ok(_) if matches!(scheme, "digest" | "x509" | "sasl") => Ok(Who::Identity(id)),
+        match normalize_acl(&[rule], &[], true) {
+            Ok(_) if matches!(scheme, "digest" | "x509" | "sasl") => Ok(Principal::Identity(id)),
             _ => Err(format!(
                 "{text:?} is not one of anyone, ADDRESS, ADDRESS/BITS, digest:NAME:HASH, x509:NAME, user:NAME"
             )),
@@ -209,24 +220,24 @@ impl Who {
     }
 }
 
-impl Host {
+impl HostMatcher {
     /// Parses `peer` or a network.
-    fn parse(text: &str) -> Result<Host, String> {
+    fn parse(text: &str) -> Result<HostMatcher, String> {
         match text {
-            "peer" => Ok(Host::Peer),
+            "peer" => Ok(HostMatcher::Peer),
             text => Network::parse(text)
-                .map(Host::Network)
+                .map(HostMatcher::Network)
                 .ok_or_else(|| format!("{text:?} is not one of peer, ADDRESS, ADDRESS/BITS")),
         }
     }
 
-    fn fits(&self, host: &str, authority: &[AclId]) -> bool {
+    fn matches(&self, host: &str, authority: &[AclId]) -> bool {
         // A host name never matches, because it could resolve to a different address after
         // registration.
         let Ok(host) = host.parse::<IpAddr>() else { return false };
         match self {
-            Host::Peer => addresses(authority).any(|address| address == host.to_canonical()),
-            Host::Network(network) => network.contains(host),
+            HostMatcher::Peer => addresses(authority).any(|address| address == host.to_canonical()),
+            HostMatcher::Network(network) => network.contains(host),
         }
     }
 }

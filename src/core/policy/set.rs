@@ -1,17 +1,17 @@
 use std::sync::Arc;
 
-use super::index::{ByName, Matches, PatternNode};
-use super::{Kind, Mode, Policy, Reach, Removal, Terms};
+use super::index::{Matches, PatternNode, PoliciesByName};
+use super::{Kind, Mode, Policy, PolicySpec, Reach, Removal};
 use crate::limits::LAYOUTS_MAX;
 use crate::registry::{CustomLayout, Layouts};
 use crate::types::Zxid;
 
 /// A policy paired with its name.
-pub type Named<'a> = (&'a Arc<str>, &'a Policy);
+pub type NamedPolicy<'a> = (&'a Arc<str>, &'a Policy);
 
 /// The names and patterns of the built-in removal policies. They cover the provider lists of each
 /// built-in layout, in all namespaces.
-const PROTECTED: [(&str, &str); 13] = [
+const BUILT_IN_REMOVAL_POLICIES: [(&str, &str); 13] = [
     ("default-services", "/services/*/providers"),
     ("default-dubbo", "/dubbo/*/providers"),
     ("default-curator", "/services/*"),
@@ -24,16 +24,16 @@ const PROTECTED: [(&str, &str); 13] = [
     ("default-namespaces-motan", "/ns/*/motan/*/*/server"),
     ("default-namespaces-kratos", "/ns/*/microservices/*"),
     ("default-namespaces-serverset", "/ns/*/serverset/**"),
-    (OF_KEYS, "/etcd/**"),
+    (ETCD_POLICY_NAME, "/etcd/**"),
 ];
 /// The name of the built-in removal policy for etcd clients. It takes effect once etcd
 /// registrations are treated as services.
-const OF_KEYS: &str = "default-etcd";
+const ETCD_POLICY_NAME: &str = "default-etcd";
 
 /// The policies of one kind, indexed by name and by pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfKind {
-    by_name: ByName,
+struct KindIndex {
+    by_name: PoliciesByName,
     by_pattern: PatternNode,
 }
 
@@ -41,9 +41,9 @@ struct OfKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policies {
     /// One index per kind, in the order of [`Kind::ALL`].
-    kinds: Arc<[OfKind; Kind::ALL.len()]>,
+    kinds: Arc<[KindIndex; Kind::ALL.len()]>,
     /// The admission policies that have subscription rules.
-    about_following: PatternNode,
+    subscribe_index: PatternNode,
     /// The layouts defined by `layout` policies, and the zxid at which they last changed.
     layouts: Layouts,
 }
@@ -53,12 +53,14 @@ impl Default for Policies {
     fn default() -> Policies {
         let mut policies = Policies {
             kinds: Arc::default(),
-            about_following: PatternNode::default(),
+            subscribe_index: PatternNode::default(),
             layouts: Layouts::default(),
         };
 
         // Removing a policy installs the built-in one of the same name.
-        for (name, _) in PROTECTED.into_iter().filter(|(name, _)| *name != OF_KEYS) {
+        for (name, _) in
+            BUILT_IN_REMOVAL_POLICIES.into_iter().filter(|(name, _)| *name != ETCD_POLICY_NAME)
+        {
             policies.remove(Kind::Removal, name);
         }
         policies
@@ -68,48 +70,48 @@ impl Default for Policies {
 impl Policies {
     /// Adds a policy, replacing any existing one with the same kind and name. Runs in O(log n).
     pub fn set(&mut self, kind: Kind, name: &str, policy: Policy) {
-        self.take_out(kind, name);
+        self.unindex(kind, name);
 
         let (name, policy): (Arc<str>, _) = (Arc::from(name), Arc::new(policy));
-        if policy.is_about_following() {
-            self.about_following.enter(&name, &policy);
+        if policy.has_subscribe_rules() {
+            self.subscribe_index.insert(&name, &policy);
         }
 
-        let OfKind { by_name, by_pattern } = &mut Arc::make_mut(&mut self.kinds)[kind as usize];
-        by_pattern.enter(&name, &policy);
+        let KindIndex { by_name, by_pattern } = &mut Arc::make_mut(&mut self.kinds)[kind as usize];
+        by_pattern.insert(&name, &policy);
         by_name.insert(name, policy);
     }
 
     /// Removes a policy, and restores the built-in policy with the same kind and name if there is
     /// one. Runs in O(log n).
     pub fn remove(&mut self, kind: Kind, name: &str) {
-        self.take_out(kind, name);
+        self.unindex(kind, name);
         if let Some(built_in) = built_in(kind, name) {
             self.set(kind, name, built_in);
         }
     }
 
     /// Removes a policy from all indexes, without restoring a built-in one.
-    fn take_out(&mut self, kind: Kind, name: &str) {
-        let OfKind { by_name, by_pattern } = &mut Arc::make_mut(&mut self.kinds)[kind as usize];
+    fn unindex(&mut self, kind: Kind, name: &str) {
+        let KindIndex { by_name, by_pattern } = &mut Arc::make_mut(&mut self.kinds)[kind as usize];
         let Some(policy) = by_name.remove(name) else { return };
 
-        by_pattern.leave(name, &policy.pattern);
-        if policy.is_about_following() {
-            self.about_following.leave(name, &policy.pattern);
+        by_pattern.remove(name, &policy.pattern);
+        if policy.has_subscribe_rules() {
+            self.subscribe_index.remove(name, &policy.pattern);
         }
     }
 
-    fn of_kind(&self, kind: Kind) -> &OfKind {
+    fn kind_index(&self, kind: Kind) -> &KindIndex {
         &self.kinds[kind as usize]
     }
 
     /// Rebuilds the layouts from the `layout` policies, which last changed at zxid `changed`.
     /// `has_keys` is whether etcd registrations are treated as services.
-    pub fn follow_layouts(&mut self, changed: Zxid, has_keys: bool) {
-        let all = self.of_kind(Kind::Layout).by_name.iter();
+    pub fn rebuild_layouts(&mut self, changed: Zxid, has_keys: bool) {
+        let all = self.kind_index(Kind::Layout).by_name.iter();
         let layouts = all.filter_map(|(name, policy)| match &policy.terms {
-            Terms::Layout(layout) if policy.mode == Mode::Enforce => {
+            PolicySpec::Layout(layout) if policy.mode == Mode::Enforce => {
                 Some(Arc::new(CustomLayout { name: Arc::clone(name), ..layout.clone() }))
             }
             _ => None,
@@ -118,8 +120,8 @@ impl Policies {
         self.layouts = Layouts::new(layouts.take(LAYOUTS_MAX), changed).with_keys(has_keys);
 
         // Install the built-in etcd policy, unless an operator has replaced it.
-        if has_keys && self.get(Kind::Removal, OF_KEYS).is_none() {
-            self.remove(Kind::Removal, OF_KEYS);
+        if has_keys && self.get(Kind::Removal, ETCD_POLICY_NAME).is_none() {
+            self.remove(Kind::Removal, ETCD_POLICY_NAME);
         }
     }
 
@@ -130,43 +132,43 @@ impl Policies {
 
     /// Looks up a policy by kind and name.
     pub fn get(&self, kind: Kind, name: &str) -> Option<&Policy> {
-        self.of_kind(kind).by_name.get(name).map(Arc::as_ref)
+        self.kind_index(kind).by_name.get(name).map(Arc::as_ref)
     }
 
     /// Iterates over all policies, ordered by kind and then by name.
-    pub fn iter(&self) -> impl Iterator<Item = (Kind, Named<'_>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Kind, NamedPolicy<'_>)> {
         Kind::ALL.into_iter().flat_map(move |kind| {
-            let policies = self.of_kind(kind).by_name.iter();
+            let policies = self.kind_index(kind).by_name.iter();
             policies.map(move |(name, policy)| (kind, (name, policy.as_ref())))
         })
     }
 
     /// Returns whether there are no policies of `kind`.
     pub fn has_none(&self, kind: Kind) -> bool {
-        self.of_kind(kind).by_name.is_empty()
+        self.kind_index(kind).by_name.is_empty()
     }
 
     /// Returns whether no policy restricts subscriptions.
-    pub fn has_none_about_following(&self) -> bool {
-        self.about_following == PatternNode::default()
+    pub fn has_no_subscribe_rules(&self) -> bool {
+        self.subscribe_index == PatternNode::default()
     }
 
     /// Iterates over the policies of `kind` whose pattern matches `path`. Runs in O(trie nodes that
     /// match the path).
-    pub fn matching<'a>(&'a self, kind: Kind, path: &str) -> impl Iterator<Item = Named<'a>> {
+    pub fn matching<'a>(&'a self, kind: Kind, path: &str) -> impl Iterator<Item = NamedPolicy<'a>> {
         self.find(kind, path).policies.into_iter()
     }
 
     pub(super) fn find<'a>(&'a self, kind: Kind, path: &str) -> Matches<'a> {
         let mut found = Matches::default();
-        self.of_kind(kind).by_pattern.find(path, Reach::Znode, &mut found);
+        self.kind_index(kind).by_pattern.find(path, Reach::Znode, &mut found);
         found
     }
 
     /// Finds the policies that decide whether a client may subscribe to `path`.
-    pub(super) fn find_about_following<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
+    pub(super) fn find_subscribe_policies<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
         let mut found = Matches::default();
-        self.about_following.find(path, reach, &mut found);
+        self.subscribe_index.find(path, reach, &mut found);
         found
     }
 
@@ -175,7 +177,7 @@ impl Policies {
     ///
     /// Temporary policies win over permanent ones, and custom policies over built-in ones. Ties go
     /// to the most specific pattern, and then to the first name.
-    pub fn prevailing<'a>(&'a self, kind: Kind, path: &str) -> Option<Named<'a>> {
+    pub fn effective<'a>(&'a self, kind: Kind, path: &str) -> Option<NamedPolicy<'a>> {
         self.matching(kind, path).max_by(|(a_name, a), (b_name, b)| {
             let rank = |policy: &Policy| {
                 (policy.expires_at_ms.is_some(), !policy.is_built_in, policy.pattern.specificity())
@@ -186,17 +188,17 @@ impl Policies {
 
     /// Returns the kind-specific fields of the effective policy at `path`, if that policy is
     /// enforced.
-    pub fn enforced(&self, kind: Kind, path: &str) -> Option<&Terms> {
-        let (_, policy) = self.prevailing(kind, path)?;
+    pub fn enforced(&self, kind: Kind, path: &str) -> Option<&PolicySpec> {
+        let (_, policy) = self.effective(kind, path)?;
         (policy.mode == Mode::Enforce).then_some(&policy.terms)
     }
 
     /// Returns the name, fields and mode of the removal policy for the provider list at `parent`.
     /// Returns `None` if there is no such policy or it is turned off.
     pub fn removal<'a>(&'a self, parent: &str) -> Option<(&'a str, &'a Removal, Mode)> {
-        let (name, policy) = self.prevailing(Kind::Removal, parent)?;
+        let (name, policy) = self.effective(Kind::Removal, parent)?;
         match &policy.terms {
-            Terms::Removal(removal) if policy.mode != Mode::Off => {
+            PolicySpec::Removal(removal) if policy.mode != Mode::Off => {
                 Some((name, removal, policy.mode))
             }
             _ => None,
@@ -206,8 +208,9 @@ impl Policies {
 
 /// Returns the JSON of a built-in policy, as it would be stored in a znode.
 pub fn built_in_data(kind: Kind, name: &str) -> Option<String> {
-    let (_, pattern) =
-        PROTECTED.iter().find(|(known, _)| kind == Kind::Removal && *known == name)?;
+    let (_, pattern) = BUILT_IN_REMOVAL_POLICIES
+        .iter()
+        .find(|(known, _)| kind == Kind::Removal && *known == name)?;
     Some(format!(
         r#"{{"set_by":"roost","reason":"built in","pattern":"{pattern}","max_ratio":0.2,"window_s":300,"max_hold_s":600}}"#
     ))
@@ -219,39 +222,68 @@ fn built_in(kind: Kind, name: &str) -> Option<Policy> {
     Some(Policy { is_built_in: true, ..policy })
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Policies {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `rebuild_layouts`")]
+    pub fn follow_layouts(&mut self, changed: Zxid, has_keys: bool) {
+        self.rebuild_layouts(changed, has_keys)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_no_subscribe_rules`")]
+    pub fn has_none_about_following(&self) -> bool {
+        self.has_no_subscribe_rules()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `effective`")]
+    pub fn prevailing<'a>(&'a self, kind: Kind, path: &str) -> Option<NamedPolicy<'a>> {
+        self.effective(kind, path)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::Pattern;
     use crate::registry::{Category, Layouts};
 
-    use super::{Kind, Mode, OF_KEYS, PROTECTED, Policies, Policy, Removal, Terms, Zxid, built_in};
+    use super::{
+        BUILT_IN_REMOVAL_POLICIES, ETCD_POLICY_NAME, Kind, Mode, Policies, Policy, PolicySpec,
+        Removal, Zxid, built_in,
+    };
 
     fn policy(pattern: &str, mode: Mode, expires_at_ms: Option<u64>) -> Policy {
-        let any = built_in(Kind::Removal, PROTECTED[0].0).unwrap();
+        let any = built_in(Kind::Removal, BUILT_IN_REMOVAL_POLICIES[0].0).unwrap();
         let pattern = Pattern::parse(pattern).unwrap();
         Policy { is_built_in: false, pattern, mode, expires_at_ms, ..any }
     }
 
-    fn holds<'a>(policies: &'a Policies, path: &'a str) -> Option<&'a str> {
-        policies.prevailing(Kind::Removal, path).map(|(name, _)| &**name)
+    fn effective_name<'a>(policies: &'a Policies, path: &'a str) -> Option<&'a str> {
+        policies.effective(Kind::Removal, path).map(|(name, _)| &**name)
     }
 
     #[test]
     fn services_are_protected_by_default_and_custom_policies_take_precedence() {
         let path = "/services/web/providers";
         let mut policies = Policies::default();
-        assert_eq!(holds(&policies, path), Some("default-services"));
-        assert_eq!(holds(&policies, "/locks/a"), None);
-        let built_in = built_in(Kind::Removal, PROTECTED[0].0).unwrap();
-        assert_eq!(built_in.terms, Terms::Removal(Removal::default()));
+        assert_eq!(effective_name(&policies, path), Some("default-services"));
+        assert_eq!(effective_name(&policies, "/locks/a"), None);
+        let built_in = built_in(Kind::Removal, BUILT_IN_REMOVAL_POLICIES[0].0).unwrap();
+        assert_eq!(built_in.terms, PolicySpec::Removal(Removal::default()));
 
         policies.set(Kind::Removal, "all", policy("/**", Mode::Observe, None));
-        assert_eq!(holds(&policies, path), Some("all"));
+        assert_eq!(effective_name(&policies, path), Some("all"));
         policies.set(Kind::Removal, "web", policy("/services/web/**", Mode::Enforce, None));
-        assert_eq!(holds(&policies, path), Some("web"));
+        assert_eq!(effective_name(&policies, path), Some("web"));
 
         policies.set(Kind::Removal, "pause", policy("/**", Mode::Off, Some(1)));
-        assert_eq!(holds(&policies, path), Some("pause"), "what ends by itself is an exception");
+        assert_eq!(
+            effective_name(&policies, path),
+            Some("pause"),
+            "what ends by itself is an exception"
+        );
         assert_eq!(policies.removal(path), None);
 
         for name in ["pause", "web", "all"] {
@@ -272,14 +304,14 @@ mod tests {
             ("kratos", "/microservices/web"),
             ("serverset", "/serverset/role/env/job"),
         ] {
-            assert_eq!(holds(&policies, list), Some(&*format!("default-{layout}")));
+            assert_eq!(effective_name(&policies, list), Some(&*format!("default-{layout}")));
 
             let below = format!("/ns/red{list}");
             let expected = match layout {
                 "services" => "default-namespaces".to_owned(),
                 layout => format!("default-namespaces-{layout}"),
             };
-            assert_eq!(holds(&policies, &below), Some(&*expected));
+            assert_eq!(effective_name(&policies, &below), Some(&*expected));
 
             for list in [list, &below] {
                 let list = layouts.list_at(list).map(|list| list.category);
@@ -288,20 +320,24 @@ mod tests {
         }
 
         for path in ["/motan/group/web/client", "/dubbo/com.a.B/consumers", "/ns/red/locks/a"] {
-            assert_eq!(holds(&policies, path), None, "{path}");
+            assert_eq!(effective_name(&policies, path), None, "{path}");
         }
 
         let mut policies = policies;
         let keys = "/etcd/service/web";
-        assert_eq!(holds(&policies, keys), None, "earlier versions do not know these services");
-        policies.follow_layouts(Zxid(0), true);
-        assert_eq!(holds(&policies, keys), Some(OF_KEYS));
+        assert_eq!(
+            effective_name(&policies, keys),
+            None,
+            "earlier versions do not know these services"
+        );
+        policies.rebuild_layouts(Zxid(0), true);
+        assert_eq!(effective_name(&policies, keys), Some(ETCD_POLICY_NAME));
     }
 
     #[test]
     fn built_in_policy_is_replaced_by_name_and_restored_on_removal() {
         let mut policies = Policies::default();
-        let name = PROTECTED[0].0;
+        let name = BUILT_IN_REMOVAL_POLICIES[0].0;
         policies.set(Kind::Removal, name, policy("/services/*/providers", Mode::Off, None));
         assert_eq!(policies.removal("/services/web/providers"), None);
 

@@ -5,11 +5,11 @@
 //! facts when it applies the leader's proposal.
 
 use super::{Mode, Removal};
-use crate::registry::Stay;
+use crate::registry::Retention;
 use crate::types::Silence;
 
 /// The maximum delay before re-examining a session whose instance outlives its timeout, in ms.
-const EXAMINED_AFTER_MS: u64 = 30_000;
+const RECHECK_MS_MAX: u64 = 30_000;
 
 /// Everything that is known about a session that has timed out.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct Evidence<'a> {
     pub held_ms: u64,
     /// Set if the session's only instance stays registered when its provider stops sending
     /// heartbeats.
-    pub stay: Option<Stay>,
+    pub stay: Option<Retention>,
     /// The current time on the cluster clock, in ms.
     pub now_ms: u64,
     /// The services with a removal policy that would lose providers, each with the number of its
@@ -49,7 +49,7 @@ pub struct ProtectionState<'a> {
 
 /// The decision about a session that has timed out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ExpiryDecision {
     /// The session expires. Contains the service whose policy would have held the session, had it
     /// not been in observe mode.
     Ends(Option<String>),
@@ -73,10 +73,10 @@ pub enum Fate {
 
 /// Decides what happens to a session that has timed out. `spares_small` is whether a small service
 /// may lose more than its share (see [`Removal::budget`]).
-pub fn judge(evidence: &Evidence<'_>, spares_small: bool) -> Fate {
+pub fn decide_expiry(evidence: &Evidence<'_>, spares_small: bool) -> ExpiryDecision {
     let Evidence { silence, held_ms, stay, now_ms, services } = evidence;
     if *silence == Silence::Confirmed {
-        return Fate::Ends(None);
+        return ExpiryDecision::Ends(None);
     }
 
     // An instance that outlives its session timeout is first marked as dead, and removed later.
@@ -84,12 +84,12 @@ pub fn judge(evidence: &Evidence<'_>, spares_small: bool) -> Fate {
         if stay.is_critical {
             let left_ms = stay.removed_at_ms.map(|at_ms| at_ms.saturating_sub(*now_ms));
             if left_ms == Some(0) {
-                return Fate::Ends(None);
+                return ExpiryDecision::Ends(None);
             }
-            return Fate::Stays(left_ms.unwrap_or(EXAMINED_AFTER_MS).min(EXAMINED_AFTER_MS));
+            return ExpiryDecision::Stays(left_ms.unwrap_or(RECHECK_MS_MAX).min(RECHECK_MS_MAX));
         }
         if !stay.reports && *silence != Silence::Refused {
-            return Fate::Lives;
+            return ExpiryDecision::Lives;
         }
     }
 
@@ -120,12 +120,19 @@ pub fn judge(evidence: &Evidence<'_>, spares_small: bool) -> Fate {
     match held.first() {
         Some(first) => {
             let services = held.iter().map(|state| state.service.to_owned()).collect();
-            Fate::Held { for_ms, services, policy: first.policy.to_owned() }
+            ExpiryDecision::Held { for_ms, services, policy: first.policy.to_owned() }
         }
-        None if stay.is_some() => Fate::Fails,
-        None => Fate::Ends(observed),
+        None if stay.is_some() => ExpiryDecision::Fails,
+        None => ExpiryDecision::Ends(observed),
     }
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::ExpiryDecision as Fate;
+#[doc(hidden)]
+pub use self::decide_expiry as judge;
 
 #[cfg(test)]
 mod tests {
@@ -135,10 +142,10 @@ mod tests {
 
     /// Decides on a session that owns one provider of a service. `counts` is the service's number
     /// of present and lost providers.
-    fn fate(silence: Silence, counts: (u64, u64), stay: Option<Stay>) -> Fate {
+    fn decide(silence: Silence, counts: (u64, u64), stay: Option<Retention>) -> ExpiryDecision {
         let removal = Removal::default();
         let services = vec![(web(&removal, Mode::Enforce, counts), 1)];
-        judge(&Evidence { silence, held_ms: 0, stay, now_ms: NOW_MS, services }, true)
+        decide_expiry(&Evidence { silence, held_ms: 0, stay, now_ms: NOW_MS, services }, true)
     }
 
     fn web(removal: &Removal, mode: Mode, (present, lost): (u64, u64)) -> ProtectionState<'_> {
@@ -146,14 +153,14 @@ mod tests {
         ProtectionState { service: "web", policy: "p", removal, mode, present, lost, budget }
     }
 
-    fn held(for_ms: u64) -> Fate {
-        Fate::Held { for_ms, services: vec!["web".to_owned()], policy: "p".to_owned() }
+    fn held(for_ms: u64) -> ExpiryDecision {
+        ExpiryDecision::Held { for_ms, services: vec!["web".to_owned()], policy: "p".to_owned() }
     }
 
     #[test]
     fn decision_depends_on_the_evidence_and_the_budget() {
         let hold = || held(600_000);
-        let ends = || Fate::Ends(None);
+        let ends = || ExpiryDecision::Ends(None);
         for (silence, service, expected) in [
             // A single unresponsive client is not an outage.
             (Silence::Silent, (20, 0), ends()),
@@ -169,7 +176,7 @@ mod tests {
             (Silence::Confirmed, (1, 2), ends()),
             (Silence::Answers, (20, 0), hold()),
         ] {
-            assert_eq!(fate(silence, service, None), expected, "{silence:?} {service:?}");
+            assert_eq!(decide(silence, service, None), expected, "{silence:?} {service:?}");
         }
     }
 
@@ -177,24 +184,24 @@ mod tests {
     fn lingering_instance_is_marked_dead_before_it_is_removed() {
         let stay = |reports, is_critical, left_ms: Option<u64>| {
             let removed_at_ms = left_ms.map(|left_ms| NOW_MS + left_ms);
-            Some(Stay { reports, is_critical, removed_at_ms })
+            Some(Retention { reports, is_critical, removed_at_ms })
         };
 
         for (silence, stay, expected) in [
-            (Silence::Silent, stay(true, false, None), Fate::Fails),
-            (Silence::Refused, stay(true, false, None), Fate::Fails),
-            (Silence::Silent, stay(false, false, None), Fate::Lives),
-            (Silence::Refused, stay(false, false, None), Fate::Fails),
-            (Silence::Silent, stay(true, true, None), Fate::Stays(EXAMINED_AFTER_MS)),
-            (Silence::Refused, stay(true, true, Some(9)), Fate::Stays(9)),
-            (Silence::Silent, stay(true, true, Some(0)), Fate::Ends(None)),
-            (Silence::Confirmed, stay(true, true, None), Fate::Ends(None)),
+            (Silence::Silent, stay(true, false, None), ExpiryDecision::Fails),
+            (Silence::Refused, stay(true, false, None), ExpiryDecision::Fails),
+            (Silence::Silent, stay(false, false, None), ExpiryDecision::Lives),
+            (Silence::Refused, stay(false, false, None), ExpiryDecision::Fails),
+            (Silence::Silent, stay(true, true, None), ExpiryDecision::Stays(RECHECK_MS_MAX)),
+            (Silence::Refused, stay(true, true, Some(9)), ExpiryDecision::Stays(9)),
+            (Silence::Silent, stay(true, true, Some(0)), ExpiryDecision::Ends(None)),
+            (Silence::Confirmed, stay(true, true, None), ExpiryDecision::Ends(None)),
         ] {
-            assert_eq!(fate(silence, (3, 0), stay), expected, "{silence:?} {stay:?}");
+            assert_eq!(decide(silence, (3, 0), stay), expected, "{silence:?} {stay:?}");
         }
 
-        let protected = fate(Silence::Silent, (1, 2), stay(true, false, None));
-        assert!(matches!(protected, Fate::Held { .. }), "protection counts them, too");
+        let protected = decide(Silence::Silent, (1, 2), stay(true, false, None));
+        assert!(matches!(protected, ExpiryDecision::Held { .. }), "protection counts them, too");
     }
 
     #[test]
@@ -204,11 +211,11 @@ mod tests {
             let silence = Silence::Silent;
             let now_ms = NOW_MS;
             let services = vec![(web(&removal, mode, (16, 4)), 1)];
-            judge(&Evidence { silence, held_ms, stay: None, now_ms, services }, true)
+            decide_expiry(&Evidence { silence, held_ms, stay: None, now_ms, services }, true)
         };
 
         assert_eq!(judged(Mode::Enforce, 599_000), held(1_000));
-        assert_eq!(judged(Mode::Enforce, 600_000), Fate::Ends(None));
-        assert_eq!(judged(Mode::Observe, 0), Fate::Ends(Some("web".to_owned())));
+        assert_eq!(judged(Mode::Enforce, 600_000), ExpiryDecision::Ends(None));
+        assert_eq!(judged(Mode::Observe, 0), ExpiryDecision::Ends(Some("web".to_owned())));
     }
 }

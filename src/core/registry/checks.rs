@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::health::Health;
-use super::instance::{Instance, STATUS_DEFAULT, is_of_one_protocol};
-use crate::types::{escaped, table};
+use super::instance::{Instance, STATUS_DEFAULT, is_protocol_specific_key};
+use crate::types::{escape_name, table};
 
 /// The metadata key under which the JSON is stored. Consul does not allow dots in metadata keys, so
 /// it cannot collide with a client's key.
@@ -20,7 +20,7 @@ pub(super) const CONSUL: &str = "consul.service";
 pub const PERSISTENT: &str = "@persistent";
 
 /// The session timeout of an instance without TTL checks, in ms.
-const LOOK_INTERVAL_MS: u32 = 30_000;
+const NO_TTL_SESSION_TIMEOUT_MS: u32 = 30_000;
 
 /// The metadata key that holds the tags of any instance.
 const TAGS: &str = "tags";
@@ -142,7 +142,7 @@ pub type CheckResult = Result<Option<String>, String>;
 impl HealthCheck {
     /// Initializes the state of a newly defined check at `cluster_ms`, inheriting the result of its
     /// `previous` definition if there is one.
-    fn begin(&mut self, previous: Option<&HealthCheck>, cluster_ms: u64) {
+    fn init_state(&mut self, previous: Option<&HealthCheck>, cluster_ms: u64) {
         self.pending = self.status == CheckStatus::Critical;
         if let Some(previous) = previous {
             self.status = previous.status;
@@ -159,7 +159,7 @@ impl HealthCheck {
     }
 
     /// Truncates `output` to the stored length, at a character boundary.
-    pub fn cut(output: &str) -> &str {
+    pub fn truncate_output(output: &str) -> &str {
         let mut end = output.len().min(OUTPUT_BYTES_MAX);
         while !output.is_char_boundary(end) {
             end -= 1;
@@ -201,14 +201,14 @@ pub struct CheckedService {
 impl CheckedService {
     /// Parses the Consul fields from an instance's metadata. Returns `None` if the instance was not
     /// registered through the Consul API.
-    pub fn of(metadata: &BTreeMap<String, String>) -> Option<CheckedService> {
+    pub fn from_metadata(metadata: &BTreeMap<String, String>) -> Option<CheckedService> {
         serde_json::from_slice(metadata.get(CONSUL)?.as_bytes()).ok()
     }
 
     /// Parses the data of a znode into the instance and its Consul fields.
-    pub fn in_data(data: &[u8]) -> Option<(Instance, CheckedService)> {
+    pub fn parse_data(data: &[u8]) -> Option<(Instance, CheckedService)> {
         let provider: Instance = serde_json::from_slice(data).ok()?;
-        let service = CheckedService::of(&provider.metadata)?;
+        let service = CheckedService::from_metadata(&provider.metadata)?;
         Some((provider, service))
     }
 
@@ -224,10 +224,10 @@ impl CheckedService {
     }
 
     /// Returns the metadata that the client registered, without the keys that the registry added.
-    pub fn own_metadata(&self, metadata: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    pub fn client_metadata(&self, metadata: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let mut result = metadata.clone();
-        result.retain(|key, _| !is_of_one_protocol(key));
-        if result.get(TAGS).is_some_and(|tags| self.are_own_tags(tags)) {
+        result.retain(|key, _| !is_protocol_specific_key(key));
+        if result.get(TAGS).is_some_and(|tags| self.is_generated_tags_value(tags)) {
             result.remove(TAGS);
         }
         result
@@ -239,7 +239,7 @@ impl CheckedService {
 
     /// Returns whether the metadata value `tags` was written by [`CheckedService::store`], as
     /// opposed to the client or an override.
-    fn are_own_tags(&self, tags: &str) -> bool {
+    fn is_generated_tags_value(&self, tags: &str) -> bool {
         // Version 0.3 omitted tags that contain commas.
         let legacy = self.tags.iter().filter(|tag| !tag.contains(',')).map(String::as_str);
         tags == self.joined_tags() || tags == legacy.collect::<Vec<_>>().join(",")
@@ -247,10 +247,10 @@ impl CheckedService {
 
     /// Returns the tags of an instance from any protocol. Tags registered through the Consul API
     /// may contain commas.
-    pub fn tags_of(instance: &Instance) -> Vec<String> {
+    pub fn instance_tags(instance: &Instance) -> Vec<String> {
         let tags = instance.metadata.get(TAGS).map_or("", String::as_str);
-        match CheckedService::of(&instance.metadata) {
-            Some(service) if service.are_own_tags(tags) => service.tags,
+        match CheckedService::from_metadata(&instance.metadata) {
+            Some(service) if service.is_generated_tags_value(tags) => service.tags,
             _ => instance.tags().map(str::to_owned).collect(),
         }
     }
@@ -258,11 +258,11 @@ impl CheckedService {
     /// Returns the znode name for an instance. It includes the Consul node, because IDs are only
     /// unique within a node.
     pub fn znode_name(id: &str, node: &str) -> String {
-        format!("{}@{node}", escaped(id))
+        format!("{}@{node}", escape_name(id))
     }
 
     /// Returns whether `name` could be the znode name of a Consul instance.
-    pub fn may_be_at(name: &str) -> bool {
+    pub fn is_candidate_name(name: &str) -> bool {
         name.contains('@')
     }
 
@@ -271,7 +271,7 @@ impl CheckedService {
     ///
     /// Versions before 0.5.0 also wrote the status derived from the checks into that field. They
     /// did not track pending checks, so a stored `starting` marks all critical checks as pending.
-    pub(super) fn own_status(&mut self, name: &str, stored: &str) -> &'static str {
+    pub(super) fn recover_registered_status(&mut self, name: &str, stored: &str) -> &'static str {
         if stored == STARTING && !self.checks.iter().any(|check| check.pending) {
             for check in &mut self.checks {
                 if check.status == CheckStatus::Critical {
@@ -288,11 +288,14 @@ impl CheckedService {
 
     /// Parses the Consul fields and the provider's own status from `json`, a registration's data
     /// without any overrides applied.
-    pub fn in_own(name: &str, json: &Value) -> Option<(CheckedService, &'static str)> {
+    pub fn from_registered_json(
+        name: &str,
+        json: &Value,
+    ) -> Option<(CheckedService, &'static str)> {
         let record = json.get("metadata")?.get(CONSUL)?.as_str()?;
         let mut service: CheckedService = serde_json::from_slice(record.as_bytes()).ok()?;
         let stored = json.get("status").and_then(Value::as_str).unwrap_or(STATUS_DEFAULT);
-        let status = service.own_status(name, stored);
+        let status = service.recover_registered_status(name, stored);
         Some((service, status))
     }
 
@@ -323,7 +326,7 @@ impl CheckedService {
 
     /// Marks checks as critical to reflect `health`. A dead provider fails all of its checks, and
     /// an unresponsive one has missed the reports of its TTL checks.
-    pub(super) fn follow(&mut self, health: Health) {
+    pub(super) fn apply_health(&mut self, health: Health) {
         for check in &mut self.checks {
             let has_ttl = check.ttl_ms.is_some();
             let is_failing = health == Health::Gone || health == Health::Unhealthy && has_ttl;
@@ -342,7 +345,7 @@ impl CheckedService {
 
     /// Carries the results of the `known` checks over to a new registration. Known checks that the
     /// registration does not mention are kept, unless `replaces` is set.
-    pub fn keep_results(&mut self, known: &[HealthCheck], replaces: bool, cluster_ms: u64) {
+    pub fn inherit_results(&mut self, known: &[HealthCheck], replaces: bool, cluster_ms: u64) {
         let is_redefined =
             |known: &&HealthCheck| self.checks.iter().any(|check| check.id == known.id);
         let retained: Vec<HealthCheck> =
@@ -350,7 +353,7 @@ impl CheckedService {
 
         for check in &mut self.checks {
             let known = known.iter().find(|known| known.id == check.id);
-            check.begin(known, cluster_ms);
+            check.init_state(known, cluster_ms);
         }
         self.checks.extend(retained);
     }
@@ -359,7 +362,7 @@ impl CheckedService {
     /// current time on the cluster clock.
     pub fn add(&mut self, mut check: HealthCheck, cluster_ms: u64) {
         let known = self.checks.iter_mut().find(|known| known.id == check.id);
-        check.begin(known.as_deref(), cluster_ms);
+        check.init_state(known.as_deref(), cluster_ms);
 
         match known {
             Some(known) => *known = check,
@@ -368,7 +371,7 @@ impl CheckedService {
     }
 
     /// Returns the worst status among the checks.
-    pub fn reported(&self) -> CheckStatus {
+    pub fn worst_status(&self) -> CheckStatus {
         self.checks.iter().map(|check| check.status).max().unwrap_or(CheckStatus::Passing)
     }
 
@@ -387,7 +390,11 @@ impl CheckedService {
     /// Returns the session timeout in ms: the longest TTL among the checks, or a fixed value if
     /// there are no TTL checks.
     pub fn timeout_ms(&self) -> u32 {
-        self.checks.iter().filter_map(|check| check.ttl_ms).max().unwrap_or(LOOK_INTERVAL_MS)
+        self.checks
+            .iter()
+            .filter_map(|check| check.ttl_ms)
+            .max()
+            .unwrap_or(NO_TTL_SESSION_TIMEOUT_MS)
     }
 
     /// Returns when critical checks will deregister the instance, in ms on the cluster clock.
@@ -423,7 +430,7 @@ impl CheckedService {
     }
 
     /// Records the result of a probe for check `id`, as [`CheckedService::report`] does.
-    pub fn take_result(&mut self, id: &str, result: &CheckResult, cluster_ms: u64) {
+    pub fn record_probe_result(&mut self, id: &str, result: &CheckResult, cluster_ms: u64) {
         let (status, output) = match result {
             Ok(None) => (CheckStatus::Passing, ""),
             Ok(Some(reason)) => (CheckStatus::Warning, reason.as_str()),
@@ -431,6 +438,72 @@ impl CheckedService {
         };
 
         self.report(id, (status, output), cluster_ms);
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl HealthCheck {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `truncate_output`")]
+    pub fn cut(output: &str) -> &str {
+        Self::truncate_output(output)
+    }
+}
+
+impl CheckedService {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_metadata`")]
+    pub fn of(metadata: &BTreeMap<String, String>) -> Option<CheckedService> {
+        Self::from_metadata(metadata)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `parse_data`")]
+    pub fn in_data(data: &[u8]) -> Option<(Instance, CheckedService)> {
+        Self::parse_data(data)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `client_metadata`")]
+    pub fn own_metadata(&self, metadata: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        self.client_metadata(metadata)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `instance_tags`")]
+    pub fn tags_of(instance: &Instance) -> Vec<String> {
+        Self::instance_tags(instance)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_candidate_name`")]
+    pub fn may_be_at(name: &str) -> bool {
+        Self::is_candidate_name(name)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_registered_json`")]
+    pub fn in_own(name: &str, json: &Value) -> Option<(CheckedService, &'static str)> {
+        Self::from_registered_json(name, json)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `inherit_results`")]
+    pub fn keep_results(&mut self, known: &[HealthCheck], replaces: bool, cluster_ms: u64) {
+        self.inherit_results(known, replaces, cluster_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `worst_status`")]
+    pub fn reported(&self) -> CheckStatus {
+        self.worst_status()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_probe_result`")]
+    pub fn take_result(&mut self, id: &str, result: &CheckResult, cluster_ms: u64) {
+        self.record_probe_result(id, result, cluster_ms)
     }
 }
 
@@ -455,18 +528,22 @@ mod tests {
         let mut provider: Instance = serde_json::from_str(r#"{"host":"h","port":80}"#).unwrap();
         service.store(&mut provider.metadata);
         let data = serde_json::to_vec(&provider).unwrap();
-        assert_eq!(CheckedService::in_data(&data), Some((provider.clone(), service.clone())));
+        assert_eq!(CheckedService::parse_data(&data), Some((provider.clone(), service.clone())));
         assert_eq!(provider.metadata["tags"], "v1,rule=Host(`a`,`b`)", "for clients of others");
 
         for stored in ["v1,rule=Host(`a`,`b`)", "v1"] {
             provider.metadata.insert("tags".to_owned(), stored.to_owned());
-            assert_eq!(CheckedService::tags_of(&provider), service.tags, "{stored}");
-            assert!(service.own_metadata(&provider.metadata).is_empty(), "{stored}");
+            assert_eq!(CheckedService::instance_tags(&provider), service.tags, "{stored}");
+            assert!(service.client_metadata(&provider.metadata).is_empty(), "{stored}");
         }
 
         provider.metadata.insert("tags".to_owned(), "v2, v3".to_owned());
-        assert_eq!(CheckedService::tags_of(&provider), ["v2", "v3"], "an override has changed it");
-        assert_eq!(CheckedService::in_data(br#"{"host":"h","port":80}"#), None);
+        assert_eq!(
+            CheckedService::instance_tags(&provider),
+            ["v2", "v3"],
+            "an override has changed it"
+        );
+        assert_eq!(CheckedService::parse_data(br#"{"host":"h","port":80}"#), None);
 
         let other = CheckedService { tags: Vec::new(), ..service };
         let data = br#"{"host":"h","port":80,"metadata":{"a":"b"},"status":"starting","later":1}"#;
@@ -474,7 +551,7 @@ mod tests {
         other.replace_in(&mut changed, "up").unwrap();
         assert_eq!(changed["later"], 1, "a later version has written it");
 
-        let (provider, read) = CheckedService::in_data(changed.to_string().as_bytes()).unwrap();
+        let (provider, read) = CheckedService::parse_data(changed.to_string().as_bytes()).unwrap();
         assert_eq!((provider.status.as_str(), provider.metadata["a"].as_str()), ("up", "b"));
         assert_eq!(read, other);
     }
@@ -514,7 +591,7 @@ mod tests {
 
         let refused = Err("refused".to_owned());
         for (id, result, at_ms) in [("a", &Ok(None), 1), ("b", &refused, 2), ("b", &refused, 3)] {
-            service.take_result(id, result, at_ms);
+            service.record_probe_result(id, result, at_ms);
         }
 
         let [a, b] = &service.checks[..] else { panic!() };
@@ -522,7 +599,7 @@ mod tests {
         assert_eq!((b.output.as_str(), b.failing_since_ms), ("refused", Some(2)));
         assert!(service.is_failing());
 
-        service.take_result("b", &Ok(Some("slow".to_owned())), 4);
+        service.record_probe_result("b", &Ok(Some("slow".to_owned())), 4);
         let b = &service.checks[1];
         assert_eq!((b.status, b.output.as_str()), (CheckStatus::Warning, "slow"));
         assert!(!service.is_failing());
@@ -533,11 +610,11 @@ mod tests {
         let known = [check("a", CheckStatus::Passing), check("b", CheckStatus::Warning)];
         let checks = vec![check("a", CheckStatus::Critical), check("c", CheckStatus::Critical)];
         let mut service = CheckedService { checks, ..CheckedService::default() };
-        service.keep_results(&known, true, 5);
+        service.inherit_results(&known, true, 5);
         let new = HealthCheck { pending: true, ..check("c", CheckStatus::Critical) };
         assert_eq!(service.checks, [known[0].clone(), new.clone()]);
 
-        service.keep_results(&known, false, 5);
+        service.inherit_results(&known, false, 5);
         assert_eq!(service.checks[2], known[1]);
 
         let ttl = HealthCheck { ttl_ms: Some(9), ..check("c", CheckStatus::Passing) };
@@ -548,8 +625,8 @@ mod tests {
 
     #[test]
     fn long_output_is_truncated_at_a_character_boundary() {
-        assert_eq!(HealthCheck::cut("ok"), "ok");
+        assert_eq!(HealthCheck::truncate_output("ok"), "ok");
         let long = format!("x{}", "é".repeat(OUTPUT_BYTES_MAX));
-        assert_eq!(HealthCheck::cut(&long).len(), OUTPUT_BYTES_MAX - 1);
+        assert_eq!(HealthCheck::truncate_output(&long).len(), OUTPUT_BYTES_MAX - 1);
     }
 }

@@ -12,20 +12,20 @@ use serde_json::{Map, Value};
 use super::custom::Layouts;
 use super::edition::Edition;
 use super::instance::Instance;
-use super::parse::{Url, instance_by};
-use crate::types::{normal_host, parse_address};
+use super::parse::{Url, parse_instance_with_edition};
+use crate::types::{normalize_host, parse_address};
 
 /// The URL schemes of consumers and rules, which are not instances.
-const NO_INSTANCE: [&str; 8] =
+const NON_INSTANCE_SCHEMES: [&str; 8] =
     ["consumer", "override", "route", "router", "condition", "script", "tag", "absent"];
 /// The JSON fields that can contain a host.
-const HOSTS: [&str; 3] = ["host", "address", "ip"];
+const HOST_FIELDS: [&str; 3] = ["host", "address", "ip"];
 
 /// The addresses and labels that a registration claims, which policies use to select it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claim {
-    /// Every distinct address in the registration, as a normalized host (see [`normal_host`]) and
-    /// an optional port.
+    /// Every distinct address in the registration, as a normalized host (see [`normalize_host`])
+    /// and an optional port.
     pub addresses: Vec<(String, Option<u16>)>,
     /// The metadata and URL parameters, as strings.
     pub labels: BTreeMap<String, String>,
@@ -37,12 +37,17 @@ impl Layouts {
     /// Returns the addresses and labels in a znode, including the address that clients see. `None`
     /// if it has no address, or is a consumer or a rule.
     pub fn claim(&self, path: &str, data: Option<&[u8]>) -> Option<Claim> {
-        self.claim_by(Edition::Present, path, data)
+        self.claim_with_edition(Edition::Present, path, data)
     }
 
     /// Like [`Layouts::claim`], but parses according to `edition`.
-    pub fn claim_by(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Option<Claim> {
-        let claim = self.read_claim_by(edition, path, data);
+    pub fn claim_with_edition(
+        &self,
+        edition: Edition,
+        path: &str,
+        data: Option<&[u8]>,
+    ) -> Option<Claim> {
+        let claim = self.read_claim_with_edition(edition, path, data);
         (!claim.is_no_instance && !claim.addresses.is_empty()).then_some(claim)
     }
 
@@ -52,20 +57,22 @@ impl Layouts {
     /// itself an address. No parser can therefore find an address that this function misses. The
     /// labels are the ones that clients see.
     pub fn read_claim(&self, path: &str, data: Option<&[u8]>) -> Claim {
-        self.read_claim_by(Edition::Present, path, data)
+        self.read_claim_with_edition(Edition::Present, path, data)
     }
 
-    fn read_claim_by(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Claim {
+    fn read_claim_with_edition(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Claim {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let mut claim = read_unknown(edition, name, edition.content(data));
+        let mut claim = extract_claim(edition, name, edition.unwrap_data(data));
 
         // If the znode is an entry of a known layout, add what that layout's parser finds.
         let list = self.list_at(parent);
         let list = list.filter(|list_info| {
             list_info.category.is_instances() && list_info.layout.is_entry(name)
         });
-        if let Some(Ok(instance)) = list.map(|list| instance_by(edition, &list, name, data)) {
-            claim.take_instance(instance);
+        if let Some(Ok(instance)) =
+            list.map(|list| parse_instance_with_edition(edition, &list, name, data))
+        {
+            claim.add_instance(instance);
         }
 
         claim
@@ -73,83 +80,83 @@ impl Layouts {
 }
 
 /// Extracts addresses and labels from a znode's name and data without knowing its layout.
-fn read_unknown(edition: Edition, name: &str, data: Option<&[u8]>) -> Claim {
+fn extract_claim(edition: Edition, name: &str, data: Option<&[u8]>) -> Claim {
     let mut claim = Claim::default();
-    claim.take_url(Url::of_name(edition, &percent_decode_str(name).decode_utf8_lossy()));
+    claim.add_url(Url::from_name(edition, &percent_decode_str(name).decode_utf8_lossy()));
 
     let text = data.and_then(|data| std::str::from_utf8(data).ok()).unwrap_or_default().trim();
     if text.starts_with('{') {
         if let Ok(json) = serde_json::from_slice::<Map<String, Value>>(text.as_bytes()) {
-            claim.take_json(edition, &json);
+            claim.add_json(edition, &json);
         }
     } else {
-        claim.take_url(Url::parse(text));
+        claim.add_url(Url::parse(text));
     }
 
     if claim.addresses.is_empty()
         && let Some((host, port @ Some(_))) = parse_address(name)
         && host.parse::<IpAddr>().is_ok()
     {
-        claim.add(host, port);
+        claim.add_address(host, port);
     }
     claim
 }
 
 impl Claim {
     /// Returns whether the claim includes `host` with `port`, or with any port if `port` is `None`.
-    pub fn is_at(&self, host: &str, port: Option<u16>) -> bool {
+    pub fn has_address(&self, host: &str, port: Option<u16>) -> bool {
         self.addresses.iter().any(|(claimed_host, claimed_port)| {
             claimed_host == host && (port.is_none() || *claimed_port == port)
         })
     }
 
     /// Returns whether the claim includes all of `labels`.
-    pub fn has(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
     }
 
-    fn add(&mut self, host: String, port: Option<u16>) {
+    fn add_address(&mut self, host: String, port: Option<u16>) {
         let address = (host, port);
         if !self.addresses.contains(&address) {
             self.addresses.push(address);
         }
     }
 
-    fn take_instance(&mut self, instance: Instance) {
+    fn add_instance(&mut self, instance: Instance) {
         self.is_no_instance = false;
-        self.add(normal_host(&instance.host), Some(instance.port));
+        self.add_address(normalize_host(&instance.host), Some(instance.port));
         for endpoint in instance.endpoints {
-            self.add(normal_host(&endpoint.host), Some(endpoint.port));
+            self.add_address(normalize_host(&endpoint.host), Some(endpoint.port));
         }
         self.labels = instance.metadata;
     }
 
-    fn take_url(&mut self, url: Result<Url, String>) {
+    fn add_url(&mut self, url: Result<Url, String>) {
         let Ok(Url { scheme, host, port, parameters }) = url else { return };
-        self.is_no_instance |= NO_INSTANCE.contains(&scheme.as_str());
-        self.add(host, port);
+        self.is_no_instance |= NON_INSTANCE_SCHEMES.contains(&scheme.as_str());
+        self.add_address(host, port);
         self.labels.extend(parameters);
     }
 
     /// Adds the addresses and labels from the JSON fields that the supported frameworks use.
-    fn take_json(&mut self, edition: Edition, json: &Map<String, Value>) {
+    fn add_json(&mut self, edition: Edition, json: &Map<String, Value>) {
         let object = |name: &str| json.get(name).and_then(Value::as_object);
         let additional = object("additionalEndpoints").into_iter().flatten();
         let additional = additional.filter_map(|(_, value)| value.as_object());
         for object in
             [Some(json), object("serviceEndpoint")].into_iter().flatten().chain(additional)
         {
-            let port = object.get("port").and_then(|port| edition.whole(port));
+            let port = object.get("port").and_then(|port| edition.parse_integer(port));
             let port = port.and_then(|port| u16::try_from(port).ok());
-            let hosts = HOSTS.iter().filter_map(|name| object.get(*name)?.as_str());
+            let hosts = HOST_FIELDS.iter().filter_map(|name| object.get(*name)?.as_str());
             for host in hosts.filter(|host| !host.is_empty()) {
-                self.add(normal_host(host), port);
+                self.add_address(normalize_host(host), port);
             }
         }
 
         let endpoints = json.get("endpoints").and_then(Value::as_array);
         for url in endpoints.into_iter().flatten().filter_map(Value::as_str) {
-            self.take_url(Url::parse(url));
+            self.add_url(Url::parse(url));
         }
 
         let payload_metadata = object("payload").and_then(|payload| payload.get("metadata"));
@@ -158,6 +165,30 @@ impl Claim {
         let string_label =
             |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
         self.labels.extend(labels.filter_map(string_label));
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Layouts {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `claim_with_edition`")]
+    pub fn claim_by(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Option<Claim> {
+        self.claim_with_edition(edition, path, data)
+    }
+}
+
+impl Claim {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_address`")]
+    pub fn is_at(&self, host: &str, port: Option<u16>) -> bool {
+        self.has_address(host, port)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_labels`")]
+    pub fn has(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.has_labels(labels)
     }
 }
 
@@ -170,7 +201,7 @@ mod tests {
     use proptest::sample::select;
 
     use super::super::custom::{CustomLayout, Template};
-    use super::super::parse::{JsonFields, Reading, ValueSource};
+    use super::super::parse::{EntryFormat, JsonFields, ValueSource};
     use super::*;
     use crate::types::Zxid;
 
@@ -283,7 +314,7 @@ mod tests {
             ("/services/web/a", &curator[..], Some(None), Some(8081)),
         ] {
             let ports = |edition| {
-                let claim = layouts.claim_by(edition, path, Some(data));
+                let claim = layouts.claim_with_edition(edition, path, Some(data));
                 claim.map(|claim| claim.addresses.iter().map(|(_, port)| *port).max().unwrap())
             };
             assert_eq!(ports(Edition::First), first, "{path}");
@@ -298,7 +329,7 @@ mod tests {
         let in_list = |list: &str| Layouts::default().claim(&format!("{list}/{name}"), data);
 
         let listed = in_list("/services/web/providers").unwrap();
-        assert!(listed.is_at("10.0.0.5", Some(1)) && listed.is_at("10.0.0.1", None));
+        assert!(listed.has_address("10.0.0.5", Some(1)) && listed.has_address("10.0.0.1", None));
         assert_eq!(listed.labels["a"], "b");
         assert_eq!(in_list("/services/web/consumers"), None);
         assert_eq!(in_list("/dubbo/S/providers"), None);
@@ -306,7 +337,7 @@ mod tests {
 
     /// Returns custom layouts that cover every entry format, and the path of one list for each
     /// custom and built-in layout.
-    fn everywhere() -> (Layouts, Vec<String>) {
+    fn all_layouts() -> (Layouts, Vec<String>) {
         let keys = |text: &str| text.split('/').map(str::to_owned).collect::<Vec<String>>();
         let named = JsonFields {
             address: Some(keys("net/addr")),
@@ -314,15 +345,15 @@ mod tests {
             ..JsonFields::default()
         };
         let readings = [
-            Reading::Url(ValueSource::Name),
-            Reading::Url(ValueSource::Data),
-            Reading::Address(ValueSource::Name),
-            Reading::Address(ValueSource::Data),
-            Reading::Json(named),
-            Reading::Json(JsonFields { host: keys("net/host"), ..JsonFields::default() }),
-            Reading::Curator,
-            Reading::Kratos,
-            Reading::Serverset,
+            EntryFormat::Url(ValueSource::Name),
+            EntryFormat::Url(ValueSource::Data),
+            EntryFormat::Address(ValueSource::Name),
+            EntryFormat::Address(ValueSource::Data),
+            EntryFormat::Json(named),
+            EntryFormat::Json(JsonFields { host: keys("net/host"), ..JsonFields::default() }),
+            EntryFormat::Curator,
+            EntryFormat::Kratos,
+            EntryFormat::Serverset,
         ];
 
         let mut paths: Vec<String> = [
@@ -441,20 +472,20 @@ mod tests {
 
         #[test]
         fn claim_covers_every_listed_address_and_label(name in name(), data in data()) {
-            let (layouts, paths) = everywhere();
+            let (layouts, paths) = all_layouts();
             let data = Some(data.as_bytes());
             for (path, edition) in paths.iter().flat_map(|path| EDITIONS.map(|edition| (path, edition))) {
                 let list = layouts.list_at(path).unwrap();
-                let Ok(listed) = instance_by(edition, &list, &name, data) else { continue };
+                let Ok(listed) = parse_instance_with_edition(edition, &list, &name, data) else { continue };
                 if !list.layout.is_entry(&name) {
                     continue;
                 }
 
-                let claimed = layouts.claim_by(edition, &format!("{path}/{name}"), data);
+                let claimed = layouts.claim_with_edition(edition, &format!("{path}/{name}"), data);
                 let claimed = claimed.expect("who is listed claims to be an instance");
                 let endpoints = listed.endpoints.iter().map(|endpoint| (&endpoint.host, endpoint.port));
                 for (host, port) in endpoints.chain([(&listed.host, listed.port)]) {
-                    prop_assert!(claimed.is_at(&normal_host(host), Some(port)), "{path} {claimed:?}");
+                    prop_assert!(claimed.has_address(&normalize_host(host), Some(port)), "{path} {claimed:?}");
                 }
                 prop_assert_eq!(&claimed.labels, &listed.metadata, "{}", path);
             }

@@ -10,53 +10,53 @@ use super::place::{DIRECTORIES, PROVIDERS};
 
 /// The payload classes that consist of the fields `id`, `name` and `metadata`. A consumer that
 /// expects one class cannot parse any other payload except null.
-const PAYLOADS: [&str; 2] = [
+const PAYLOAD_CLASSES: [&str; 2] = [
     "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance",
     "org.apache.dubbo.registry.zookeeper.ZookeeperInstance",
 ];
 
 /// A path in roost's native layout: one of a service's directories, or a znode inside one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnPath<'a> {
+pub struct NativePath<'a> {
     /// The path of the service.
     pub service: &'a str,
     /// The name of the provider, if the path refers to one.
     pub provider: Option<&'a str>,
 }
 
-impl<'a> OwnPath<'a> {
+impl<'a> NativePath<'a> {
     /// Parses a path in the native layout. Returns `None` if it is outside of a service's
     /// directories. Runs in O(length).
-    pub fn parse(path: &'a str) -> Option<OwnPath<'a>> {
-        let (service, directory, entry) = below_service(path)?;
+    pub fn parse(path: &'a str) -> Option<NativePath<'a>> {
+        let (service, directory, entry) = split_service_path(path)?;
         if !DIRECTORIES.contains(&directory) {
             return None;
         }
         let provider = entry.filter(|name| directory == PROVIDERS && !name.contains('/'));
-        Some(OwnPath { service, provider })
+        Some(NativePath { service, provider })
     }
 
     /// Returns the path at which Curator consumers see the provider.
-    pub fn shown_at(&self) -> Option<String> {
+    pub fn curator_path(&self) -> Option<String> {
         self.provider.map(|provider| format!("{}/{provider}", self.service))
     }
 }
 
 /// Maps the path of a Curator instance to the path of its service and its equivalent in the native
 /// layout.
-pub fn own_path_of(path: &str) -> Option<(&str, String)> {
-    let (service, name, entry) = below_service(path)?;
+pub fn to_native_path(path: &str) -> Option<(&str, String)> {
+    let (service, name, entry) = split_service_path(path)?;
     let is_instance = entry.is_none() && !DIRECTORIES.contains(&name);
-    is_instance.then(|| (service, format!("{}/{name}", own_list_of(service))))
+    is_instance.then(|| (service, format!("{}/{name}", native_list_path(service))))
 }
 
 /// Returns the path of the native provider list of the service at the path `service`.
-pub fn own_list_of(service: &str) -> String {
+pub fn native_list_path(service: &str) -> String {
     format!("{service}/{PROVIDERS}")
 }
 
 /// Splits a path under a service into the service's path, the next segment, and the remainder.
-fn below_service(path: &str) -> Option<(&str, &str, Option<&str>)> {
+fn split_service_path(path: &str) -> Option<(&str, &str, Option<&str>)> {
     let prefix_len = match path.strip_prefix("/ns/") {
         None => 0,
         Some(rest) => path.len() - rest.len() + rest.find('/')?,
@@ -75,7 +75,7 @@ fn below_service(path: &str) -> Option<(&str, &str, Option<&str>)> {
 pub fn payload_class(data: &[u8]) -> Option<&'static str> {
     let json: Map<String, Value> = serde_json::from_slice(data).ok()?;
     let class = json.get("payload")?.get("@class")?.as_str()?;
-    PAYLOADS.into_iter().find(|known| *known == class)
+    PAYLOAD_CLASSES.into_iter().find(|known| *known == class)
 }
 
 /// Serializes an instance in Curator's format. `payload` is the payload class. Without one, the
@@ -125,41 +125,51 @@ pub fn curator_data(
     data.to_string().into_bytes()
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl<'a> NativePath<'a> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `curator_path`")]
+    pub fn shown_at(&self) -> Option<String> {
+        self.curator_path()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::place::list_at;
     use super::*;
-    use crate::registry::instance;
+    use crate::registry::parse_instance;
 
     fn provider(data: &str) -> Instance {
         let list = list_at("/services/web/providers").unwrap();
-        instance(&list, "a", Some(data.as_bytes())).unwrap()
+        parse_instance(&list, "a", Some(data.as_bytes())).unwrap()
     }
 
     #[test]
     fn native_and_curator_paths_map_to_each_other() {
         for service in ["/services/web", "/ns/red/services/web"] {
             let own = format!("{service}/providers/a");
-            let found = OwnPath::parse(&own).unwrap();
-            assert_eq!(found, OwnPath { service, provider: Some("a") });
-            let shown = found.shown_at().unwrap();
+            let found = NativePath::parse(&own).unwrap();
+            assert_eq!(found, NativePath { service, provider: Some("a") });
+            let shown = found.curator_path().unwrap();
             assert_eq!(shown, format!("{service}/a"));
-            assert_eq!(own_path_of(&shown), Some((service, own)));
+            assert_eq!(to_native_path(&shown), Some((service, own)));
 
             for directory in
                 ["providers", "consumers", "consumers/c", "metadata/1", "providers/a/b"]
             {
                 let path = format!("{service}/{directory}");
-                let found = OwnPath::parse(&path);
-                assert_eq!(found, Some(OwnPath { service, provider: None }), "{path}");
-                assert_eq!(own_path_of(&path), None, "{path}");
+                let found = NativePath::parse(&path);
+                assert_eq!(found, Some(NativePath { service, provider: None }), "{path}");
+                assert_eq!(to_native_path(&path), None, "{path}");
             }
         }
 
         for path in ["/services/web", "/services", "/", "/ns/red", "/dubbo/x/providers/a"] {
-            assert_eq!((OwnPath::parse(path), own_path_of(path)), (None, None), "{path}");
+            assert_eq!((NativePath::parse(path), to_native_path(path)), (None, None), "{path}");
         }
-        assert_eq!(OwnPath::parse("/services/web/5c8a"), None);
+        assert_eq!(NativePath::parse("/services/web/5c8a"), None);
     }
 
     #[test]
@@ -172,14 +182,14 @@ mod tests {
         assert_eq!((&json["address"], &json["port"]), (&json!("[::1]"), &json!(80)));
         assert_eq!((&json["payload"], json.get("enabled")), (&Value::Null, None));
 
-        let read = instance(&list_at("/services/web").unwrap(), "a", Some(&data)).unwrap();
+        let read = parse_instance(&list_at("/services/web").unwrap(), "a", Some(&data)).unwrap();
         assert_eq!((read.addr(), read.status), (own.addr(), own.status));
     }
 
     #[test]
     fn a_payload_is_written_like_those_of_the_other_instances() {
         let own = provider(r#"{"host":"h","port":80,"weight":250,"metadata":{"zone":"b"}}"#);
-        for class in PAYLOADS {
+        for class in PAYLOAD_CLASSES {
             let data = curator_data(("web", "a"), &own, 7, Some(class));
             assert_eq!(payload_class(&data), Some(class));
             let json: Value = serde_json::from_slice(&data).unwrap();
@@ -198,7 +208,7 @@ mod tests {
     fn an_instance_without_traffic_is_out_of_service_for_curator() {
         for state in [r#""status":"draining""#, r#""status":"out_of_service""#, r#""weight":0"#] {
             let own = provider(&format!(r#"{{"host":"h","port":80,{state}}}"#));
-            let data = curator_data(("web", "a"), &own, 7, Some(PAYLOADS[0]));
+            let data = curator_data(("web", "a"), &own, 7, Some(PAYLOAD_CLASSES[0]));
             let json: Value = serde_json::from_slice(&data).unwrap();
             assert_eq!(json["enabled"], json!(false), "{state}");
             let status = &json["payload"]["metadata"]["instance_status"];

@@ -1,10 +1,10 @@
 //! Custom layouts, which policies define by specifying where a service's entries are and how to
 //! parse them.
 
-use super::parse::{Reading, ValueSource};
+use super::parse::{EntryFormat, ValueSource};
 use super::place::{
-    Category, DIRECTORIES, LayoutKind, List, PROVIDERS, ROOTS, decoded, instance_lists, list_at,
-    list_of_keys, namespaced,
+    Category, DIRECTORIES, LayoutKind, List, PROVIDERS, ROOTS, decode_service_name, etcd_list_at,
+    instance_lists, list_at, namespaced,
 };
 use crate::limits::PARENT_PATH_BYTES_MAX;
 use crate::types::{Data, Event, PathError, Stat, ZnodePath, Zxid};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The roots that are already in use, and so are not available to custom layouts.
-const TAKEN: [&str; 7] =
+const RESERVED_ROOTS: [&str; 7] =
     ["ns", "dubbo", "motan", "microservices", "serverset", "roost", "zookeeper"];
 /// The root of the native and Curator layouts. Custom layouts can use folders under it.
 const SERVICES: &str = "services";
@@ -38,7 +38,7 @@ pub struct Template {
     root: Arc<str>,
     elements: Vec<Element>,
     /// The prefix of entry names.
-    begins: Arc<str>,
+    entry_prefix: Arc<str>,
 }
 
 impl Template {
@@ -74,7 +74,7 @@ impl Template {
         }
 
         match elements.first() {
-            Some(Element::Name(root)) if TAKEN.contains(&&**root) => {
+            Some(Element::Name(root)) if RESERVED_ROOTS.contains(&&**root) => {
                 Err(format!("/{root} has a layout already"))
             }
             Some(Element::Name(root)) if **root == *SERVICES && elements.len() < 3 => {
@@ -83,7 +83,7 @@ impl Template {
                 Err(reason.to_owned())
             }
             Some(Element::Name(root)) => {
-                Ok(Template { root: Arc::clone(root), elements, begins: Arc::from(begins) })
+                Ok(Template { root: Arc::clone(root), elements, entry_prefix: Arc::from(begins) })
             }
             _ => Err("it does not begin with a name".to_owned()),
         }
@@ -133,22 +133,22 @@ pub struct CustomLayout {
     /// The paths of the layout's entries.
     pub template: Template,
     /// The format of the layout's entries.
-    pub reading: Reading,
+    pub reading: EntryFormat,
 }
 
 impl CustomLayout {
     /// Returns whether the child `name` of a list is an entry.
     pub(super) fn is_entry(&self, name: &str) -> bool {
-        name.starts_with(&*self.template.begins)
+        name.starts_with(&*self.template.entry_prefix)
     }
 
     /// Returns whether the entries are Dubbo providers under a different root, in which case
     /// Dubbo's rules are in a sibling of their list.
     pub(super) fn has_rules(&self) -> bool {
-        let Template { elements, begins, .. } = &self.template;
+        let Template { elements, entry_prefix: begins, .. } = &self.template;
         let is_providers =
             matches!(elements.last(), Some(Element::Name(name)) if **name == *PROVIDERS);
-        is_providers && begins.is_empty() && self.reading == Reading::Url(ValueSource::Name)
+        is_providers && begins.is_empty() && self.reading == EntryFormat::Url(ValueSource::Name)
     }
 
     /// Matches `path` against the template and returns the list that it denotes. `outer_namespace`
@@ -191,13 +191,13 @@ impl CustomLayout {
             layout: LayoutKind::Custom(self),
             category,
             namespace,
-            service: decoded(service),
+            service: decode_service_name(service),
             group,
         })
     }
 
     /// Returns the path of a service's list, if the name and namespace are enough to determine it.
-    fn list_of(&self, namespace: &str, service: &str) -> Option<Result<ZnodePath, PathError>> {
+    fn list_path(&self, namespace: &str, service: &str) -> Option<Result<ZnodePath, PathError>> {
         let Template { elements, .. } = &self.template;
         let has_wildcard =
             elements.iter().any(|segment| matches!(segment, Element::Any | Element::Group));
@@ -261,7 +261,7 @@ impl Layouts {
         if let Some(list) = list_at(path) {
             return if self.is_folder(path, &list) { None } else { Some(list) };
         }
-        self.custom_list_at(path).or_else(|| list_of_keys(path).filter(|_| self.has_keys))
+        self.custom_list_at(path).or_else(|| etcd_list_at(path).filter(|_| self.has_keys))
     }
 
     fn custom_list_at<'a>(&'a self, path: &'a str) -> Option<List<'a>> {
@@ -298,7 +298,7 @@ impl Layouts {
     }
 
     /// Returns the list that the znode in `event` is an entry of, or was before the event.
-    pub fn list_of<'a>(&'a self, event: &'a Event) -> Option<List<'a>> {
+    pub fn list_for_event<'a>(&'a self, event: &'a Event) -> Option<List<'a>> {
         let (list, _) = self.entry_at(&event.path)?;
         let is_entry = |data: &Option<Data>, stat: &Stat| {
             let name = event.path.name();
@@ -323,13 +323,13 @@ impl Layouts {
     ) -> Result<Vec<ZnodePath>, PathError> {
         let mut lists = instance_lists(namespace, service)?;
         for layout in self.custom.values().flatten() {
-            lists.extend(layout.list_of(namespace, service).transpose()?);
+            lists.extend(layout.list_path(namespace, service).transpose()?);
         }
         Ok(lists)
     }
 
     /// Returns whether `path` is at or under the root of a layout, in any namespace.
-    pub fn has(&self, path: &str) -> bool {
+    pub fn contains_path(&self, path: &str) -> bool {
         let path = match path.strip_prefix("/ns/") {
             None => path,
             Some(rest) => rest.find('/').map_or("", |index| &rest[index..]),
@@ -346,6 +346,22 @@ impl Layouts {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Layouts {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `list_for_event`")]
+    pub fn list_of<'a>(&'a self, event: &'a Event) -> Option<List<'a>> {
+        self.list_for_event(event)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `contains_path`")]
+    pub fn has(&self, path: &str) -> bool {
+        self.contains_path(path)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -353,7 +369,7 @@ mod tests {
     fn layouts(templates: &[&str]) -> Layouts {
         let layout = |text: &&str| {
             let template = Template::parse(text).unwrap();
-            let reading = Reading::Address(ValueSource::Data);
+            let reading = EntryFormat::Address(ValueSource::Data);
             Arc::new(CustomLayout { name: Arc::from(*text), template, reading })
         };
         Layouts::new(templates.iter().map(layout), Zxid(1))
@@ -420,13 +436,13 @@ mod tests {
 
     #[test]
     fn dubbo_style_layouts_have_a_rules_directory() {
-        let category = |text: &str, reading: Reading, path: &str| {
+        let category = |text: &str, reading: EntryFormat, path: &str| {
             let template = Template::parse(text).unwrap();
             let layout = CustomLayout { name: Arc::from("rpc"), template, reading };
             let all = Layouts::new([Arc::new(layout)], Zxid(0));
             all.list_at(path).map(|list| (list.category, list.service.into_owned()))
         };
-        let url = || Reading::Url(ValueSource::Name);
+        let url = || EntryFormat::Url(ValueSource::Name);
         let rpc = "/rpc/{service}/providers/{id}";
         let rules = "/rpc/web/configurators";
         let web = |category: Category| Some((category, "web".to_owned()));
@@ -436,7 +452,7 @@ mod tests {
         let below = format!("/ns/red{rules}");
         assert_eq!(category(rpc, url(), &below), web(Category::Configurator));
         assert_eq!(category(rpc, url(), "/rpc/web/routers"), None);
-        assert_eq!(category(rpc, Reading::Url(ValueSource::Data), rules), None);
+        assert_eq!(category(rpc, EntryFormat::Url(ValueSource::Data), rules), None);
         assert_eq!(category("/rpc/{service}/live/{id}", url(), rules), None);
     }
 

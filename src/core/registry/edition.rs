@@ -26,7 +26,7 @@ const JAVA_LONG_STRING: [u8; 5] = [0xAC, 0xED, 0, 5, 0x7C];
 impl Edition {
     /// Unwraps `data` if it is a Java-serialized string and this edition supports that. Other data
     /// is returned unchanged.
-    pub(super) fn content(self, data: Option<&[u8]>) -> Option<&[u8]> {
+    pub(super) fn unwrap_data(self, data: Option<&[u8]>) -> Option<&[u8]> {
         let data = data?;
         match self {
             Edition::First => Some(data),
@@ -36,7 +36,7 @@ impl Edition {
 
     /// Parses a JSON value as an unsigned integer. Editions after the first also accept `"80"` and
     /// `80.0`, as Java's JSON parsers do.
-    pub(super) fn whole(self, value: &Value) -> Option<u64> {
+    pub(super) fn parse_integer(self, value: &Value) -> Option<u64> {
         let digits = match value {
             Value::Number(number) if number.is_u64() => return number.as_u64(),
             _ if self == Edition::First => return None,
@@ -77,23 +77,23 @@ mod tests {
         let long = [&JAVA_LONG_STRING[..], &(text.len() as u64).to_be_bytes(), text].concat();
 
         for data in [&text[..], &short, &long] {
-            assert_eq!(Edition::Present.content(Some(data)), Some(&text[..]));
-            assert_eq!(Edition::First.content(Some(data)), Some(data));
+            assert_eq!(Edition::Present.unwrap_data(Some(data)), Some(&text[..]));
+            assert_eq!(Edition::First.unwrap_data(Some(data)), Some(data));
         }
 
         // Other objects and incomplete strings are unchanged.
         for data in [&short[..short.len() - 1], &JAVA_STRING[..], b"\xAC\xED\x00\x05sr", b""] {
-            assert_eq!(Edition::Present.content(Some(data)), Some(data));
+            assert_eq!(Edition::Present.unwrap_data(Some(data)), Some(data));
         }
-        assert_eq!(Edition::Present.content(None), None);
+        assert_eq!(Edition::Present.unwrap_data(None), None);
     }
 
     #[test]
     fn integer_may_be_a_string_or_have_zero_decimals() {
         for value in [json!(80), json!("80"), json!(" 80 "), json!(80.0), json!("80.00")] {
-            assert_eq!(Edition::Present.whole(&value), Some(80), "{value}");
+            assert_eq!(Edition::Present.parse_integer(&value), Some(80), "{value}");
             let is_number = value.is_u64();
-            assert_eq!(Edition::First.whole(&value), is_number.then_some(80), "{value}");
+            assert_eq!(Edition::First.parse_integer(&value), is_number.then_some(80), "{value}");
         }
 
         for value in [
@@ -105,7 +105,7 @@ mod tests {
             json!(null),
             json!(".0"),
         ] {
-            assert_eq!(Edition::Present.whole(&value), None, "{value}");
+            assert_eq!(Edition::Present.parse_integer(&value), None, "{value}");
         }
     }
 }

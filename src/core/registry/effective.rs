@@ -19,7 +19,7 @@ pub enum StatusSource {
 
 /// An instance as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effective {
+pub struct EffectiveInstance {
     /// The registered values with operator overrides applied, and the status adjusted for health
     /// checks.
     pub instance: Instance,
@@ -32,7 +32,7 @@ pub struct Effective {
 
 /// The JSON pointers to the status in a registration's data, in the native layout and in Spring
 /// Cloud's.
-const STATUS: [&str; 2] = ["/status", "/payload/metadata/instance_status"];
+const STATUS_POINTERS: [&str; 2] = ["/status", "/payload/metadata/instance_status"];
 
 /// Computes the instance that clients see.
 ///
@@ -46,17 +46,17 @@ pub fn effective(
     registered: Instance,
     hidden: &BTreeMap<String, Value>,
     health: Health,
-) -> Effective {
-    let is_overridden = STATUS.iter().any(|status| hidden.contains_key(*status));
+) -> EffectiveInstance {
+    let is_overridden = STATUS_POINTERS.iter().any(|status| hidden.contains_key(*status));
     let source = if is_overridden { StatusSource::Operator } else { StatusSource::Program };
     let mut instance = registered;
     let mut status_by = source;
 
-    let mut checked = CheckedService::of(&instance.metadata);
+    let mut checked = CheckedService::from_metadata(&instance.metadata);
     if let Some(checked) = &mut checked {
         let hidden = hidden.get("/status").and_then(Value::as_str);
         let stored = hidden.unwrap_or(&instance.status).to_owned();
-        let registered_status = checked.own_status(name, &stored);
+        let registered_status = checked.recover_registered_status(name, &stored);
         let declared = if is_overridden { instance.status.as_str() } else { registered_status };
 
         let status = checked.status(declared);
@@ -64,10 +64,10 @@ pub fn effective(
             status_by = StatusSource::Checks;
         }
         instance.status = status.to_owned();
-        checked.follow(health);
+        checked.apply_health(health);
     }
 
-    Effective { instance, status_by, checked }
+    EffectiveInstance { instance, status_by, checked }
 }
 
 #[cfg(test)]
@@ -86,13 +86,13 @@ mod tests {
 
     /// Returns the status that clients see, and who determines it. `overridden` is the status set
     /// by an operator.
-    fn shown(
+    fn effective_status(
         name: &str,
         stored: &str,
         overridden: Option<&str>,
         check: Option<&HealthCheck>,
     ) -> (String, StatusSource) {
-        let mut registered = Instance::at("roost", "h", 80).unwrap();
+        let mut registered = Instance::new("roost", "h", 80).unwrap();
         overridden.unwrap_or(stored).clone_into(&mut registered.status);
         if let Some(check) = check {
             let checks = vec![check.clone()];
@@ -129,7 +129,7 @@ mod tests {
         ] {
             let expected = (expected.0.to_owned(), expected.1);
             assert_eq!(
-                shown("a@h", stored, overridden, check),
+                effective_status("a@h", stored, overridden, check),
                 expected,
                 "{stored} {overridden:?} {check:?}"
             );
@@ -140,7 +140,7 @@ mod tests {
     fn status_stored_by_earlier_versions_is_not_the_providers_own() {
         let failing = check(CRITICAL, true);
         let passing = check(CheckStatus::Passing, true);
-        let status = |name, stored, check| shown(name, stored, None, Some(check)).0;
+        let status = |name, stored, check| effective_status(name, stored, None, Some(check)).0;
         assert_eq!(status("a@h", "out_of_service", &passing), "up");
         assert_eq!(status("a@h", "starting", &passing), "up");
         assert_eq!(status("a@h", "starting", &failing), "starting", "it has never worked");
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn dead_provider_fails_all_checks() {
-        let mut registered = Instance::at("roost", "h", 80).unwrap();
+        let mut registered = Instance::new("roost", "h", 80).unwrap();
         let checks = vec![check(CheckStatus::Passing, true), check(CheckStatus::Passing, false)];
         CheckedService { checks, ..CheckedService::default() }.store(&mut registered.metadata);
 

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::CheckedService;
 use super::instance::Instance;
-use crate::types::{PathError, ZnodePath, escaped, table};
+use crate::types::{PathError, ZnodePath, escape_name, table};
 
 /// The root znode of the instances' health records. It has a folder per instance list, with one
 /// record per instance. Only the tree writes there.
@@ -44,7 +44,7 @@ impl Health {
 ///
 /// If all remaining instances are unhealthy, they are kept, because the likely cause is that the
 /// registry cannot reach them.
-pub fn callable<T>(instances: &mut Vec<T>, health: impl Fn(&T) -> Health) {
+pub fn retain_callable<T>(instances: &mut Vec<T>, health: impl Fn(&T) -> Health) {
     instances.retain(|instance| health(instance) != Health::Gone);
 
     let is_passing = |instance: &T| health(instance) != Health::Unhealthy;
@@ -73,7 +73,7 @@ table! {
 
 /// The health record of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct HealthRecord {
     /// The zxid that created the registration. The record does not apply to a later registration at
     /// the same path.
     pub czxid: u64,
@@ -95,20 +95,20 @@ pub struct Finding {
     pub since_ms: Option<u64>,
 }
 
-impl Finding {
+impl HealthRecord {
     /// Returns the instance's health. A probe result takes precedence over missed heartbeats.
     pub fn health(self) -> Health {
         match self {
-            Finding { absence: Some(Absence::Refused | Absence::Silent), .. } => Health::Gone,
-            Finding { unhealthy: true, .. } => Health::Unhealthy,
-            Finding { suspect: true, .. } => Health::Suspect,
+            HealthRecord { absence: Some(Absence::Refused | Absence::Silent), .. } => Health::Gone,
+            HealthRecord { unhealthy: true, .. } => Health::Unhealthy,
+            HealthRecord { suspect: true, .. } => Health::Suspect,
             _ => Health::Healthy,
         }
     }
 
     /// Returns a copy of the record with `absence` recorded at `cluster_ms`. `Back` is ignored
     /// unless the provider is currently dead.
-    pub fn with(self, absence: Absence, cluster_ms: u64) -> Finding {
+    pub fn with_absence(self, absence: Absence, cluster_ms: u64) -> HealthRecord {
         let was_gone = self.health() == Health::Gone;
         if absence == Absence::Back && !was_gone {
             return self;
@@ -116,7 +116,7 @@ impl Finding {
 
         let is_still_gone = was_gone && absence != Absence::Back;
         let since_ms = self.since_ms.filter(|_| is_still_gone).or(Some(cluster_ms));
-        Finding { absence: Some(absence), since_ms, ..self }
+        HealthRecord { absence: Some(absence), since_ms, ..self }
     }
 
     /// Returns when the provider died, in ms on the cluster clock, or `None` if it is not dead.
@@ -142,24 +142,24 @@ impl Finding {
 }
 
 /// Returns the parent znode of the health records for `list`. Fails if the path would be too long.
-pub fn health_notes(list: &str) -> Result<ZnodePath, PathError> {
-    ZnodePath::parse(&format!("{HEALTH}/{}", escaped(list)))
+pub fn health_folder_path(list: &str) -> Result<ZnodePath, PathError> {
+    ZnodePath::parse(&format!("{HEALTH}/{}", escape_name(list)))
 }
 
 /// Returns the path of the health record for `instance`. Fails if the path would be too long, or if
 /// `instance` is the root.
-pub fn health_note(instance: &ZnodePath) -> Result<ZnodePath, PathError> {
-    health_notes(instance.parent_str().unwrap_or_default())?.child(instance.name())
+pub fn health_record_path(instance: &ZnodePath) -> Result<ZnodePath, PathError> {
+    health_folder_path(instance.parent_str().unwrap_or_default())?.child(instance.name())
 }
 
 /// Returns whether `path` is under [`HEALTH`].
-pub fn is_health_note(path: &str) -> bool {
+pub fn is_health_path(path: &str) -> bool {
     path.strip_prefix(HEALTH).is_some_and(|rest| rest.starts_with('/'))
 }
 
 /// Maps the path of a health record to its instance, or the path of a health folder to its list.
 /// Returns `None` for any other path.
-pub fn noted_at(path: &str) -> Option<ZnodePath> {
+pub fn health_record_target(path: &str) -> Option<ZnodePath> {
     let rest = path.strip_prefix(HEALTH)?.strip_prefix('/')?;
     let (list, name) = match rest.split_once('/') {
         Some((list, name)) => (list, Some(name)),
@@ -176,7 +176,7 @@ pub fn noted_at(path: &str) -> Option<ZnodePath> {
 /// Describes an instance that stays registered after its provider stops sending heartbeats. Other
 /// instances are removed with their session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stay {
+pub struct Retention {
     /// Whether the provider must report within its session timeout.
     pub reports: bool,
     /// Whether the instance no longer receives traffic, because its provider is dead or a check is
@@ -187,16 +187,16 @@ pub struct Stay {
     pub removed_at_ms: Option<u64>,
 }
 
-impl Stay {
+impl Retention {
     /// Derives the retention from the data of a registration in the native layout. `gone_since_ms`
     /// is when its provider died, if it is dead.
     ///
     /// Returns `None` if the instance is removed with its session.
-    pub fn of(data: &[u8], gone_since_ms: Option<u64>) -> Option<Stay> {
+    pub fn from_data(data: &[u8], gone_since_ms: Option<u64>) -> Option<Retention> {
         let instance: Instance = serde_json::from_slice(data).ok()?;
 
-        if let Some(service) = CheckedService::of(&instance.metadata) {
-            return Some(Stay {
+        if let Some(service) = CheckedService::from_metadata(&instance.metadata) {
+            return Some(Retention {
                 reports: service.has_ttl(),
                 is_critical: gone_since_ms.is_some() || service.is_failing(),
                 removed_at_ms: service.removed_at_ms(gone_since_ms),
@@ -204,11 +204,29 @@ impl Stay {
         }
 
         let after_ms = instance.removed_after_ms?;
-        Some(Stay {
+        Some(Retention {
             reports: true,
             is_critical: gone_since_ms.is_some(),
             removed_at_ms: gone_since_ms.map(|since_ms| since_ms.saturating_add(after_ms)),
         })
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl HealthRecord {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_absence`")]
+    pub fn with(self, absence: Absence, cluster_ms: u64) -> HealthRecord {
+        self.with_absence(absence, cluster_ms)
+    }
+}
+
+impl Retention {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_data`")]
+    pub fn of(data: &[u8], gone_since_ms: Option<u64>) -> Option<Retention> {
+        Self::from_data(data, gone_since_ms)
     }
 }
 
@@ -227,25 +245,30 @@ mod tests {
             ("/10.0.0.1:80", "/roost/health/%2F/10.0.0.1:80"),
         ] {
             let instance = ZnodePath::parse(instance).unwrap();
-            assert_eq!(health_note(&instance).unwrap().as_str(), record);
-            assert_eq!(noted_at(record), Some(instance));
-            assert!(is_health_note(record));
+            assert_eq!(health_record_path(&instance).unwrap().as_str(), record);
+            assert_eq!(health_record_target(record), Some(instance));
+            assert!(is_health_path(record));
         }
 
-        assert_eq!(noted_at("/roost/health/%2Fa").unwrap().as_str(), "/a");
+        assert_eq!(health_record_target("/roost/health/%2Fa").unwrap().as_str(), "/a");
         for other in [HEALTH, "/roost/health/a", "/roost/healthx/%2Fa/b", "/a/b", "/"] {
-            assert_eq!(noted_at(other), None, "{other}");
+            assert_eq!(health_record_target(other), None, "{other}");
         }
-        assert!(!is_health_note(HEALTH) && !is_health_note("/roost/healthx/a"));
+        assert!(!is_health_path(HEALTH) && !is_health_path("/roost/healthx/a"));
         assert!(
-            health_note(&ZnodePath::parse(&format!("/{}/a", "x".repeat(4_090))).unwrap()).is_err()
+            health_record_path(&ZnodePath::parse(&format!("/{}/a", "x".repeat(4_090))).unwrap())
+                .is_err()
         );
     }
 
     #[test]
     fn probe_result_takes_precedence_over_missed_heartbeats() {
-        let record =
-            |unhealthy, suspect| Finding { czxid: 7, unhealthy, suspect, ..Finding::default() };
+        let record = |unhealthy, suspect| HealthRecord {
+            czxid: 7,
+            unhealthy,
+            suspect,
+            ..HealthRecord::default()
+        };
         for (finding, expected) in [
             (record(false, false), Health::Healthy),
             (record(false, true), Health::Suspect),
@@ -253,28 +276,34 @@ mod tests {
             (record(true, true), Health::Unhealthy),
         ] {
             assert_eq!(finding.health(), expected);
-            assert_eq!(Finding::read(&finding.to_data()), Some(finding));
+            assert_eq!(HealthRecord::read(&finding.to_data()), Some(finding));
         }
 
-        assert_eq!(Finding::read(br#"{"czxid":7}"#), Some(record(false, false)));
-        assert!(Finding::read(b"{}").is_none() && Finding::read(b"7").is_none());
+        assert_eq!(HealthRecord::read(br#"{"czxid":7}"#), Some(record(false, false)));
+        assert!(HealthRecord::read(b"{}").is_none() && HealthRecord::read(b"7").is_none());
 
-        let gone =
-            Finding { absence: Some(Absence::Silent), since_ms: Some(5), ..record(true, true) };
-        assert_eq!((gone.health(), Finding::read(&gone.to_data())), (Health::Gone, Some(gone)));
+        let gone = HealthRecord {
+            absence: Some(Absence::Silent),
+            since_ms: Some(5),
+            ..record(true, true)
+        };
+        assert_eq!(
+            (gone.health(), HealthRecord::read(&gone.to_data())),
+            (Health::Gone, Some(gone))
+        );
         // Unset fields are omitted, so that nodes running earlier versions write the same bytes.
         assert!(!String::from_utf8(record(true, true).to_data()).unwrap().contains("since"));
     }
 
     #[test]
     fn instance_is_retained_for_removed_after_ms() {
-        assert_eq!(Stay::of(br#"{"host":"h","port":80}"#, Some(7)), None);
+        assert_eq!(Retention::from_data(br#"{"host":"h","port":80}"#, Some(7)), None);
 
         let data = br#"{"host":"h","port":80,"removed_after_ms":15000}"#;
-        let stay = Stay { reports: true, is_critical: false, removed_at_ms: None };
-        assert_eq!(Stay::of(data, None), Some(stay));
-        let gone = Stay { is_critical: true, removed_at_ms: Some(15_007), ..stay };
-        assert_eq!(Stay::of(data, Some(7)), Some(gone));
+        let stay = Retention { reports: true, is_critical: false, removed_at_ms: None };
+        assert_eq!(Retention::from_data(data, None), Some(stay));
+        let gone = Retention { is_critical: true, removed_at_ms: Some(15_007), ..stay };
+        assert_eq!(Retention::from_data(data, Some(7)), Some(gone));
     }
 
     #[test]
@@ -287,15 +316,15 @@ mod tests {
 
         let ttl =
             stored(r#"{"id":"a","ttl_ms":9000,"deregister_after_ms":60000,"status":"passing"}"#);
-        let alive = Stay { reports: true, is_critical: false, removed_at_ms: None };
-        assert_eq!(Stay::of(ttl.as_bytes(), None), Some(alive));
-        let gone = Stay { is_critical: true, removed_at_ms: Some(60_005), ..alive };
-        assert_eq!(Stay::of(ttl.as_bytes(), Some(5)), Some(gone));
+        let alive = Retention { reports: true, is_critical: false, removed_at_ms: None };
+        assert_eq!(Retention::from_data(ttl.as_bytes(), None), Some(alive));
+        let gone = Retention { is_critical: true, removed_at_ms: Some(60_005), ..alive };
+        assert_eq!(Retention::from_data(ttl.as_bytes(), Some(5)), Some(gone));
 
         let probe = stored(
             r#"{"id":"a","probe":"tcp://10.0.0.7:80","deregister_after_ms":60000,"status":"critical","failing_since_ms":9}"#,
         );
-        let failing = Stay { reports: false, is_critical: true, removed_at_ms: Some(60_009) };
-        assert_eq!(Stay::of(probe.as_bytes(), None), Some(failing));
+        let failing = Retention { reports: false, is_critical: true, removed_at_ms: Some(60_009) };
+        assert_eq!(Retention::from_data(probe.as_bytes(), None), Some(failing));
     }
 }

@@ -39,7 +39,7 @@ pub enum Protocol {
 
 impl Protocol {
     /// Infers the protocol from a registration's znode `name` and `metadata`.
-    pub fn of(name: &str, metadata: &BTreeMap<String, String>) -> Protocol {
+    pub fn detect(name: &str, metadata: &BTreeMap<String, String>) -> Protocol {
         // A Nacos name consists of address, port, cluster and group, separated by `#`.
         let is_nacos = name.matches('#').count() >= 3;
         // Persistent Nacos instances store their checks in the same way as Consul instances.
@@ -59,7 +59,7 @@ impl Protocol {
 
 /// Returns whether the metadata `key` is only meaningful to clients of the protocol through which
 /// the instance was registered.
-pub fn is_of_one_protocol(key: &str) -> bool {
+pub fn is_protocol_specific_key(key: &str) -> bool {
     [CONSUL, EUREKA].contains(&key)
 }
 
@@ -128,7 +128,7 @@ impl Instance {
     }
 
     /// Creates an instance with default values. Fails if `host` is empty or `port` is 0.
-    pub fn at(
+    pub fn new(
         layout: impl Into<Cow<'static, str>>,
         host: &str,
         port: u16,
@@ -141,25 +141,25 @@ impl Instance {
             layout: layout.into(),
             ..Instance::default()
         };
-        instance.check()?;
+        instance.validate()?;
         Ok(instance)
     }
 
     /// Parses the data of a registration in the native layout.
-    pub(super) fn own(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
-        let mut object = object(data)?;
+    pub(super) fn parse_native(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
+        let mut object = parse_object(data)?;
 
         // Convert numbers written as `"80"` or `80.0`, which serde would reject.
         for name in ["port", "weight"] {
             if let Some(value) = object.get_mut(name)
-                && let Some(number) = edition.whole(value)
+                && let Some(number) = edition.parse_integer(value)
             {
                 *value = Value::from(number);
             }
         }
 
-        let instance: Instance = parse(object)?;
-        instance.check()?;
+        let instance: Instance = from_object(object)?;
+        instance.validate()?;
         Ok(instance)
     }
 
@@ -180,7 +180,7 @@ impl Instance {
     }
 
     /// Checks that the instance has a usable address.
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         ensure!(!self.host.is_empty(), "its host is empty");
         ensure!(self.port != 0, "its port is 0");
         Ok(())
@@ -198,7 +198,7 @@ impl Instance {
 
     /// Returns this instance's values for the fields that differ in `overridden`, keyed by JSON
     /// pointer. A value is null if this instance does not have the field.
-    pub fn hidden_by(&self, overridden: &Instance) -> BTreeMap<String, Value> {
+    pub fn original_values(&self, overridden: &Instance) -> BTreeMap<String, Value> {
         let mut originals = BTreeMap::new();
         if self.weight != overridden.weight {
             originals.insert("/weight".to_owned(), Value::from(self.weight));
@@ -237,32 +237,60 @@ impl Consumer {
 
     /// Parses the data of a consumer znode. Fails with a human-readable reason.
     pub fn from_data(data: Option<&[u8]>) -> Result<Consumer, String> {
-        parse(object(data)?)
+        from_object(parse_object(data)?)
     }
 }
 
 /// Parses `data` as a JSON object. Fails with a human-readable reason.
-pub(super) fn object(data: Option<&[u8]>) -> Result<Map<String, Value>, String> {
+pub(super) fn parse_object(data: Option<&[u8]>) -> Result<Map<String, Value>, String> {
     let data = data.filter(|data| !data.is_empty()).ok_or("it has no data")?;
-    serde_json::from_slice(data).map_err(not_expected)
+    serde_json::from_slice(data).map_err(describe_json_error)
 }
 
 /// Deserializes a JSON object. Taking a `Map` rules out a JSON array of values, which serde would
 /// also accept for a struct.
-fn parse<T: DeserializeOwned>(object: Map<String, Value>) -> Result<T, String> {
-    serde_json::from_value(Value::Object(object)).map_err(not_expected)
+fn from_object<T: DeserializeOwned>(object: Map<String, Value>) -> Result<T, String> {
+    serde_json::from_value(Value::Object(object)).map_err(describe_json_error)
 }
 
-fn not_expected(err: serde_json::Error) -> String {
+fn describe_json_error(err: serde_json::Error) -> String {
     format!("its data is not the expected JSON: {err}")
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Protocol {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `detect`")]
+    pub fn of(name: &str, metadata: &BTreeMap<String, String>) -> Protocol {
+        Self::detect(name, metadata)
+    }
+}
+
+impl Instance {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `new`")]
+    pub fn at(
+        layout: impl Into<Cow<'static, str>>,
+        host: &str,
+        port: u16,
+    ) -> Result<Instance, String> {
+        Self::new(layout, host, port)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `original_values`")]
+    pub fn hidden_by(&self, overridden: &Instance) -> BTreeMap<String, Value> {
+        self.original_values(overridden)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn own(data: Option<&[u8]>) -> Result<Instance, String> {
-        Instance::own(Edition::Present, data)
+    fn parse_native(data: Option<&[u8]>) -> Result<Instance, String> {
+        Instance::parse_native(Edition::Present, data)
     }
 
     #[test]
@@ -280,14 +308,14 @@ mod tests {
     #[test]
     fn missing_fields_have_defaults_and_unknown_ones_are_ignored() {
         let data = br#"{"host":"h","port":80,"zone":{"a":1},"layout":1,"release":2,"endpoints":3}"#;
-        let instance = own(Some(data)).unwrap();
-        assert_eq!(instance, Instance::at("roost", "h", 80).unwrap());
+        let instance = parse_native(Some(data)).unwrap();
+        assert_eq!(instance, Instance::new("roost", "h", 80).unwrap());
 
         let more = serde_json::json!({"priority": 7, "port": 81}).as_object().unwrap().clone();
         for more in [Map::new(), more] {
             let is_kept = more.contains_key("priority");
             let data = instance.to_data(more);
-            assert_eq!(own(Some(&data)).as_ref(), Ok(&instance));
+            assert_eq!(parse_native(Some(&data)).as_ref(), Ok(&instance));
             assert_eq!(String::from_utf8(data).unwrap().contains("\"priority\":7"), is_kept);
         }
     }
@@ -306,7 +334,7 @@ mod tests {
             (Some(b"[\"h\",80]"), "JSON"),
             (Some(b"{\"host\":\"h\",\"port\":80,\"x\":1e999}"), "JSON"),
         ] {
-            let reason = own(data).unwrap_err();
+            let reason = parse_native(data).unwrap_err();
             assert!(reason.contains(word), "{reason}");
         }
     }

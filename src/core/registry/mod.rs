@@ -34,26 +34,76 @@ pub use checks::{
     PERSISTENT, STARTING,
 };
 pub use claim::Claim;
-pub use curator::{OwnPath, curator_data, own_list_of, own_path_of, payload_class};
+pub use curator::{NativePath, curator_data, native_list_path, payload_class, to_native_path};
 pub use custom::{CustomLayout, Layouts, Template};
 pub use edition::Edition;
-pub use effective::{Effective, StatusSource, effective};
+pub use effective::{EffectiveInstance, StatusSource, effective};
 pub use health::{
-    Absence, Finding, HEALTH, Health, Stay, callable, health_note, health_notes, is_health_note,
-    noted_at,
+    Absence, HEALTH, Health, HealthRecord, Retention, health_folder_path, health_record_path,
+    health_record_target, is_health_path, retain_callable,
 };
 pub use instance::{
     Consumer, EUREKA, Instance, Protocol, STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, addr,
-    is_of_one_protocol,
+    is_protocol_specific_key,
 };
 pub use parse::{
-    DUBBO_APPLICATION, DubboRule, DubboRules, JsonFields, Keys, RULE_STATUS, Reading, ValueSource,
-    consumer, instance, is_of_rule, parameter, rule, rule_by,
+    DUBBO_APPLICATION, DubboRule, DubboRules, EntryFormat, JsonFields, Keys, RULE_STATUS,
+    ValueSource, escape_parameter, is_reserved_parameter, parse_consumer, parse_instance,
+    parse_rule, parse_rule_with_edition,
 };
 pub use place::{
-    Category, DIRECTORIES as OWN_DIRECTORIES, LayoutKind, List, ROOTS, mapped, mapping_path,
-    namespaced, offers, own_directory, revision_path, sign,
+    Category, DIRECTORIES as OWN_DIRECTORIES, LayoutKind, List, ROOTS, entry_checksum,
+    mapping_path, namespaced, native_directory, parse_mapping, revision_path, revision_provides,
 };
 pub use role::{
     EntryRole, StoredEntry, has_sequence_number, is_named_after_lease, sequence_number,
 };
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::EffectiveInstance as Effective;
+#[doc(hidden)]
+pub use self::EntryFormat as Reading;
+#[doc(hidden)]
+pub use self::HealthRecord as Finding;
+#[doc(hidden)]
+pub use self::NativePath as OwnPath;
+#[doc(hidden)]
+pub use self::Retention as Stay;
+#[doc(hidden)]
+pub use self::entry_checksum as sign;
+#[doc(hidden)]
+pub use self::escape_parameter as parameter;
+#[doc(hidden)]
+pub use self::health_folder_path as health_notes;
+#[doc(hidden)]
+pub use self::health_record_path as health_note;
+#[doc(hidden)]
+pub use self::health_record_target as noted_at;
+#[doc(hidden)]
+pub use self::is_health_path as is_health_note;
+#[doc(hidden)]
+pub use self::is_protocol_specific_key as is_of_one_protocol;
+#[doc(hidden)]
+pub use self::is_reserved_parameter as is_of_rule;
+#[doc(hidden)]
+pub use self::native_directory as own_directory;
+#[doc(hidden)]
+pub use self::native_list_path as own_list_of;
+#[doc(hidden)]
+pub use self::parse_consumer as consumer;
+#[doc(hidden)]
+pub use self::parse_instance as instance;
+#[doc(hidden)]
+pub use self::parse_mapping as mapped;
+#[doc(hidden)]
+pub use self::parse_rule as rule;
+#[doc(hidden)]
+pub use self::parse_rule_with_edition as rule_by;
+#[doc(hidden)]
+pub use self::retain_callable as callable;
+#[doc(hidden)]
+pub use self::revision_provides as offers;
+#[doc(hidden)]
+pub use self::to_native_path as own_path_of;

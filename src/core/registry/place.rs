@@ -24,7 +24,7 @@ pub(super) const PROVIDERS: &str = "providers";
 /// The name prefix of serverset entries.
 const MEMBER: &str = "member_";
 /// Conventional etcd key prefixes that are not part of the service name.
-const KEY_FOLDERS: [&str; 5] =
+const ETCD_SERVICE_PREFIXES: [&str; 5] =
     ["service/", "services/", "microservices/", "kitex/registry-etcd/", "micro/registry/"];
 
 /// How a framework arranges a service in the tree.
@@ -107,7 +107,7 @@ impl<'a> LayoutKind<'a> {
 
     /// Like [`LayoutKind::contains`], for a child that was not created by a conditional
     /// transaction.
-    pub fn has(self, name: &str, data: Option<&[u8]>, is_leased: bool) -> bool {
+    pub fn contains_unconditional(self, name: &str, data: Option<&[u8]>, is_leased: bool) -> bool {
         self.is_entry(name)
             && (self != LayoutKind::Etcd || is_registration(name, data, is_leased, false))
     }
@@ -224,19 +224,19 @@ pub(super) fn list_at(path: &str) -> Option<List<'_>> {
     if elements.next().is_some() {
         return None;
     }
-    Some(List { layout, category, namespace, service: decoded(service), group })
+    Some(List { layout, category, namespace, service: decode_service_name(service), group })
 }
 
 /// Returns the list that the etcd key directory at `path` represents, assuming that it contains
 /// registrations.
-pub(super) fn list_of_keys(path: &str) -> Option<List<'_>> {
+pub(super) fn etcd_list_at(path: &str) -> Option<List<'_>> {
     let relative = path.strip_prefix(KEYS)?.strip_prefix('/')?;
     // `^` encodes the empty segment before a key's leading slash.
     let relative = relative.strip_prefix("^/").unwrap_or(relative);
 
     let interface =
         relative.strip_prefix("dubbo/").and_then(|rest| rest.strip_suffix("/providers"));
-    let folder = || KEY_FOLDERS.iter().find_map(|folder| relative.strip_prefix(folder));
+    let folder = || ETCD_SERVICE_PREFIXES.iter().find_map(|folder| relative.strip_prefix(folder));
     let service = interface.or_else(folder).unwrap_or(relative);
 
     let is_directory = !relative.split('/').any(|part| part.starts_with('='));
@@ -248,18 +248,18 @@ pub(super) fn list_of_keys(path: &str) -> Option<List<'_>> {
         layout: LayoutKind::Etcd,
         category: Category::Provider,
         namespace: "",
-        service: decoded(service),
+        service: decode_service_name(service),
         group: None,
     })
 }
 
 /// Percent-decodes a service name. Returns it unchanged if the result is not valid UTF-8.
-pub(super) fn decoded(service: &str) -> Cow<'_, str> {
+pub(super) fn decode_service_name(service: &str) -> Cow<'_, str> {
     percent_decode_str(service).decode_utf8().unwrap_or(Cow::Borrowed(service))
 }
 
 /// Parses the data of a Dubbo mapping znode into a sorted list of distinct application names.
-pub fn mapped(data: &[u8]) -> Vec<String> {
+pub fn parse_mapping(data: &[u8]) -> Vec<String> {
     let text = std::str::from_utf8(data).unwrap_or_default();
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
     let names: BTreeSet<&str> = names.take(MAPPED_APPLICATIONS_MAX).collect();
@@ -271,7 +271,7 @@ pub fn mapped(data: &[u8]) -> Vec<String> {
 ///
 /// The metadata can be large and is checked for each instance, so this searches the text instead of
 /// parsing it.
-pub fn offers(metadata: &[u8], service: &str) -> Option<bool> {
+pub fn revision_provides(metadata: &[u8], service: &str) -> Option<bool> {
     let text = std::str::from_utf8(metadata).ok()?;
     if !text.contains("\"services\"") {
         return None;
@@ -286,7 +286,7 @@ pub fn offers(metadata: &[u8], service: &str) -> Option<bool> {
 
 /// Returns the path of one of a service's directories in the native layout: `providers`,
 /// `consumers` or `metadata`. Fails if a name is not valid in a path.
-pub fn own_directory(
+pub fn native_directory(
     namespace: &str,
     service: &str,
     directory: &str,
@@ -341,13 +341,23 @@ pub(super) fn instance_lists(namespace: &str, service: &str) -> Result<Vec<Znode
 ///
 /// The checksum is the wrapping sum of all contributions, so it is independent of order and can be
 /// updated incrementally.
-pub fn sign(id: &str, created: u64, modified: u64) -> u64 {
+pub fn entry_checksum(id: &str, created: u64, modified: u64) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(id.as_bytes());
     hash.update(&[0]);
     hash.update(&created.to_le_bytes());
     hash.update(&modified.to_le_bytes());
     hash.digest()
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl<'a> LayoutKind<'a> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `contains_unconditional`")]
+    pub fn has(self, name: &str, data: Option<&[u8]>, is_leased: bool) -> bool {
+        self.contains_unconditional(name, data, is_leased)
+    }
 }
 
 #[cfg(test)]
@@ -396,12 +406,12 @@ mod tests {
             ("^", None),
         ] {
             let path = format!("/etcd/{directory}");
-            let list = list_of_keys(&path);
+            let list = etcd_list_at(&path);
             assert_eq!(list.as_ref().map(|list| &*list.service), service, "{directory}");
         }
 
-        assert_eq!(list_of_keys("/etcd"), None);
-        assert_eq!(list_of_keys("/etcdx/a"), None);
+        assert_eq!(etcd_list_at("/etcd"), None);
+        assert_eq!(etcd_list_at("/etcdx/a"), None);
     }
 
     #[test]
@@ -452,10 +462,10 @@ mod tests {
 
     #[test]
     fn mapping_lists_each_application_once() {
-        assert_eq!(mapped(b"shop, pay,,shop"), ["pay", "shop"]);
-        assert_eq!(mapped(b""), [""; 0]);
-        assert_eq!(mapped(b"\xff"), [""; 0]);
-        assert_eq!(mapped("a,".repeat(9_999).as_bytes()), ["a"]);
+        assert_eq!(parse_mapping(b"shop, pay,,shop"), ["pay", "shop"]);
+        assert_eq!(parse_mapping(b""), [""; 0]);
+        assert_eq!(parse_mapping(b"\xff"), [""; 0]);
+        assert_eq!(parse_mapping("a,".repeat(9_999).as_bytes()), ["a"]);
         assert_eq!(mapping_path("red", "x").unwrap().as_str(), "/ns/red/dubbo/mapping/x");
     }
 
@@ -488,16 +498,19 @@ mod tests {
             ("Pay", false),
             ("", false),
         ] {
-            assert_eq!(offers(metadata, service), Some(expected), "{service}");
+            assert_eq!(revision_provides(metadata, service), Some(expected), "{service}");
         }
 
-        assert_eq!(offers(br#"{"services":{}}"#, "org.Pay"), Some(false));
-        assert_eq!((offers(b"org.Pay", "org.Pay"), offers(b"\xff", "org.Pay")), (None, None));
+        assert_eq!(revision_provides(br#"{"services":{}}"#, "org.Pay"), Some(false));
+        assert_eq!(
+            (revision_provides(b"org.Pay", "org.Pay"), revision_provides(b"\xff", "org.Pay")),
+            (None, None)
+        );
     }
 
     #[test]
     fn native_directory_builds_and_validates_the_path() {
-        let path = |namespace, service| own_directory(namespace, service, "consumers");
+        let path = |namespace, service| native_directory(namespace, service, "consumers");
         assert_eq!(path("", "a.b:1").unwrap().as_str(), "/services/a.b:1/consumers");
         assert_eq!(path("x", "web").unwrap().as_str(), "/ns/x/services/web/consumers");
         for bad in ["", "a/b", ".", "..", "a\0"] {

@@ -12,8 +12,8 @@ use serde_json::{Map, Value};
 
 use super::custom::Layouts;
 use super::edition::Edition;
-use super::instance::object;
-use super::parse::{self, Reading, ValueSource};
+use super::instance::parse_object;
+use super::parse::{self, EntryFormat, ValueSource};
 use super::place::{Category, LayoutKind, List, PROVIDERS};
 use crate::types::{Event, SessionId, is_below_keys};
 
@@ -81,7 +81,7 @@ impl Layouts {
 
         let list = self.list_at(parent).filter(|list| list.layout.is_entry(name));
         if is_below_keys(entry.path) {
-            return role_of_key(list.as_ref(), name, entry);
+            return etcd_key_role(list.as_ref(), name, entry);
         }
 
         match list {
@@ -97,7 +97,7 @@ impl Layouts {
         if !list.category.is_instances() {
             return EntryRole::Other;
         }
-        if parse::instance(list, name, entry.data).is_ok() {
+        if parse::parse_instance(list, name, entry.data).is_ok() {
             return EntryRole::Instance;
         }
 
@@ -128,7 +128,7 @@ impl Layouts {
             return EntryRole::Other;
         }
 
-        let json = object(Edition::Present.content(entry.data)).unwrap_or_default();
+        let json = parse_object(Edition::Present.unwrap_data(entry.data)).unwrap_or_default();
         if has_sequence_number(name) {
             // Serversets number their members, but they are also used to elect a leader.
             let is_member = json.contains_key("serviceEndpoint");
@@ -147,13 +147,13 @@ impl Layouts {
     }
 }
 
-fn role_of_key(list: Option<&List<'_>>, name: &str, entry: &StoredEntry<'_>) -> EntryRole {
+fn etcd_key_role(list: Option<&List<'_>>, name: &str, entry: &StoredEntry<'_>) -> EntryRole {
     let Some(list) = list.filter(|list| list.category.is_instances()) else {
         return EntryRole::Other;
     };
 
     if list.layout.contains(name, entry.data, entry.owner, entry.is_conditional)
-        && parse::instance(list, name, entry.data).is_ok()
+        && parse::parse_instance(list, name, entry.data).is_ok()
     {
         EntryRole::Instance
     } else if !entry.is_conditional && name.strip_prefix('=').is_some_and(is_consumer_url) {
@@ -182,7 +182,7 @@ pub(super) fn is_key_instance(
         LayoutKind::Custom(custom) => {
             let is_only_an_address = matches!(
                 custom.reading,
-                Reading::Address(ValueSource::Data) | Reading::Url(ValueSource::Data)
+                EntryFormat::Address(ValueSource::Data) | EntryFormat::Url(ValueSource::Data)
             );
             !(is_conditional && is_only_an_address)
         }
@@ -262,7 +262,7 @@ pub(super) fn is_contender(layout: LayoutKind<'_>, name: &str, data: Option<&[u8
     }
 
     // Curator can number its instances (`DYNAMIC_SEQUENTIAL`). Their names then start with the id.
-    let json = object(data).unwrap_or_default();
+    let json = parse_object(data).unwrap_or_default();
     !json.get("id").and_then(Value::as_str).is_some_and(|id| name.starts_with(id))
 }
 

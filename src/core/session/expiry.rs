@@ -13,15 +13,15 @@ const LATE_NUMERATOR: u64 = 5;
 const LATE_DENOMINATOR: u64 = 8;
 
 /// The longest time that a heartbeat report can take to reach the leader.
-const SIGNS_LATE_MS: u64 = 2_000;
+const REPORT_DELAY_MS_MAX: u64 = 2_000;
 
 /// Providers of one service that disconnect within this interval are assumed to share a cause.
-const TOGETHER_MS: u64 = 10_000;
+const DISCONNECT_WINDOW_MS: u64 = 10_000;
 
 /// Returns how long expiry is suspended after the leader was paused for `paused_ms`. Reports queue
 /// up during a short pause, and have to be repeated after a long one.
-pub(super) fn wait_after(paused_ms: u64) -> u64 {
-    SIGNS_LATE_MS.min(4 * paused_ms)
+pub(super) fn suspension_after_pause(paused_ms: u64) -> u64 {
+    REPORT_DELAY_MS_MAX.min(4 * paused_ms)
 }
 
 /// Records that a client has closed its connection.
@@ -31,7 +31,7 @@ struct Disconnect {
     zxid: Zxid,
 
     /// Whether no other provider of the same services disconnected at about the same time.
-    is_alone: bool,
+    is_isolated: bool,
 }
 
 /// A session's deadline, and what the leader knows about its client.
@@ -57,29 +57,25 @@ struct Deadline {
     /// restarted.
     floor_ms: u64,
     /// The total discounted time at the moment when `due_ms` was set.
-    left_out_ms: u64,
+    discounted_ms: u64,
     /// When the session's provider was found to be gone. Cleared by a later heartbeat.
     gone_ms: Option<u64>,
     /// Whether the provider's port accepts connections, if a policy had it probed since the last
     /// heartbeat.
-    answers: Option<bool>,
+    probe_result: Option<bool>,
 }
 
 impl Deadline {
     /// Returns whether an `Expire` may have been proposed for the session.
-    fn ends(&self) -> bool {
+    fn is_expiring(&self) -> bool {
         self.is_closing || self.is_ending
     }
 
     /// Rebases the deadline on the new total of discounted time, so that time discounted since the
     /// deadline was set does not extend it.
-    fn as_promised(self, discounted_ms: u64) -> Deadline {
-        let added_ms = discounted_ms.saturating_sub(self.left_out_ms);
-        Deadline {
-            due_ms: self.due_ms.saturating_sub(added_ms),
-            left_out_ms: discounted_ms,
-            ..self
-        }
+    fn rebased(self, discounted_ms: u64) -> Deadline {
+        let added_ms = discounted_ms.saturating_sub(self.discounted_ms);
+        Deadline { due_ms: self.due_ms.saturating_sub(added_ms), discounted_ms, ..self }
     }
 
     /// Moves the deadline to `deadline_ms`, unless it is already later. The retry time of a closing
@@ -91,14 +87,14 @@ impl Deadline {
 
     /// Like [`Deadline::renewed`], but for a heartbeat, which also ends a hold and discards its
     /// deadline.
-    fn heard_of(self, timeout_ms: u32, deadline_ms: u64) -> Deadline {
+    fn after_heartbeat(self, timeout_ms: u32, deadline_ms: u64) -> Deadline {
         // Mark a held session as closing, so that `renewed` replaces the deadline of the hold.
         let is_waiting = self.is_closing || self.is_postponed;
         let entry = Deadline {
             is_closing: is_waiting,
             is_postponed: false,
             disconnect: None,
-            answers: None,
+            probe_result: None,
             ..self
         };
         entry.renewed(timeout_ms, deadline_ms)
@@ -127,21 +123,21 @@ pub struct ExpiryQueue {
     /// The total time during which some node could not hear all of its clients.
     unheard_ms: u64,
 
-    /// The time up to which `unheard_ms` has been accounted for.
+    /// The time up to which `client_stall_ms` has been accounted for.
     unheard_until_ms: u64,
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,
     /// The running time at which sessions were last able to expire. See
     /// [`ExpiryQueue::running_time`].
-    ran_ms: u64,
+    last_run_ms: u64,
     /// No session expires before this time.
-    waits_until_ms: u64,
+    suspended_until_ms: u64,
     /// Sessions that sent a heartbeat after their provider was marked as gone.
     returned: Vec<SessionId>,
     /// The last session that [`ExpiryQueue::scan_late`] examined.
-    looked_at: SessionId,
+    scan_cursor: SessionId,
     /// The times and sessions of recent disconnects, oldest first.
-    lately_lost: VecDeque<(u64, SessionId)>,
+    recent_disconnects: VecDeque<(u64, SessionId)>,
 }
 
 impl ExpiryQueue {
@@ -161,7 +157,7 @@ impl ExpiryQueue {
 
     /// Iterates over the deadlines and their sessions, earliest first.
     pub fn deadlines(&self) -> impl Iterator<Item = (u64, SessionId)> {
-        let left_out_ms = self.left_out();
+        let left_out_ms = self.total_discount();
         self.by_time
             .iter()
             .map(move |(due_ms, session)| (due_ms.saturating_add(left_out_ms), *session))
@@ -172,7 +168,7 @@ impl ExpiryQueue {
     ///
     /// The remainder still counts, so that sessions expire even if the nodes are permanently
     /// overloaded. An interval that several nodes report is discounted only once.
-    pub fn leave_out(&mut self, now_ms: u64, ms: u64) {
+    pub fn discount(&mut self, now_ms: u64, ms: u64) {
         let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
         self.unheard_ms += now_ms.saturating_sub(from_ms);
         self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
@@ -184,29 +180,30 @@ impl ExpiryQueue {
     /// Further pauses do not extend the wait for reports, so an unresponsive session expires even
     /// if the leader is paused repeatedly.
     pub fn resume(&mut self, now_ms: u64, paused_ms: u64) {
-        self.leave_out(now_ms, paused_ms);
-        self.ran_ms = self.running(now_ms);
+        self.discount(now_ms, paused_ms);
+        self.last_run_ms = self.running_time(now_ms);
 
         // If the pause interrupted an earlier wait, finish that one instead of starting over.
-        let remaining_ms = self.waits_until_ms.saturating_sub(now_ms.saturating_sub(paused_ms));
-        let wait_ms = if remaining_ms > 0 { remaining_ms } else { wait_after(paused_ms) };
-        self.waits_until_ms = now_ms + wait_ms;
+        let remaining_ms = self.suspended_until_ms.saturating_sub(now_ms.saturating_sub(paused_ms));
+        let wait_ms =
+            if remaining_ms > 0 { remaining_ms } else { suspension_after_pause(paused_ms) };
+        self.suspended_until_ms = now_ms + wait_ms;
     }
 
     /// Returns the total discounted time, as a multiple of the tick. Only the sum is rounded,
     /// because nodes report every few milliseconds.
-    fn left_out(&self) -> u64 {
+    fn total_discount(&self) -> u64 {
         self.round_up(self.unheard_ms * 9 / 10)
     }
 
     /// Subtracts the discounted time from `time_ms`.
-    fn counted(&self, time_ms: u64) -> u64 {
-        time_ms.saturating_sub(self.left_out())
+    fn counted_time(&self, time_ms: u64) -> u64 {
+        time_ms.saturating_sub(self.total_discount())
     }
 
     /// Subtracts the discounted time and this leader's pauses from `time_ms`.
-    fn running(&self, time_ms: u64) -> u64 {
-        self.counted(time_ms).saturating_sub(self.paused_ms)
+    fn running_time(&self, time_ms: u64) -> u64 {
+        self.counted_time(time_ms).saturating_sub(self.paused_ms)
     }
 
     /// Adds a session with its full timeout. Takes O(log sessions).
@@ -220,9 +217,9 @@ impl ExpiryQueue {
         let due_ms = self.deadline(timeout_ms, now_ms);
         let entry = Deadline {
             timeout_ms,
-            heard_ms: self.running(now_ms),
+            heard_ms: self.running_time(now_ms),
             due_ms,
-            left_out_ms: self.left_out(),
+            discounted_ms: self.total_discount(),
             ..Deadline::default()
         };
         self.sessions.insert(session, entry);
@@ -236,7 +233,7 @@ impl ExpiryQueue {
 
     /// Applies `change` to a session and updates its position in `by_time`. Returns the result of
     /// `change`, or false if the session is unknown.
-    fn change(&mut self, session: SessionId, change: impl FnOnce(&mut Deadline) -> bool) -> bool {
+    fn update(&mut self, session: SessionId, change: impl FnOnce(&mut Deadline) -> bool) -> bool {
         let Some(entry) = self.sessions.get_mut(&session) else { return false };
         let old_due_ms = entry.due_ms;
         let result = change(entry);
@@ -255,17 +252,17 @@ impl ExpiryQueue {
     /// The deadline never moves earlier, even if the new timeout is shorter.
     pub fn touch(&mut self, session: SessionId, timeout_ms: u32, now_ms: u64) -> bool {
         let deadline_ms = self.deadline(timeout_ms, now_ms);
-        let left_out_ms = self.left_out();
-        let heard_ms = self.running(now_ms);
+        let left_out_ms = self.total_discount();
+        let heard_ms = self.running_time(now_ms);
 
         let mut is_back = false;
-        let is_known = self.change(session, |entry| {
+        let is_known = self.update(session, |entry| {
             // A report that arrives right after the provider was marked as gone may be older than
             // that.
-            let is_newer = |gone_ms: &mut u64| now_ms >= *gone_ms + SIGNS_LATE_MS;
+            let is_newer = |gone_ms: &mut u64| now_ms >= *gone_ms + REPORT_DELAY_MS_MAX;
             is_back = entry.gone_ms.take_if(is_newer).is_some();
 
-            let renewed = entry.as_promised(left_out_ms).heard_of(timeout_ms, deadline_ms);
+            let renewed = entry.rebased(left_out_ms).after_heartbeat(timeout_ms, deadline_ms);
             *entry = Deadline { heard_ms, ..renewed };
             debug_assert!(entry.due_ms >= deadline_ms, "a heartbeat must grant the full timeout");
             true
@@ -286,16 +283,16 @@ impl ExpiryQueue {
 
     /// Records whether the port of the session's provider accepts connections. The result is valid
     /// until the next heartbeat.
-    pub fn set_answers(&mut self, session: SessionId, answers: bool) {
+    pub fn set_probe_result(&mut self, session: SessionId, answers: bool) {
         if let Some(entry) = self.sessions.get_mut(&session) {
-            entry.answers = Some(answers);
+            entry.probe_result = Some(answers);
         }
     }
 
     /// Returns whether the port of the session's provider accepts connections, or `None` if it has
     /// not been probed since the last heartbeat.
-    pub fn answers(&self, session: SessionId) -> Option<bool> {
-        self.sessions.get(&session)?.answers
+    pub fn probe_result(&self, session: SessionId) -> Option<bool> {
+        self.sessions.get(&session)?.probe_result
     }
 
     /// Takes the sessions that have sent a heartbeat after their provider was marked as gone. A
@@ -306,16 +303,16 @@ impl ExpiryQueue {
     }
 
     /// Returns whether `session` has sent a heartbeat after `since_ms`.
-    pub fn is_heard_since(&self, session: SessionId, since_ms: u64) -> bool {
-        let since_ms = self.running(since_ms);
+    pub fn has_heartbeat_since(&self, session: SessionId, since_ms: u64) -> bool {
+        let since_ms = self.running_time(since_ms);
         self.sessions.get(&session).is_some_and(|entry| entry.heard_ms > since_ms)
     }
 
     /// Examines the next `max` sessions in round-robin order, and returns those whose heartbeat is
     /// late. Clients send at least two heartbeats per timeout. Takes O(`max`).
-    pub fn late(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
-        let now_ms = self.running(now_ms);
-        let after_cursor = (Bound::Excluded(self.looked_at), Bound::Unbounded);
+    pub fn scan_late(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
+        let now_ms = self.running_time(now_ms);
+        let after_cursor = (Bound::Excluded(self.scan_cursor), Bound::Unbounded);
 
         // The cursor wraps around to the start if fewer than `max` sessions remain.
         let mut late = Vec::new();
@@ -330,16 +327,16 @@ impl ExpiryQueue {
             }
         }
 
-        self.looked_at = cursor;
+        self.scan_cursor = cursor;
         late
     }
 
     /// Limits the session's remaining time to `grace_ms`, because its client has closed the
     /// connection. Returns whether the session is known and not closing.
-    pub fn hasten(&mut self, session: SessionId, grace_ms: u32, now_ms: u64) -> bool {
+    pub fn start_grace_period(&mut self, session: SessionId, grace_ms: u32, now_ms: u64) -> bool {
         let grace_end_ms = self.deadline(grace_ms, now_ms);
-        self.change(session, |entry| {
-            if entry.ends() {
+        self.update(session, |entry| {
+            if entry.is_expiring() {
                 return false;
             }
             entry.due_ms = entry.due_ms.min(grace_end_ms);
@@ -350,12 +347,12 @@ impl ExpiryQueue {
     /// Holds `session` until `until_ms` or its next heartbeat. Returns whether the session is
     /// known.
     pub fn postpone(&mut self, session: SessionId, until_ms: u64) -> bool {
-        let due_ms = self.round_up(self.counted(until_ms));
-        let left_out_ms = self.left_out();
-        self.change(session, |entry| {
+        let due_ms = self.round_up(self.counted_time(until_ms));
+        let left_out_ms = self.total_discount();
+        self.update(session, |entry| {
             *entry = Deadline {
                 due_ms,
-                left_out_ms,
+                discounted_ms: left_out_ms,
                 is_closing: false,
                 is_ending: false,
                 is_postponed: true,
@@ -369,10 +366,10 @@ impl ExpiryQueue {
     /// all deadlines, which a previous leader may have promised. Returns false if the session is
     /// not held or is already closing.
     pub fn make_due(&mut self, session: SessionId, now_ms: u64) -> bool {
-        let now_ms = self.round_up(self.counted(now_ms));
-        let left_out_ms = self.left_out();
-        self.change(session, |entry| {
-            let is_held = entry.is_postponed && !entry.ends();
+        let now_ms = self.round_up(self.counted_time(now_ms));
+        let left_out_ms = self.total_discount();
+        self.update(session, |entry| {
+            let is_held = entry.is_postponed && !entry.is_expiring();
             if is_held {
                 entry.due_ms = now_ms.max(entry.floor_ms.saturating_sub(left_out_ms));
             }
@@ -382,17 +379,17 @@ impl ExpiryQueue {
 
     /// Ends the hold on `session` and gives it a full timeout from now. A closing session remains
     /// closing. Returns whether the session was held.
-    pub fn restore(&mut self, session: SessionId, now_ms: u64) -> bool {
+    pub fn end_hold(&mut self, session: SessionId, now_ms: u64) -> bool {
         let held = self.sessions.get(&session).copied().filter(|entry| entry.is_postponed);
         let Some(held) = held else { return false };
 
         let deadline_ms = self.deadline(held.timeout_ms, now_ms);
-        let left_out_ms = self.left_out();
-        let heard_ms = self.running(now_ms);
-        self.change(session, |entry| {
+        let left_out_ms = self.total_discount();
+        let heard_ms = self.running_time(now_ms);
+        self.update(session, |entry| {
             // Ending a hold is not a heartbeat, so a provider that is marked as gone stays gone.
-            let renewed = held.as_promised(left_out_ms).heard_of(held.timeout_ms, deadline_ms);
-            *entry = Deadline { heard_ms, is_ending: held.ends(), ..renewed };
+            let renewed = held.rebased(left_out_ms).after_heartbeat(held.timeout_ms, deadline_ms);
+            *entry = Deadline { heard_ms, is_ending: held.is_expiring(), ..renewed };
             true
         })
     }
@@ -404,16 +401,17 @@ impl ExpiryQueue {
 
     /// Returns the sessions that disconnected recently enough to share a cause with a disconnect at
     /// `now_ms`. Returns nothing if there are too many to track.
-    pub fn lately_disconnected(&mut self, now_ms: u64) -> Vec<SessionId> {
-        let is_old = |(at_ms, _): &(u64, SessionId)| at_ms.saturating_add(TOGETHER_MS) < now_ms;
-        while self.lately_lost.front().is_some_and(is_old) {
-            self.lately_lost.pop_front();
+    pub fn recently_disconnected(&mut self, now_ms: u64) -> Vec<SessionId> {
+        let is_old =
+            |(at_ms, _): &(u64, SessionId)| at_ms.saturating_add(DISCONNECT_WINDOW_MS) < now_ms;
+        while self.recent_disconnects.front().is_some_and(is_old) {
+            self.recent_disconnects.pop_front();
         }
 
-        if self.lately_lost.len() >= DISCONNECTS_SEEN_MAX {
+        if self.recent_disconnects.len() >= DISCONNECTS_SEEN_MAX {
             return Vec::new();
         }
-        self.lately_lost.iter().map(|(_, session)| *session).collect()
+        self.recent_disconnects.iter().map(|(_, session)| *session).collect()
     }
 
     /// Records that the client of `session` closed its connection at `now_ms`, when the tree was at
@@ -434,26 +432,26 @@ impl ExpiryQueue {
         now_ms: u64,
         zxid: Zxid,
     ) {
-        let mut is_isolated = self.lately_lost.len() < DISCONNECTS_SEEN_MAX;
+        let mut is_isolated = self.recent_disconnects.len() < DISCONNECTS_SEEN_MAX;
         for (neighbour, registered) in neighbours {
             if let Some(entry) = self.sessions.get_mut(&neighbour)
                 && let Some(earlier) = &mut entry.disconnect
                 && earlier.zxid >= registered
             {
-                earlier.is_alone = false;
+                earlier.is_isolated = false;
                 is_isolated = false;
             }
         }
 
         if let Some(entry) = self.sessions.get_mut(&session) {
-            entry.disconnect = Some(Disconnect { zxid, is_alone: is_isolated });
-            self.lately_lost.push_back((now_ms, session));
+            entry.disconnect = Some(Disconnect { zxid, is_isolated });
+            self.recent_disconnects.push_back((now_ms, session));
         }
-        if self.lately_lost.len() > DISCONNECTS_SEEN_MAX {
-            self.lately_lost.pop_front();
+        if self.recent_disconnects.len() > DISCONNECTS_SEEN_MAX {
+            self.recent_disconnects.pop_front();
         }
         debug_assert!(
-            self.lately_lost.len() <= DISCONNECTS_SEEN_MAX,
+            self.recent_disconnects.len() <= DISCONNECTS_SEEN_MAX,
             "the list of disconnects must stay bounded"
         );
     }
@@ -462,7 +460,7 @@ impl ExpiryQueue {
     /// no heartbeat since.
     pub fn is_disconnected(&self, session: SessionId) -> bool {
         let disconnect = self.sessions.get(&session).and_then(|entry| entry.disconnect);
-        disconnect.is_some_and(|disconnect| disconnect.is_alone)
+        disconnect.is_some_and(|disconnect| disconnect.is_isolated)
     }
 
     /// Returns whether the client has closed its connection, whether or not the disconnect was
@@ -484,12 +482,12 @@ impl ExpiryQueue {
     /// The sessions stay in the queue, marked as closing, until they are removed or touched. They
     /// are not returned again for `retry_after_ms`.
     pub fn expired(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
-        self.ran_ms = self.running(now_ms);
-        if now_ms < self.waits_until_ms {
+        self.last_run_ms = self.running_time(now_ms);
+        if now_ms < self.suspended_until_ms {
             return Vec::new();
         }
 
-        let now_ms = self.counted(now_ms);
+        let now_ms = self.counted_time(now_ms);
         let due = self.by_time.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);
         let expired: Vec<SessionId> = due.take(max).map(|(_, session)| *session).collect();
 
@@ -497,7 +495,7 @@ impl ExpiryQueue {
         // would never finish.
         let retry_ms = self.round_up(now_ms.saturating_add(self.retry_after_ms.max(1)));
         for session in &expired {
-            self.change(*session, |entry| {
+            self.update(*session, |entry| {
                 entry.due_ms = retry_ms;
                 entry.is_closing = true;
                 true
@@ -509,15 +507,15 @@ impl ExpiryQueue {
 
     /// Returns the number of milliseconds until the session's deadline, or `None` if the session is
     /// unknown.
-    pub fn left_ms(&self, session: SessionId, now_ms: u64) -> Option<u64> {
-        let due_ms = self.sessions.get(&session)?.due_ms.saturating_add(self.left_out());
+    pub fn remaining_ms(&self, session: SessionId, now_ms: u64) -> Option<u64> {
+        let due_ms = self.sessions.get(&session)?.due_ms.saturating_add(self.total_discount());
         Some(due_ms.saturating_sub(now_ms))
     }
 
     /// Returns whether [`ExpiryQueue::expired`] has returned `session` and it has not been touched
     /// since. While that is the case, no response may claim that the session is alive.
     pub fn is_closing(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(Deadline::ends)
+        self.sessions.get(&session).is_some_and(Deadline::is_expiring)
     }
 
     /// Removes all sessions.
@@ -539,10 +537,10 @@ impl ExpiryQueue {
         self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
 
         // Part of the pause may already have been discounted.
-        self.paused_ms = self.counted(now_ms).saturating_sub(self.ran_ms);
-        let running_ms = self.running(now_ms);
-        let now_ms = self.counted(now_ms);
-        let left_out_ms = self.left_out();
+        self.paused_ms = self.counted_time(now_ms).saturating_sub(self.last_run_ms);
+        let running_ms = self.running_time(now_ms);
+        let now_ms = self.counted_time(now_ms);
+        let left_out_ms = self.total_discount();
 
         for entry in self.sessions.values_mut() {
             // A new leader does not know about earlier heartbeats, and a heartbeat may also have
@@ -553,9 +551,9 @@ impl ExpiryQueue {
             let granted_ms = if is_long_silent { entry.timeout_ms / 4 } else { entry.timeout_ms };
             let deadline_ms = round_up(self.tick_ms, now_ms.saturating_add(u64::from(granted_ms)));
 
-            let is_ending = entry.ends() && is_same_term;
-            let renewed = entry.as_promised(left_out_ms).renewed(entry.timeout_ms, deadline_ms);
-            *entry = Deadline { is_ending, disconnect: None, answers: None, ..renewed };
+            let is_ending = entry.is_expiring() && is_same_term;
+            let renewed = entry.rebased(left_out_ms).renewed(entry.timeout_ms, deadline_ms);
+            *entry = Deadline { is_ending, disconnect: None, probe_result: None, ..renewed };
             entry.floor_ms = deadline_ms.saturating_add(left_out_ms);
         }
 
@@ -565,11 +563,69 @@ impl ExpiryQueue {
 
     /// Returns the deadline for a timeout that starts at `now_ms`, excluding discounted time.
     fn deadline(&self, timeout_ms: u32, now_ms: u64) -> u64 {
-        self.round_up(self.counted(now_ms).saturating_add(u64::from(timeout_ms)))
+        self.round_up(self.counted_time(now_ms).saturating_add(u64::from(timeout_ms)))
     }
 
     fn round_up(&self, time_ms: u64) -> u64 {
         round_up(self.tick_ms, time_ms)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl ExpiryQueue {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `discount`")]
+    pub fn leave_out(&mut self, now_ms: u64, ms: u64) {
+        self.discount(now_ms, ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `set_probe_result`")]
+    pub fn set_answers(&mut self, session: SessionId, answers: bool) {
+        self.set_probe_result(session, answers)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `probe_result`")]
+    pub fn answers(&self, session: SessionId) -> Option<bool> {
+        self.probe_result(session)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_heartbeat_since`")]
+    pub fn is_heard_since(&self, session: SessionId, since_ms: u64) -> bool {
+        self.has_heartbeat_since(session, since_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `scan_late`")]
+    pub fn late(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
+        self.scan_late(now_ms, max)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `start_grace_period`")]
+    pub fn hasten(&mut self, session: SessionId, grace_ms: u32, now_ms: u64) -> bool {
+        self.start_grace_period(session, grace_ms, now_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `end_hold`")]
+    pub fn restore(&mut self, session: SessionId, now_ms: u64) -> bool {
+        self.end_hold(session, now_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `recently_disconnected`")]
+    pub fn lately_disconnected(&mut self, now_ms: u64) -> Vec<SessionId> {
+        self.recently_disconnected(now_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `remaining_ms`")]
+    pub fn left_ms(&self, session: SessionId, now_ms: u64) -> Option<u64> {
+        self.remaining_ms(session, now_ms)
     }
 }
 
@@ -614,8 +670,8 @@ mod tests {
         queue.insert(S1, 1_000, 0);
 
         // Two nodes report overlapping intervals in which they could not hear their clients.
-        queue.leave_out(600, 500);
-        queue.leave_out(800, 500);
+        queue.discount(600, 500);
+        queue.discount(800, 500);
         assert_eq!(queue.next_deadline(), Some(1_700));
 
         queue.insert(S2, 1_000, 850);
@@ -629,7 +685,7 @@ mod tests {
         let mut queue = ExpiryQueue::new(100, 1_000);
         queue.insert(S1, 1_000, 0);
         let ended_ms = (1..20_000).find(|now_ms| {
-            queue.leave_out(*now_ms, *now_ms);
+            queue.discount(*now_ms, *now_ms);
             !queue.expired(*now_ms, 1).is_empty()
         });
         assert_eq!(ended_ms, Some(10_000));
@@ -639,14 +695,14 @@ mod tests {
     fn a_heartbeat_after_a_long_pause_grants_only_the_normal_timeout() {
         let mut queue = ExpiryQueue::new(100, 1_000);
         queue.insert(S1, 10_000, 60_000);
-        queue.leave_out(60_000, 60_000);
+        queue.discount(60_000, 60_000);
         queue.touch(S1, 10_000, 61_000);
         assert_eq!(queue.next_deadline(), Some(71_000));
         assert_eq!(first_expiry(&mut queue, 61_000..90_000), Some(71_000));
 
         // A late report about the time before a restart does not affect the restarted deadlines.
         queue.restart_all(200_000, 1);
-        queue.leave_out(200_000, 100_000);
+        queue.discount(200_000, 100_000);
         assert_eq!(queue.next_deadline(), Some(210_000));
     }
 
@@ -680,16 +736,18 @@ mod tests {
         queue.insert(S1, 9_000, 0);
         queue.insert(S2, 500, 0);
         assert!(
-            queue.hasten(S1, 1_000, 50) && queue.hasten(S2, 1_000, 50) && !queue.hasten(S3, 1, 0)
+            queue.start_grace_period(S1, 1_000, 50)
+                && queue.start_grace_period(S2, 1_000, 50)
+                && !queue.start_grace_period(S3, 1, 0)
         );
 
         assert_eq!(queue.expired(600, 9), [S2], "no grace lengthens a timeout");
-        assert!(!queue.hasten(S2, 1, 600), "it is being closed");
+        assert!(!queue.start_grace_period(S2, 1, 600), "it is being closed");
         assert_eq!(first_expiry(&mut queue, 600..3_000), Some(1_100));
         assert!(queue.remove(S1) && queue.remove(S2));
 
         queue.insert(S3, 5_000, 0);
-        queue.hasten(S3, 1_000, 2_000);
+        queue.start_grace_period(S3, 1_000, 2_000);
         queue.touch(S3, 5_000, 2_500);
         assert_eq!(first_expiry(&mut queue, 7_400..9_000), Some(7_500), "heard of again");
     }
@@ -784,7 +842,7 @@ mod tests {
                 let since_ms = 3_500 + pause * 5_500;
                 assert_eq!(queue.expired(since_ms, 9), [], "pause {pause}");
                 if is_reported {
-                    queue.leave_out(since_ms + 2_000, 2_000);
+                    queue.discount(since_ms + 2_000, 2_000);
                 }
                 queue.restart_all(since_ms + 2_000, 1);
             }
@@ -852,17 +910,17 @@ mod tests {
     fn ending_a_hold_restores_the_normal_timeout() {
         let mut queue = ExpiryQueue::new(100, 1_000);
         queue.insert(S1, 1_000, 0);
-        assert!(!queue.restore(S1, 500), "it is not held");
+        assert!(!queue.end_hold(S1, 500), "it is not held");
 
         queue.postpone(S1, 60_000);
-        assert!(queue.restore(S1, 2_000) && !queue.is_postponed(S1) && !queue.restore(S2, 0));
+        assert!(queue.end_hold(S1, 2_000) && !queue.is_postponed(S1) && !queue.end_hold(S2, 0));
         assert_eq!(queue.next_deadline(), Some(3_000));
 
         // The hold runs out and the expiry is proposed. The deletion of the suspect record may be
         // applied after that.
         queue.postpone(S1, 5_000);
         assert_eq!(queue.expired(5_000, 9), [S1]);
-        assert!(queue.restore(S1, 5_100) && queue.is_closing(S1) && !queue.is_postponed(S1));
+        assert!(queue.end_hold(S1, 5_100) && queue.is_closing(S1) && !queue.is_postponed(S1));
     }
 
     #[test]
@@ -875,16 +933,22 @@ mod tests {
 
         // All sessions provide the same service.
         let lose = |queue: &mut ExpiryQueue, session, registered, (now_ms, zxid)| {
-            let recent = queue.lately_disconnected(now_ms);
+            let recent = queue.recently_disconnected(now_ms);
             let neighbours = recent.into_iter().map(|other| (other, Zxid(registered)));
             queue.disconnect(session, neighbours, now_ms, Zxid(zxid));
             sessions.map(|session| queue.is_disconnected(session))
         };
         assert_eq!(lose(&mut queue, S1, 10, (1_000, 50)), [true, false, false]);
-        assert_eq!(lose(&mut queue, S2, 10, (1_001 + TOGETHER_MS, 51)), [true, true, false]);
+        assert_eq!(
+            lose(&mut queue, S2, 10, (1_001 + DISCONNECT_WINDOW_MS, 51)),
+            [true, true, false]
+        );
 
         // S3 registered only after S2 had disconnected.
-        assert_eq!(lose(&mut queue, S3, 60, (1_002 + TOGETHER_MS, 61)), [true, true, true]);
+        assert_eq!(
+            lose(&mut queue, S3, 60, (1_002 + DISCONNECT_WINDOW_MS, 61)),
+            [true, true, true]
+        );
 
         queue.touch(S1, 60_000, 12_000);
         assert_eq!(lose(&mut queue, S1, 10, (12_000, 62)), [false, false, false]);
@@ -895,13 +959,13 @@ mod tests {
         let mut queue = ExpiryQueue::new(100, 1_000);
         for id in 1..=DISCONNECTS_SEEN_MAX as u64 + 1 {
             queue.insert(SessionId(id), 60_000, 0);
-            assert!(queue.lately_disconnected(5).len() < DISCONNECTS_SEEN_MAX);
+            assert!(queue.recently_disconnected(5).len() < DISCONNECTS_SEEN_MAX);
             queue.disconnect(SessionId(id), [], 5, Zxid(1));
             assert_eq!(queue.is_disconnected(SessionId(id)), id <= DISCONNECTS_SEEN_MAX as u64);
         }
 
-        queue.lately_disconnected(6 + TOGETHER_MS);
-        queue.disconnect(S1, [], 6 + TOGETHER_MS, Zxid(1));
+        queue.recently_disconnected(6 + DISCONNECT_WINDOW_MS);
+        queue.disconnect(S1, [], 6 + DISCONNECT_WINDOW_MS, Zxid(1));
         assert!(queue.is_disconnected(S1));
     }
 

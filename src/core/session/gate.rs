@@ -40,7 +40,7 @@ pub struct ExpiryGate {
     last_tick_ms: Option<u64>,
     /// While the deadlines are valid: the term in which they were last restarted, and the time at
     /// which they were last used.
-    good: Option<(u64, u64)>,
+    last_valid: Option<(u64, u64)>,
     /// When a pause of the process was detected. Cleared once a quorum has acknowledged the leader.
     woken_ms: Option<u64>,
 }
@@ -56,7 +56,7 @@ impl ExpiryGate {
             gap_ms_max,
             quorum_ack_age_ms_max,
             last_tick_ms: None,
-            good: None,
+            last_valid: None,
             woken_ms: None,
         }
     }
@@ -70,7 +70,7 @@ impl ExpiryGate {
         let elapsed_ms =
             self.last_tick_ms.replace(now_ms).and_then(|last| now_ms.checked_sub(last));
         let mut valid = self
-            .good
+            .last_valid
             .filter(|(term, _)| Some(*term) == observation.leading_term && elapsed_ms.is_some());
 
         // They survive a pause if a quorum acknowledges the leader soon afterwards. If that takes
@@ -90,11 +90,11 @@ impl ExpiryGate {
         let has_quorum =
             observation.quorum_ack_age_ms.is_some_and(|age| age <= self.quorum_ack_age_ms_max);
         let Some(term) = observation.leading_term.filter(|_| has_quorum) else {
-            self.good = if self.woken_ms.is_some() { valid } else { None };
+            self.last_valid = if self.woken_ms.is_some() { valid } else { None };
             return Decision::Wait;
         };
 
-        self.good = Some((term, now_ms));
+        self.last_valid = Some((term, now_ms));
         match (valid, self.woken_ms.take()) {
             (None, _) => Decision::Restart,
             (Some((_, last_used_ms)), Some(_)) => Decision::Resume(now_ms - last_used_ms),
@@ -108,7 +108,7 @@ impl ExpiryGate {
 /// A client that closes its connection to an unhealthy node has probably just switched to another
 /// node, so the disconnect does not mean that the client has exited.
 #[derive(Debug)]
-pub struct Steadiness {
+pub struct NodeStability {
     gap_ms_max: u64,
 
     /// The time of the last observation.
@@ -118,16 +118,16 @@ pub struct Steadiness {
     since_ms: Option<u64>,
 }
 
-impl Steadiness {
+impl NodeStability {
     /// Creates a tracker that treats a gap of more than `gap_ms_max` between observations as a
     /// pause of the process.
-    pub fn new(gap_ms_max: u64) -> Steadiness {
-        Steadiness { gap_ms_max, last_ms: None, since_ms: None }
+    pub fn new(gap_ms_max: u64) -> NodeStability {
+        NodeStability { gap_ms_max, last_ms: None, since_ms: None }
     }
 
     /// Records that the process is running at `now_ms`, and whether it knows a leader.
-    pub fn note(&mut self, now_ms: u64, has_leader: bool) {
-        let is_on_time = self.is_even(now_ms);
+    pub fn observe(&mut self, now_ms: u64, has_leader: bool) {
+        let is_on_time = self.is_on_time(now_ms);
         self.last_ms = Some(now_ms);
         self.since_ms = match self.since_ms {
             _ if !has_leader => None,
@@ -139,15 +139,25 @@ impl Steadiness {
     /// Returns how long the node has been healthy, or 0 if an observation is overdue.
     pub fn steady_ms(&self, now_ms: u64) -> u64 {
         match self.since_ms {
-            Some(since_ms) if self.is_even(now_ms) => now_ms.saturating_sub(since_ms),
+            Some(since_ms) if self.is_on_time(now_ms) => now_ms.saturating_sub(since_ms),
             _ => 0,
         }
     }
 
     /// Returns whether `now_ms` is within `gap_ms_max` after the last observation.
-    fn is_even(&self, now_ms: u64) -> bool {
+    fn is_on_time(&self, now_ms: u64) -> bool {
         let gap_ms = self.last_ms.and_then(|last_ms| now_ms.checked_sub(last_ms));
         gap_ms.is_some_and(|gap_ms| gap_ms <= self.gap_ms_max)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeStability {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `observe`")]
+    pub fn note(&mut self, now_ms: u64, has_leader: bool) {
+        self.observe(now_ms, has_leader)
     }
 }
 
@@ -233,21 +243,21 @@ mod tests {
 
     #[test]
     fn a_pause_or_the_loss_of_the_leader_resets_the_healthy_period() {
-        let mut steadiness = Steadiness::new(100);
+        let mut steadiness = NodeStability::new(100);
         assert_eq!(steadiness.steady_ms(0), 0);
         for now_ms in (0..=1_000).step_by(100) {
-            steadiness.note(now_ms, true);
+            steadiness.observe(now_ms, true);
         }
 
         assert_eq!((steadiness.steady_ms(1_000), steadiness.steady_ms(1_100)), (1_000, 1_100));
         assert_eq!(steadiness.steady_ms(1_101), 0, "it stands still at this moment");
         assert_eq!(steadiness.steady_ms(999), 0, "a clock that goes back is none");
 
-        steadiness.note(1_101, true);
+        steadiness.observe(1_101, true);
         assert_eq!(steadiness.steady_ms(1_150), 49, "it stood still");
-        steadiness.note(1_200, false);
+        steadiness.observe(1_200, false);
         assert_eq!(steadiness.steady_ms(1_200), 0);
-        steadiness.note(1_300, true);
+        steadiness.observe(1_300, true);
         assert_eq!(steadiness.steady_ms(1_350), 50);
     }
 }

@@ -6,9 +6,9 @@ pub const MISSES_MAX: u32 = 10;
 pub const MISSES_DEFAULT: u32 = 3;
 
 /// The pressure, in thousandths, up to which clients send heartbeats as often as they plan.
-const CALM: u32 = 250;
+const LOW_PRESSURE: u32 = 250;
 /// The pressure at and above which clients send heartbeats as rarely as possible.
-const STRAINED: u32 = 750;
+const HIGH_PRESSURE: u32 = 750;
 
 /// Returns the interval until the next heartbeat of a client that plans for `misses` heartbeats per
 /// timeout. `misses` is clamped to the valid range.
@@ -18,8 +18,8 @@ const STRAINED: u32 = 750;
 pub fn next_renew_ms(timeout_ms: u32, misses: u32, pressure: u32) -> u32 {
     let planned = timeout_ms / misses.clamp(MISSES_MIN, MISSES_MAX);
     let longest = timeout_ms / MISSES_MIN;
-    let strain = u64::from(pressure.clamp(CALM, STRAINED) - CALM);
-    let extra = u64::from(longest - planned) * strain / u64::from(STRAINED - CALM);
+    let strain = u64::from(pressure.clamp(LOW_PRESSURE, HIGH_PRESSURE) - LOW_PRESSURE);
+    let extra = u64::from(longest - planned) * strain / u64::from(HIGH_PRESSURE - LOW_PRESSURE);
     planned + extra as u32
 }
 
@@ -31,9 +31,9 @@ mod tests {
     fn pressure_stretches_the_interval_but_never_beyond_half_of_the_timeout() {
         for (misses, pressure, expected) in [
             (3, 0, 5_000),
-            (3, CALM, 5_000),
+            (3, LOW_PRESSURE, 5_000),
             (3, 500, 6_250),
-            (3, STRAINED, 7_500),
+            (3, HIGH_PRESSURE, 7_500),
             (3, 1_000, 7_500),
             (2, 1_000, 7_500),
             (10, 0, 1_500),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::expiry::wait_after;
+use super::expiry::suspension_after_pause;
 use super::{Decision, ExpiryGate, ExpiryQueue, Observation};
 use crate::types::SessionId;
 
@@ -20,9 +20,9 @@ enum Step {
     /// A session is opened with the given timeout.
     Open(u64, u32),
     /// A heartbeat is reported for a session.
-    Hear(u64),
+    Heartbeat(u64),
     /// A session's connection closes, which leaves it the given grace period.
-    Hasten(u64, u32),
+    Disconnect(u64, u32),
     /// A session's `CloseSession` is applied, if it has been proposed.
     Close(u64),
     /// Time passes, but not enough to count as a pause.
@@ -41,8 +41,8 @@ fn step() -> impl Strategy<Value = Step> {
     let session = 1..6u64;
     prop_oneof![
         3 => (session.clone(), 100..2_000u32).prop_map(|(s, t)| Step::Open(s, t)),
-        6 => session.clone().prop_map(Step::Hear),
-        1 => (session.clone(), 1..1_000u32).prop_map(|(s, grace)| Step::Hasten(s, grace)),
+        6 => session.clone().prop_map(Step::Heartbeat),
+        1 => (session.clone(), 1..1_000u32).prop_map(|(s, grace)| Step::Disconnect(s, grace)),
         2 => session.prop_map(Step::Close),
         16 => (1..GAP_MS + 1).prop_map(Step::Tick),
         1 => (GAP_MS + 1..3_000).prop_map(Step::Pause),
@@ -54,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// The model of a session: when its timeout started, how long it must live, and when the queue last
 /// returned it.
-struct Truth {
+struct SessionModel {
     timeout_ms: u64,
     /// The total discounted time at the moment when `full_until_ms` was set. Time that is
     /// discounted later extends the deadline.
@@ -67,7 +67,7 @@ struct Truth {
 
     /// When the queue last returned the session, if it has done so since the deadlines were
     /// restarted.
-    named_ms: Option<u64>,
+    returned_ms: Option<u64>,
     /// The term in which the expiry was proposed, for as long as that proposal can still take
     /// effect.
     ending_in: Option<u64>,
@@ -82,7 +82,7 @@ struct World {
     is_leader: bool,
     acked_ms: Option<u64>,
     has_quorum: bool,
-    truth: BTreeMap<SessionId, Truth>,
+    truth: BTreeMap<SessionId, SessionModel>,
     /// When expiry was last allowed or restarted.
     good_ms: u64,
 
@@ -94,7 +94,7 @@ struct World {
     /// The total duration of all pauses.
     unheard_ms: u64,
 
-    /// The discounted part of `unheard_ms`, as a multiple of the tick.
+    /// The discounted part of `client_stall_ms`, as a multiple of the tick.
     skipped_ms: u64,
 
     /// No session may expire before this time, because of the last pause.
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    fn hear(&mut self, session: SessionId, timeout_ms: Option<u32>) {
+    fn heartbeat(&mut self, session: SessionId, timeout_ms: Option<u32>) {
         let now_ms = self.now_ms;
         let heard_ms = self.now_ms.saturating_sub(self.paused_ms);
         let Some(truth) = self.truth.get_mut(&session) else { return };
@@ -132,7 +132,7 @@ impl World {
         (truth.heard_ms, truth.skipped_ms) = (heard_ms, self.skipped_ms);
         truth.timeout_ms = timeout_ms.map_or(truth.timeout_ms, u64::from);
         truth.full_until_ms = truth.full_until_ms.max(now_ms + truth.timeout_ms);
-        (truth.named_ms, truth.ending_in) = (None, None);
+        (truth.returned_ms, truth.ending_in) = (None, None);
 
         self.queue.touch(session, truth.timeout_ms as u32, now_ms);
     }
@@ -142,24 +142,24 @@ impl World {
             Step::Open(session, timeout_ms) => {
                 let session = SessionId(session);
                 if self.truth.contains_key(&session) {
-                    return self.hear(session, Some(timeout_ms));
+                    return self.heartbeat(session, Some(timeout_ms));
                 }
 
                 let full_until_ms = self.now_ms + u64::from(timeout_ms);
-                let truth = Truth {
+                let truth = SessionModel {
                     timeout_ms: timeout_ms.into(),
                     skipped_ms: self.skipped_ms,
                     heard_ms: self.now_ms.saturating_sub(self.paused_ms),
                     full_until_ms,
-                    named_ms: None,
+                    returned_ms: None,
                     ending_in: None,
                 };
 
                 self.truth.insert(session, truth);
                 self.queue.insert(session, timeout_ms, self.now_ms);
             }
-            Step::Hear(session) => self.hear(SessionId(session), None),
-            Step::Hasten(session, grace_ms) => {
+            Step::Heartbeat(session) => self.heartbeat(SessionId(session), None),
+            Step::Disconnect(session, grace_ms) => {
                 let session = SessionId(session);
                 let truth = self.truth.get_mut(&session).filter(|truth| truth.ending_in.is_none());
                 if let Some(truth) = truth {
@@ -167,7 +167,7 @@ impl World {
                     let left_until_ms =
                         (self.now_ms + u64::from(grace_ms)).saturating_sub(later_ms);
                     truth.full_until_ms = truth.full_until_ms.min(left_until_ms);
-                    assert!(self.queue.hasten(session, grace_ms, self.now_ms));
+                    assert!(self.queue.start_grace_period(session, grace_ms, self.now_ms));
                 }
             }
             Step::Close(session) => {
@@ -227,7 +227,7 @@ impl World {
                     let full_until_ms = self.now_ms + rest_ms;
                     truth.full_until_ms = truth.full_until_ms.max(full_until_ms);
                     truth.skipped_ms = self.skipped_ms;
-                    truth.named_ms = None;
+                    truth.returned_ms = None;
                     truth.ending_in = truth.ending_in.filter(|term| *term == self.term);
                     assert_eq!(self.queue.is_closing(*session), truth.ending_in.is_some());
                 }
@@ -238,7 +238,7 @@ impl World {
                 self.is_disturbed = false;
 
                 let rest_ms = self.waits_until_ms.saturating_sub(self.good_ms);
-                let wait_ms = if rest_ms > 0 { rest_ms } else { wait_after(paused_ms) };
+                let wait_ms = if rest_ms > 0 { rest_ms } else { suspension_after_pause(paused_ms) };
                 self.waits_until_ms = self.now_ms + wait_ms;
                 self.good_ms = self.now_ms;
 
@@ -263,7 +263,7 @@ impl World {
             let full_until_ms = truth.full_until_ms + self.skipped_ms - truth.skipped_ms;
             assert!(self.now_ms >= full_until_ms, "{session} early at {}", self.now_ms);
             truth.ending_in = Some(self.term);
-            if let Some(named_ms) = truth.named_ms.replace(self.now_ms) {
+            if let Some(named_ms) = truth.returned_ms.replace(self.now_ms) {
                 assert!(self.now_ms >= named_ms + RETRY_MS, "{session} named too often");
             }
         }
@@ -271,7 +271,7 @@ impl World {
         for (session, truth) in &self.truth {
             let full_until_ms = truth.full_until_ms + self.skipped_ms - truth.skipped_ms;
             let full_until_ms = full_until_ms.max(self.waits_until_ms);
-            let is_late = truth.named_ms.is_none() && self.now_ms >= full_until_ms + TICK_MS;
+            let is_late = truth.returned_ms.is_none() && self.now_ms >= full_until_ms + TICK_MS;
             assert!(!is_late, "{session} is more than a tick late at {}", self.now_ms);
         }
 

@@ -3,9 +3,9 @@ use std::sync::Arc;
 use super::overriding::Incarnation;
 use super::znode::next_version;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, lists};
-use crate::identity::{fix_up, permits};
+use crate::identity::{normalize_acl, permits};
 use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
-use crate::registry::{HEALTH, StoredEntry, is_health_note};
+use crate::registry::{HEALTH, StoredEntry, is_health_path};
 use crate::types::{
     Acl, AclId, Code, CreateMode, Data, Event, EventKind, Failure, Feature, KeyState, NodeId, Op,
     Perms, Reply, SessionId, Txn, ZnodePath, Zxid,
@@ -28,7 +28,7 @@ impl<'a> OpClient<'a> {
 
 impl Tree {
     /// Executes the transaction's op atomically.
-    pub(super) fn carry_out(&mut self, txn: &Txn) -> Result<Reply, Failure> {
+    pub(super) fn execute(&mut self, txn: &Txn) -> Result<Reply, Failure> {
         let client = OpClient::new(txn.session, &txn.authority);
 
         match &txn.op {
@@ -52,7 +52,7 @@ impl Tree {
                 self.set_dead(instances, *dead);
                 Ok(Reply::Checked)
             }
-            Op::Keys(txn) => self.change_keys(client, txn),
+            Op::Keys(txn) => self.apply_key_txn(client, txn),
             Op::Grant { lease, timeout_ms, password } => self.grant(*lease, *timeout_ms, *password),
             Op::ApplyOverrides { path } if self.has(Feature::OverridesInWrites) => {
                 self.apply_overrides(path);
@@ -64,7 +64,7 @@ impl Tree {
                 if !had_unique_ids && self.has(Feature::UniqueSessionIds) {
                     self.seed_session_numbers();
                 }
-                self.follow_level();
+                self.on_level_change();
                 Ok(Reply::Checked)
             }
             op => self.change_znode(client, op),
@@ -88,7 +88,7 @@ impl Tree {
                 self.check_own(client, path)?;
                 let reply = self.set_data(client, path, data.as_ref(), None, None)?;
                 // The write came from the instance's own provider, so the provider is alive.
-                self.note_back(path);
+                self.mark_alive(path);
                 Ok(reply)
             }
             Op::SetData { path, data, version } => {
@@ -118,11 +118,11 @@ impl Tree {
         if parent_path.as_str() == HEALTH {
             return Err(Code::BadArguments);
         }
-        check_no_finding(parent_path)?;
+        check_not_health_record(parent_path)?;
         let lifetime = self.lifetime(mode, client.session)?;
-        let rules = fix_up(rules, client.authority, self.has(Feature::Users))?;
+        let rules = normalize_acl(rules, client.authority, self.has(Feature::Users))?;
 
-        let parent = self.existing(parent_path)?;
+        let parent = self.require_znode(parent_path)?;
         check_permitted(parent, client, Perms::CREATE)?;
 
         let name = if mode.is_sequential() {
@@ -131,7 +131,7 @@ impl Tree {
             name.to_owned()
         };
         let path = parent_path.child(&name).map_err(|_| Code::BadArguments)?;
-        if !self.takes(&path) {
+        if !self.is_path_length_allowed(&path) {
             return Err(Code::BadArguments);
         }
 
@@ -168,11 +168,14 @@ impl Tree {
         }
 
         let incarnation = Incarnation { path: &path, czxid: self.zxid, owner };
-        let data =
-            self.override_written_data(incarnation, self.data_for(&path, data), client.session);
+        let data = self.override_written_data(
+            incarnation,
+            self.data_to_store(&path, data),
+            client.session,
+        );
         let key_state =
             is_conditional.then_some(KeyState { is_conditional, ..KeyState::default() });
-        let stat = self.make_with_state(&path, data, rules, lifetime, key_state);
+        let stat = self.create_znode_with_state(&path, data, rules, lifetime, key_state);
         Ok(Reply::Created { path, stat })
     }
 
@@ -205,12 +208,12 @@ impl Tree {
         if BUILT_IN.contains(&path.as_str()) {
             return Err(Code::BadArguments);
         }
-        check_no_finding(path)?;
+        check_not_health_record(path)?;
 
         let parent = path.parent_str().and_then(|parent| self.get(parent)).ok_or(Code::NoNode)?;
         check_permitted(parent, client, Perms::DELETE)?;
 
-        let znode = self.existing(path)?;
+        let znode = self.require_znode(path)?;
         check_version(version, znode.version)?;
         if znode.num_children() != 0 {
             return Err(Code::NotEmpty);
@@ -225,7 +228,7 @@ impl Tree {
     /// The proposer cannot check this, because the session may end and another one may take over
     /// the path before the op is applied.
     fn check_own(&self, client: OpClient<'_>, path: &ZnodePath) -> Result<(), Code> {
-        if self.existing(path)?.ephemeral_owner() != Some(client.session) {
+        if self.require_znode(path)?.ephemeral_owner() != Some(client.session) {
             return Err(Code::NoAuth);
         }
         Ok(())
@@ -241,9 +244,9 @@ impl Tree {
         lifetime: Option<Lifetime>,
     ) -> Result<Reply, Code> {
         check_data(data)?;
-        check_no_finding(path)?;
+        check_not_health_record(path)?;
 
-        let znode = self.existing(path)?;
+        let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::WRITE)?;
         let added_bytes = data.map_or(0, |data| data.len()).saturating_sub(znode.data_len());
         self.check_quota(path, 0, added_bytes as u64)?;
@@ -251,7 +254,7 @@ impl Tree {
 
         let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
         let data =
-            self.override_written_data(incarnation, self.data_for(path, data), client.session);
+            self.override_written_data(incarnation, self.data_to_store(path, data), client.session);
         self.replace_data(path, data, lifetime)
     }
 
@@ -276,9 +279,9 @@ impl Tree {
         });
         let (path, before, znode) = changed.ok_or(Code::NoNode)?;
 
-        let needs_former = path.key().is_some() || is_health_note(path.as_str());
+        let needs_former = path.key().is_some() || is_health_path(path.as_str());
         let former = needs_former.then(|| Box::new((before.data.clone(), before.stat())));
-        let event = self.event(EventKind::DataChanged, &path, &znode);
+        let event = self.build_event(EventKind::DataChanged, &path, &znode);
         self.events.push(Event { former, ..event });
         Ok(Reply::DataSet { stat: znode.stat() })
     }
@@ -308,16 +311,16 @@ impl Tree {
         rules: &[Acl],
         aversion: Option<i32>,
     ) -> Result<Reply, Code> {
-        check_no_finding(path)?;
-        let rules = fix_up(rules, client.authority, self.has(Feature::Users))?;
+        check_not_health_record(path)?;
+        let rules = normalize_acl(rules, client.authority, self.has(Feature::Users))?;
 
-        let znode = self.existing(path)?;
+        let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::ADMIN)?;
         check_version(aversion, znode.aversion)?;
 
         self.replace_acl(path, rules);
-        self.follow_acl(path);
-        Ok(Reply::AclSet { stat: self.existing(path)?.stat() })
+        self.sync_health_acl(path);
+        Ok(Reply::AclSet { stat: self.require_znode(path)?.stat() })
     }
 
     /// Sets the access control list of an existing znode without checking permissions.
@@ -340,14 +343,14 @@ impl Tree {
         path: &ZnodePath,
         version: Option<i32>,
     ) -> Result<Reply, Code> {
-        let znode = self.existing(path)?;
+        let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::READ)?;
         check_version(version, znode.version)?;
         Ok(Reply::Checked)
     }
 
     fn check_due(&self, client: OpClient<'_>, path: &ZnodePath) -> Result<Reply, Code> {
-        let znode = self.existing(path)?;
+        let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::READ)?;
         if !self.is_due(znode) {
             return Err(Code::BadVersion);
@@ -356,7 +359,7 @@ impl Tree {
     }
 
     /// Returns the znode at `path`, or fails with `NoNode`.
-    fn existing(&self, path: &ZnodePath) -> Result<&Znode, Code> {
+    fn require_znode(&self, path: &ZnodePath) -> Result<&Znode, Code> {
         self.get(path.as_str()).map(Arc::as_ref).ok_or(Code::NoNode)
     }
 }
@@ -378,8 +381,8 @@ fn check_data(data: Option<&Data>) -> Result<(), Code> {
 }
 
 /// Rejects the paths of health records, which only the tree itself may write.
-pub(super) fn check_no_finding(path: &ZnodePath) -> Result<(), Code> {
-    if is_health_note(path.as_str()) {
+pub(super) fn check_not_health_record(path: &ZnodePath) -> Result<(), Code> {
+    if is_health_path(path.as_str()) {
         return Err(Code::BadArguments);
     }
     Ok(())
@@ -452,11 +455,11 @@ impl Tree {
 mod tests {
     use super::*;
     use crate::limits::PARENT_PATH_BYTES_MAX;
-    use crate::tree::testing::done;
+    use crate::tree::testing::apply_op;
     use crate::types::Requirement;
 
     fn apply(tree: &mut Tree, op: Op) -> Reply {
-        done(tree, SessionId::NONE, op).expect("it is carried out")
+        apply_op(tree, SessionId::NONE, op).expect("it is carried out")
     }
 
     fn create(tree: &mut Tree, mode: CreateMode, name: &str) -> String {
@@ -476,11 +479,11 @@ mod tests {
     #[test]
     fn sequence_numbers_wrap_to_negative_ones_as_in_zookeeper() {
         let mut tree = Tree::new();
-        tree.update("/", |root| root.offspring_mut().created = i32::MAX);
+        tree.update("/", |root| root.child_state_mut().created = i32::MAX);
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n2147483647");
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-2147483648");
 
-        tree.update("/", |root| root.offspring_mut().created = -7);
+        tree.update("/", |root| root.child_state_mut().created = -7);
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-000000007");
         assert_eq!(tree.digest(), tree.recomputed_digest());
     }
@@ -497,9 +500,9 @@ mod tests {
             mode: CreateMode::Persistent,
         };
         assert_eq!(op.path_bytes(), PARENT_PATH_BYTES_MAX + 1);
-        assert_eq!(done(&mut tree, SessionId::NONE, op).unwrap_err().code, Code::BadArguments);
+        assert_eq!(apply_op(&mut tree, SessionId::NONE, op).unwrap_err().code, Code::BadArguments);
 
-        apply(&mut tree, Op::RaiseLevel { to: Requirement::of(1).unwrap(), term: 1 });
+        apply(&mut tree, Op::RaiseLevel { to: Requirement::for_level(1).unwrap(), term: 1 });
         assert_eq!(create(&mut tree, CreateMode::Persistent, &name), format!("/{name}"));
     }
 
@@ -524,7 +527,7 @@ mod tests {
     }
 
     fn multi(tree: &mut Tree, session: SessionId, ops: Vec<Op>) -> Result<Reply, Failure> {
-        done(tree, session, Op::Multi(ops))
+        apply_op(tree, session, Op::Multi(ops))
     }
 
     fn open() -> Op {

@@ -10,18 +10,18 @@ use std::sync::Arc;
 
 impl Tree {
     /// Creates a znode under an existing parent, emits its event and returns its stat.
-    pub(super) fn make(
+    pub(super) fn create_znode(
         &mut self,
         path: &ZnodePath,
         data: Option<Data>,
         rules: Vec<Acl>,
         lifetime: Lifetime,
     ) -> Stat {
-        self.make_with_state(path, data, rules, lifetime, None)
+        self.create_znode_with_state(path, data, rules, lifetime, None)
     }
 
     /// Like [`Tree::create_znode`], for an etcd key that may start in a non-default state.
-    pub(super) fn make_with_state(
+    pub(super) fn create_znode_with_state(
         &mut self,
         path: &ZnodePath,
         data: Option<Data>,
@@ -42,7 +42,7 @@ impl Tree {
         };
 
         let stat = znode.stat();
-        self.events.push(self.event(EventKind::Created, path, &znode));
+        self.events.push(self.build_event(EventKind::Created, path, &znode));
         self.link(path, znode, true);
         stat
     }
@@ -55,23 +55,23 @@ impl Tree {
         let zxid = znode.czxid;
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
-                let child_state = parent.offspring_mut();
+                let child_state = parent.child_state_mut();
                 child_state.children.insert(path.clone());
                 child_state.pzxid = zxid;
                 child_state.created = child_state.created.wrapping_add(i32::from(counted));
             });
         }
 
-        let znode = self.put(path.clone(), znode);
-        self.follow(path, None, Some(&znode));
+        let znode = self.insert_znode(path.clone(), znode);
+        self.update_derived_state(path, None, Some(&znode));
     }
 
     /// Inserts a znode into the table and updates the totals and its session, but does not link it
     /// to its parent. Returns the stored znode.
-    pub(super) fn put(&mut self, path: ZnodePath, znode: Znode) -> Arc<Znode> {
-        self.rolling += digest::of_znode(&path, &znode);
+    pub(super) fn insert_znode(&mut self, path: ZnodePath, znode: Znode) -> Arc<Znode> {
+        self.rolling_hash += digest::hash_znode(&path, &znode);
         self.data_bytes += (path.as_str().len() + znode.data_len()) as u64;
-        self.follow_owner(&path, None, znode.ephemeral_owner());
+        self.update_ownership(&path, None, znode.ephemeral_owner());
         if let Some(due) = znode.due() {
             self.due.insert((due, path.clone()));
         }
@@ -86,9 +86,9 @@ impl Tree {
         let Some(znode) = self.nodes.remove(path.as_str()) else { return false };
         debug_assert_eq!(znode.num_children(), 0, "only leaves are removed");
 
-        self.rolling -= digest::of_znode(path, &znode);
+        self.rolling_hash -= digest::hash_znode(path, &znode);
         self.data_bytes -= (path.as_str().len() + znode.data_len()) as u64;
-        self.follow_owner(path, znode.ephemeral_owner(), None);
+        self.update_ownership(path, znode.ephemeral_owner(), None);
         if let Some(due) = znode.due() {
             let removed = self.due.remove(&(due, path.clone()));
             debug_assert!(removed.is_some(), "the due index must contain {path}");
@@ -99,15 +99,15 @@ impl Tree {
         let now_ms = self.time.cluster_ms;
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
-                let child_state = parent.offspring_mut();
+                let child_state = parent.child_state_mut();
                 child_state.children.remove(path.as_str());
                 child_state.pzxid = zxid;
-                child_state.lost_ms = now_ms;
+                child_state.last_removal_ms = now_ms;
             });
         }
 
-        self.follow(path, Some(&znode), None);
-        self.events.push(self.event(EventKind::Deleted, path, &znode));
+        self.update_derived_state(path, Some(&znode), None);
+        self.events.push(self.build_event(EventKind::Deleted, path, &znode));
         true
     }
 
@@ -123,7 +123,12 @@ impl Tree {
 
     /// Updates all derived state after a znode was created, changed or deleted. This is cheap for
     /// most znodes.
-    fn follow(&mut self, path: &ZnodePath, before: Option<&Znode>, after: Option<&Znode>) {
+    fn update_derived_state(
+        &mut self,
+        path: &ZnodePath,
+        before: Option<&Znode>,
+        after: Option<&Znode>,
+    ) {
         if let Some(znode) = before {
             self.count_provider(path, znode, -1);
         }
@@ -132,23 +137,23 @@ impl Tree {
         }
 
         let usage = |znode: Option<&Znode>| znode.map_or((0, 0), |znode| (1, znode.data_len()));
-        self.count_usage(path, usage(before), usage(after));
+        self.update_quota_usage(path, usage(before), usage(after));
 
-        self.follow_limits(path);
-        self.follow_policy(path);
-        self.follow_access(path);
-        self.follow_services(path, before, after);
+        self.on_quota_change(path);
+        self.on_policy_change(path);
+        self.on_access_change(path);
+        self.update_service_index(path, before, after);
 
         if let Some(before) = before {
             self.record_replacement(path, before, after);
         }
         if before.is_some() != after.is_some() {
             let oldest = if after.is_none() { self.oldest_deleted_keys(path) } else { Vec::new() };
-            self.follow_key(path, after.is_some());
+            self.update_key_index(path, after.is_some());
             self.record_forgotten_keys(oldest);
         }
 
-        self.follow_health(path, before, after);
+        self.on_health_record_change(path, before, after);
     }
 
     /// Applies `change` to a znode's metadata. `change` must not modify the data or the ephemeral
@@ -159,15 +164,15 @@ impl Tree {
         let owner = slot.ephemeral_owner();
         let data_len = slot.data_len();
 
-        self.rolling -= digest::of_meta(path, slot);
+        self.rolling_hash -= digest::hash_metadata(path, slot);
         change(Arc::make_mut(slot));
-        self.rolling += digest::of_meta(path, slot);
+        self.rolling_hash += digest::hash_metadata(path, slot);
         debug_assert_eq!(slot.ephemeral_owner(), owner, "a metadata update must keep the owner");
         debug_assert_eq!(slot.data_len(), data_len, "a metadata update must keep the data");
 
         let due_after = slot.due();
         let path = path.clone();
-        self.follow_due(&path, due_before, due_after);
+        self.update_due_index(&path, due_before, due_after);
     }
 
     /// Replaces a znode's data and applies `change` to its other fields. Returns the stored path
@@ -188,17 +193,17 @@ impl Tree {
         let after = Arc::clone(slot);
         debug_assert_eq!(before.czxid, after.czxid, "a data update must keep the creation zxid");
 
-        self.rolling += digest::of_change(&path, &before, &after);
-        self.follow_due(&path, before.due(), after.due());
-        self.follow_owner(&path, before.ephemeral_owner(), after.ephemeral_owner());
+        self.rolling_hash += digest::hash_delta(&path, &before, &after);
+        self.update_due_index(&path, before.due(), after.due());
+        self.update_ownership(&path, before.ephemeral_owner(), after.ephemeral_owner());
         self.data_bytes += after.data_len() as u64;
         self.data_bytes -= before.data_len() as u64;
-        self.follow(&path, Some(&before), Some(&after));
+        self.update_derived_state(&path, Some(&before), Some(&after));
         Some((path, before, after))
     }
 
     /// Moves an ephemeral znode from the session `before` to the session `after`.
-    fn follow_owner(
+    fn update_ownership(
         &mut self,
         path: &ZnodePath,
         before: Option<SessionId>,
@@ -219,7 +224,7 @@ impl Tree {
     }
 
     /// Updates the due index after a znode's deletion time may have changed.
-    fn follow_due(
+    fn update_due_index(
         &mut self,
         path: &ZnodePath,
         before: Option<DeletionTime>,
@@ -247,18 +252,18 @@ impl Tree {
         let Some(slot) = self.sessions.get_mut(&id) else { return };
         let before = slot.source;
 
-        self.rolling -= digest::of_session(id, slot);
+        self.rolling_hash -= digest::hash_session(id, slot);
         change(Arc::make_mut(slot));
-        self.rolling += digest::of_session(id, slot);
+        self.rolling_hash += digest::hash_session(id, slot);
 
         let after = slot.source;
-        self.follow_source(before, after);
+        self.update_source_counts(before, after);
     }
 
     /// Inserts a new session.
     pub(super) fn put_session(&mut self, id: SessionId, session: super::Session) {
-        self.rolling += digest::of_session(id, &session);
-        self.follow_source(None, session.source);
+        self.rolling_hash += digest::hash_session(id, &session);
+        self.update_source_counts(None, session.source);
         self.sessions.insert(id, Arc::new(session));
     }
 
@@ -266,8 +271,8 @@ impl Tree {
     pub(super) fn remove_session(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             debug_assert_eq!(session.ephemerals.len(), 0, "ephemerals go before their session");
-            self.rolling -= digest::of_session(id, &session);
-            self.follow_source(session.source, None);
+            self.rolling_hash -= digest::hash_session(id, &session);
+            self.update_source_counts(session.source, None);
         }
     }
 
@@ -279,16 +284,16 @@ impl Tree {
                     last > self.origins[index].1,
                     "an origin's position must only advance"
                 );
-                self.rolling -= digest::of_origin(node, self.origins[index].1);
+                self.rolling_hash -= digest::hash_origin(node, self.origins[index].1);
                 self.origins[index].1 = last;
             }
             Err(index) => self.origins.insert(index, (node, last)),
         }
-        self.rolling += digest::of_origin(node, last);
+        self.rolling_hash += digest::hash_origin(node, last);
     }
 
     /// Builds the event for a change to `znode`, whose parent must exist.
-    pub(super) fn event(&self, kind: EventKind, path: &ZnodePath, znode: &Znode) -> Event {
+    pub(super) fn build_event(&self, kind: EventKind, path: &ZnodePath, znode: &Znode) -> Event {
         let parent = path.parent_str().and_then(|parent| self.get(parent));
         Event {
             kind,

@@ -4,7 +4,7 @@
 //! counter of a recreated znode starts at zero, so undo and restore raise it. No op lowers a
 //! counter.
 
-use super::apply::{OpClient, check_no_finding, check_permitted};
+use super::apply::{OpClient, check_not_health_record, check_permitted};
 use super::{Tree, Znode};
 use crate::types::{Code, Feature, Perms, Reply, ZnodePath};
 
@@ -27,7 +27,7 @@ impl Tree {
         if !self.has(Feature::RestoredCounters) || i32::try_from(next).is_err() {
             return Err(Code::BadArguments);
         }
-        check_no_finding(path)?;
+        check_not_health_record(path)?;
 
         let znode = self.get(path.as_str()).ok_or(Code::NoNode)?;
         if znode.ephemeral_owner().is_some() {
@@ -43,12 +43,12 @@ impl Tree {
         if znode.counter() < next {
             let now_ms = self.time.cluster_ms;
             self.update(path.as_str(), |znode| {
-                let child_state = znode.offspring_mut();
+                let child_state = znode.child_state_mut();
                 child_state.created = next.cast_signed();
 
                 // An empty container now counts as used, so give it the full grace period to get
                 // children.
-                child_state.lost_ms = now_ms;
+                child_state.last_removal_ms = now_ms;
             });
         }
         Ok(Reply::Checked)
@@ -58,7 +58,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::testing::{create, done, loaded};
+    use crate::tree::testing::{apply_op, create, via_snapshot};
     use crate::types::{Acl, CreateMode, Op, SessionId};
 
     fn raise_op(path: &str, next: u32) -> Op {
@@ -66,7 +66,7 @@ mod tests {
     }
 
     fn apply(tree: &mut Tree, op: Op) -> Result<Reply, Code> {
-        done(tree, SessionId::NONE, op).map_err(|failure| failure.code)
+        apply_op(tree, SessionId::NONE, op).map_err(|failure| failure.code)
     }
 
     fn create_item(tree: &mut Tree) -> String {
@@ -83,7 +83,7 @@ mod tests {
 
         apply(&mut tree, raise_op("/queue", 41)).unwrap();
         assert_eq!(tree.digest(), tree.recomputed_digest());
-        let mut tree = loaded(&tree);
+        let mut tree = via_snapshot(&tree);
         assert_eq!(create_item(&mut tree), "/queue/n0000000041");
 
         apply(&mut tree, raise_op("/queue", 7)).unwrap();

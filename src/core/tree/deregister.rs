@@ -1,9 +1,9 @@
 //! Deregistration, and the tombstones that prevent a deregistered instance from returning.
 
-use super::apply::{OpClient, check_no_finding, check_permitted};
+use super::apply::{OpClient, check_not_health_record, check_permitted};
 use super::{BUILT_IN, Tree};
 use crate::registry::StoredEntry;
-use crate::traffic::{TOMBSTONES, Tombstone, address_prefix, scope_of};
+use crate::traffic::{TOMBSTONES, Tombstone, address_prefix, parse_scope};
 use crate::types::{AclId, Code, Data, Perms, Reply, SessionId, ZnodePath, Zxid};
 
 impl Tree {
@@ -20,7 +20,7 @@ impl Tree {
             if BUILT_IN.contains(&path.as_str()) {
                 return Err(Code::BadArguments);
             }
-            check_no_finding(path)?;
+            check_not_health_record(path)?;
 
             let Some(znode) = self.get(path.as_str()) else { continue };
             if znode.czxid != *czxid || znode.num_children() != 0 {
@@ -102,9 +102,9 @@ impl Tree {
         for prefix in hosts.chain(ports).chain(peers) {
             for tombstone in tombstones.children_after(&prefix) {
                 let Some(encoded_scope) = tombstone.as_str().strip_prefix(&prefix) else { break };
-                if let Some(scope) = scope_of(encoded_scope)
+                if let Some(scope) = parse_scope(encoded_scope)
                     && scope.matches(path.as_str())
-                    && (!needs_named_folder || scope.names_folder())
+                    && (!needs_named_folder || scope.has_literal_prefix())
                 {
                     return Some(tombstone);
                 }
@@ -154,7 +154,7 @@ mod tests {
         (tree, session)
     }
 
-    fn bury(tree: &mut Tree, tombstone: &Tombstone) {
+    fn add_tombstone(tree: &mut Tree, tombstone: &Tombstone) {
         let path = tombstone.path().unwrap();
         apply(tree, SessionId::NONE, create(path.as_str(), "", CreateMode::Ttl(1_000))).unwrap();
     }
@@ -164,7 +164,7 @@ mod tests {
         let (mut tree, session) = tree();
         let host = "10.0.0.5".to_owned();
         let scope = crate::policy::Pattern::parse("/**").unwrap();
-        bury(&mut tree, &Tombstone::Address { host, port: Some(80), scope });
+        add_tombstone(&mut tree, &Tombstone::Address { host, port: Some(80), scope });
 
         let curator = r#"{"address":"10.0.0.5","port":"80"}"#;
         let register = |tree: &mut Tree, name: &str| {
@@ -175,7 +175,7 @@ mod tests {
 
         assert!(register(&mut tree, "a").is_ok());
 
-        let to = crate::types::Requirement::of(1).unwrap();
+        let to = crate::types::Requirement::for_level(1).unwrap();
         apply(&mut tree, SessionId::NONE, Op::RaiseLevel { to, term: 1 }).unwrap();
         assert_eq!(register(&mut tree, "b"), Err(Code::NoAuth));
     }
@@ -187,9 +187,12 @@ mod tests {
     fn a_tombstone_blocks_only_matching_registrations() {
         let (mut tree, session) = tree();
         let scope = |text: &str| crate::policy::Pattern::parse(text).unwrap();
-        bury(&mut tree, &Tombstone::Path(path("/services/web/a")));
+        add_tombstone(&mut tree, &Tombstone::Path(path("/services/web/a")));
         let host = "10.0.0.5".to_owned();
-        bury(&mut tree, &Tombstone::Address { host, port: Some(80), scope: scope("/services/**") });
+        add_tombstone(
+            &mut tree,
+            &Tombstone::Address { host, port: Some(80), scope: scope("/services/**") },
+        );
 
         let mut try_create = |target: &str, data: &str, mode| {
             apply(&mut tree, session, create(target, data, mode))
@@ -215,14 +218,14 @@ mod tests {
 
         // The client's own address also matches, unless the tombstone has a port.
         let host = "10.0.0.9".to_owned();
-        bury(
+        add_tombstone(
             &mut tree,
             &Tombstone::Address { host: host.clone(), port: Some(80), scope: scope("/**") },
         );
         let e = create("/services/web/e", AT_6, ephemeral);
         assert!(apply(&mut tree, session, e.clone()).is_ok());
 
-        bury(&mut tree, &Tombstone::Address { host, port: None, scope: scope("/**") });
+        add_tombstone(&mut tree, &Tombstone::Address { host, port: None, scope: scope("/**") });
         let f = create("/services/web/f", AT_6, ephemeral);
         assert_eq!(apply(&mut tree, session, f).unwrap_err().code, Code::NoAuth);
     }

@@ -18,45 +18,45 @@ use crate::types::{Acl, Digest, KeyState, NodeId, SessionId, TxnTime, ZnodePath,
 pub(super) type RecordHash = Wrapping<u64>;
 
 /// Hashes fixed-size fields without allocating. The first field is a tag for the kind of record.
-fn of_fields<const N: usize>(fields: [u64; N]) -> u64 {
+fn hash_fields<const N: usize>(fields: [u64; N]) -> u64 {
     xxh3_64(fields.map(u64::to_le_bytes).as_flattened())
 }
 
-fn of_path(path: &ZnodePath) -> u64 {
+fn hash_path(path: &ZnodePath) -> u64 {
     xxh3_64(path.as_str().as_bytes())
 }
 
 /// Returns the sum of the hashes of a znode's two records.
-pub(super) fn of_znode(path: &ZnodePath, znode: &Znode) -> RecordHash {
-    of_znode_at(of_path(path), znode)
+pub(super) fn hash_znode(path: &ZnodePath, znode: &Znode) -> RecordHash {
+    hash_znode_at(hash_path(path), znode)
 }
 
 /// Returns the amount to add to the sum when a znode changes from `before` to `after`.
-pub(super) fn of_change(path: &ZnodePath, before: &Znode, after: &Znode) -> RecordHash {
-    let path_hash = of_path(path);
-    of_znode_at(path_hash, after) - of_znode_at(path_hash, before)
+pub(super) fn hash_delta(path: &ZnodePath, before: &Znode, after: &Znode) -> RecordHash {
+    let path_hash = hash_path(path);
+    hash_znode_at(path_hash, after) - hash_znode_at(path_hash, before)
 }
 
-fn of_znode_at(path_hash: u64, znode: &Znode) -> RecordHash {
+fn hash_znode_at(path_hash: u64, znode: &Znode) -> RecordHash {
     let content = xxh3_64_with_seed(znode.bytes().unwrap_or_default(), path_hash);
-    Wrapping(content) + of_meta_at(path_hash, znode)
+    Wrapping(content) + hash_metadata_at(path_hash, znode)
 }
 
 /// Hashes a znode's path and metadata, but not its data.
-pub(super) fn of_meta(path: &ZnodePath, znode: &Znode) -> RecordHash {
-    of_meta_at(of_path(path), znode)
+pub(super) fn hash_metadata(path: &ZnodePath, znode: &Znode) -> RecordHash {
+    hash_metadata_at(hash_path(path), znode)
 }
 
-fn of_meta_at(path_hash: u64, znode: &Znode) -> RecordHash {
+fn hash_metadata_at(path_hash: u64, znode: &Znode) -> RecordHash {
     let (lifetime, detail, renewed_ms) = match znode.lifetime {
         Lifetime::Persistent => (0, 0, 0),
         Lifetime::Ephemeral(session) => (1, session.0, 0),
         Lifetime::Container => (2, 0, 0),
         Lifetime::Ttl { ttl_ms, renewed_ms } => (3, ttl_ms, renewed_ms),
     };
-    let acl = if znode.acl.is_empty() { 0 } else { of_acl(&znode.acl) };
+    let acl = if znode.acl.is_empty() { 0 } else { hash_acl(&znode.acl) };
 
-    let hash = of_fields([
+    let hash = hash_fields([
         1,
         path_hash,
         znode.czxid.0,
@@ -76,13 +76,13 @@ fn of_meta_at(path_hash: u64, znode: &Znode) -> RecordHash {
     ]);
 
     // Earlier versions have no key states, so a znode without one must keep the hash they compute.
-    Wrapping(znode.key_state.as_deref().map_or(hash, |state| with_key_state(hash, state)))
+    Wrapping(znode.key_state.as_deref().map_or(hash, |state| hash_key_state(hash, state)))
 }
 
-fn with_key_state(hash: u64, state: &KeyState) -> u64 {
+fn hash_key_state(hash: u64, state: &KeyState) -> u64 {
     let reappearance = state.reappearance;
 
-    of_fields([
+    hash_fields([
         0x4b,
         hash,
         u64::from(state.is_conditional),
@@ -92,7 +92,7 @@ fn with_key_state(hash: u64, state: &KeyState) -> u64 {
     ])
 }
 
-fn of_acl(rules: &[Acl]) -> u64 {
+fn hash_acl(rules: &[Acl]) -> u64 {
     rules.iter().fold(rules.len() as u64, |hash, rule| {
         let hash = xxh3_64_with_seed(rule.id.scheme.as_bytes(), hash);
         let hash = xxh3_64_with_seed(rule.id.id.as_bytes(), hash);
@@ -101,12 +101,12 @@ fn of_acl(rules: &[Acl]) -> u64 {
 }
 
 /// Hashes a session without its ephemeral znodes, which have their own records.
-pub(super) fn of_session(id: SessionId, session: &Session) -> RecordHash {
+pub(super) fn hash_session(id: SessionId, session: &Session) -> RecordHash {
     let password = u128::from_le_bytes(session.password);
     let (has_owner, node, generation) =
         session.owner.map_or((0, 0, 0), |owner| (1, owner.node, owner.generation));
 
-    let hash = of_fields([
+    let hash = hash_fields([
         2,
         id.0,
         u64::from(session.timeout_ms),
@@ -124,24 +124,24 @@ pub(super) fn of_session(id: SessionId, session: &Session) -> RecordHash {
         IpAddr::V4(ip) => u128::from(ip.to_bits()),
         IpAddr::V6(ip) => ip.to_bits(),
     };
-    Wrapping(of_fields([6, hash, u64::from(source.is_ipv6()), bits as u64, (bits >> 64) as u64]))
+    Wrapping(hash_fields([6, hash, u64::from(source.is_ipv6()), bits as u64, (bits >> 64) as u64]))
 }
 
 /// Hashes an origin's incarnation and last sequence number.
-pub(super) fn of_origin(node: NodeId, (incarnation, seq): (u64, u64)) -> RecordHash {
-    Wrapping(of_fields([3, node, incarnation, seq]))
+pub(super) fn hash_origin(node: NodeId, (incarnation, seq): (u64, u64)) -> RecordHash {
+    Wrapping(hash_fields([3, node, incarnation, seq]))
 }
 
 /// Hashes the record of a deleted key.
-pub(super) fn of_deleted_key(zxid: Zxid, key: &[u8]) -> RecordHash {
-    Wrapping(of_fields([7, zxid.0, xxh3_64(key)]))
+pub(super) fn hash_deleted_key(zxid: Zxid, key: &[u8]) -> RecordHash {
+    Wrapping(hash_fields([7, zxid.0, xxh3_64(key)]))
 }
 
 impl Tree {
     /// Returns the digest of the whole state in O(1). Trees that have applied the same transactions
     /// have equal digests.
     pub fn digest(&self) -> Digest {
-        self.digest_with(self.rolling)
+        self.digest_with(self.rolling_hash)
     }
 
     /// Recomputes the digest from all records, so that tests can verify the rolling hash. Takes
@@ -149,16 +149,16 @@ impl Tree {
     pub fn recomputed_digest(&self) -> Digest {
         let znodes = self.subtree("/");
         let sum = znodes
-            .map(|(path, znode)| of_znode(path, znode))
-            .chain(self.sessions.iter().map(|(id, session)| of_session(*id, session)))
-            .chain(self.origins.iter().map(|(node, last)| of_origin(*node, *last)))
+            .map(|(path, znode)| hash_znode(path, znode))
+            .chain(self.sessions.iter().map(|(id, session)| hash_session(*id, session)))
+            .chain(self.origins.iter().map(|(node, last)| hash_origin(*node, *last)))
             .chain(
                 self.results
                     .iter_after(Zxid(0))
                     .map(|(zxid, stored)| stored.recomputed_hash(*zxid)),
             )
             .chain(
-                self.keys.deleted(Bound::Unbounded).map(|(zxid, key)| of_deleted_key(*zxid, key)),
+                self.keys.deleted(Bound::Unbounded).map(|(zxid, key)| hash_deleted_key(*zxid, key)),
             )
             .chain(self.watch_history.hashes())
             .sum();
@@ -168,9 +168,9 @@ impl Tree {
     /// Combines the sum of the record hashes with the tree's scalar fields.
     fn digest_with(&self, sum: RecordHash) -> Digest {
         let TxnTime { wall_ms, cluster_ms } = self.time;
-        let hash = of_fields([4, sum.0, self.zxid.0, wall_ms, cluster_ms, self.sessions_opened]);
+        let hash = hash_fields([4, sum.0, self.zxid.0, wall_ms, cluster_ms, self.sessions_opened]);
 
         // The first release had no feature level, so level 0 must not affect the digest.
-        Digest(if self.level == 0 { hash } else { of_fields([5, hash, u64::from(self.level)]) })
+        Digest(if self.level == 0 { hash } else { hash_fields([5, hash, u64::from(self.level)]) })
     }
 }

@@ -18,7 +18,7 @@ impl Tree {
         limit: usize,
     ) -> Vec<ZnodePath> {
         let mut due: Vec<(u64, &ZnodePath)> = Vec::new();
-        for queue in self.due_from(container_empty_ms) {
+        for queue in self.due_queues(container_empty_ms) {
             due.extend(queue.take_while(|(due_ms, _)| *due_ms <= cluster_ms).take(limit));
         }
         due.sort();
@@ -40,12 +40,12 @@ impl Tree {
     /// Returns the cluster time at which the next container or TTL znode is due. Takes O(log n).
     pub fn next_due_ms(&self, container_empty_ms: u64) -> Option<u64> {
         let heads =
-            self.due_from(container_empty_ms).into_iter().filter_map(|mut queue| queue.next());
+            self.due_queues(container_empty_ms).into_iter().filter_map(|mut queue| queue.next());
         heads.map(|(due_ms, _)| due_ms).min()
     }
 
     /// Returns two queues, one of empty containers and one of TTL znodes, each ordered by due time.
-    fn due_from(&self, container_empty_ms: u64) -> [impl Iterator<Item = (u64, &ZnodePath)>; 2] {
+    fn due_queues(&self, container_empty_ms: u64) -> [impl Iterator<Item = (u64, &ZnodePath)>; 2] {
         [DeletionTime::Emptied(0), DeletionTime::At(0)].map(|first| {
             let entries = self.due.range((first, ZnodePath::root())..);
             entries
@@ -87,7 +87,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::testing::{create, done};
+    use crate::tree::testing::{apply_op, create};
     use crate::types::{CreateMode, SessionId};
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
         let mut tree = Tree::new().with_all_features();
         for number in 0..30 {
             let path = format!("/{number}{}", "x".repeat(60_000));
-            done(&mut tree, SessionId::NONE, create(&path, "", CreateMode::Ttl(1))).unwrap();
+            apply_op(&mut tree, SessionId::NONE, create(&path, "", CreateMode::Ttl(1))).unwrap();
         }
 
         let mut reaped = 0;
@@ -115,7 +115,8 @@ mod tests {
                 (path, created)
             });
             let candidates = candidates.collect();
-            done(&mut tree, SessionId::NONE, crate::types::Op::Deregister { candidates }).unwrap();
+            apply_op(&mut tree, SessionId::NONE, crate::types::Op::Deregister { candidates })
+                .unwrap();
         }
 
         assert_eq!(reaped, 30);

@@ -11,11 +11,12 @@
 //! needs to be stored. Only the tree writes health records, because otherwise a stamp could go
 //! backwards.
 
-use super::apply::check_no_finding;
+use super::apply::check_not_health_record;
 use super::{Lifetime, Tree, Znode};
 use crate::limits::EPHEMERALS_SEEN_MAX;
 use crate::registry::{
-    self, Absence, Category, Finding, HEALTH, Health, health_note, health_notes, noted_at,
+    self, Absence, Category, HEALTH, Health, HealthRecord, health_folder_path, health_record_path,
+    health_record_target,
 };
 use crate::traffic::{SUSPECTS, Suspect};
 use crate::types::{Code, EventKind, Feature, Owner, Reply, SessionId, ZnodePath, Zxid};
@@ -33,24 +34,27 @@ impl Tree {
     /// Iterates over the instances whose probes fail, ordered by list and name, with the zxids of
     /// their registrations. Takes O(health records).
     pub fn unhealthy(&self) -> impl Iterator<Item = (ZnodePath, Zxid)> {
-        self.noted(|finding| finding.unhealthy)
+        self.instances_matching(|finding| finding.unhealthy)
     }
 
     /// Like [`Tree::unhealthy`], for the instances whose providers are gone.
     pub fn gone(&self) -> impl Iterator<Item = (ZnodePath, Zxid)> {
-        self.noted(|finding| finding.health() == Health::Gone)
+        self.instances_matching(|finding| finding.health() == Health::Gone)
     }
 
     /// Iterates over the instances whose current health record satisfies `predicate`.
-    fn noted(&self, predicate: fn(Finding) -> bool) -> impl Iterator<Item = (ZnodePath, Zxid)> {
+    fn instances_matching(
+        &self,
+        predicate: fn(HealthRecord) -> bool,
+    ) -> impl Iterator<Item = (ZnodePath, Zxid)> {
         let folders = self.get(HEALTH).into_iter().flat_map(|root| root.children());
         let records = folders
             .filter_map(|folder| self.get(folder.as_str()))
             .flat_map(|folder| folder.children());
 
         records.filter_map(move |record| {
-            let finding = Finding::read(self.get(record.as_str())?.data()?)?;
-            let instance = noted_at(record.as_str()).filter(|_| predicate(finding))?;
+            let finding = HealthRecord::read(self.get(record.as_str())?.data()?)?;
+            let instance = health_record_target(record.as_str()).filter(|_| predicate(finding))?;
             let znode = self.get(instance.as_str())?;
             (znode.czxid.0 == finding.czxid).then_some((instance, znode.czxid))
         })
@@ -64,17 +68,17 @@ impl Tree {
         czxid: Zxid,
         works: bool,
     ) -> Result<Reply, Code> {
-        check_no_finding(path)?;
+        check_not_health_record(path)?;
         self.get(path.as_str()).filter(|znode| znode.czxid == czxid).ok_or(Code::NoNode)?;
 
-        let current = self.known(path, czxid);
+        let current = self.finding_or_default(path, czxid);
         if current.unhealthy != works {
             return Ok(Reply::Checked);
         }
 
         let probed = self.has(Feature::DatedProbes).then_some(self.zxid.0);
-        let finding = Finding { unhealthy: !works, probed, ..current };
-        let record = self.note_finding(path, finding).ok_or(Code::BadArguments)?;
+        let finding = HealthRecord { unhealthy: !works, probed, ..current };
+        let record = self.write_health_record(path, finding).ok_or(Code::BadArguments)?;
         let stat = self.get(record.as_str()).ok_or(Code::NoNode)?.stat();
         Ok(Reply::DataSet { stat })
     }
@@ -91,58 +95,59 @@ impl Tree {
             let session = znode.and_then(|znode| self.session(znode.ephemeral_owner()?));
             if session.is_some_and(|session| session.owner == *owner) {
                 let absence = if dead { Absence::Refused } else { Absence::Back };
-                self.note_absence(path, *czxid, absence);
+                self.record_absence(path, *czxid, absence);
             }
         }
     }
 
     /// Marks the instances of `session` as alive again, because its client has returned.
     pub(super) fn revive(&mut self, session: SessionId) {
-        if !self.has_notes() {
+        if !self.has_health_records() {
             return;
         }
 
         let paths: Vec<ZnodePath> =
             self.ephemerals(session).take(EPHEMERALS_SEEN_MAX).cloned().collect();
         for path in &paths {
-            self.note_back(path);
+            self.mark_alive(path);
         }
     }
 
     /// Records that the provider of the instance at `path` is alive.
-    pub(super) fn note_back(&mut self, path: &ZnodePath) {
+    pub(super) fn mark_alive(&mut self, path: &ZnodePath) {
         if let Some(czxid) = self.get(path.as_str()).map(|znode| znode.czxid) {
-            self.note_absence(path, czxid, Absence::Back);
+            self.record_absence(path, czxid, Absence::Back);
         }
     }
 
     /// Records that the provider of an instance is gone or has returned.
-    pub(super) fn note_absence(&mut self, path: &ZnodePath, czxid: Zxid, absence: Absence) {
-        let current = self.known(path, czxid);
-        let finding = current.with(absence, self.time.cluster_ms);
+    pub(super) fn record_absence(&mut self, path: &ZnodePath, czxid: Zxid, absence: Absence) {
+        let current = self.finding_or_default(path, czxid);
+        let finding = current.with_absence(absence, self.time.cluster_ms);
         if finding == current {
             return;
         }
 
         // An unresponsive provider that returns no longer counts as a loss for its service.
-        if let Finding { absence: Some(Absence::Silent), since_ms: Some(since_ms), .. } = current
+        if let HealthRecord { absence: Some(Absence::Silent), since_ms: Some(since_ms), .. } =
+            current
             && absence == Absence::Back
             && let Some(service) = path.parent_str()
         {
-            self.forget_loss(service, since_ms);
+            self.retract_loss(service, since_ms);
         }
 
         let is_gone = finding.health() == Health::Gone;
         let was_gone = current.health() == Health::Gone;
-        if self.note_finding(path, finding).is_some() && is_gone != was_gone {
+        if self.write_health_record(path, finding).is_some() && is_gone != was_gone {
             self.record_listing_change(path, was_gone);
         }
     }
 
     /// Updates the health records at the end of a transaction, for instances that were deleted,
     /// whose session became or stopped being suspect, or whose Dubbo rules changed.
-    pub(super) fn settle_health(&mut self) {
-        let has_records = self.has_notes();
+    pub(super) fn reconcile_health(&mut self) {
+        let has_records = self.has_health_records();
 
         // Iterate by index, because writing health records appends more events.
         for index in 0..self.events.len() {
@@ -150,31 +155,31 @@ impl Tree {
             let path = self.events[index].path.clone();
 
             if path.parent_str() == Some(SUSPECTS) {
-                if let Some(session) = Suspect::session_of(&path) {
+                if let Some(session) = Suspect::session_from_path(&path) {
                     let is_suspect = self.suspect(session).is_some();
                     let ephemerals: Vec<ZnodePath> = self.ephemerals(session).cloned().collect();
                     for ephemeral in &ephemerals {
-                        self.note_suspicion(ephemeral, is_suspect);
+                        self.set_suspect_flag(ephemeral, is_suspect);
                     }
                 }
             } else if kind != EventKind::DataChanged {
                 if kind == EventKind::Deleted && has_records {
-                    self.forget_finding(&path);
+                    self.delete_health_record(&path);
                 }
-                self.follow_rule(&path);
+                self.on_dubbo_rule_change(&path);
             }
         }
     }
 
     /// Updates the provider counts and service lists after a health record was created, changed or
     /// deleted. Does nothing for other znodes.
-    pub(super) fn follow_health(
+    pub(super) fn on_health_record_change(
         &mut self,
         path: &ZnodePath,
         before: Option<&Znode>,
         after: Option<&Znode>,
     ) {
-        let Some(instance) = noted_at(path.as_str()) else { return };
+        let Some(instance) = health_record_target(path.as_str()) else { return };
         let Some(znode) = self.get(instance.as_str()).cloned() else { return };
         let (created, modified) = znode.stamp();
 
@@ -183,13 +188,13 @@ impl Tree {
         let [old, new] = [before, after].map(|record| {
             let record = record?;
             let finding =
-                Finding::read(record.data()?).filter(|finding| finding.czxid == created.0)?;
+                HealthRecord::read(record.data()?).filter(|finding| finding.czxid == created.0)?;
             Some((record.mzxid, finding.health() == Health::Gone))
         });
         let was_gone = old.is_some_and(|(_, is_gone)| is_gone);
         let is_gone = new.is_some_and(|(_, is_gone)| is_gone);
         if was_gone != is_gone && self.is_provider(&instance, &znode) {
-            self.add_providers(&instance, if is_gone { -1 } else { 1 });
+            self.adjust_provider_count(&instance, if is_gone { -1 } else { 1 });
         }
 
         let Some((list, _)) = self.layouts().entry_at(&instance) else { return };
@@ -213,13 +218,15 @@ impl Tree {
     /// Copies the access control list of the znode at `path` to its health record and to the folder
     /// of its children's records. A client that can read a list can then also read the health of
     /// its instances.
-    pub(super) fn follow_acl(&mut self, path: &ZnodePath) {
+    pub(super) fn sync_health_acl(&mut self, path: &ZnodePath) {
         let Some(rules) = self.get(path.as_str()).map(|znode| znode.acl.to_vec()) else { return };
-        if !self.has_notes() {
+        if !self.has_health_records() {
             return;
         }
 
-        for record in [health_note(path), health_notes(path.as_str())].into_iter().flatten() {
+        for record in
+            [health_record_path(path), health_folder_path(path.as_str())].into_iter().flatten()
+        {
             if self.get(record.as_str()).is_some_and(|existing| existing.acl[..] != rules[..]) {
                 self.replace_acl(&record, rules.clone());
             }
@@ -227,30 +234,30 @@ impl Tree {
     }
 
     /// Returns whether health records may exist. Callers use this to skip lookups.
-    pub(super) fn has_notes(&self) -> bool {
+    pub(super) fn has_health_records(&self) -> bool {
         self.get(HEALTH).is_some_and(|root| root.num_children() > 0)
     }
 
     /// Returns the health record of the instance that was registered at `path` by `czxid`, and the
     /// zxid of the record's last change.
-    pub fn finding(&self, path: &ZnodePath, czxid: Zxid) -> Option<(Finding, Zxid)> {
-        if !self.has_notes() {
+    pub fn finding(&self, path: &ZnodePath, czxid: Zxid) -> Option<(HealthRecord, Zxid)> {
+        if !self.has_health_records() {
             return None;
         }
 
-        let record = self.get(health_note(path).ok()?.as_str())?;
-        let finding = Finding::read(record.data()?)?;
+        let record = self.get(health_record_path(path).ok()?.as_str())?;
+        let finding = HealthRecord::read(record.data()?)?;
         (finding.czxid == czxid.0).then_some((finding, record.mzxid))
     }
 
     /// Returns the instance's health record, or an empty one if it has none.
-    fn known(&self, path: &ZnodePath, czxid: Zxid) -> Finding {
-        let empty = Finding { czxid: czxid.0, ..Finding::default() };
+    fn finding_or_default(&self, path: &ZnodePath, czxid: Zxid) -> HealthRecord {
+        let empty = HealthRecord { czxid: czxid.0, ..HealthRecord::default() };
         self.finding(path, czxid).map_or(empty, |(finding, _)| finding)
     }
 
     /// Records whether the session of the instance at `path` is suspect.
-    pub(super) fn note_suspicion(&mut self, path: &ZnodePath, suspect: bool) {
+    pub(super) fn set_suspect_flag(&mut self, path: &ZnodePath, suspect: bool) {
         // Only providers become suspect, but the flag is cleared even if the znode has since lost
         // its address.
         let Some(znode) = self.get(path.as_str()) else { return };
@@ -258,23 +265,24 @@ impl Tree {
             return;
         }
 
-        let current = self.known(path, znode.czxid);
-        let finding = Finding { suspect, ..current };
+        let current = self.finding_or_default(path, znode.czxid);
+        let finding = HealthRecord { suspect, ..current };
         if finding != current {
-            self.note_finding(path, finding);
+            self.write_health_record(path, finding);
         }
     }
 
     /// Rewrites the health records of the instances that the Dubbo rule at `path` selects. Adding
     /// or removing the rule changes how clients see those instances, so their stamps must advance.
-    fn follow_rule(&mut self, path: &ZnodePath) {
+    fn on_dubbo_rule_change(&mut self, path: &ZnodePath) {
         let layouts = self.layouts();
         let Some((list, _)) = layouts.entry_at(path) else { return };
         if list.category != Category::Configurator {
             return;
         }
-        let Some(rule) =
-            registry::rule_by(self.edition(), path.name()).ok().filter(|rule| !rule.is_empty())
+        let Some(rule) = registry::parse_rule_with_edition(self.edition(), path.name())
+            .ok()
+            .filter(|rule| !rule.is_empty())
         else {
             return;
         };
@@ -297,17 +305,17 @@ impl Tree {
             .filter_map(|path| Some((path.clone(), self.get(path.as_str())?.czxid)))
             .collect();
         for (path, czxid) in selected {
-            let finding = self.known(&path, czxid);
-            self.note_finding(&path, finding);
+            let finding = self.finding_or_default(&path, czxid);
+            self.write_health_record(&path, finding);
         }
     }
 
     /// Deletes the health record of a deleted znode.
-    fn forget_finding(&mut self, path: &ZnodePath) {
-        let Ok(record) = health_note(path) else { return };
+    fn delete_health_record(&mut self, path: &ZnodePath) {
+        let Ok(record) = health_record_path(path) else { return };
         let Some(znode) = self.get(record.as_str()) else { return };
         let recorded_czxid =
-            znode.data().and_then(|data| Finding::read(data)).map(|finding| finding.czxid);
+            znode.data().and_then(|data| HealthRecord::read(data)).map(|finding| finding.czxid);
 
         // The same transaction may have recreated the znode, so keep a record that belongs to the
         // new one.
@@ -319,15 +327,19 @@ impl Tree {
 
     /// Writes the health record of an existing instance. Returns the record's path, or `None` if it
     /// cannot be stored.
-    fn note_finding(&mut self, path: &ZnodePath, finding: Finding) -> Option<ZnodePath> {
-        let record = health_note(path).ok()?;
-        if !self.put_note(&record, &finding.to_data(), Lifetime::Persistent) {
+    fn write_health_record(
+        &mut self,
+        path: &ZnodePath,
+        finding: HealthRecord,
+    ) -> Option<ZnodePath> {
+        let record = health_record_path(path).ok()?;
+        if !self.put_record(&record, &finding.to_data(), Lifetime::Persistent) {
             return None;
         }
 
-        self.follow_acl(path);
+        self.sync_health_acl(path);
         if let Some(list) = path.parent() {
-            self.follow_acl(&list);
+            self.sync_health_acl(&list);
         }
         Some(record)
     }

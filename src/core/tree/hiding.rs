@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::{ClientView, Tree, Znode};
 use crate::registry::{
-    Finding, Health, STATUS_DEFAULT, has_sequence_number, noted_at, own_path_of,
+    Health, HealthRecord, STATUS_DEFAULT, has_sequence_number, health_record_target, to_native_path,
 };
 use crate::traffic::{EFFECTS, Effect};
 use crate::types::{
@@ -23,14 +23,14 @@ use crate::types::{
 
 impl Tree {
     /// Hides or unhides the keys that the current transaction has affected.
-    pub(super) fn settle_hidden_keys(&mut self) {
+    pub(super) fn reconcile_hidden_keys(&mut self) {
         if !self.has(Feature::HiddenKeys) {
             return;
         }
 
         // Only an override or a health record can hide a key. Most clusters have neither, so their
         // writes skip the check.
-        let has_records = self.has_effects() || self.has_notes();
+        let has_records = self.has_effects() || self.has_health_records();
 
         let mut affected = Vec::new();
         for event in &self.events {
@@ -38,9 +38,9 @@ impl Tree {
                 let may_change = has_records || event.key_transition().after.is_hidden();
                 may_change.then(|| event.path.clone())
             } else if event.path.parent_str() == Some(EFFECTS) {
-                Effect::target_of(&event.path)
+                Effect::target_path(&event.path)
             } else {
-                noted_at(event.path.as_str())
+                health_record_target(event.path.as_str())
             };
             affected.extend(path);
         }
@@ -57,7 +57,7 @@ impl Tree {
         }
 
         let records = self.get(EFFECTS).into_iter().flat_map(|root| root.children());
-        let overridden = records.filter_map(Effect::target_of);
+        let overridden = records.filter_map(Effect::target_path);
         let paths: Vec<ZnodePath> = overridden.chain(self.gone().map(|(path, _)| path)).collect();
 
         for path in paths {
@@ -145,7 +145,7 @@ impl Tree {
 
         let zxid = self.zxid;
         self.update(list, |list| {
-            let child_state = list.offspring_mut();
+            let child_state = list.child_state_mut();
             child_state.pzxid = zxid;
             child_state.created = child_state.created.wrapping_add(i32::from(is_back));
         });
@@ -161,12 +161,14 @@ impl Tree {
         by_default: bool,
     ) -> Result<ClientView<'_>, Code> {
         let view = self.client_view(path, authority, by_default)?;
-        if !self.has_notes() || view.znode.ephemeral_owner().is_none_or(|owner| owner == session) {
+        if !self.has_health_records()
+            || view.znode.ephemeral_owner().is_none_or(|owner| owner == session)
+        {
             return Ok(view);
         }
 
         // Curator consumers see providers in roost's native layout under a different path.
-        let stored_at = match own_path_of(path) {
+        let stored_at = match to_native_path(path) {
             Some((_, own)) if self.get(path).is_none() => ZnodePath::parse(&own),
             _ => ZnodePath::parse(path),
         };
@@ -180,7 +182,9 @@ impl Tree {
     pub fn is_hidden_instance(&self, path: &ZnodePath) -> bool {
         let is_dead = |znode: &Arc<Znode>| self.health(path, znode.czxid).0 == Health::Gone;
 
-        self.has_notes() && self.get(path.as_str()).is_some_and(is_dead) && self.may_hide(path)
+        self.has_health_records()
+            && self.get(path.as_str()).is_some_and(is_dead)
+            && self.may_hide(path)
     }
 
     /// Returns whether the znode at `path` would be hidden if its instance died.
@@ -193,17 +197,18 @@ impl Tree {
     /// If `event` deletes the health record of a hidden instance, returns the path of that
     /// instance. Clients other than its owner have already seen the instance disappear.
     pub fn deleted_hidden_instance(&self, event: &Event) -> Option<ZnodePath> {
-        let path = noted_at(event.path.as_str()).filter(|_| event.kind == EventKind::Deleted)?;
-        let was_dead = Finding::read(event.data.as_deref()?)?.health() == Health::Gone;
+        let path = health_record_target(event.path.as_str())
+            .filter(|_| event.kind == EventKind::Deleted)?;
+        let was_dead = HealthRecord::read(event.data.as_deref()?)?.health() == Health::Gone;
 
         (was_dead && self.may_hide(&path)).then_some(path)
     }
 
     /// Translates a change to a health record into the event that ZooKeeper clients see: a deletion
     /// when the instance dies, and a creation when it returns.
-    pub(super) fn listing(&self, event: &Event) -> Option<Event> {
+    pub(super) fn visibility_event(&self, event: &Event) -> Option<Event> {
         let marks_dead = |data: &Option<Data>| {
-            let finding = data.as_deref().and_then(Finding::read);
+            let finding = data.as_deref().and_then(HealthRecord::read);
             finding.is_some_and(|finding| finding.health() == Health::Gone)
         };
 
@@ -214,7 +219,7 @@ impl Tree {
             return None;
         }
 
-        let path = noted_at(event.path.as_str()).filter(|path| self.may_hide(path))?;
+        let path = health_record_target(event.path.as_str()).filter(|path| self.may_hide(path))?;
         let owner = self.get(path.as_str()).and_then(|znode| znode.ephemeral_owner());
         let stat = Stat { ephemeral_owner: owner.unwrap_or_default(), ..event.stat };
         let kind = if is_dead { EventKind::Deleted } else { EventKind::Created };

@@ -13,7 +13,7 @@ use crate::types::{Failure, Feature, Reply, SessionId, Zxid};
 
 /// Separates a client's idempotency key from the fingerprint of its request. Clients cannot send
 /// this character.
-pub const PRINT_MARK: char = '\u{2}';
+pub const FINGERPRINT_SEPARATOR: char = '\u{2}';
 
 /// The stored result for an idempotency key.
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl Results {
     }
 
     /// Like `get`, for the first of the session's keys that starts with `prefix`.
-    pub(super) fn first(
+    pub(super) fn get_by_prefix(
         &self,
         session: SessionId,
         prefix: &str,
@@ -144,9 +144,9 @@ impl Tree {
             return exact;
         }
 
-        match key.split_once(PRINT_MARK) {
+        match key.split_once(FINGERPRINT_SEPARATOR) {
             Some((plain, _)) => self.results.get(session, plain),
-            None => self.results.first(session, &format!("{key}{PRINT_MARK}")),
+            None => self.results.get_by_prefix(session, &format!("{key}{FINGERPRINT_SEPARATOR}")),
         }
     }
 }
@@ -158,7 +158,7 @@ pub(super) fn is_valid(key: Option<&str>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{PRINT_MARK, RecordHash, Results};
+    use super::{FINGERPRINT_SEPARATOR, RecordHash, Results};
     use crate::codec;
     use crate::limits::{IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX};
     use crate::tree::Tree;
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_retry_is_deduplicated_with_or_without_a_fingerprint() {
-        let fingerprinted = format!("k{PRINT_MARK}0123456789abcdef");
+        let fingerprinted = format!("k{FINGERPRINT_SEPARATOR}0123456789abcdef");
         for (first, second) in [("k", fingerprinted.as_str()), (fingerprinted.as_str(), "k")] {
             let mut tree = Tree::new().with_all_features();
             let mut submit = |key: &str| {

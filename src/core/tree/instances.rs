@@ -47,7 +47,7 @@ impl Tree {
         znode: &Znode,
         pattern: &Pattern,
     ) -> Option<Claim> {
-        self.claim_of(&znode.entry(path), pattern.names_folder())
+        self.claim_of(&znode.entry(path), pattern.has_literal_prefix())
     }
 
     /// Returns whether a session owns coordination data: an ephemeral znode that is neither an
@@ -76,15 +76,15 @@ impl Tree {
 
         let (folder, _) = entry.path.rsplit_once('/').unwrap_or_default();
         let mut policies = self.policies().matching(Kind::Removal, folder);
-        if policies.any(|(_, policy)| !policy.is_built_in && policy.pattern.names_folder()) {
+        if policies.any(|(_, policy)| !policy.is_built_in && policy.pattern.has_literal_prefix()) {
             EntryRole::Instance
         } else {
             EntryRole::Unconfirmed
         }
     }
 
-    /// Returns the addresses and labels of `entry` if it is an instance. If `is_named` is true, an
-    /// unconfirmed entry qualifies too.
+    /// Returns the addresses and labels of `entry` if it is an instance. If `matches_name` is true,
+    /// an unconfirmed entry qualifies too.
     fn claim_of(&self, entry: &StoredEntry<'_>, is_named: bool) -> Option<Claim> {
         match self.role(entry) {
             EntryRole::Instance => self.layouts().claim(entry.path, entry.data),
@@ -105,7 +105,7 @@ impl Tree {
         if self.has(Feature::LocksAreNotInstances) {
             self.claim_of(entry, is_named)
         } else {
-            self.layouts().claim_by(self.edition(), entry.path, entry.data)
+            self.layouts().claim_with_edition(self.edition(), entry.path, entry.data)
         }
     }
 

@@ -6,26 +6,28 @@ use super::apply::{OpClient, check_permitted};
 use super::{Lifetime, Tree, Znode};
 use crate::limits::{KEY_RANGE_BYTES_MAX, KEYS_PER_TXN_MAX, PAGE_BYTES_MAX};
 use crate::types::{
-    Code, CreateMode, Data, Feature, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange,
-    KeyReply, KeyRequest, KeyState, KeyTxn, KeyValue, KeysDone, Op, Perms, Reply, SessionId,
-    Wanted, ZnodePath, Zxid,
+    Code, CompareTarget, CreateMode, Data, Feature, KeyCondition, KeyOrder, KeyPage, KeyProjection,
+    KeyQuery, KeyRange, KeyReply, KeyRequest, KeyState, KeyTxn, KeyTxnReply, KeyValue, Op, Perms,
+    Reply, SessionId, ZnodePath, Zxid,
 };
 
 /// How many more keys a transaction may read or delete, and how many more bytes it may return.
-pub(super) struct Room {
+pub(super) struct KeyBudget {
     keys: usize,
     bytes: usize,
 }
 
-impl Room {
+impl KeyBudget {
     /// The budget of a transaction. It is small because every node executes the transaction while
     /// other writes wait, and because its requests could return the same keys many times.
-    pub(super) const OF_TXN: Room = Room { keys: KEYS_PER_TXN_MAX, bytes: PAGE_BYTES_MAX };
+    pub(super) const FOR_TXN: KeyBudget =
+        KeyBudget { keys: KEYS_PER_TXN_MAX, bytes: PAGE_BYTES_MAX };
     /// The budget of a single range request outside a transaction.
-    pub(super) const OF_RANGE: Room = Room { keys: usize::MAX, bytes: KEY_RANGE_BYTES_MAX };
+    pub(super) const FOR_RANGE: KeyBudget =
+        KeyBudget { keys: usize::MAX, bytes: KEY_RANGE_BYTES_MAX };
 
     /// Deducts `keys` and `bytes`. Fails with `BadArguments` if the budget is exceeded.
-    fn take(&mut self, keys: usize, bytes: usize) -> Result<(), Code> {
+    fn spend(&mut self, keys: usize, bytes: usize) -> Result<(), Code> {
         if keys > self.keys || bytes > self.bytes {
             return Err(Code::BadArguments);
         }
@@ -38,7 +40,7 @@ impl Room {
 
 impl Tree {
     /// See [`Op::Keys`].
-    pub(super) fn change_keys(
+    pub(super) fn apply_key_txn(
         &mut self,
         client: OpClient<'_>,
         txn: &KeyTxn,
@@ -48,8 +50,8 @@ impl Tree {
         let needs_rollback = !is_single_change(&txn.then) || !is_single_change(&txn.otherwise);
         let before = needs_rollback.then(|| self.clone());
 
-        let mut budget = Room::OF_TXN;
-        let result = self.run_keys(before.as_ref(), client, txn, &mut budget);
+        let mut budget = KeyBudget::FOR_TXN;
+        let result = self.run_key_txn(before.as_ref(), client, txn, &mut budget);
         if result.is_err()
             && let Some(before) = before
         {
@@ -60,16 +62,17 @@ impl Tree {
 
     /// Runs an etcd transaction. Its conditions are evaluated against `before`, or against the
     /// current state if `before` is `None`, which requires that nothing has changed yet.
-    pub(super) fn run_keys(
+    pub(super) fn run_key_txn(
         &mut self,
         before: Option<&Tree>,
         client: OpClient<'_>,
         txn: &KeyTxn,
-        budget: &mut Room,
-    ) -> Result<KeysDone, Code> {
+        budget: &mut KeyBudget,
+    ) -> Result<KeyTxnReply, Code> {
         let mut succeeded = true;
         for condition in &txn.conditions {
-            succeeded = succeeded && before.unwrap_or(self).meets(client, condition, budget)?;
+            succeeded = succeeded
+                && before.unwrap_or(self).evaluate_condition(client, condition, budget)?;
         }
 
         let has_conditions = !txn.conditions.is_empty() && self.has(Feature::LocksAreNotInstances);
@@ -83,9 +86,9 @@ impl Tree {
                     KeyReply::Range(self.query_keys(client, query, budget)?)
                 }
                 KeyRequest::Put { key, value, lease, wants_former } => {
-                    let former = match self.key(key) {
+                    let former = match self.get_key(key) {
                         Some((_, znode)) if *wants_former => {
-                            Some(reveal(client, key, znode, Wanted::Values, budget)?)
+                            Some(read_key(client, key, znode, KeyProjection::Values, budget)?)
                         }
                         _ => None,
                     };
@@ -95,32 +98,34 @@ impl Tree {
                 KeyRequest::Delete { range, wants_former } => {
                     self.delete_keys(client, range, *wants_former, budget)?
                 }
-                KeyRequest::Txn(txn) => KeyReply::Txn(self.run_keys(before, client, txn, budget)?),
+                KeyRequest::Txn(txn) => {
+                    KeyReply::Txn(self.run_key_txn(before, client, txn, budget)?)
+                }
             });
         }
 
-        Ok(KeysDone { succeeded, replies })
+        Ok(KeyTxnReply { succeeded, replies })
     }
 
     /// Returns whether all keys in the range of `condition` satisfy it.
-    fn meets(
+    fn evaluate_condition(
         &self,
         client: OpClient<'_>,
         condition: &KeyCondition,
-        budget: &mut Room,
+        budget: &mut KeyBudget,
     ) -> Result<bool, Code> {
         let mut is_empty = true;
         for (_, path) in self.keys.within(&condition.range) {
             is_empty = false;
-            budget.take(1, 0)?;
+            budget.spend(1, 0)?;
             let znode = self.get(path.as_str()).ok_or(Code::NoNode)?;
             check_permitted(znode, client, Perms::READ)?;
-            if !is_met(condition, Some(znode)) {
+            if !satisfies(condition, Some(znode)) {
                 return Ok(false);
             }
         }
 
-        Ok(!is_empty || is_met(condition, None))
+        Ok(!is_empty || satisfies(condition, None))
     }
 
     /// Runs a range query: counts, filters, sorts and limits the keys.
@@ -128,12 +133,12 @@ impl Tree {
         &self,
         client: OpClient<'_>,
         query: &KeyQuery,
-        budget: &mut Room,
+        budget: &mut KeyBudget,
     ) -> Result<KeyPage, Code> {
         let count = self.keys.visible_to(query).take(budget.keys.saturating_add(1)).count();
-        budget.take(count, 0)?;
+        budget.spend(count, 0)?;
         let mut page = KeyPage { count: count as u64, ..KeyPage::default() };
-        if query.wanted == Wanted::Count {
+        if query.wanted == KeyProjection::Count {
             return Ok(page);
         }
 
@@ -171,7 +176,7 @@ impl Tree {
 
         page.more = found.len() > limit;
         for (key, znode) in found.into_iter().take(limit) {
-            page.keys.push(reveal(client, key, znode, query.wanted, budget)?);
+            page.keys.push(read_key(client, key, znode, query.wanted, budget)?);
         }
         debug_assert!(page.keys.len() <= count, "a page cannot have more keys than its range");
         Ok(page)
@@ -197,7 +202,7 @@ impl Tree {
             None => None,
         };
 
-        if let Some((path, znode)) = self.key(key) {
+        if let Some((path, znode)) = self.get_key(key) {
             let path = path.clone();
             let current_value = znode.data.clone();
             let state = znode.key_state();
@@ -209,12 +214,12 @@ impl Tree {
             self.set_data(client, &path, value.or(current_value.as_ref()), None, lifetime)?;
             if lifetime.is_some() {
                 // The key's previous lease may be suspect, but the new one is alive.
-                self.note_suspicion(&path, false);
+                self.set_suspect_flag(&path, false);
 
                 // The write came from the instance's provider or its successor, so the instance is
                 // alive.
                 if self.has(Feature::HiddenKeys) {
-                    self.note_back(&path);
+                    self.mark_alive(&path);
                 }
             }
 
@@ -229,11 +234,12 @@ impl Tree {
 
         // The key is new. Create it together with any missing directories.
         let (value, lease) = value.zip(lease).ok_or(Code::NoNode)?;
-        let path = ZnodePath::of_key(key).map_err(|_| Code::BadArguments)?;
+        let path = ZnodePath::from_key(key).map_err(|_| Code::BadArguments)?;
         let mode = if lease.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
         let client = OpClient { session: lease, ..client };
 
-        let mut ops = self.missing_as(CreateMode::Container, path.parent().as_ref());
+        let mut ops =
+            self.create_missing_ops_with_mode(CreateMode::Container, path.parent().as_ref());
         ops.push(self.create_op(&path, Some(value.clone()), mode));
         match &ops[..] {
             [op] => self.change_znode(client, op).map(drop),
@@ -246,11 +252,11 @@ impl Tree {
         client: OpClient<'_>,
         range: &KeyRange,
         wants_former: bool,
-        budget: &mut Room,
+        budget: &mut KeyBudget,
     ) -> Result<KeyReply, Code> {
         let found = self.keys.within(range).take(budget.keys.saturating_add(1));
         let found: Vec<_> = found.map(|(key, path)| (key.clone(), path.clone())).collect();
-        budget.take(found.len(), 0)?;
+        budget.spend(found.len(), 0)?;
 
         let mut count = 0;
         let mut former = Vec::new();
@@ -260,7 +266,7 @@ impl Tree {
             count += u64::from(is_visible);
 
             if let Some(znode) = self.get(path.as_str()).filter(|_| wants_former && is_visible) {
-                former.push(reveal(client, &key, znode, Wanted::Values, budget)?);
+                former.push(read_key(client, &key, znode, KeyProjection::Values, budget)?);
             }
             self.change_znode(client, &Op::Delete { path, version: None })?;
         }
@@ -270,16 +276,16 @@ impl Tree {
 
 /// Returns a key for the response, after checking that the client may read it and charging it to
 /// `budget`.
-fn reveal(
+fn read_key(
     client: OpClient<'_>,
     key: &Data,
     znode: &Znode,
-    wanted: Wanted,
-    budget: &mut Room,
+    wanted: KeyProjection,
+    budget: &mut KeyBudget,
 ) -> Result<KeyValue, Code> {
     check_permitted(znode, client, Perms::READ)?;
     let entry = key_value(key, znode, wanted);
-    budget.take(0, size_of::<KeyValue>() + entry.key.len() + entry.value.len())?;
+    budget.spend(0, size_of::<KeyValue>() + entry.key.len() + entry.value.len())?;
     Ok(entry)
 }
 
@@ -292,8 +298,8 @@ fn is_single_change(requests: &[KeyRequest]) -> bool {
     }
 }
 
-pub(super) fn key_value(key: &Data, znode: &Znode, wanted: Wanted) -> KeyValue {
-    let value = znode.data.clone().filter(|_| wanted == Wanted::Values);
+pub(super) fn key_value(key: &Data, znode: &Znode, wanted: KeyProjection) -> KeyValue {
+    let value = znode.data.clone().filter(|_| wanted == KeyProjection::Values);
     KeyValue {
         key: key.clone(),
         value: value.unwrap_or_else(|| Data::new(&[])),
@@ -319,19 +325,21 @@ fn is_between(zxid: Zxid, (min, max): (i64, i64)) -> bool {
 }
 
 /// Returns whether `znode` satisfies `condition`. `None` stands for a key that does not exist.
-fn is_met(condition: &KeyCondition, znode: Option<&Arc<Znode>>) -> bool {
+fn satisfies(condition: &KeyCondition, znode: Option<&Arc<Znode>>) -> bool {
     let compare = |field: fn(&Znode) -> i64, operand: i64| {
         znode.map_or(0, |znode| field(znode)).cmp(&operand)
     };
 
     let ordering = match &condition.than {
-        KeyFact::Version(operand) => compare(version, *operand),
-        KeyFact::Created(operand) => compare(|znode| create_revision(znode).0 as i64, *operand),
-        KeyFact::Modified(operand) => compare(|znode| znode.mzxid.0 as i64, *operand),
-        KeyFact::Lease(operand) => {
+        CompareTarget::Version(operand) => compare(version, *operand),
+        CompareTarget::Created(operand) => {
+            compare(|znode| create_revision(znode).0 as i64, *operand)
+        }
+        CompareTarget::Modified(operand) => compare(|znode| znode.mzxid.0 as i64, *operand),
+        CompareTarget::Lease(operand) => {
             compare(|znode| znode.ephemeral_owner().unwrap_or_default().lease_number(), *operand)
         }
-        KeyFact::Value(operand) => match znode {
+        CompareTarget::Value(operand) => match znode {
             Some(znode) => znode.bytes().unwrap_or_default().cmp(operand),
             None => return false,
         },

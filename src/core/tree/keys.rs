@@ -8,14 +8,14 @@ use imbl::{OrdMap, OrdSet};
 
 use super::apply::OpClient;
 use super::digest::{self, RecordHash};
-use super::key_txn::{Room, key_value};
+use super::key_txn::{KeyBudget, key_value};
 use super::{Lifetime, Tree, Znode};
 use crate::identity::permits;
 use crate::limits::{DELETED_KEYS_BYTES_MAX, DELETED_KEYS_MAX};
 use crate::traffic::{EFFECTS, Effect};
 use crate::types::{
-    AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyQuery, KeyRange, KeyRequest,
-    KeyTxn, KeysDone, Perms, SessionId, Stat, Wanted, ZnodePath, Zxid,
+    AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyProjection, KeyQuery,
+    KeyRange, KeyRequest, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,
 };
 
 /// An index of the existing keys and the most recently deleted ones.
@@ -70,7 +70,7 @@ impl KeyIndex {
     /// Records a deleted key and evicts the oldest deletions if a limit is exceeded. Returns the
     /// amount to add to the rolling hash.
     pub(super) fn add_deleted(&mut self, zxid: Zxid, key: Data) -> RecordHash {
-        let mut hash_delta = digest::of_deleted_key(zxid, &key);
+        let mut hash_delta = digest::hash_deleted_key(zxid, &key);
         let bytes = key.len();
 
         self.last_deleted.insert(key.clone(), zxid);
@@ -82,7 +82,7 @@ impl KeyIndex {
 
         while self.deleted.len() > DELETED_KEYS_MAX || self.deleted_bytes > DELETED_KEYS_BYTES_MAX {
             let Some((zxid, key)) = self.deleted.remove_min() else { break };
-            hash_delta -= digest::of_deleted_key(zxid, &key);
+            hash_delta -= digest::hash_deleted_key(zxid, &key);
             self.deleted_bytes -= key.len();
             if self.last_deleted.get(&key) == Some(&zxid) {
                 self.last_deleted.remove(&key);
@@ -108,7 +108,7 @@ impl KeyIndex {
 impl Tree {
     /// Updates the key index after the znode at `path` was created or deleted. Returns quickly if
     /// the znode is not a key.
-    pub(super) fn follow_key(&mut self, path: &ZnodePath, exists: bool) {
+    pub(super) fn update_key_index(&mut self, path: &ZnodePath, exists: bool) {
         let Some(key) = path.key() else { return };
         if exists {
             self.keys.present.insert(key, path.clone());
@@ -118,22 +118,22 @@ impl Tree {
         self.keys.present.remove(&key);
         self.keys.set_hidden(key.clone(), false);
         if self.has(Feature::Keys) {
-            self.rolling += self.keys.add_deleted(self.zxid, key);
+            self.rolling_hash += self.keys.add_deleted(self.zxid, key);
         }
     }
 
     /// Starts tracking deleted keys once the feature is active.
     pub(super) fn begin_deleted_keys(&mut self) {
         if self.has(Feature::Keys) && self.keys.complete_after().is_none() {
-            self.rolling += self.keys.add_deleted(self.zxid, Data::new(&[]));
+            self.rolling_hash += self.keys.add_deleted(self.zxid, Data::new(&[]));
         }
     }
 
     /// Restarts the list of deleted keys, so that a watch can no longer resume from any earlier
     /// revision.
-    pub(super) fn forget_deleted_keys(&mut self) {
+    pub(super) fn reset_deleted_keys(&mut self) {
         for (zxid, key) in mem::take(&mut self.keys.deleted) {
-            self.rolling -= digest::of_deleted_key(zxid, &key);
+            self.rolling_hash -= digest::hash_deleted_key(zxid, &key);
         }
         self.keys.deleted_bytes = 0;
         self.keys.last_deleted = OrdMap::new();
@@ -142,7 +142,7 @@ impl Tree {
     }
 
     /// Rebuilds the key index after a snapshot was loaded. Takes O(znodes under [`KEYS`]).
-    pub(super) fn find_keys(&mut self) {
+    pub(super) fn rebuild_key_index(&mut self) {
         let paths = self.descendants(KEYS).map(|(path, _)| path);
         self.keys.present = paths.filter_map(|path| Some((path.key()?, path.clone()))).collect();
 
@@ -157,20 +157,20 @@ impl Tree {
     ///
     /// Fails like [`Op::Keys`](crate::types::Op::Keys), except that a single range request may
     /// cover any number of keys.
-    pub fn read_keys(&self, txn: &KeyTxn, authority: &[AclId]) -> Result<KeysDone, Code> {
+    pub fn read_keys(&self, txn: &KeyTxn, authority: &[AclId]) -> Result<KeyTxnReply, Code> {
         let client = OpClient::new(SessionId::NONE, authority);
         let mut view = self.clone();
-        let mut budget = Room::OF_TXN;
+        let mut budget = KeyBudget::FOR_TXN;
 
         let KeyTxn { conditions, then, otherwise } = txn;
         if let ([], [KeyRequest::Range(query)], []) = (&conditions[..], &then[..], &otherwise[..]) {
-            budget = Room::OF_RANGE;
-            for key in self.keys_hidden_by_notes(&query.range) {
+            budget = KeyBudget::FOR_RANGE;
+            for key in self.keys_hidden_by_overrides(&query.range) {
                 view.keys.set_hidden(key, true);
             }
         }
 
-        view.run_keys(Some(self), client, txn, &mut budget)
+        view.run_key_txn(Some(self), client, txn, &mut budget)
     }
 
     /// Returns whether a range leaves out the key at `path`, because its instance must not be
@@ -189,17 +189,17 @@ impl Tree {
 
     /// Finds the hidden keys in `range` before [`Feature::HiddenKeys`], when only the override
     /// records identify them.
-    fn keys_hidden_by_notes(&self, range: &KeyRange) -> Vec<Data> {
+    fn keys_hidden_by_overrides(&self, range: &KeyRange) -> Vec<Data> {
         if self.has(Feature::HiddenKeys) || !range.hides_instances() || !self.has_effects() {
             return Vec::new();
         }
 
-        let prefix = range.top().and_then(|root| Effect::note_of(&root));
+        let prefix = range.subtree_root().and_then(|root| Effect::record_path(&root));
         let (Some(records), Ok(prefix)) = (self.get(EFFECTS), prefix) else { return Vec::new() };
 
         let records = records.children_after(prefix.as_str());
         let records = records.take_while(|record| record.as_str().starts_with(prefix.as_str()));
-        let paths = records.filter_map(Effect::target_of);
+        let paths = records.filter_map(Effect::target_path);
         paths.filter(|path| self.hides_key(range, path)).filter_map(|path| path.key()).collect()
     }
 
@@ -210,7 +210,7 @@ impl Tree {
         txn: &KeyTxn,
         authority: &[AclId],
         undone: impl Iterator<Item = &'a Event>,
-    ) -> Result<KeysDone, Code> {
+    ) -> Result<KeyTxnReply, Code> {
         let mut past = self.clone();
         for event in undone {
             let Some(key) = event.path.key() else { continue };
@@ -265,13 +265,13 @@ impl Tree {
         let mut changes: Vec<KeyChange> = Vec::new();
         for (key, zxid) in deleted.filter(|(_, zxid)| **zxid > after) {
             // The transaction that deleted the key may also have recreated it.
-            if self.key(key).is_some_and(|(_, znode)| znode.czxid == *zxid) {
+            if self.get_key(key).is_some_and(|(_, znode)| znode.czxid == *zxid) {
                 continue;
             }
 
             // The deleted key's own ACL is gone. At least keep its name from clients that may not
             // list its directory.
-            if ZnodePath::of_key(key).is_ok_and(|path| self.is_found(&path, authority)) {
+            if ZnodePath::from_key(key).is_ok_and(|path| self.is_discoverable(&path, authority)) {
                 changes.push(KeyChange { zxid: *zxid, key: key.clone(), now: None });
             }
         }
@@ -280,7 +280,7 @@ impl Tree {
             let znode = self.get(path.as_str()).filter(|znode| znode.mzxid > after);
             if let Some(znode) = znode.filter(|znode| permits(&znode.acl, authority, Perms::READ)) {
                 let is_visible = !self.hides_key(range, path);
-                let now = is_visible.then(|| key_value(key, znode, Wanted::Values));
+                let now = is_visible.then(|| key_value(key, znode, KeyProjection::Values));
 
                 // To this client, a hidden key was deleted at the moment it was hidden. Later
                 // writes to it are not reported.
@@ -302,7 +302,7 @@ impl Tree {
     }
 
     /// Returns the path and znode of `key`, if it exists.
-    pub(super) fn key(&self, key: &[u8]) -> Option<(&ZnodePath, &Arc<Znode>)> {
+    pub(super) fn get_key(&self, key: &[u8]) -> Option<(&ZnodePath, &Arc<Znode>)> {
         let path = self.keys.present.get(key)?;
         Some((path, self.get(path.as_str())?))
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Tree;
-use crate::identity::{is_super, permits, speaks_of, superuser};
+use crate::identity::{is_super, matches_authority, permits, superuser};
 use crate::types::{Acl, AclId, AclList, Perms};
 
 /// The access control lists in use, with reference counts.
@@ -72,7 +72,7 @@ impl Tree {
     /// clients with the same result can read the same znodes.
     ///
     /// Takes O(identities · log lists + networks in lists).
-    pub fn reads_as(&self, authority: &[AclId]) -> BTreeSet<AclId> {
+    pub fn read_identities(&self, authority: &[AclId]) -> BTreeSet<AclId> {
         let readers = &self.acls.readers;
         if readers.is_empty() {
             return BTreeSet::new();
@@ -83,9 +83,19 @@ impl Tree {
 
         let first = AclId::new("ip", "");
         let networks = readers.range(first..).map(|(id, _)| id).take_while(|id| id.scheme == "ip");
-        let networks = networks.filter(|network| speaks_of(network, authority));
+        let networks = networks.filter(|network| matches_authority(network, authority));
         let identities = authority.iter().filter(|id| readers.contains_key(*id));
         identities.chain(networks).cloned().collect()
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `read_identities`")]
+    pub fn reads_as(&self, authority: &[AclId]) -> BTreeSet<AclId> {
+        self.read_identities(authority)
     }
 }
 
@@ -103,7 +113,7 @@ mod tests {
         let open =
             vec![rule(Perms::READ, id("world", "anyone")), rule(Perms::ALL, id("digest", "ann:h"))];
         drop(intern(&mut tree.acls, open));
-        assert!(tree.reads_as(&ann).is_empty());
+        assert!(tree.read_identities(&ann).is_empty());
 
         let closed = vec![
             rule(Perms::READ, id("ip", "10.0.0.0/8")),
@@ -112,12 +122,12 @@ mod tests {
         ];
         let lists = [(); 2].map(|()| intern(&mut tree.acls, closed.clone()));
         let expected = BTreeSet::from([id("ip", "10.0.0.0/8"), id("sasl", "ann")]);
-        assert_eq!(tree.reads_as(&ann), expected);
-        assert!(tree.reads_as(&[id("ip", "11.0.0.7"), id("sasl", "bob")]).is_empty());
+        assert_eq!(tree.read_identities(&ann), expected);
+        assert!(tree.read_identities(&[id("ip", "11.0.0.7"), id("sasl", "bob")]).is_empty());
 
         for list in &lists {
             release(&mut tree.acls, list);
         }
-        assert!(tree.reads_as(&ann).is_empty());
+        assert!(tree.read_identities(&ann).is_empty());
     }
 }

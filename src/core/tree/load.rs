@@ -6,7 +6,7 @@ use super::sessions::SESSIONS_OPENED_MAX;
 use super::snapshot::{FORMAT_LEVEL, FORMAT_PLAIN, MAGIC, Record};
 use super::{BUILT_IN, Lifetime, Session, Tree, Znode, idempotency, lists};
 use crate::codec;
-use crate::identity::fix_up;
+use crate::identity::normalize_acl;
 use crate::limits::{
     DATA_BYTES_MAX, IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, NODE_ID_MAX, SESSIONS_MAX,
     TTL_MS_MAX,
@@ -98,7 +98,7 @@ impl Loader {
             let Some(record) = self.buffer[offset + 4..].get(..len) else { break };
             let record = codec::decode(record, RECORD_BYTES_MAX)
                 .map_err(|reason| format!("cannot decode a record of the snapshot: {reason}"))?;
-            self.take(record)?;
+            self.load_record(record)?;
             offset += 4 + len;
         }
 
@@ -135,16 +135,16 @@ impl Loader {
         );
 
         // Derived state is not part of the snapshot, so rebuild it.
-        tree.find_quotas();
-        tree.find_policies();
-        tree.find_providers();
-        tree.services = tree.found_services();
-        tree.find_keys();
+        tree.rebuild_quotas();
+        tree.rebuild_policies();
+        tree.recount_providers();
+        tree.services = tree.scan_services();
+        tree.rebuild_key_index();
         Ok(tree)
     }
 
     /// Checks that `record` is in the right section, and adds it to the tree.
-    fn take(&mut self, record: Record) -> Result<(), String> {
+    fn load_record(&mut self, record: Record) -> Result<(), String> {
         let stage = match &record {
             Record::Level(_) => 0,
             Record::Clock { .. } => 1,
@@ -189,7 +189,7 @@ impl Loader {
             Record::Session { id, timeout_ms, password, owner } => {
                 let ephemerals = PathSet::default();
                 let session = Session { timeout_ms, password, owner, source: None, ephemerals };
-                self.take_session(id, session)?;
+                self.load_session(id, session)?;
             }
             Record::Source(source) => {
                 let last = self.tree.sessions.get_max().map(|(id, _)| *id);
@@ -197,7 +197,7 @@ impl Loader {
                 self.tree.update_session(last, |session| session.source = Some(source));
             }
             Record::StoredResult { zxid, session, key, result } => {
-                self.take_kept(zxid, session, &key, &result)?
+                self.load_stored_result(zxid, session, &key, &result)?
             }
             Record::DeletedKey { zxid, key } => {
                 let last = self.tree.keys.deleted(Bound::Unbounded).next_back();
@@ -206,26 +206,26 @@ impl Loader {
                     is_next && zxid <= self.tree.zxid,
                     "the deleted key of zxid {zxid} is out of range or out of order"
                 );
-                self.tree.rolling += self.tree.keys.add_deleted(zxid, key);
+                self.tree.rolling_hash += self.tree.keys.add_deleted(zxid, key);
             }
             Record::WatchHistory { kind, name, zxid } => {
                 self.tree.load_history(kind, name, zxid)?
             }
-            Record::Znode { path, znode } => self.take_znode(path, znode)?,
+            Record::Znode { path, znode } => self.load_znode(path, znode)?,
             Record::KeyState(state) => {
                 let last = self.open.last_mut().filter(|open| open.path.key().is_some());
                 let last = last.ok_or("the state of a key does not follow a key")?;
                 last.znode.key_state = Some(Arc::new(state));
             }
             Record::End { digest, znodes, sessions } => {
-                while self.close_one() {}
+                while self.close_znode() {}
                 self.end = Some((digest, znodes, sessions));
             }
         }
         Ok(())
     }
 
-    fn take_session(&mut self, id: SessionId, session: Session) -> Result<(), String> {
+    fn load_session(&mut self, id: SessionId, session: Session) -> Result<(), String> {
         let is_next = self.tree.sessions.get_max().is_none_or(|(last, _)| *last < id);
         let is_known = id.is_lease() || (id.0 & SESSIONS_OPENED_MAX) <= self.tree.sessions_opened;
         ensure!(
@@ -240,7 +240,7 @@ impl Loader {
         Ok(())
     }
 
-    fn take_kept(
+    fn load_stored_result(
         &mut self,
         zxid: Zxid,
         session: SessionId,
@@ -259,18 +259,18 @@ impl Loader {
             "the kept result of zxid {zxid} exceeds a limit"
         );
 
-        self.tree.rolling += self.tree.results.insert(zxid, session, key, result);
+        self.tree.rolling_hash += self.tree.results.insert(zxid, session, key, result);
         Ok(())
     }
 
     /// Adds a znode to the stack. Znodes must arrive in depth-first order, with siblings sorted by
     /// path.
-    fn take_znode(&mut self, path: ZnodePath, mut znode: Znode) -> Result<(), String> {
+    fn load_znode(&mut self, path: ZnodePath, mut znode: Znode) -> Result<(), String> {
         self.check_znode(&path, &znode)?;
 
         if let Some(parent) = path.parent_str() {
             while self.open.last().is_some_and(|open| open.path.as_str() != parent) {
-                self.close_one();
+                self.close_znode();
             }
             let Some(open) = self.open.last_mut() else {
                 return Err(format!("the znode {path} does not follow its parent"));
@@ -300,7 +300,7 @@ impl Loader {
             "the data of {path} exceeds {DATA_BYTES_MAX} bytes"
         );
         ensure!(
-            fix_up(&znode.acl, &[], true).as_deref() == Ok(&znode.acl),
+            normalize_acl(&znode.acl, &[], true).as_deref() == Ok(&znode.acl),
             "the access control list of {path} is not well formed"
         );
 
@@ -317,7 +317,7 @@ impl Loader {
 
     /// Pops the deepest open znode, whose children are now complete, and inserts it into the tree.
     /// Returns false if the stack is empty.
-    fn close_one(&mut self) -> bool {
+    fn close_znode(&mut self) -> bool {
         let Some(OpenZnode { path, mut znode, children }) = self.open.pop() else { return false };
         debug_assert!(
             !self.tree.nodes.contains_key(path.as_str()),
@@ -325,15 +325,15 @@ impl Loader {
         );
 
         if !children.is_empty() {
-            znode.offspring_mut().children = PathSet::from_sorted(children);
+            znode.child_state_mut().children = PathSet::from_sorted(children);
         }
 
         // A snapshot does not record when a container became empty, so restart its grace period.
-        if let Some(child_state) = &mut znode.offspring {
-            child_state.lost_ms = self.tree.time.cluster_ms;
+        if let Some(child_state) = &mut znode.child_state {
+            child_state.last_removal_ms = self.tree.time.cluster_ms;
         }
 
-        self.tree.put(path, znode);
+        self.tree.insert_znode(path, znode);
         true
     }
 }
@@ -350,10 +350,10 @@ mod tests {
     };
 
     fn frame(records: &[Record]) -> Vec<u8> {
-        frame_in(FORMAT_PLAIN, records)
+        frame_with_format(FORMAT_PLAIN, records)
     }
 
-    fn frame_in(format: u8, records: &[Record]) -> Vec<u8> {
+    fn frame_with_format(format: u8, records: &[Record]) -> Vec<u8> {
         let frames = records
             .iter()
             .map(codec::encode)
@@ -375,7 +375,7 @@ mod tests {
         Record::Znode { path: ZnodePath::parse(path).unwrap(), znode: Znode::default() }
     }
 
-    fn with(path: &str, znode: Znode) -> Record {
+    fn znode_record(path: &str, znode: Znode) -> Record {
         Record::Znode { path: ZnodePath::parse(path).unwrap(), znode }
     }
 
@@ -436,14 +436,14 @@ mod tests {
 
     #[test]
     fn the_level_record_is_first_in_format_2_and_absent_in_format_1() {
-        let level = || Record::Level(Requirement::of(1).unwrap());
+        let level = || Record::Level(Requirement::for_level(1).unwrap());
         for (format, records, reason) in [
             (FORMAT_PLAIN, vec![level()], "kind 0 follows one of kind 0"),
             (FORMAT_LEVEL, vec![clock(1)], "kind 1 follows one of kind 0"),
             (FORMAT_LEVEL, vec![level(), level()], "kind 0 follows one of kind 0"),
             (FORMAT_LEVEL, vec![level(), clock(1), level()], "kind 0 follows one of kind 1"),
         ] {
-            let error = load(&frame_in(format, &records)).expect_err(reason);
+            let error = load(&frame_with_format(format, &records)).expect_err(reason);
             assert!(error.contains(reason), "expected {reason:?}, got {error:?}");
         }
 
@@ -494,14 +494,20 @@ mod tests {
                 vec![clock(1), znode("/"), znode("/a"), znode("/b"), znode("/a/b")],
                 "does not follow its parent",
             ),
-            (vec![clock(1), znode("/"), with("/e", ephemeral())], "is no session"),
+            (vec![clock(1), znode("/"), znode_record("/e", ephemeral())], "is no session"),
             (
-                vec![clock(1), session(1), znode("/"), with("/e", ephemeral()), znode("/e/a")],
+                vec![
+                    clock(1),
+                    session(1),
+                    znode("/"),
+                    znode_record("/e", ephemeral()),
+                    znode("/e/a"),
+                ],
                 "ephemeral parent",
             ),
-            (vec![clock(1), znode("/"), with("/t", ttl)], "TTL"),
-            (vec![clock(1), znode("/"), with("/l", bad_acl)], "not well formed"),
-            (vec![clock(1), znode("/"), with("/d", large)], "exceeds"),
+            (vec![clock(1), znode("/"), znode_record("/t", ttl)], "TTL"),
+            (vec![clock(1), znode("/"), znode_record("/l", bad_acl)], "not well formed"),
+            (vec![clock(1), znode("/"), znode_record("/d", large)], "exceeds"),
         ] {
             let error = load(&frame(&records)).expect_err(reason);
             assert!(error.contains(reason), "expected {reason:?}, got {error:?}");

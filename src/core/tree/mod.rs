@@ -80,9 +80,9 @@ use crate::types::{
 };
 
 pub use crate::identity::permits;
-pub use crate::policy::verdict::{Fate, ProtectionState};
-pub use crate::registry::{Health, is_health_note, noted_at};
-pub use idempotency::PRINT_MARK;
+pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
+pub use crate::registry::{Health, health_record_target, is_health_path};
+pub use idempotency::FINGERPRINT_SEPARATOR;
 pub use load::Loader;
 pub use quota::{Quota, QuotaLimits};
 #[cfg(any(test, feature = "testing"))]
@@ -147,7 +147,7 @@ pub struct Tree {
     sessions_max: usize,
     time: TxnTime,
     /// The sum of the hashes of all records, updated with every change. The digest is based on it.
-    rolling: RecordHash,
+    rolling_hash: RecordHash,
 
     /// The total size of all paths and data.
     data_bytes: u64,
@@ -200,7 +200,7 @@ impl Tree {
 
     /// Like [`Tree::new`], but with a session limit other than [`SESSIONS_MAX`].
     #[cfg(any(test, feature = "testing"))]
-    pub fn with_room_for(sessions_max: usize) -> Tree {
+    pub fn with_session_limit(sessions_max: usize) -> Tree {
         Tree { sessions_max, ..Tree::new() }
     }
 
@@ -208,7 +208,7 @@ impl Tree {
     #[cfg(any(test, feature = "testing"))]
     pub fn with_all_features(self) -> Tree {
         let mut tree = Tree { level: crate::types::FEATURE_LEVEL_MAX, ..self };
-        tree.follow_level();
+        tree.on_level_change();
         tree
     }
 
@@ -234,7 +234,7 @@ impl Tree {
             sessions_opened: 0,
             sessions_max: SESSIONS_MAX,
             time: TxnTime::default(),
-            rolling: RecordHash::default(),
+            rolling_hash: RecordHash::default(),
             data_bytes: 0,
             ephemerals: 0,
             events: Vec::new(),
@@ -248,7 +248,7 @@ impl Tree {
     /// if `time` does. Transactions whose origin is node 0 skip the sequence check and are always
     /// applied.
     pub fn apply(&mut self, time: TxnTime, txn: &Txn) -> Outcome {
-        if let Some(outcome) = self.ignored(txn.origin) {
+        if let Some(outcome) = self.check_sequence(txn.origin) {
             return outcome;
         }
 
@@ -265,12 +265,12 @@ impl Tree {
         self.time.cluster_ms = self.time.cluster_ms.max(time.cluster_ms);
 
         self.zxid = self.zxid.next();
-        Outcome::Applied(self.take_up(txn))
+        Outcome::Applied(self.process_txn(txn))
     }
 
     /// Checks the sequence number of `origin`. Returns `Duplicate` or `Gap` if the transaction must
     /// be ignored, and `None` if it should be applied.
-    fn ignored(&self, origin: Origin) -> Option<Outcome> {
+    fn check_sequence(&self, origin: Origin) -> Option<Outcome> {
         if !(1..=NODE_ID_MAX).contains(&origin.node) {
             return None;
         }
@@ -292,7 +292,7 @@ impl Tree {
 
     /// Processes a transaction that has been assigned its zxid: deduplicates it by idempotency key,
     /// validates it, executes it and stores the result.
-    fn take_up(&mut self, txn: &Txn) -> Applied {
+    fn process_txn(&mut self, txn: &Txn) -> Applied {
         let zxid = self.zxid;
         let key = txn.idempotency_key.as_deref();
 
@@ -308,17 +308,17 @@ impl Tree {
         // Most transactions produce one event. An empty `Vec` would grow to a capacity of four, and
         // the watch ring would retain the unused space.
         self.events = Vec::with_capacity(1);
-        let result = self.carry_out(txn);
-        self.note_source(txn, &result);
+        let result = self.execute(txn);
+        self.record_source(txn, &result);
 
         // Apply the side effects of the op within the same transaction.
-        self.settle_health();
-        self.settle_overrides();
-        self.settle_hidden_keys();
+        self.reconcile_health();
+        self.reconcile_overrides();
+        self.reconcile_hidden_keys();
         debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
 
         if let Some(key) = key {
-            self.rolling += self.results.insert(zxid, txn.session, key, &result);
+            self.rolling_hash += self.results.insert(zxid, txn.session, key, &result);
         }
         Applied { zxid, result, events: mem::take(&mut self.events) }
     }
@@ -333,5 +333,24 @@ impl Tree {
             return Err(Code::BadArguments);
         }
         self.check_session(txn.session, txn.owner)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::ExpiryDecision as Fate;
+#[doc(hidden)]
+pub use self::FINGERPRINT_SEPARATOR as PRINT_MARK;
+#[doc(hidden)]
+pub use self::health_record_target as noted_at;
+#[doc(hidden)]
+pub use self::is_health_path as is_health_note;
+impl Tree {
+    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_session_limit`")]
+    pub fn with_room_for(sessions_max: usize) -> Tree {
+        Self::with_session_limit(sessions_max)
     }
 }

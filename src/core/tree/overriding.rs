@@ -15,9 +15,9 @@ use serde_json::Value;
 
 use super::{Lifetime, Tree, Znode};
 use crate::limits::DATA_BYTES_MAX;
-use crate::policy::{Kind, Mode, Overrides, Terms};
+use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
-use crate::traffic::{DRAINS, Drain, Effect, Patched, put_at};
+use crate::traffic::{DRAINS, Drain, Effect, Patched, set_at_pointer};
 use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
 
 /// One registration of an instance. A restart creates another one, even at the same path.
@@ -71,7 +71,7 @@ impl Tree {
 
     /// Applies overrides to the keys that the current transaction has written, and to the instances
     /// whose drain it has started or ended.
-    pub(super) fn settle_overrides(&mut self) {
+    pub(super) fn reconcile_overrides(&mut self) {
         if !self.may_have_overrides() {
             return;
         }
@@ -81,7 +81,7 @@ impl Tree {
             if event.kind != EventKind::Deleted && is_below_keys(event.path.as_str()) {
                 affected.push(event.path.clone());
             }
-            affected.extend(Drain::target_of(&event.path));
+            affected.extend(Drain::target_path(&event.path));
         }
 
         for path in affected {
@@ -93,7 +93,7 @@ impl Tree {
     /// Returns whether [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides) would change
     /// anything for the znode at `path`.
     pub fn has_outdated_overrides(&self, path: &ZnodePath) -> bool {
-        let current = self.patched_by(path).map(|(_, patched)| patched);
+        let current = self.effect_record(path).map(|(_, patched)| patched);
 
         match self.current_overlay(path) {
             Some(overlay) => overlay.effect != current || self.differs_from(path, &overlay.json),
@@ -174,7 +174,7 @@ impl Tree {
             effect
                 .before
                 .insert(pointer.clone(), own.pointer(pointer).cloned().unwrap_or_default());
-            put_at(&mut json, pointer, value.clone());
+            set_at_pointer(&mut json, pointer, value.clone());
         }
 
         if effect.shown.is_empty() || !can_store(incarnation.path, &json, &effect) {
@@ -198,10 +198,10 @@ impl Tree {
 
         let mut by_precedence = BTreeMap::new();
         for (name, policy) in self.policies().matching(Kind::Overrides, entry.path) {
-            let Terms::Overrides(overrides) = &policy.terms else { continue };
+            let PolicySpec::Overrides(overrides) = &policy.terms else { continue };
 
             if policy.mode == Mode::Enforce
-                && (role == EntryRole::Instance || policy.pattern.names_folder())
+                && (role == EntryRole::Instance || policy.pattern.has_literal_prefix())
                 && overrides.target.selects(entry.path, &claim)
             {
                 let precedence = overrides.precedence(name, &policy.pattern);
@@ -220,7 +220,7 @@ impl Tree {
 
     /// Returns the path and contents of the drain record for `path`, if there is one.
     fn drain_at(&self, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
-        let record = Drain::note_of(path).ok()?;
+        let record = Drain::record_path(path).ok()?;
         let drain = Drain::read(self.get(record.as_str())?.data()?)?;
         Some((record, drain))
     }
@@ -236,13 +236,13 @@ impl Tree {
         let Some((record, drain)) = self.drain_at(path) else { return };
 
         if !drain.applies_to(path, znode.czxid, znode.ephemeral_owner()) {
-            self.remove_note(&record);
+            self.remove_record(&record);
         }
     }
 
     /// Returns whether the current transaction has written the effect record for `path`.
     fn has_written_effect(&self, path: &ZnodePath) -> bool {
-        let record = Effect::note_of(path).ok().and_then(|record| self.get(record.as_str()));
+        let record = Effect::record_path(path).ok().and_then(|record| self.get(record.as_str()));
         record.is_some_and(|record| record.mzxid == self.zxid)
     }
 
@@ -262,23 +262,23 @@ impl Tree {
     /// Returns false if the record cannot be written. The registration must then be left unchanged,
     /// because its own values would be lost.
     fn store_effect(&mut self, path: &ZnodePath, effect: Option<Patched>) -> bool {
-        match (self.patched_by(path), effect) {
+        match (self.effect_record(path), effect) {
             (None, None) => true,
             (Some((_, current)), Some(effect)) if current == effect => true,
             (Some((record, _)), None) => {
-                self.remove_note(&record);
+                self.remove_record(&record);
                 true
             }
             (_, Some(effect)) => {
                 let data = Effect::Patched(effect).to_data();
-                Effect::note_of(path)
-                    .is_ok_and(|record| self.put_note(&record, &data, Lifetime::Persistent))
+                Effect::record_path(path)
+                    .is_ok_and(|record| self.put_record(&record, &data, Lifetime::Persistent))
             }
         }
     }
 
     /// Deletes a system znode, unless it has children.
-    fn remove_note(&mut self, path: &ZnodePath) {
+    fn remove_record(&mut self, path: &ZnodePath) {
         if self.get(path.as_str()).is_some_and(|znode| znode.num_children() == 0) {
             self.unlink(path);
         }
@@ -295,7 +295,7 @@ fn parse_object(data: &[u8]) -> Option<Value> {
 
 /// Returns whether an overridden registration and its effect record each fit in a znode.
 fn can_store(path: &ZnodePath, json: &Value, effect: &Patched) -> bool {
-    Effect::note_of(path).is_ok()
+    Effect::record_path(path).is_ok()
         && json.to_string().len() <= DATA_BYTES_MAX
         && Effect::Patched(effect.clone()).to_data().len() <= DATA_BYTES_MAX
 }

@@ -17,7 +17,7 @@ use crate::types::ZnodePath;
 pub(super) struct PathTable<V> {
     /// The entries by slot. A path's slot is its hash, or the next free number if that slot is
     /// taken.
-    places: OrdMap<u64, (ZnodePath, V)>,
+    slots: OrdMap<u64, (ZnodePath, V)>,
 
     /// The hash function. Tests replace it to force collisions.
     hash: fn(&[u8], u64) -> u64,
@@ -27,7 +27,7 @@ pub(super) struct PathTable<V> {
 impl<V> Default for PathTable<V> {
     fn default() -> PathTable<V> {
         let seed = RandomState::new().hash_one(0);
-        PathTable { places: OrdMap::new(), hash: xxh3_64_with_seed, seed }
+        PathTable { slots: OrdMap::new(), hash: xxh3_64_with_seed, seed }
     }
 }
 
@@ -35,7 +35,7 @@ impl<V: Clone + PartialEq> PartialEq for PathTable<V> {
     /// Compares the entries, regardless of their slots and the seeds.
     fn eq(&self, other: &PathTable<V>) -> bool {
         self.len() == other.len()
-            && self.places.values().all(|(path, value)| other.get(path.as_str()) == Some(value))
+            && self.slots.values().all(|(path, value)| other.get(path.as_str()) == Some(value))
     }
 }
 
@@ -43,7 +43,7 @@ impl<V: Clone + Eq> Eq for PathTable<V> {}
 
 impl<V: Clone> PathTable<V> {
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
     pub(super) fn contains_key(&self, path: &str) -> bool {
@@ -67,7 +67,7 @@ impl<V: Clone> PathTable<V> {
     /// Like [`PathTable::get_key_value`], but returns a mutable reference to the value.
     pub(super) fn get_key_value_mut(&mut self, path: &str) -> Option<(&ZnodePath, &mut V)> {
         let (slot, ..) = self.find(path).ok()?;
-        self.places.get_mut(&slot).map(|(stored_path, value)| (&*stored_path, value))
+        self.slots.get_mut(&slot).map(|(stored_path, value)| (&*stored_path, value))
     }
 
     /// Inserts a value and returns the previous one, if any.
@@ -75,18 +75,18 @@ impl<V: Clone> PathTable<V> {
         let slot = match self.find(path.as_str()) {
             Ok((slot, ..)) | Err(slot) => slot,
         };
-        self.places.insert(slot, (path, value)).map(|(_, previous)| previous)
+        self.slots.insert(slot, (path, value)).map(|(_, previous)| previous)
     }
 
     pub(super) fn remove(&mut self, path: &str) -> Option<V> {
         let (mut slot, ..) = self.find(path).ok()?;
-        let (_, removed) = self.places.remove(&slot)?;
+        let (_, removed) = self.slots.remove(&slot)?;
 
         // The following entries may have been displaced by the removed one. Reinsert them, so that
         // the gap does not end their probe sequence.
         slot = slot.wrapping_add(1);
-        while self.places.contains_key(&slot) {
-            let (path, value) = self.places.remove(&slot)?;
+        while self.slots.contains_key(&slot) {
+            let (path, value) = self.slots.remove(&slot)?;
             self.insert(path, value);
             slot = slot.wrapping_add(1);
         }
@@ -99,7 +99,7 @@ impl<V: Clone> PathTable<V> {
     fn find(&self, path: &str) -> Result<(u64, &ZnodePath, &V), u64> {
         let mut slot = (self.hash)(path.as_bytes(), self.seed);
         loop {
-            match self.places.get(&slot) {
+            match self.slots.get(&slot) {
                 Some((stored_path, value)) if stored_path.as_str() == path => {
                     return Ok((slot, stored_path, value));
                 }
@@ -122,7 +122,7 @@ impl<V: Clone + PartialEq> PathTable<V> {
             return None;
         }
 
-        let differences = earlier.places.diff(&self.places);
+        let differences = earlier.slots.diff(&self.slots);
         let paths = differences.flat_map(|difference| match difference {
             DiffItem::Add(_, (path, _)) | DiffItem::Remove(_, (path, _)) => [Some(path), None],
             // A different path may have taken the slot of a removed one.

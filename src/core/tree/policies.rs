@@ -2,7 +2,7 @@
 
 use super::{Lifetime, Tree};
 use crate::access::{self, Access, Record, Right};
-use crate::policy::{self, Kind, Policies, Policy, Terms};
+use crate::policy::{self, Kind, Policies, Policy, PolicySpec};
 use crate::registry::{Edition, Layouts};
 use crate::types::{AclId, Feature, ZnodePath, Zxid};
 
@@ -30,37 +30,37 @@ impl Tree {
 
     /// Updates the policies, and the state that depends on them, after the znode at `path` was
     /// created, changed or deleted.
-    pub(super) fn follow_policy(&mut self, path: &ZnodePath) {
-        let Some((kind, _)) = policy::at(path.as_str()) else { return };
-        self.read_policy(path);
+    pub(super) fn on_policy_change(&mut self, path: &ZnodePath) {
+        let Some((kind, _)) = policy::parse_path(path.as_str()) else { return };
+        self.reload_policy(path);
 
         if kind == Kind::Removal && self.has(Feature::LocksAreNotInstances) {
             // A removal policy can confirm that the znodes in a folder are instances.
-            self.find_providers();
+            self.recount_providers();
         }
 
         if kind == Kind::Layout {
             let before = self.layouts().clone();
-            self.policies.follow_layouts(self.layouts_changed(), self.has(Feature::Keys));
+            self.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
             if before != *self.layouts() {
                 self.record_layout_change(&before);
-                self.follow_layouts(&before);
+                self.on_layouts_change(&before);
                 // The layout decides whether an entry is a provider.
-                self.find_providers();
+                self.recount_providers();
             }
         }
     }
 
     /// Updates everything that depends on the feature level: the layouts, the provider counts, the
     /// deleted and hidden keys, and the watch history.
-    pub(super) fn follow_level(&mut self) {
+    pub(super) fn on_level_change(&mut self) {
         let before = self.layouts().clone();
-        self.find_policies();
+        self.rebuild_policies();
         if before != *self.layouts() {
-            self.follow_layouts(&before);
+            self.on_layouts_change(&before);
         }
 
-        self.find_providers();
+        self.recount_providers();
         self.begin_deleted_keys();
         self.start_watch_history();
         self.begin_hiding_keys();
@@ -68,20 +68,20 @@ impl Tree {
 
     /// Parses the policy znode at `path` into the policy table, or removes the policy if the znode
     /// is missing or invalid.
-    fn read_policy(&mut self, path: &ZnodePath) {
-        let Some((kind, name)) = policy::at(path.as_str()) else { return };
+    fn reload_policy(&mut self, path: &ZnodePath) {
+        let Some((kind, name)) = policy::parse_path(path.as_str()) else { return };
 
         // The APIs reject invalid policies, so an invalid one was written some other way. Ignore
         // it.
         let policy = self.get(path.as_str()).and_then(|znode| {
             let policy = Policy::parse(kind, znode.data()?).ok()?;
             let is_ttl = matches!(znode.lifetime(), Lifetime::Ttl { .. });
-            policy::check_end(kind, &policy, is_ttl).ok().map(|()| policy)
+            policy::check_expiry(kind, &policy, is_ttl).ok().map(|()| policy)
         });
 
         // Layout templates under the services root are valid only with `FrameworkReadings`.
         let needs_feature = |policy: &Policy| match &policy.terms {
-            Terms::Layout(layout) => layout.template.is_in_services(),
+            PolicySpec::Layout(layout) => layout.template.is_in_services(),
             _ => false,
         };
         let policy =
@@ -94,22 +94,22 @@ impl Tree {
     }
 
     /// Returns the zxid of the latest change to any layout policy. Takes O(layout policies).
-    fn layouts_changed(&self) -> Zxid {
-        let Some(folder) = self.get(&policy::folder_of(Kind::Layout)) else { return Zxid(0) };
+    fn last_layout_change(&self) -> Zxid {
+        let Some(folder) = self.get(&policy::kind_path(Kind::Layout)) else { return Zxid(0) };
         let policies = folder.children().filter_map(|path| self.get(path.as_str()));
         policies.map(|policy| policy.mzxid).fold(folder.pzxid(), Zxid::max)
     }
 
     /// Reloads all policies and permissions from their znodes, after a snapshot was loaded or the
     /// feature level changed. Takes O(policies + users + tokens + grants).
-    pub(super) fn find_policies(&mut self) {
+    pub(super) fn rebuild_policies(&mut self) {
         for path in &self.paths_below(policy::ROOT) {
-            self.read_policy(path);
+            self.reload_policy(path);
         }
-        self.policies.follow_layouts(self.layouts_changed(), self.has(Feature::Keys));
+        self.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
 
         for path in &self.paths_below(access::ROOT) {
-            self.follow_access(path);
+            self.on_access_change(path);
         }
     }
 
@@ -125,14 +125,14 @@ impl Tree {
     }
 
     /// Updates the permissions after the znode at `path` was created, changed or deleted.
-    pub(super) fn follow_access(&mut self, path: &ZnodePath) {
-        let Some(place) = access::at(path.as_str()) else { return };
+    pub(super) fn on_access_change(&mut self, path: &ZnodePath) {
+        let Some(place) = access::classify_path(path.as_str()) else { return };
         let znode = self.nodes.get(path.as_str()).cloned();
         let record = znode.as_ref().map(|znode| Record {
             data: znode.data().map_or(&[][..], |data| data),
             created: znode.czxid,
             changed: znode.mzxid,
         });
-        self.access.follow(place, record);
+        self.access.apply(place, record);
     }
 }

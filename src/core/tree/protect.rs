@@ -17,15 +17,15 @@ use super::path_table::PathTable;
 use super::znode::DeletionTime;
 use super::{Lifetime, Tree, Znode};
 use crate::limits::{EPHEMERALS_SEEN_MAX, SUSPECT_SERVICES_BYTES_MAX};
-use crate::policy::verdict::{Evidence, Fate, ProtectionState, judge};
-use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Stay, StoredEntry};
+use crate::policy::verdict::{Evidence, ExpiryDecision, ProtectionState, decide_expiry};
+use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Retention, StoredEntry};
 use crate::traffic::{LOSSES, Loss, SUSPECTS, Suspect};
 use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
 
 impl Tree {
     /// Returns the provider counts and the removal policy for the list at `service`, or `None` if
     /// no policy applies. Takes O(losses within the window).
-    pub fn standing<'a>(
+    pub fn protection_state<'a>(
         &'a self,
         service: &'a str,
         cluster_ms: u64,
@@ -40,24 +40,24 @@ impl Tree {
     /// whether or not a policy applies.
     pub fn providers(&self, service: &str, cluster_ms: u64) -> (u64, u64) {
         let present = self.providers.get(service).copied().unwrap_or(0);
-        (present, self.lost(service, cluster_ms))
+        (present, self.recent_losses(service, cluster_ms))
     }
 
     /// Returns what would happen to `session` if it timed out at `cluster_ms`. Takes O(ephemeral
     /// znodes of the session).
-    pub fn fate(&self, session: SessionId, why: Silence, cluster_ms: u64) -> Fate {
-        if !self.has(Feature::DeadPrograms) && self.stay(session).is_some() {
+    pub fn fate(&self, session: SessionId, why: Silence, cluster_ms: u64) -> ExpiryDecision {
+        if !self.has(Feature::DeadPrograms) && self.retained_instance(session).is_some() {
             // An instance that outlives its provider is left alone until every member supports
             // these rules.
-            return Fate::Lives;
+            return ExpiryDecision::Lives;
         }
 
-        self.fate_of(&self.stakes(session), session, why, cluster_ms)
+        self.decide_fate(&self.providers_at_stake(session), session, why, cluster_ms)
     }
 
     /// If the session's only ephemeral znode is an instance that outlives its provider, returns its
     /// path, its creation zxid and the terms on which it is retained.
-    fn stay(&self, session: SessionId) -> Option<(&ZnodePath, Zxid, Stay)> {
+    fn retained_instance(&self, session: SessionId) -> Option<(&ZnodePath, Zxid, Retention)> {
         let session = self.session(session).filter(|session| session.num_ephemerals() == 1)?;
         let path = session.ephemerals().next()?;
         let znode = self.get(path.as_str())?;
@@ -65,19 +65,19 @@ impl Tree {
 
         let gone_since_ms =
             self.finding(path, znode.czxid).and_then(|(finding, _)| finding.gone_since_ms());
-        Some((path, znode.czxid, Stay::of(znode.data()?, gone_since_ms)?))
+        Some((path, znode.czxid, Retention::from_data(znode.data()?, gone_since_ms)?))
     }
 
     /// Returns the suspect record of `session`, or `None` if the session is not suspect.
     pub fn suspect(&self, session: SessionId) -> Option<Suspect> {
         self.get(SUSPECTS)?;
-        Suspect::read(self.get(Suspect::note_of(session).as_str())?.data()?)
+        Suspect::read(self.get(Suspect::record_path(session).as_str())?.data()?)
     }
 
     /// Iterates over the suspect records that sort after `path`, in order of session id.
     pub fn suspects_after(&self, path: &str) -> impl Iterator<Item = (&ZnodePath, SessionId)> {
         let records = self.get(SUSPECTS).into_iter().flat_map(|root| root.children_after(path));
-        records.filter_map(|record| Some((record, Suspect::session_of(record)?)))
+        records.filter_map(|record| Some((record, Suspect::session_from_path(record)?)))
     }
 
     /// Returns the number of suspect sessions.
@@ -88,7 +88,7 @@ impl Tree {
     /// Iterates over the services that have recorded losses.
     pub fn services_with_losses(&self) -> impl Iterator<Item = ZnodePath> {
         let folders = self.get(LOSSES).into_iter().flat_map(|root| root.children());
-        folders.filter_map(Loss::service_of)
+        folders.filter_map(Loss::service_from_path)
     }
 
     /// See [`Op::Expire`](crate::types::Op::Expire).
@@ -107,14 +107,14 @@ impl Tree {
             return Err(Code::NoNode);
         }
 
-        let stakes = self.stakes(id);
+        let stakes = self.providers_at_stake(id);
         let now_ms = self.time.cluster_ms;
 
         // Providers that are known to be dead do not count towards the limit.
         let is_loss = matches!(reason, Silence::Silent | Silence::Answers);
 
-        match self.fate_of(&stakes, id, reason, now_ms) {
-            Fate::Held { for_ms, mut services, policy } => {
+        match self.decide_fate(&stakes, id, reason, now_ms) {
+            ExpiryDecision::Held { for_ms, mut services, policy } => {
                 let mut total_bytes = 0;
                 services.retain(|service| {
                     total_bytes += service.len();
@@ -128,28 +128,29 @@ impl Tree {
                     policy,
                     answers: reason == Silence::Answers,
                 };
-                let record = Suspect::note_of(id);
+                let record = Suspect::record_path(id);
                 let data = suspect.to_data();
 
                 // If the record cannot be stored, the session cannot be held, and expires below.
-                if current == Some(suspect) || self.put_note(&record, &data, Lifetime::Persistent) {
+                if current == Some(suspect) || self.put_record(&record, &data, Lifetime::Persistent)
+                {
                     return Ok(Reply::Held { for_ms });
                 }
             }
-            Fate::Fails => {
+            ExpiryDecision::Fails => {
                 if is_loss {
-                    self.note_losses(&stakes);
+                    self.record_losses(&stakes);
                 }
-                return Ok(Reply::Held { for_ms: self.fail(id, reason) });
+                return Ok(Reply::Held { for_ms: self.fail_retained_instance(id, reason) });
             }
-            Fate::Stays(for_ms) => return Ok(Reply::Held { for_ms }),
-            Fate::Lives => return Ok(Reply::Held { for_ms: 0 }),
-            Fate::Ends(_) => {}
+            ExpiryDecision::Stays(for_ms) => return Ok(Reply::Held { for_ms }),
+            ExpiryDecision::Lives => return Ok(Reply::Held { for_ms: 0 }),
+            ExpiryDecision::Ends(_) => {}
         }
 
         // A retained instance was already counted as a loss when it failed.
-        if is_loss && !(self.has(Feature::DeadPrograms) && self.stay(id).is_some()) {
-            self.note_losses(&stakes);
+        if is_loss && !(self.has(Feature::DeadPrograms) && self.retained_instance(id).is_some()) {
+            self.record_losses(&stakes);
         }
 
         let first_event = self.events.len();
@@ -164,17 +165,17 @@ impl Tree {
 
     /// Marks the provider of a session's retained instance as gone. Returns the number of
     /// milliseconds until the session must be examined again.
-    fn fail(&mut self, id: SessionId, reason: Silence) -> u64 {
-        let Some((path, czxid, _)) = self.stay(id) else { return 0 };
+    fn fail_retained_instance(&mut self, id: SessionId, reason: Silence) -> u64 {
+        let Some((path, czxid, _)) = self.retained_instance(id) else { return 0 };
         let path = path.clone();
 
         let is_refused = reason == Silence::Refused;
         let absence = if is_refused { Absence::Refused } else { Absence::Silent };
-        self.note_absence(&path, czxid, absence);
-        self.forget_suspect(id);
+        self.record_absence(&path, czxid, absence);
+        self.clear_suspect(id);
 
-        match self.fate_of(&BTreeMap::new(), id, reason, self.time.cluster_ms) {
-            Fate::Stays(for_ms) => for_ms,
+        match self.decide_fate(&BTreeMap::new(), id, reason, self.time.cluster_ms) {
+            ExpiryDecision::Stays(for_ms) => for_ms,
             _ => 0,
         }
     }
@@ -249,7 +250,7 @@ impl Tree {
 
         // Most trees have no health records. Check that first, to avoid parsing the registrations.
         self.has(Feature::DeadPrograms)
-            && self.has_notes()
+            && self.has_health_records()
             && providers.peek().is_some()
             && providers.all(|(path, znode)| {
                 let finding = self.finding(path, znode.czxid);
@@ -258,12 +259,12 @@ impl Tree {
     }
 
     /// Deletes the suspect record of a session, if there is one.
-    pub(super) fn forget_suspect(&mut self, id: SessionId) {
+    pub(super) fn clear_suspect(&mut self, id: SessionId) {
         if self.suspect_count() == 0 {
             return;
         }
 
-        let record = Suspect::note_of(id);
+        let record = Suspect::record_path(id);
         if self.get(record.as_str()).is_some_and(|znode| znode.num_children() == 0) {
             self.unlink(&record);
         }
@@ -273,12 +274,12 @@ impl Tree {
     /// `delta` is 1 for a znode that was added and -1 for one that was removed.
     pub(super) fn count_provider(&mut self, path: &ZnodePath, znode: &Znode, delta: i64) {
         if self.is_provider(path, znode) && self.health(path, znode.czxid).0 != Health::Gone {
-            self.add_providers(path, delta);
+            self.adjust_provider_count(path, delta);
         }
     }
 
     /// Adds `delta` to the provider count of the parent of `path`. A count of zero is not stored.
-    pub(super) fn add_providers(&mut self, path: &ZnodePath, delta: i64) {
+    pub(super) fn adjust_provider_count(&mut self, path: &ZnodePath, delta: i64) {
         let Some(service) = path.parent() else { return };
         let current = self.providers.get(service.as_str()).copied().unwrap_or(0);
 
@@ -292,7 +293,7 @@ impl Tree {
 
     /// Recounts all providers, after a snapshot was loaded or the definition of a provider changed.
     /// Takes O(ephemeral znodes).
-    pub(super) fn find_providers(&mut self) {
+    pub(super) fn recount_providers(&mut self) {
         self.providers = PathTable::default();
 
         let paths: Vec<ZnodePath> =
@@ -306,7 +307,7 @@ impl Tree {
 
     /// Returns how many providers each service with a removal policy would lose if `session`
     /// expired.
-    fn stakes(&self, session: SessionId) -> BTreeMap<ZnodePath, u64> {
+    fn providers_at_stake(&self, session: SessionId) -> BTreeMap<ZnodePath, u64> {
         let mut providers = BTreeMap::new();
         for path in self.ephemerals(session) {
             let is_provider =
@@ -337,40 +338,43 @@ impl Tree {
     }
 
     /// Gathers the evidence about an unresponsive session and asks [`judge`] for a verdict.
-    fn fate_of(
+    fn decide_fate(
         &self,
         stakes: &BTreeMap<ZnodePath, u64>,
         id: SessionId,
         reason: Silence,
         now_ms: u64,
-    ) -> Fate {
+    ) -> ExpiryDecision {
         if self.must_end_on_time(id) {
-            return Fate::Ends(None);
+            return ExpiryDecision::Ends(None);
         }
 
         let has_dead_providers = self.has(Feature::DeadPrograms);
         let services = stakes.iter().filter_map(|(service, providers)| {
-            Some((self.standing(service.as_str(), now_ms)?, *providers))
+            Some((self.protection_state(service.as_str(), now_ms)?, *providers))
         });
         let evidence = Evidence {
             silence: reason,
             held_ms: now_ms - held_since(self.suspect(id).as_ref(), now_ms),
-            stay: self.stay(id).map(|(_, _, stay)| stay).filter(|_| has_dead_providers),
+            stay: self
+                .retained_instance(id)
+                .map(|(_, _, stay)| stay)
+                .filter(|_| has_dead_providers),
             now_ms,
             services: services.collect(),
         };
 
-        judge(&evidence, has_dead_providers)
+        decide_expiry(&evidence, has_dead_providers)
     }
 
     /// Returns how many providers of `service` have expired within the window.
-    fn lost(&self, service: &str, now_ms: u64) -> u64 {
+    fn recent_losses(&self, service: &str, now_ms: u64) -> u64 {
         if self.get(LOSSES).is_none_or(|root| root.num_children() == 0) {
             return 0;
         }
 
         // Loss records are TTL znodes that are due when they leave the window.
-        let folder = Loss::notes_of(service).ok().and_then(|folder| self.get(folder.as_str()));
+        let folder = Loss::parent_path(service).ok().and_then(|folder| self.get(folder.as_str()));
         let records = folder.into_iter().flat_map(|folder| folder.children());
         let losses = records.filter_map(|record| {
             let znode = self.get(record.as_str())?;
@@ -382,23 +386,27 @@ impl Tree {
     }
 
     /// Adds `stakes` to each service's loss record for the current second.
-    fn note_losses(&mut self, stakes: &BTreeMap<ZnodePath, u64>) {
+    fn record_losses(&mut self, stakes: &BTreeMap<ZnodePath, u64>) {
         for (service, providers) in stakes {
             let Some((_, removal, _)) = self.policies.removal(service.as_str()) else { continue };
             let renewed_ms = self.time.cluster_ms;
             let ttl_ms = removal.window_ms;
 
             // A service whose name is too long for a record is not protected.
-            let Ok(record) = Loss::note_of(service.as_str(), renewed_ms) else { continue };
+            let Ok(record) = Loss::record_path(service.as_str(), renewed_ms) else { continue };
             let before = self.get(record.as_str()).and_then(|znode| Loss::read(znode.data()?));
             let lost = before.map_or(0, |loss| loss.lost).saturating_add(*providers);
-            self.put_note(&record, &Loss { lost }.to_data(), Lifetime::Ttl { ttl_ms, renewed_ms });
+            self.put_record(
+                &record,
+                &Loss { lost }.to_data(),
+                Lifetime::Ttl { ttl_ms, renewed_ms },
+            );
         }
     }
 
     /// Retracts a loss that was recorded at `at_ms`, because the provider has returned.
-    pub(super) fn forget_loss(&mut self, service: &str, at_ms: u64) {
-        let Ok(record) = Loss::note_of(service, at_ms) else { return };
+    pub(super) fn retract_loss(&mut self, service: &str, at_ms: u64) {
+        let Ok(record) = Loss::record_path(service, at_ms) else { return };
         let znode = self.get(record.as_str()).filter(|znode| znode.num_children() == 0);
         let Some(loss) = znode.and_then(|znode| Loss::read(znode.data()?)) else { return };
 
@@ -413,8 +421,8 @@ impl Tree {
 
     /// Creates or updates a system znode without checking permissions, and creates any missing
     /// parents. Returns false if the path is too long or an ephemeral znode is in the way.
-    pub(super) fn put_note(&mut self, path: &ZnodePath, data: &[u8], lifetime: Lifetime) -> bool {
-        if !self.takes(path) {
+    pub(super) fn put_record(&mut self, path: &ZnodePath, data: &[u8], lifetime: Lifetime) -> bool {
+        if !self.is_path_length_allowed(path) {
             return false;
         }
         if self.get(path.as_str()).is_some() {
@@ -425,25 +433,25 @@ impl Tree {
         if nearest_ancestor.is_some_and(|znode| znode.ephemeral_owner().is_some()) {
             return false;
         }
-        self.make_note(path, data, lifetime);
+        self.create_record(path, data, lifetime);
         true
     }
 
     /// Creates a system znode and its missing parents.
-    fn make_note(&mut self, path: &ZnodePath, data: &[u8], lifetime: Lifetime) {
+    fn create_record(&mut self, path: &ZnodePath, data: &[u8], lifetime: Lifetime) {
         if let Some(folder) = path.parent().filter(|folder| self.get(folder.as_str()).is_none()) {
             // A service's folder is a container, so that it is removed along with its last record.
             let is_service_folder = [Some(LOSSES), Some(HEALTH)].contains(&folder.parent_str());
             let lifetime =
                 if is_service_folder { Lifetime::Container } else { Lifetime::Persistent };
-            self.make_note(&folder, b"", lifetime);
+            self.create_record(&folder, b"", lifetime);
         }
 
         // The record inherits its parent's access control list.
         let parent = path.parent_str().and_then(|parent| self.get(parent));
         debug_assert!(parent.is_some(), "the parent of {path} must exist by now");
         let rules = parent.map_or_else(Vec::new, |parent| parent.acl.to_vec());
-        self.make(path, Some(Data::new(data)), rules, lifetime);
+        self.create_znode(path, Some(Data::new(data)), rules, lifetime);
     }
 }
 
@@ -453,32 +461,46 @@ fn held_since(record: Option<&Suspect>, now_ms: u64) -> u64 {
     record.map_or(now_ms, |suspect| suspect.since_cluster_ms.min(now_ms))
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `protection_state`")]
+    pub fn standing<'a>(
+        &'a self,
+        service: &'a str,
+        cluster_ms: u64,
+    ) -> Option<ProtectionState<'a>> {
+        self.protection_state(service, cluster_ms)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::limits::DATA_BYTES_MAX;
-    use crate::policy::{Kind, path_of};
-    use crate::tree::testing::{PASSWORD, create, done, loaded, opened};
+    use crate::policy::{Kind, policy_path};
+    use crate::tree::testing::{PASSWORD, apply_op, create, open_test_session, via_snapshot};
     use crate::types::{CreateMode, KeyRequest, KeyTxn, Op};
 
     const LIST: &str = "/services/web/providers";
 
     /// Returns a tree with two providers, along with their paths and sessions.
-    fn with_two() -> (Tree, [(ZnodePath, SessionId); 2]) {
-        with_two_in(Tree::new().with_all_features())
+    fn tree_with_two_providers() -> (Tree, [(ZnodePath, SessionId); 2]) {
+        add_two_providers(Tree::new().with_all_features())
     }
 
-    fn with_two_in(mut tree: Tree) -> (Tree, [(ZnodePath, SessionId); 2]) {
+    fn add_two_providers(mut tree: Tree) -> (Tree, [(ZnodePath, SessionId); 2]) {
         for folder in ["/services", "/services/web", LIST] {
             let op = create(folder, "", CreateMode::Persistent);
-            done(&mut tree, SessionId::NONE, op).unwrap();
+            apply_op(&mut tree, SessionId::NONE, op).unwrap();
         }
 
         let providers = ["a", "b"].map(|name| {
-            let session = opened(&mut tree);
+            let session = open_test_session(&mut tree);
             let path = format!("{LIST}/{name}");
             let data = format!(r#"{{"host":"{name}","port":1}}"#);
-            done(&mut tree, session, create(&path, &data, CreateMode::Ephemeral)).unwrap();
+            apply_op(&mut tree, session, create(&path, &data, CreateMode::Ephemeral)).unwrap();
             (ZnodePath::parse(&path).unwrap(), session)
         });
         (tree, providers)
@@ -487,16 +509,16 @@ mod tests {
     fn set_dead(tree: &mut Tree, path: &ZnodePath, dead: bool) {
         let czxid = tree.get(path.as_str()).unwrap().czxid;
         let instances = vec![(path.clone(), czxid, None)];
-        done(tree, SessionId::NONE, Op::SetDead { instances, dead, term: 1 }).unwrap();
-        assert_eq!(loaded(tree).recomputed_digest(), tree.digest());
-        assert_eq!(&tree.found_services(), tree.services());
+        apply_op(tree, SessionId::NONE, Op::SetDead { instances, dead, term: 1 }).unwrap();
+        assert_eq!(via_snapshot(tree).recomputed_digest(), tree.digest());
+        assert_eq!(&tree.scan_services(), tree.services());
     }
 
     /// Returns three counts: the instances in the list, the providers that removal protection
     /// counts, and the children that consumers see.
     fn counts(tree: &Tree) -> (usize, u64, usize) {
         let listed = tree.services().list(LIST).unwrap().entries;
-        let loaded = loaded(tree);
+        let loaded = via_snapshot(tree);
         assert_eq!(loaded.providers(LIST, 0), tree.providers(LIST, 0));
         let seen = tree.client_view(LIST, &[], false).unwrap().num_children();
         (listed, tree.providers(LIST, 0).0, seen)
@@ -504,7 +526,7 @@ mod tests {
 
     #[test]
     fn a_dead_provider_is_unlisted_until_its_client_returns() {
-        let (mut tree, [(a, session), _]) = with_two();
+        let (mut tree, [(a, session), _]) = tree_with_two_providers();
         let sign = tree.services().list(LIST).unwrap().sign;
 
         set_dead(&mut tree, &a, true);
@@ -517,35 +539,35 @@ mod tests {
         set_dead(&mut tree, &a, true);
         let attach =
             Op::AttachSession { session, password: PASSWORD, owner: None, timeout_ms: 1_000 };
-        done(&mut tree, SessionId::NONE, attach).unwrap();
+        apply_op(&mut tree, SessionId::NONE, attach).unwrap();
         assert!(counts(&tree) == (2, 2, 2) && !tree.is_dead(session));
         assert_ne!(tree.services().list(LIST).unwrap().sign, sign, "followers learn of it");
     }
 
     #[test]
     fn the_successor_of_a_dead_provider_replaces_it_immediately() {
-        let (mut tree, [(a, _), (_, other)]) = with_two();
+        let (mut tree, [(a, _), (_, other)]) = tree_with_two_providers();
         let register = |host: &str| {
             let data = format!(r#"{{"host":"{host}","port":1}}"#);
             create(a.as_str(), &data, CreateMode::Ephemeral)
         };
 
-        assert_eq!(done(&mut tree, other, register("a")), Err(Code::NodeExists.into()));
+        assert_eq!(apply_op(&mut tree, other, register("a")), Err(Code::NodeExists.into()));
         set_dead(&mut tree, &a, true);
-        assert_eq!(done(&mut tree, other, register("x")), Err(Code::NodeExists.into()));
+        assert_eq!(apply_op(&mut tree, other, register("x")), Err(Code::NodeExists.into()));
 
         // The successor listens on the port before it registers.
         set_dead(&mut tree, &a, false);
-        assert!(done(&mut tree, other, register("a")).is_ok());
+        assert!(apply_op(&mut tree, other, register("a")).is_ok());
         assert_eq!(counts(&tree), (2, 2, 2));
 
-        let third = opened(&mut tree);
-        assert_eq!(done(&mut tree, third, register("a")), Err(Code::NodeExists.into()));
+        let third = open_test_session(&mut tree);
+        assert_eq!(apply_op(&mut tree, third, register("a")), Err(Code::NodeExists.into()));
     }
 
     #[test]
     fn a_provider_wrongly_marked_dead_is_safe_from_replacement_after_its_timeout() {
-        let (mut tree, [(a, _), (_, other)]) = with_two();
+        let (mut tree, [(a, _), (_, other)]) = tree_with_two_providers();
         set_dead(&mut tree, &a, true);
         set_dead(&mut tree, &a, false);
 
@@ -563,38 +585,38 @@ mod tests {
 
     #[test]
     fn expiring_a_dead_provider_changes_no_count_and_is_not_a_loss() {
-        let (mut tree, [(a, session), _]) = with_two();
+        let (mut tree, [(a, session), _]) = tree_with_two_providers();
         set_dead(&mut tree, &a, true);
 
         let why = Silence::Refused;
         let expire = Op::Expire { session, unless_moved_from: None, why, term: None };
-        done(&mut tree, SessionId::NONE, expire).unwrap();
+        apply_op(&mut tree, SessionId::NONE, expire).unwrap();
         assert_eq!((counts(&tree), tree.providers(LIST, 0).1), ((1, 1, 1), 0));
         assert_eq!(tree.gone().count(), 0);
     }
 
     #[test]
     fn a_lease_with_a_lock_expires_despite_removal_protection() {
-        let (mut tree, _) = with_two();
+        let (mut tree, _) = tree_with_two_providers();
         let leases = [1, 2].map(SessionId);
         for lease in leases {
             let grant = Op::Grant { lease, timeout_ms: 1_000, password: PASSWORD };
-            done(&mut tree, SessionId::NONE, grant).unwrap();
+            apply_op(&mut tree, SessionId::NONE, grant).unwrap();
             let path = format!("{LIST}/{lease}");
             let data = r#"{"host":"c","port":1}"#;
-            done(&mut tree, lease, create(&path, data, CreateMode::Ephemeral)).unwrap();
+            apply_op(&mut tree, lease, create(&path, data, CreateMode::Ephemeral)).unwrap();
         }
 
         // Only the second lease holds a lock.
         let key = Data::new(b"lock");
         let value = Some(Data::new(b""));
         let lock = KeyRequest::Put { key, value, lease: Some(leases[1]), wants_former: false };
-        done(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::of(lock))).unwrap();
+        apply_op(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::from_request(lock))).unwrap();
 
         let replies = leases.map(|session| {
             let why = Silence::Answers;
             let expire = Op::Expire { session, unless_moved_from: None, why, term: None };
-            done(&mut tree, SessionId::NONE, expire).unwrap()
+            apply_op(&mut tree, SessionId::NONE, expire).unwrap()
         });
         assert!(
             matches!(replies, [Reply::Held { .. }, Reply::Removed { znodes: 2 }]),
@@ -612,37 +634,37 @@ mod tests {
             let key = Data::new(b"web/1");
             let value = Some(Data::new(b"10.0.0.5:80"));
             let put = KeyRequest::Put { key, value, lease: Some(lease), wants_former: false };
-            Op::Keys(KeyTxn::of(put))
+            Op::Keys(KeyTxn::from_request(put))
         };
         let write = |tree: &mut Tree, path: &str, data: &str| {
             let path = ZnodePath::parse(path).unwrap();
             let data = Data::new(data.as_bytes());
             for op in tree.put_ops(&path, data) {
-                done(tree, SessionId::NONE, op).unwrap();
+                apply_op(tree, SessionId::NONE, op).unwrap();
             }
         };
 
-        write(&mut tree, &path_of(Kind::Layout, "go-zero"), layout);
+        write(&mut tree, &policy_path(Kind::Layout, "go-zero"), layout);
         let leases = [1, 2].map(SessionId);
         for lease in leases {
             let grant = Op::Grant { lease, timeout_ms: 2_000, password: PASSWORD };
-            done(&mut tree, SessionId::NONE, grant).unwrap();
+            apply_op(&mut tree, SessionId::NONE, grant).unwrap();
         }
-        let instance = ZnodePath::of_key(b"web/1").unwrap();
+        let instance = ZnodePath::from_key(b"web/1").unwrap();
         let health =
             |tree: &Tree| tree.health(&instance, tree.get(instance.as_str()).unwrap().czxid).0;
 
-        done(&mut tree, SessionId::NONE, put(leases[0])).unwrap();
-        write(&mut tree, Suspect::note_of(leases[0]).as_str(), suspect);
+        apply_op(&mut tree, SessionId::NONE, put(leases[0])).unwrap();
+        write(&mut tree, Suspect::record_path(leases[0]).as_str(), suspect);
         assert_eq!(health(&tree), Health::Suspect);
 
-        done(&mut tree, SessionId::NONE, put(leases[1])).unwrap();
+        apply_op(&mut tree, SessionId::NONE, put(leases[1])).unwrap();
         assert_eq!(health(&tree), Health::Healthy);
     }
 
     #[test]
     fn older_levels_ignore_dead_providers_and_source_addresses() {
-        let (mut tree, [(a, session), _]) = with_two_in(Tree { level: 2, ..Tree::new() });
+        let (mut tree, [(a, session), _]) = add_two_providers(Tree { level: 2, ..Tree::new() });
         set_dead(&mut tree, &a, true);
         assert_eq!(counts(&tree), (2, 2, 2));
         assert_eq!(tree.session(session).unwrap().source(), None);
@@ -651,20 +673,20 @@ mod tests {
     #[test]
     fn a_suspect_record_with_very_many_services_survives_a_snapshot() {
         for mut tree in [Tree::new(), Tree::new().with_all_features()] {
-            let sessions = [opened(&mut tree), opened(&mut tree)];
+            let sessions = [open_test_session(&mut tree), open_test_session(&mut tree)];
             let folder = |path: &str| create(path, "", CreateMode::Persistent);
-            done(&mut tree, SessionId::NONE, folder("/services")).unwrap();
+            apply_op(&mut tree, SessionId::NONE, folder("/services")).unwrap();
 
             for number in 0..300 {
                 let service = format!("/services/{number}{}", "x".repeat(3_900));
                 let providers = format!("{service}/providers");
-                done(&mut tree, SessionId::NONE, folder(&service)).unwrap();
-                done(&mut tree, SessionId::NONE, folder(&providers)).unwrap();
+                apply_op(&mut tree, SessionId::NONE, folder(&service)).unwrap();
+                apply_op(&mut tree, SessionId::NONE, folder(&providers)).unwrap();
                 for (id, session) in ["a", "b"].into_iter().zip(sessions) {
                     let data = format!(r#"{{"host":"{id}","port":1}}"#);
                     let provider =
                         create(&format!("{providers}/{id}"), &data, CreateMode::Ephemeral);
-                    done(&mut tree, session, provider).unwrap();
+                    apply_op(&mut tree, session, provider).unwrap();
                 }
             }
 
@@ -672,18 +694,19 @@ mod tests {
             let why = Silence::Silent;
             let expire = |session| Op::Expire { session, unless_moved_from: None, why, term: None };
             assert!(matches!(
-                done(&mut tree, SessionId::NONE, expire(sessions[0])),
+                apply_op(&mut tree, SessionId::NONE, expire(sessions[0])),
                 Ok(Reply::Removed { .. })
             ));
             assert!(matches!(
-                done(&mut tree, SessionId::NONE, expire(sessions[1])),
+                apply_op(&mut tree, SessionId::NONE, expire(sessions[1])),
                 Ok(Reply::Held { .. })
             ));
 
-            let record = tree.get(Suspect::note_of(sessions[1]).as_str()).unwrap().data().unwrap();
+            let record =
+                tree.get(Suspect::record_path(sessions[1]).as_str()).unwrap().data().unwrap();
             assert_eq!(record.len() <= DATA_BYTES_MAX, tree.has(Feature::ShortSuspects));
             assert!(!tree.suspect(sessions[1]).unwrap().services.is_empty());
-            assert_eq!(loaded(&tree).recomputed_digest(), tree.digest());
+            assert_eq!(via_snapshot(&tree).recomputed_digest(), tree.digest());
         }
     }
 }

@@ -96,7 +96,7 @@ impl Quota {
     }
 
     /// Returns whether `znodes` more znodes and `bytes` more bytes fit within the hard limits.
-    fn has_room(&self, znodes: u64, bytes: u64) -> bool {
+    fn has_capacity(&self, znodes: u64, bytes: u64) -> bool {
         let fits = |max: Option<u64>, used: u64, more: u64| {
             more == 0 || max.is_none_or(|max| used.saturating_add(more) <= max)
         };
@@ -114,7 +114,7 @@ pub(super) type Quotas = OrdMap<ZnodePath, Quota>;
 
 /// If `path` is a quota znode that ends with `suffix`, returns the root of the subtree that the
 /// quota applies to.
-fn subject<'a>(path: &'a str, suffix: &str) -> Option<&'a str> {
+fn quota_target<'a>(path: &'a str, suffix: &str) -> Option<&'a str> {
     let target = path.strip_prefix(ROOT)?.strip_suffix(suffix)?;
     (target.starts_with('/') && !is_exempt(target)).then_some(target)
 }
@@ -151,8 +151,8 @@ impl Tree {
             return Ok(());
         }
 
-        for root in self.quotas_above(path) {
-            if self.quotas.get(&root).is_some_and(|quota| !quota.has_room(znodes, bytes)) {
+        for root in self.enclosing_quotas(path) {
+            if self.quotas.get(&root).is_some_and(|quota| !quota.has_capacity(znodes, bytes)) {
                 return Err(Code::QuotaExceeded);
             }
         }
@@ -160,7 +160,7 @@ impl Tree {
     }
 
     /// Returns the roots of all quotas whose subtree contains `path`.
-    fn quotas_above(&self, path: &ZnodePath) -> Vec<ZnodePath> {
+    fn enclosing_quotas(&self, path: &ZnodePath) -> Vec<ZnodePath> {
         if self.quotas.is_empty() || is_exempt(path.as_str()) {
             return Vec::new();
         }
@@ -170,7 +170,7 @@ impl Tree {
 
     /// Updates the usage of all enclosing quotas after a change at `path`. `before` and `after` are
     /// pairs of a znode count and a data size.
-    pub(super) fn count_usage(
+    pub(super) fn update_quota_usage(
         &mut self,
         path: &ZnodePath,
         before: (u64, usize),
@@ -180,20 +180,20 @@ impl Tree {
             return;
         }
 
-        for root in self.quotas_above(path) {
+        for root in self.enclosing_quotas(path) {
             if let Some(quota) = self.quotas.get_mut(&root) {
                 quota.znodes = quota.znodes + after.0 - before.0;
                 quota.bytes = quota.bytes + after.1 as u64 - before.1 as u64;
             }
-            self.show_usage(&root);
+            self.write_quota_stats(&root);
         }
     }
 
     /// Adds, updates or removes a quota after the znode at `path` changed. Does nothing unless that
     /// znode holds limits.
-    pub(super) fn follow_limits(&mut self, path: &ZnodePath) {
+    pub(super) fn on_quota_change(&mut self, path: &ZnodePath) {
         let Some(root) =
-            subject(path.as_str(), LIMITS).and_then(|root| ZnodePath::parse(root).ok())
+            quota_target(path.as_str(), LIMITS).and_then(|root| ZnodePath::parse(root).ok())
         else {
             return;
         };
@@ -206,16 +206,16 @@ impl Tree {
         match self.quotas.get_mut(&root) {
             Some(quota) => quota.limits = limits,
             None => {
-                let quota = Quota { limits, ..self.usage(root.as_str()) };
+                let quota = Quota { limits, ..self.measure_usage(root.as_str()) };
                 self.quotas.insert(root.clone(), quota);
-                self.show_usage(&root);
+                self.write_quota_stats(&root);
             }
         }
     }
 
     /// Measures the subtree at `root` and returns its usage as a quota without limits. Takes O(size
     /// of the subtree).
-    fn usage(&self, root: &str) -> Quota {
+    fn measure_usage(&self, root: &str) -> Quota {
         let mut quota = Quota::default();
         for (_, znode) in self.subtree(root) {
             quota.znodes += 1;
@@ -225,7 +225,7 @@ impl Tree {
     }
 
     /// Writes the usage of the quota at `root` to its stats znode, if that exists.
-    fn show_usage(&mut self, root: &ZnodePath) {
+    fn write_quota_stats(&mut self, root: &ZnodePath) {
         let Some(quota) = self.quotas.get(root) else { return };
         let data = quota.to_data();
         let path = format!("{ROOT}{root}{STATS}");
@@ -234,8 +234,8 @@ impl Tree {
 
     /// Returns the data to store when a client writes `requested` to `path`. A quota's stats znode
     /// ignores the write and keeps showing the usage.
-    pub(super) fn data_for(&self, path: &ZnodePath, requested: Option<&Data>) -> Option<Data> {
-        match subject(path.as_str(), STATS).and_then(|root| self.quotas.get(root)) {
+    pub(super) fn data_to_store(&self, path: &ZnodePath, requested: Option<&Data>) -> Option<Data> {
+        match quota_target(path.as_str(), STATS).and_then(|root| self.quotas.get(root)) {
             Some(quota) => Some(quota.to_data()),
             None => requested.cloned(),
         }
@@ -243,16 +243,16 @@ impl Tree {
 
     /// Rebuilds all quotas and their usage after a snapshot was loaded. Takes O(znodes covered by a
     /// quota).
-    pub(super) fn find_quotas(&mut self) {
+    pub(super) fn rebuild_quotas(&mut self) {
         for path in &self.paths_below(ROOT) {
-            self.follow_limits(path);
+            self.on_quota_change(path);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Quota, QuotaLimits, subject};
+    use super::{Quota, QuotaLimits, quota_target};
     use crate::types::Data;
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn quotas_apply_only_outside_the_zookeeper_subtree() {
-        let target_of = |path| subject(path, "/zookeeper_limits");
+        let target_of = |path| quota_target(path, "/zookeeper_limits");
         assert_eq!(target_of("/zookeeper/quota/a/b/zookeeper_limits"), Some("/a/b"));
         assert_eq!(target_of("/zookeeper/quota/zookeeperx/zookeeper_limits"), Some("/zookeeperx"));
 
@@ -298,10 +298,10 @@ mod tests {
     fn a_hard_limit_rejects_only_growth() {
         let limits = QuotaLimits { znodes_hard: Some(2), bytes: Some(5), ..QuotaLimits::default() };
         let quota = Quota { limits, znodes: 2, bytes: 5 };
-        assert!(quota.has_room(0, 100) && !quota.has_room(1, 0) && !quota.is_exceeded());
+        assert!(quota.has_capacity(0, 100) && !quota.has_capacity(1, 0) && !quota.is_exceeded());
         assert!(Quota { bytes: 6, ..quota }.is_exceeded());
 
         let over = Quota { znodes: 9, ..quota };
-        assert!(over.has_room(0, 1), "what is over the limit may still change its data");
+        assert!(over.has_capacity(0, 1), "what is over the limit may still change its data");
     }
 }

@@ -3,10 +3,10 @@ use std::sync::Arc;
 
 use super::{BUILT_IN, Session, Tree, Znode};
 use crate::access::Right;
-use crate::identity::{masked, permits};
+use crate::identity::{mask_acl, permits};
 use crate::limits::PARENT_PATH_BYTES_MAX;
-use crate::policy::{Reach, may_follow};
-use crate::registry::noted_at;
+use crate::policy::{Reach, may_subscribe};
+use crate::registry::health_record_target;
 use crate::traffic::Effect;
 use crate::types::{
     Acl, AclId, Code, Failure, Feature, FeatureLevel, NodeId, Perms, Reply, SessionId, TxnTime,
@@ -40,7 +40,7 @@ impl Tree {
 
     /// Returns whether a client can discover `path` by walking down from the root, which requires
     /// that it may list every ancestor. Takes O(depth).
-    pub fn is_found(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
+    pub fn is_discoverable(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
         let mut ancestors =
             path.self_and_ancestors().skip(1).filter_map(|ancestor| self.get(ancestor));
         ancestors.all(|znode| permits(&znode.acl, authority, Perms::READ))
@@ -52,13 +52,14 @@ impl Tree {
     pub fn discloses(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
         // The names of system znodes contain the paths of instances.
         if path.as_str().starts_with("/roost/")
-            && let Some(target) = noted_at(path.as_str()).or_else(|| Effect::target_of(path))
+            && let Some(target) =
+                health_record_target(path.as_str()).or_else(|| Effect::target_path(path))
             && !self.discloses(&target, authority)
         {
             return false;
         }
 
-        let admits = |path: &str, reach| may_follow(&self.policies, path, reach, authority);
+        let admits = |path: &str, reach| may_subscribe(&self.policies, path, reach, authority);
         let list = path.parent_str().filter(|parent| self.services().list(parent).is_some());
         admits(path.as_str(), Reach::Znode) && list.is_none_or(|list| admits(list, Reach::Entries))
     }
@@ -100,7 +101,7 @@ impl Tree {
         if !permits(&znode.acl, authority, read_or_admin) {
             return Err(Code::NoAuth);
         }
-        Ok((masked(&znode.acl, authority), znode))
+        Ok((mask_acl(&znode.acl, authority), znode))
     }
 
     /// Returns the session `id`, or `None` if it does not exist or has ended.
@@ -220,7 +221,7 @@ impl Tree {
     }
 
     /// Returns whether the length of `path` is allowed at the active feature level.
-    pub(super) fn takes(&self, path: &ZnodePath) -> bool {
+    pub(super) fn is_path_length_allowed(&self, path: &ZnodePath) -> bool {
         path.as_str().len() <= PARENT_PATH_BYTES_MAX || self.has(Feature::LongNames)
     }
 
@@ -258,7 +259,7 @@ impl Tree {
 
     /// Counts the znodes under `path` that a client with `authority` can discover. Takes time
     /// linear in the result.
-    pub fn found_count(&self, path: &str, authority: &[AclId]) -> usize {
+    pub fn count_discoverable(&self, path: &str, authority: &[AclId]) -> usize {
         let mut count = 0;
         let mut stack = vec![path];
         while let Some(znode) = stack.pop().and_then(|next| self.readable(next, authority).ok()) {
@@ -272,7 +273,7 @@ impl Tree {
 
     /// Returns the zxid and result of the transaction that first used the idempotency key `key` in
     /// `session`, unless they have been evicted.
-    pub fn kept_result(
+    pub fn stored_result(
         &self,
         session: SessionId,
         key: &str,
@@ -281,8 +282,8 @@ impl Tree {
     }
 
     /// Returns whether `session` has a stored result for a key that starts with `prefix`.
-    pub fn has_kept_result(&self, session: SessionId, prefix: &str) -> bool {
-        self.results.first(session, prefix).is_some()
+    pub fn has_stored_result(&self, session: SessionId, prefix: &str) -> bool {
+        self.results.get_by_prefix(session, prefix).is_some()
     }
 
     /// Returns the incarnation and the last accepted sequence number of `node`.
@@ -310,5 +311,37 @@ pub mod looked_up {
         let before = COUNT.get();
         let result = work();
         (result, COUNT.get() - before)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_discoverable`")]
+    pub fn is_found(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
+        self.is_discoverable(path, authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `count_discoverable`")]
+    pub fn found_count(&self, path: &str, authority: &[AclId]) -> usize {
+        self.count_discoverable(path, authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `stored_result`")]
+    pub fn kept_result(
+        &self,
+        session: SessionId,
+        key: &str,
+    ) -> Option<(Zxid, &Result<Reply, Failure>)> {
+        self.stored_result(session, key)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_stored_result`")]
+    pub fn has_kept_result(&self, session: SessionId, prefix: &str) -> bool {
+        self.has_stored_result(session, prefix)
     }
 }

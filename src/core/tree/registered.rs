@@ -11,8 +11,8 @@
 use serde_json::{Value, json};
 
 use super::Tree;
-use crate::registry::{self, CheckedService, Effective, Health, Instance, List, effective};
-use crate::traffic::{BACKUP, EFFECTS, Effect, LastBackup, Patched, put_at};
+use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance, List, effective};
+use crate::traffic::{BACKUP, EFFECTS, Effect, LastBackup, Patched, set_at_pointer};
 use crate::types::{Data, Feature, Op, SessionId, ZnodePath};
 
 impl Tree {
@@ -23,7 +23,7 @@ impl Tree {
 
     /// Returns the changes that overrides and drains have made to the registration at `path`.
     pub fn patched(&self, path: &ZnodePath) -> Patched {
-        self.patched_by(path).map(|(_, patched)| patched).unwrap_or_default()
+        self.effect_record(path).map(|(_, patched)| patched).unwrap_or_default()
     }
 
     /// Returns whether any effect records exist.
@@ -33,12 +33,12 @@ impl Tree {
 
     /// Returns the path and contents of the effect record for the registration at `path`, if an
     /// override or a drain has changed it.
-    pub(super) fn patched_by(&self, path: &ZnodePath) -> Option<(ZnodePath, Patched)> {
+    pub(super) fn effect_record(&self, path: &ZnodePath) -> Option<(ZnodePath, Patched)> {
         if !self.has_effects() {
             return None;
         }
 
-        let record = Effect::note_of(path).ok()?;
+        let record = Effect::record_path(path).ok()?;
         match Effect::read(self.get(record.as_str())?.data()?)? {
             Effect::Patched(patched) => Some((record, patched)),
             Effect::Made { .. } => None,
@@ -51,7 +51,8 @@ impl Tree {
     pub fn registered(&self, path: &ZnodePath) -> Option<Value> {
         if path.key().is_some() {
             let (list, _) = self.layouts().entry_at(path)?;
-            let own = registry::instance(&list, path.name(), self.get(path.as_str())?.bytes());
+            let own =
+                registry::parse_instance(&list, path.name(), self.get(path.as_str())?.bytes());
             return serde_json::to_value(own.ok()?).ok();
         }
 
@@ -76,15 +77,15 @@ impl Tree {
         path: &ZnodePath,
         data: Option<&[u8]>,
         health: Health,
-    ) -> Result<Effective, String> {
-        let mut registered = registry::instance(list, path.name(), data)?;
+    ) -> Result<EffectiveInstance, String> {
+        let mut registered = registry::parse_instance(list, path.name(), data)?;
         let Patched { shown, before, .. } = self.patched(path);
 
         // The stored value of an etcd key is never overridden, so apply the operator's values here.
         if path.key().is_some() && !shown.is_empty() {
             let mut json = json!(registered);
             for (pointer, value) in shown {
-                put_at(&mut json, &pointer, value);
+                set_at_pointer(&mut json, &pointer, value);
             }
             let shown = serde_json::from_value(json).map_err(|err| err.to_string())?;
             let Instance { weight, status, metadata, .. } = shown;
@@ -97,12 +98,12 @@ impl Tree {
     /// For a registration with health checks, returns the registration as its provider wrote it,
     /// the checks, and the status that the provider reports. Returns `None` if it has no checks.
     pub fn checked(&self, path: &ZnodePath) -> Option<(Value, CheckedService, &'static str)> {
-        if !CheckedService::may_be_at(path.name()) {
+        if !CheckedService::is_candidate_name(path.name()) {
             return None;
         }
 
         let own = self.registered(path)?;
-        let (checked, status) = CheckedService::in_own(path.name(), &own)?;
+        let (checked, status) = CheckedService::from_registered_json(path.name(), &own)?;
         Some((own, checked, status))
     }
 
@@ -142,7 +143,7 @@ impl Tree {
     /// With [`Feature::OverridesInWrites`], the tree does this itself, so `own` is returned
     /// unchanged.
     pub fn with_patches(&self, path: &ZnodePath, own: &Data) -> (Data, Option<Op>) {
-        let patched = self.patched_by(path).filter(|_| !self.has(Feature::OverridesInWrites));
+        let patched = self.effect_record(path).filter(|_| !self.has(Feature::OverridesInWrites));
         let (Some((record, mut patched)), Ok(mut json)) =
             (patched, serde_json::from_slice::<Value>(own))
         else {
@@ -153,7 +154,7 @@ impl Tree {
         for (pointer, value) in &patched.shown {
             let own = json.pointer(pointer).cloned().unwrap_or_default();
             is_record_current &= patched.before.insert(pointer.clone(), own.clone()) == Some(own);
-            put_at(&mut json, pointer, value.clone());
+            set_at_pointer(&mut json, pointer, value.clone());
         }
 
         let record_op = (!is_record_current).then(|| {
@@ -168,7 +169,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::super::Znode;
-    use super::super::testing::{create, done, opened};
+    use super::super::testing::{apply_op, create, open_test_session};
     use super::*;
     use crate::registry::{CheckStatus, HealthCheck, LayoutKind};
     use crate::types::{CreateMode, SessionId};
@@ -177,9 +178,9 @@ mod tests {
 
     /// Fails the check of an instance at feature `level`. Returns the stored status and the status
     /// that clients see.
-    fn failed(level: u32) -> [String; 2] {
+    fn statuses_after_failed_check(level: u32) -> [String; 2] {
         let mut tree = Tree { level, ..Tree::new().with_all_features() };
-        let session = opened(&mut tree);
+        let session = open_test_session(&mut tree);
 
         let check = HealthCheck { id: "c".to_owned(), ttl_ms: Some(9), ..HealthCheck::default() };
         let mut checked = CheckedService { checks: vec![check], ..CheckedService::default() };
@@ -188,17 +189,17 @@ mod tests {
         checked.replace_in(&mut data, "up").unwrap();
 
         for path in ["/services", "/services/web", "/services/web/providers"] {
-            done(&mut tree, SessionId::NONE, create(path, "", CreateMode::Persistent)).unwrap();
+            apply_op(&mut tree, SessionId::NONE, create(path, "", CreateMode::Persistent)).unwrap();
         }
         let op = create(INSTANCE, &data.to_string(), CreateMode::Ephemeral);
-        done(&mut tree, session, op).unwrap();
+        apply_op(&mut tree, session, op).unwrap();
 
         let path = ZnodePath::parse(INSTANCE).unwrap();
         let fail = |checked: &mut CheckedService| {
             checked.report("c", (CheckStatus::Critical, "disk"), 2);
         };
         let (_, op) = tree.change_checks(&path, fail).unwrap();
-        done(&mut tree, session, op.expect("it changes")).unwrap();
+        apply_op(&mut tree, session, op.expect("it changes")).unwrap();
         assert!(tree.change_checks(&path, fail).unwrap().1.is_none(), "nothing changes");
 
         let (list, _) = tree.layouts().entry_at(&path).unwrap();
@@ -211,8 +212,8 @@ mod tests {
     #[test]
     fn check_results_are_stored_in_the_status_only_at_older_levels() {
         let level = Feature::StatusOfProgram.level();
-        assert_eq!(failed(level - 1), ["out_of_service"; 2]);
-        assert_eq!(failed(level), ["up", "out_of_service"]);
+        assert_eq!(statuses_after_failed_check(level - 1), ["out_of_service"; 2]);
+        assert_eq!(statuses_after_failed_check(level), ["up", "out_of_service"]);
     }
 
     #[test]

@@ -20,10 +20,10 @@ use crate::types::{Data, NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
 
 /// The minimum gap between the backup's counters and the restored ones, in case the clock is
 /// behind.
-const NUMBERS_SKIPPED: u64 = 1 << 40;
+const MIN_COUNTER_GAP: u64 = 1 << 40;
 /// The minimum timeout of a restored session. Clients that have been unable to reach a server for
 /// hours retry about once a minute.
-const AWAITED_MS: u32 = 120_000;
+const RESTORED_TIMEOUT_MIN_MS: u32 = 120_000;
 /// The node id in the placeholder owner of a restored session. No real node has this id.
 pub(super) const AWAITING: NodeId = 0;
 
@@ -41,16 +41,16 @@ impl Tree {
     /// the Unix epoch. Sessions without a password get one from `new_password`.
     pub fn restored(mut self, now_us: u64, mut new_password: impl FnMut() -> Password) -> Tree {
         let backup_zxid = self.zxid;
-        let next = |last: u64| now_us.max(last.saturating_add(NUMBERS_SKIPPED));
+        let next = |last: u64| now_us.max(last.saturating_add(MIN_COUNTER_GAP));
         self.zxid = Zxid(next(self.zxid.0));
         self.sessions_opened = next(self.sessions_opened).min(SESSIONS_OPENED_MAX);
 
         for (node, last) in std::mem::take(&mut self.origins) {
-            self.rolling -= digest::of_origin(node, last);
+            self.rolling_hash -= digest::hash_origin(node, last);
         }
 
         // Clients may have seen changes made after the backup, so no watch can resume.
-        self.forget_deleted_keys();
+        self.reset_deleted_keys();
         self.reset_watch_history();
 
         // The new cluster has no backup yet. The record refers to an earlier backup of the old
@@ -64,7 +64,7 @@ impl Tree {
                 // restore.
                 let since = session.awaited_since().unwrap_or(backup_zxid);
                 session.owner = Some(Owner { node: AWAITING, generation: since.0 });
-                session.timeout_ms = session.timeout_ms.max(AWAITED_MS);
+                session.timeout_ms = session.timeout_ms.max(RESTORED_TIMEOUT_MIN_MS);
                 if session.password == NO_PASSWORD {
                     session.password = new_password();
                 }
@@ -123,7 +123,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::testing::{PASSWORD, create, done, loaded, opened};
+    use crate::tree::testing::{PASSWORD, apply_op, create, open_test_session, via_snapshot};
     use crate::types::{Code, CreateMode, Failure, Op, Reply};
 
     const NOW_US: u64 = 1 << 50;
@@ -135,34 +135,34 @@ mod tests {
     #[test]
     fn counters_continue_above_those_of_any_earlier_cluster() {
         let mut old = Tree::new();
-        let before = opened(&mut old);
+        let before = open_test_session(&mut old);
 
         let tree = old.clone().restored(NOW_US, || [9; 16]);
         assert_eq!(tree.zxid(), Zxid(NOW_US));
         assert_eq!(tree.digest(), tree.recomputed_digest());
 
-        let mut tree = loaded(&tree);
-        let after = opened(&mut tree);
+        let mut tree = via_snapshot(&tree);
+        let after = open_test_session(&mut tree);
         assert!(after.0 & SESSIONS_OPENED_MAX > NOW_US && after != before);
 
         // The counters also advance if the node's clock is wrong.
         let again = tree.clone().restored(0, || [9; 16]);
-        assert!(again.zxid().0 >= tree.zxid().0 + NUMBERS_SKIPPED);
+        assert!(again.zxid().0 >= tree.zxid().0 + MIN_COUNTER_GAP);
     }
 
     #[test]
     fn a_restored_session_remembers_the_backup_zxid_until_its_client_returns() {
         let mut tree = Tree::new();
-        let first = opened(&mut tree);
-        let second = opened(&mut tree);
+        let first = open_test_session(&mut tree);
+        let second = open_test_session(&mut tree);
         let saved = tree.zxid();
 
         let mut tree = tree.restored(NOW_US, || [9; 16]);
         let since = |tree: &Tree, id| tree.session(id).unwrap().awaited_since();
         assert_eq!((since(&tree, first), since(&tree, second)), (Some(saved), Some(saved)));
-        assert_eq!(tree.session(first).unwrap().timeout_ms(), AWAITED_MS);
+        assert_eq!(tree.session(first).unwrap().timeout_ms(), RESTORED_TIMEOUT_MIN_MS);
 
-        assert!(done(&mut tree, SessionId::NONE, attach(first)).is_ok());
+        assert!(apply_op(&mut tree, SessionId::NONE, attach(first)).is_ok());
         assert_eq!(since(&tree, first), None);
         assert_eq!(tree.session(first).unwrap().timeout_ms(), 1_000);
 
@@ -176,10 +176,10 @@ mod tests {
     #[test]
     fn a_restored_registration_can_be_replaced_but_a_lock_cannot() {
         let mut tree = Tree::new().with_all_features();
-        let old = opened(&mut tree);
+        let old = open_test_session(&mut tree);
         for path in ["/services", "/services/web", "/services/web/providers"] {
             let op = create(path, "", CreateMode::Persistent);
-            done(&mut tree, SessionId::NONE, op).unwrap();
+            apply_op(&mut tree, SessionId::NONE, op).unwrap();
         }
 
         let provider = |port| {
@@ -187,11 +187,11 @@ mod tests {
             create("/services/web/providers/a", &data, CreateMode::Ephemeral)
         };
         let lock = || create("/lock", "", CreateMode::Ephemeral);
-        done(&mut tree, old, provider(1)).unwrap();
-        done(&mut tree, old, lock()).unwrap();
+        apply_op(&mut tree, old, provider(1)).unwrap();
+        apply_op(&mut tree, old, lock()).unwrap();
 
         let mut tree = tree.restored(NOW_US, || [9; 16]);
-        let new = opened(&mut tree);
+        let new = open_test_session(&mut tree);
         let lock_of = |tree: &Tree| {
             let locks = tree.without_providers(old).unwrap().into_iter();
             locks.map(|(path, _)| path.to_string()).collect::<Vec<_>>()
@@ -200,14 +200,18 @@ mod tests {
 
         let code =
             |result: Result<Reply, Failure>| result.map(drop).map_err(|failure| failure.code);
-        assert_eq!(code(done(&mut tree, new, provider(2))), Err(Code::NodeExists), "another one");
-        assert_eq!(code(done(&mut tree, new, provider(1))), Ok(()));
+        assert_eq!(
+            code(apply_op(&mut tree, new, provider(2))),
+            Err(Code::NodeExists),
+            "another one"
+        );
+        assert_eq!(code(apply_op(&mut tree, new, provider(1))), Ok(()));
         assert_eq!(tree.without_providers(old), None, "the rest of the session can end");
-        assert_eq!(code(done(&mut tree, new, lock())), Err(Code::NodeExists));
+        assert_eq!(code(apply_op(&mut tree, new, lock())), Err(Code::NodeExists));
 
         // Once the client has returned, its registrations can no longer be replaced.
-        done(&mut tree, SessionId::NONE, attach(new)).unwrap();
-        let third = opened(&mut tree);
-        assert_eq!(code(done(&mut tree, third, provider(1))), Err(Code::NodeExists));
+        apply_op(&mut tree, SessionId::NONE, attach(new)).unwrap();
+        let third = open_test_session(&mut tree);
+        assert_eq!(code(apply_op(&mut tree, third, provider(1))), Err(Code::NodeExists));
     }
 }

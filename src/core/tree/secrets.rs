@@ -31,7 +31,7 @@ impl Tree {
         self.unlink_all(self.paths_below(USERS));
 
         // Rewrite each distinct access control list once, then update the znodes that use it.
-        let with_hashes = self.acls.lists.keys().filter(|acl| acl.iter().any(is_hash));
+        let with_hashes = self.acls.lists.keys().filter(|acl| acl.iter().any(has_password_hash));
         let replaced: HashMap<AclList, Vec<Acl>> =
             with_hashes.map(|acl| (AclList::clone(acl), without_hashes(acl))).collect();
         if replaced.is_empty() {
@@ -53,7 +53,7 @@ impl Tree {
     }
 }
 
-fn is_hash(rule: &Acl) -> bool {
+fn has_password_hash(rule: &Acl) -> bool {
     rule.id.scheme == "digest"
 }
 
@@ -61,7 +61,7 @@ fn without_hashes(acl: &[Acl]) -> Vec<Acl> {
     let mut rules: Vec<Acl> = Vec::with_capacity(acl.len());
     for rule in acl {
         let mut rule = rule.clone();
-        if is_hash(&rule) {
+        if has_password_hash(&rule) {
             let name = rule.id.id.split(':').next().unwrap_or_default();
             rule.id.id = format!("{name}:{NO_HASH}");
         }

@@ -26,7 +26,7 @@ pub struct ListState {
 }
 
 /// A service's namespace, which is empty for the default namespace, and its name.
-type Key = (Arc<str>, Arc<str>);
+type ServiceKey = (Arc<str>, Arc<str>);
 
 /// An index of the lists of all services in all layouts, derived from the znodes. Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct Services {
     lists: PathTable<ListState>,
 
     /// The paths of each service's lists.
-    names: OrdMap<Key, Arc<PathSet>>,
+    names: OrdMap<ServiceKey, Arc<PathSet>>,
 }
 
 /// The lists of one service, ordered by path.
@@ -111,7 +111,7 @@ impl Services {
 
     /// Iterates over the namespaces and names of the services that were added or removed since
     /// `earlier`. Takes O(changes · log n).
-    pub fn renamed_since<'a>(
+    pub fn added_or_removed_since<'a>(
         &'a self,
         earlier: &'a Services,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -124,18 +124,18 @@ impl Services {
     }
 
     /// Adds the list at `path`. Takes O(log lists), even if all lists belong to one service.
-    fn enter(&mut self, path: &ZnodePath, list: &registry::List<'_>, state: ListState) {
+    fn insert_list(&mut self, path: &ZnodePath, list: &registry::List<'_>, state: ListState) {
         self.lists.insert(path.clone(), state);
-        let lists = self.names.entry(key(list)).or_default();
+        let lists = self.names.entry(service_key(list)).or_default();
         Arc::make_mut(lists).insert(path.clone());
     }
 
     /// Removes the list at `path`, and its service if that was the last list. Has the same cost as
     /// [`Services::insert_list`].
-    fn leave(&mut self, path: &str, list: &registry::List<'_>) {
+    fn remove_list(&mut self, path: &str, list: &registry::List<'_>) {
         self.lists.remove(path);
 
-        let key = key(list);
+        let key = service_key(list);
         let Some(lists) = self.names.get_mut(&key) else { return };
         Arc::make_mut(lists).remove(path);
         if lists.len() == 0 {
@@ -144,7 +144,7 @@ impl Services {
     }
 }
 
-fn key(list: &registry::List<'_>) -> Key {
+fn service_key(list: &registry::List<'_>) -> ServiceKey {
     (Arc::from(list.namespace), Arc::from(&*list.service))
 }
 
@@ -173,7 +173,7 @@ impl Tree {
 
     /// Updates the service index after the znode at `path` changed from `before` to `after`, where
     /// `None` means that it does not exist. This is cheap for most znodes.
-    pub(super) fn follow_services(
+    pub(super) fn update_service_index(
         &mut self,
         path: &ZnodePath,
         before: Option<&Znode>,
@@ -215,9 +215,9 @@ impl Tree {
             _ if list.layout == LayoutKind::Etcd => {}
             Some(znode) => {
                 let state = ListState { revision: znode.czxid, ..ListState::default() };
-                self.services.enter(path, &list, state);
+                self.services.insert_list(path, &list, state);
             }
-            None => self.services.leave(path.as_str(), &list),
+            None => self.services.remove_list(path.as_str(), &list),
         }
     }
 
@@ -236,14 +236,14 @@ impl Tree {
 
         let Some(directory) = path.parent() else { return };
         if self.services.list(directory.as_str()).is_none() {
-            self.services.enter(&directory, list, ListState::default());
+            self.services.insert_list(&directory, list, ListState::default());
         }
 
         let Some(state) = self.services.lists.get_mut(directory.as_str()) else { return };
         state.registered += usize::from(is_registration);
         state.registered -= usize::from(was_registration);
         if state.registered == 0 {
-            self.services.leave(directory.as_str(), list);
+            self.services.remove_list(directory.as_str(), list);
         }
     }
 
@@ -258,7 +258,7 @@ impl Tree {
         let Some(parent) = path.parent_str() else { return };
         if let Some(state) = self.services.lists.get_mut(parent) {
             state.revision = self.zxid;
-            count(state, path, before, after);
+            replace_stamp(state, path, before, after);
         }
     }
 
@@ -275,29 +275,29 @@ impl Tree {
 
     /// Builds the service index from scratch, as is needed after a snapshot was loaded. Takes
     /// O(znodes under the roots of the layouts).
-    pub fn found_services(&self) -> Services {
+    pub fn scan_services(&self) -> Services {
         let mut services = Services::default();
         let roots = registry::ROOTS.into_iter().chain([KEYS]).map(str::to_owned);
         for root in roots.chain(self.layouts().custom_roots()) {
             for (path, znode) in self.descendants(&root) {
-                self.find_list(path, znode, &mut services);
+                self.index_list(path, znode, &mut services);
             }
         }
         services
     }
 
     /// Adds the znode at `path` to `services` if it is a list.
-    fn find_list(&self, path: &ZnodePath, znode: &Znode, services: &mut Services) {
+    fn index_list(&self, path: &ZnodePath, znode: &Znode, services: &mut Services) {
         let Some(list) = self.layouts().list_at(path.as_str()) else { return };
-        let state = self.found_state(list.layout, znode);
+        let state = self.scan_list(list.layout, znode);
         if list.layout != LayoutKind::Etcd || state.registered > 0 {
-            services.enter(path, &list, state);
+            services.insert_list(path, &list, state);
         }
     }
 
     /// Updates the service index after the layouts changed from `before`. Takes O(znodes under the
     /// roots of the old and new layouts).
-    pub(super) fn follow_layouts(&mut self, before: &Layouts) {
+    pub(super) fn on_layouts_change(&mut self, before: &Layouts) {
         let mut roots: BTreeSet<String> =
             before.custom_roots().chain(self.layouts().custom_roots()).collect();
         if before.has_keys != self.layouts().has_keys {
@@ -312,9 +312,9 @@ impl Tree {
             for root in &roots {
                 for (path, znode) in self.descendants(&format!("{prefix}{root}")) {
                     if let Some(list) = before.list_at(path.as_str()) {
-                        services.leave(path.as_str(), &list);
+                        services.remove_list(path.as_str(), &list);
                     }
-                    self.find_list(path, znode, &mut services);
+                    self.index_list(path, znode, &mut services);
                 }
             }
         }
@@ -323,7 +323,7 @@ impl Tree {
     }
 
     /// Computes the state of the list `znode` from its children.
-    fn found_state(&self, layout: LayoutKind<'_>, znode: &Znode) -> ListState {
+    fn scan_list(&self, layout: LayoutKind<'_>, znode: &Znode) -> ListState {
         let mut state = ListState { revision: znode.pzxid(), ..ListState::default() };
         for path in znode.children().filter(|path| layout.is_entry(path.name())) {
             let Some(entry) = self.get(path.as_str()) else { continue };
@@ -337,19 +337,46 @@ impl Tree {
             let (health, since) = self.entry_health(path, layout, created);
             let stamp = (created, modified.max(since));
             state.revision = state.revision.max(stamp.1);
-            count(&mut state, path, None, (health != Health::Gone).then_some(stamp));
+            replace_stamp(&mut state, path, None, (health != Health::Gone).then_some(stamp));
         }
         state
     }
 }
 
 /// Updates the checksum and the entry count in `state` for an entry whose stamp changed.
-fn count(state: &mut ListState, path: &ZnodePath, before: Option<Stamp>, after: Option<Stamp>) {
-    let sign = |(created, modified): Stamp| registry::sign(path.name(), created.0, modified.0);
+fn replace_stamp(
+    state: &mut ListState,
+    path: &ZnodePath,
+    before: Option<Stamp>,
+    after: Option<Stamp>,
+) {
+    let sign =
+        |(created, modified): Stamp| registry::entry_checksum(path.name(), created.0, modified.0);
     state.sign =
         state.sign.wrapping_sub(before.map_or(0, sign)).wrapping_add(after.map_or(0, sign));
     state.entries += usize::from(after.is_some());
     state.entries -= usize::from(before.is_some());
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Services {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `added_or_removed_since`")]
+    pub fn renamed_since<'a>(
+        &'a self,
+        earlier: &'a Services,
+    ) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.added_or_removed_since(earlier)
+    }
+}
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `scan_services`")]
+    pub fn found_services(&self) -> Services {
+        self.scan_services()
+    }
 }
 
 #[cfg(test)]
@@ -358,8 +385,8 @@ mod tests {
 
     /// Returns how many of `paths` have a different reference count than in `before`, and updates
     /// `before`.
-    fn copied(paths: &[ZnodePath], before: &mut Vec<usize>) -> usize {
-        let now: Vec<usize> = paths.iter().map(ZnodePath::shares).collect();
+    fn count_copied(paths: &[ZnodePath], before: &mut Vec<usize>) -> usize {
+        let now: Vec<usize> = paths.iter().map(ZnodePath::ref_count).collect();
         let changed = now.iter().zip(before.iter()).filter(|(now, before)| now != before).count();
         *before = now;
         changed
@@ -374,20 +401,28 @@ mod tests {
         let layouts = Layouts::default();
         let mut services = Services::default();
         for path in &paths {
-            services.enter(path, &layouts.list_at(path.as_str()).unwrap(), ListState::default());
+            services.insert_list(
+                path,
+                &layouts.list_at(path.as_str()).unwrap(),
+                ListState::default(),
+            );
         }
         assert_eq!(services.lists("", "web").len(), MANY);
 
         // A published clone keeps the old values alive, so nothing can be changed in place.
         let published = services.clone();
         let mut ref_counts = Vec::new();
-        copied(&paths, &mut ref_counts);
+        count_copied(&paths, &mut ref_counts);
 
         let extra = list_path(MANY);
-        services.enter(&extra, &layouts.list_at(extra.as_str()).unwrap(), ListState::default());
-        let copied_by_insert = copied(&paths, &mut ref_counts);
-        services.leave(paths[7].as_str(), &layouts.list_at(paths[7].as_str()).unwrap());
-        let copied_by_remove = copied(&paths, &mut ref_counts);
+        services.insert_list(
+            &extra,
+            &layouts.list_at(extra.as_str()).unwrap(),
+            ListState::default(),
+        );
+        let copied_by_insert = count_copied(&paths, &mut ref_counts);
+        services.remove_list(paths[7].as_str(), &layouts.list_at(paths[7].as_str()).unwrap());
+        let copied_by_remove = count_copied(&paths, &mut ref_counts);
         assert!(
             copied_by_insert < MANY / 10 && copied_by_remove < MANY / 10,
             "{copied_by_insert} and {copied_by_remove}"

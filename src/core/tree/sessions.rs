@@ -3,11 +3,11 @@ use core::net::IpAddr;
 use super::Tree;
 use super::path_set::PathSet;
 use super::restore::AWAITING;
-use crate::identity::{ClientNetwork, address_of};
+use crate::identity::{ClientNetwork, client_address};
 use crate::limits::ADDRESS_SHARE;
 use crate::types::{
-    Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_COUNTER_BITS, SESSION_NODE_AT,
-    SessionId, Txn, ZnodePath,
+    Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_COUNTER_BITS,
+    SESSION_NODE_SHIFT, SessionId, Txn, ZnodePath,
 };
 
 /// A marker in the lease ids that the tree assigns, which ensures that their hex form contains a
@@ -15,7 +15,7 @@ use crate::types::{
 ///
 /// Election keys end with the lease id in hex, and go-zero instance keys end with it in decimal.
 /// The letter tells the two apart.
-const CHOSEN_LEASE: u64 = 0xa << SESSION_COUNTER_BITS;
+const ASSIGNED_LEASE_MARKER: u64 = 0xa << SESSION_COUNTER_BITS;
 /// The maximum value of the session counter.
 pub(super) const SESSIONS_OPENED_MAX: u64 = (1 << SESSION_COUNTER_BITS) - 1;
 
@@ -95,7 +95,8 @@ impl Tree {
         password: Password,
         owner: Option<Owner>,
     ) -> Result<Reply, Code> {
-        let session = SessionId(high_byte(node) << SESSION_NODE_AT | self.next_session()?);
+        let session =
+            SessionId(high_byte(node) << SESSION_NODE_SHIFT | self.next_session_number()?);
         debug_assert!(!session.is_lease(), "{session} must not look like a lease");
         Ok(self.add_session(session, timeout_ms, password, owner))
     }
@@ -114,12 +115,12 @@ impl Tree {
             return Err(Code::NodeExists);
         }
 
-        let number = self.next_session()?;
+        let number = self.next_session_number()?;
         if lease.is_none() {
-            lease = SessionId(CHOSEN_LEASE | number);
+            lease = SessionId(ASSIGNED_LEASE_MARKER | number);
             // Skip ids that clients have already chosen for their own leases.
             while self.sessions.contains_key(&lease) {
-                lease = SessionId(CHOSEN_LEASE | self.next_session()?);
+                lease = SessionId(ASSIGNED_LEASE_MARKER | self.next_session_number()?);
             }
         }
 
@@ -139,7 +140,7 @@ impl Tree {
 
     /// Allocates the number for a new session. Fails with `QuotaExceeded` if there are too many
     /// sessions or the counter is exhausted.
-    fn next_session(&mut self) -> Result<u64, Code> {
+    fn next_session_number(&mut self) -> Result<u64, Code> {
         if self.sessions.len() >= self.sessions_max || self.sessions_opened >= SESSIONS_OPENED_MAX {
             return Err(Code::QuotaExceeded);
         }
@@ -170,7 +171,7 @@ impl Tree {
             return Some(owner.node).filter(|node| *node != AWAITING);
         }
 
-        let byte = session.0 >> SESSION_NODE_AT;
+        let byte = session.0 >> SESSION_NODE_SHIFT;
         // These two values are ambiguous, because two nodes share each of them. See `high_byte`.
         (!session.is_lease() && ![0x7f, 0xfe].contains(&byte)).then_some(byte)
     }
@@ -197,14 +198,14 @@ impl Tree {
             session.owner = owner;
             session.timeout_ms = timeout_ms;
         });
-        self.forget_suspect(session);
+        self.clear_suspect(session);
         self.revive(session);
         Ok(Reply::Session { session, timeout_ms })
     }
 
     /// Records the client's address when it opens or resumes a session, or when it writes to a
     /// session whose address is still unknown.
-    pub(super) fn note_source(&mut self, txn: &Txn, result: &Result<Reply, Failure>) {
+    pub(super) fn record_source(&mut self, txn: &Txn, result: &Result<Reply, Failure>) {
         if !self.has(Feature::DeadPrograms) {
             return;
         }
@@ -222,7 +223,7 @@ impl Tree {
             _ => return,
         };
 
-        if let Ok(source) = address_of(&txn.authority).parse::<IpAddr>()
+        if let Ok(source) = client_address(&txn.authority).parse::<IpAddr>()
             && self.session(session).is_some_and(|state| state.source != Some(source))
         {
             self.update_session(session, |session| session.source = Some(source));
@@ -231,12 +232,12 @@ impl Tree {
 
     /// Updates the per-network session counts when a session's address changes from `before` to
     /// `after`.
-    pub(super) fn follow_source(&mut self, before: Option<IpAddr>, after: Option<IpAddr>) {
+    pub(super) fn update_source_counts(&mut self, before: Option<IpAddr>, after: Option<IpAddr>) {
         if before == after {
             return;
         }
 
-        if let Some(site) = before.map(ClientNetwork::of) {
+        if let Some(site) = before.map(ClientNetwork::from_ip) {
             let count = self.sessions_by_site.remove(&site);
             debug_assert!(count.is_some(), "a session with an address must have been counted");
 
@@ -246,7 +247,7 @@ impl Tree {
             }
         }
 
-        if let Some(site) = after.map(ClientNetwork::of) {
+        if let Some(site) = after.map(ClientNetwork::from_ip) {
             *self.sessions_by_site.entry(site).or_default() += 1;
         }
     }
@@ -254,8 +255,10 @@ impl Tree {
     /// Returns whether the clients at `address` have used up their share of the sessions, although
     /// the overall limit has not been reached.
     pub fn has_share_of_sessions(&self, address: &str) -> bool {
-        let used =
-            self.sessions_by_site.get(&ClientNetwork::named(address)).map_or(0, |count| *count);
+        let used = self
+            .sessions_by_site
+            .get(&ClientNetwork::parse_lossy(address))
+            .map_or(0, |count| *count);
         let free = self.sessions_max.saturating_sub(self.sessions.len());
         free > 0 && used >= free.saturating_mul(ADDRESS_SHARE)
     }
@@ -281,7 +284,7 @@ impl Tree {
         }
 
         self.remove_session(id);
-        self.forget_suspect(id);
+        self.clear_suspect(id);
         Ok(Reply::Removed { znodes: paths.len() as u32 })
     }
 }
@@ -300,16 +303,16 @@ fn high_byte(node: NodeId) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::high_byte;
-    use crate::identity::of_address;
+    use crate::identity::address_identity;
     use crate::tree::Tree;
-    use crate::tree::testing::loaded;
+    use crate::tree::testing::via_snapshot;
     use crate::types::{
         Code, Feature, FeatureLevel, Op, Owner, Reply, Requirement, SessionId, Txn, TxnTime,
     };
 
     #[test]
     fn the_number_of_open_sessions_is_limited() {
-        let mut tree = Tree::with_room_for(2);
+        let mut tree = Tree::with_session_limit(2);
         let mut open = || tree.open_session(1, 1_000, [0; 16], None);
         let Ok(Reply::Session { session, .. }) = open() else { panic!("there is room") };
         assert!(open().is_ok());
@@ -321,15 +324,15 @@ mod tests {
 
     #[test]
     fn one_address_gets_three_quarters_of_all_sessions() {
-        let mut tree = Tree::with_room_for(8).with_all_features();
+        let mut tree = Tree::with_session_limit(8).with_all_features();
         while !tree.has_share_of_sessions("10.0.0.1") {
-            let authority = vec![of_address([10, 0, 0, 1].into())];
+            let authority = vec![address_identity([10, 0, 0, 1].into())];
             let op = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
             tree.apply(TxnTime::default(), &Txn::new(SessionId::NONE, authority, op));
         }
         assert_eq!(tree.session_count(), 6);
         assert!(!tree.has_share_of_sessions("10.0.0.2"));
-        assert_eq!(loaded(&tree).sessions_by_site, tree.sessions_by_site);
+        assert_eq!(via_snapshot(&tree).sessions_by_site, tree.sessions_by_site);
 
         let sessions: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
         for session in sessions {
@@ -365,13 +368,13 @@ mod tests {
     /// Returns the first lease and the first session of a cluster that is created at `wall_ms`.
     fn first_ids(wall_ms: u64, level: FeatureLevel) -> [SessionId; 2] {
         let mut tree = Tree::new();
-        let raise = Op::RaiseLevel { to: Requirement::of(level).unwrap(), term: 1 };
+        let raise = Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 };
         let time = TxnTime { wall_ms, cluster_ms: 0 };
         tree.apply(time, &Txn::new(SessionId::NONE, Vec::new(), raise));
 
         let lease = tree.grant(SessionId::NONE, 1_000, [0; 16]);
         let session = tree.open_session(1, 1_000, [0; 16], None);
-        assert_eq!(loaded(&tree).digest(), tree.digest());
+        assert_eq!(via_snapshot(&tree).digest(), tree.digest());
         [lease, session].map(|reply| match reply {
             Ok(Reply::Session { session, .. }) => session,
             rejected => panic!("{rejected:?}"),

@@ -24,17 +24,18 @@ use serde_json::{Map, Value};
 use super::{Tree, Znode};
 use crate::policy::{Kind, Mode};
 use crate::registry::{
-    CheckedService, Finding, Health, LayoutKind, OUT_OF_SERVICE, OWN_DIRECTORIES, OwnPath,
-    Protocol, curator_data, has_sequence_number, health_notes, instance, is_health_note, noted_at,
-    own_list_of, own_path_of, payload_class,
+    CheckedService, Health, HealthRecord, LayoutKind, NativePath, OUT_OF_SERVICE, OWN_DIRECTORIES,
+    Protocol, curator_data, has_sequence_number, health_folder_path, health_record_target,
+    is_health_path, native_list_path, parse_instance, payload_class, to_native_path,
 };
 use crate::types::{
-    AclId, Code, Data, Event, EventKind, Feature, Op, Stat, ZnodePath, Zxid, bare_host, normal_host,
+    AclId, Code, Data, Event, EventKind, Feature, Op, Stat, ZnodePath, Zxid, bare_host,
+    normalize_host,
 };
 
 /// How many entries of a directory are sampled to decide whether it belongs to roost's native
 /// layout.
-const ENTRIES_SEEN_MAX: usize = 8;
+const ENTRY_SAMPLE_SIZE: usize = 8;
 
 /// A znode as a client sees it.
 pub struct ClientView<'a> {
@@ -77,7 +78,7 @@ pub struct ClientEvent<'a> {
 
 impl Tree {
     /// Returns whether the Curator view is enabled for the service at the path `service`.
-    fn shows_to_curator(&self, service: &str, by_default: bool) -> bool {
+    fn has_curator_view(&self, service: &str, by_default: bool) -> bool {
         if !self.has(Feature::CuratorView) {
             return false;
         }
@@ -85,7 +86,7 @@ impl Tree {
             return false;
         }
 
-        match self.policies().prevailing(Kind::Curator, service) {
+        match self.policies().effective(Kind::Curator, service) {
             Some((_, policy)) => policy.mode == Mode::Enforce,
             None => by_default,
         }
@@ -109,33 +110,35 @@ impl Tree {
         match self.readable(path, authority) {
             // Nothing is stored here, but the Curator view may show a provider at this path.
             Err(Code::NoNode) => {
-                let (service, native_path) = own_path_of(path).ok_or(Code::NoNode)?;
-                if !self.shows_to_curator(service, by_default) || !self.is_own_service(service) {
+                let (service, native_path) = to_native_path(path).ok_or(Code::NoNode)?;
+                if !self.has_curator_view(service, by_default) || !self.is_native_service(service) {
                     return Err(Code::NoNode);
                 }
 
                 let znode = self.readable(&native_path, authority)?;
                 let data = self.provider_for_curator(&native_path, znode).ok_or(Code::NoNode)?;
-                let mzxid = znode.mzxid.max(self.probed(&native_path));
+                let mzxid = znode.mzxid.max(self.last_probe_change(&native_path));
                 Ok(new_view(znode, View::Provider(data, mzxid)))
             }
 
             // A service whose providers are merged into its list of children.
-            Ok(znode) if self.shows_to_curator(path, by_default) && self.is_own_service(path) => {
-                let list = own_list_of(path);
+            Ok(znode)
+                if self.has_curator_view(path, by_default) && self.is_native_service(path) =>
+            {
+                let list = native_list_path(path);
                 let providers = self.readable(&list, authority).ok();
                 let service = View::Service(providers.map(|providers| &**providers));
 
-                let mut view = self.without_dead(new_view(znode, service), [path, &list]);
+                let mut view = self.hide_dead_instances(new_view(znode, service), [path, &list]);
                 if let Some(providers) = providers {
-                    view.hidden.extend(self.repeated(providers));
+                    view.hidden.extend(self.superseded_providers(providers));
                 }
                 Ok(view)
             }
 
-            Ok(znode) => match self.with_status(path, znode) {
+            Ok(znode) => match self.data_with_check_status(path, znode) {
                 Some(data) => Ok(new_view(znode, View::Provider(data, znode.mzxid))),
-                None => Ok(self.without_dead(new_view(znode, View::Plain), [path])),
+                None => Ok(self.hide_dead_instances(new_view(znode, View::Plain), [path])),
             },
             Err(code) => Err(code),
         }
@@ -143,8 +146,8 @@ impl Tree {
 
     /// If a provider's checks result in a different status than the one it reports, returns its
     /// data with that status. Otherwise returns `None`.
-    fn with_status(&self, path: &str, znode: &Znode) -> Option<Data> {
-        OwnPath::parse(path)?.provider.filter(|name| CheckedService::may_be_at(name))?;
+    fn data_with_check_status(&self, path: &str, znode: &Znode) -> Option<Data> {
+        NativePath::parse(path)?.provider.filter(|name| CheckedService::is_candidate_name(name))?;
         let path = ZnodePath::parse(path).ok()?;
         let data = znode.bytes()?;
 
@@ -160,7 +163,7 @@ impl Tree {
 
     /// Returns the names of the registrations that are superseded, because the same address has
     /// registered again through another protocol.
-    fn repeated<'a>(&'a self, providers: &'a Znode) -> Vec<&'a str> {
+    fn superseded_providers<'a>(&'a self, providers: &'a Znode) -> Vec<&'a str> {
         // Protocols differ in the separators that their names contain. If all names have the same
         // shape, there is no need to parse the registrations.
         let shape =
@@ -177,10 +180,10 @@ impl Tree {
             let Some(list) = path.parent_str().and_then(|list| self.layouts().list_at(list)) else {
                 continue;
             };
-            let Ok(provider) = instance(&list, path.name(), znode.bytes()) else { continue };
+            let Ok(provider) = parse_instance(&list, path.name(), znode.bytes()) else { continue };
 
-            let protocol = Protocol::of(path.name(), &provider.metadata);
-            let address = (normal_host(bare_host(&provider.host)), provider.port);
+            let protocol = Protocol::detect(path.name(), &provider.metadata);
+            let address = (normalize_host(bare_host(&provider.host)), provider.port);
             by_address.entry(address).or_default().push((znode.czxid, protocol, path.name()));
         }
 
@@ -198,7 +201,7 @@ impl Tree {
     }
 
     /// Hides the dead instances of `lists` in `view`.
-    fn without_dead<'a, const N: usize>(
+    fn hide_dead_instances<'a, const N: usize>(
         &'a self,
         mut view: ClientView<'a>,
         lists: [&str; N],
@@ -209,7 +212,8 @@ impl Tree {
 
         for list in lists {
             let Some(state) = self.services().list(list) else { continue };
-            let records = health_notes(list).ok().and_then(|folder| self.get(folder.as_str()));
+            let records =
+                health_folder_path(list).ok().and_then(|folder| self.get(folder.as_str()));
             let Some(records) = records else { continue };
 
             // Do this even if no instance is dead now, because the return of the last one also
@@ -225,7 +229,7 @@ impl Tree {
 
             for record in records.children() {
                 let finding =
-                    self.get(record.as_str()).and_then(|znode| Finding::read(znode.data()?));
+                    self.get(record.as_str()).and_then(|znode| HealthRecord::read(znode.data()?));
                 let Some(finding) = finding else { continue };
                 if has_sequence_number(record.name()) || finding.health() != Health::Gone {
                     continue;
@@ -244,13 +248,13 @@ impl Tree {
 
     /// Returns whether the directories of `service` belong to roost's native layout. That is the
     /// case if a valid provider is found, or if the directories exist and contain nothing foreign.
-    fn is_own_service(&self, service: &str) -> bool {
+    fn is_native_service(&self, service: &str) -> bool {
         let [providers, consumers, metadata] =
             OWN_DIRECTORIES.map(|name| self.get(&format!("{service}/{name}")));
         let is_provider = |(path, znode): (&ZnodePath, &Znode)| {
             self.provider_for_curator(path.as_str(), znode).is_some()
         };
-        if self.first_entries(providers).any(is_provider) {
+        if self.sample_entries(providers).any(is_provider) {
             return true;
         }
 
@@ -260,39 +264,39 @@ impl Tree {
             let object = || serde_json::from_slice::<Map<String, Value>>(znode.data()?).ok();
             znode.ephemeral_owner().is_some() || object().is_some()
         };
-        let has_foreign_entries = self.first_entries(providers).next().is_some()
-            || self.first_entries(consumers).any(|(_, znode)| !is_consumer(znode));
+        let has_foreign_entries = self.sample_entries(providers).next().is_some()
+            || self.sample_entries(consumers).any(|(_, znode)| !is_consumer(znode));
         !has_foreign_entries && [providers, consumers, metadata].iter().any(Option::is_some)
     }
 
     /// Iterates over the first few entries of `directory`.
-    fn first_entries<'a>(
+    fn sample_entries<'a>(
         &'a self,
         directory: Option<&'a Arc<Znode>>,
     ) -> impl Iterator<Item = (&'a ZnodePath, &'a Znode)> {
         let entries =
-            directory.into_iter().flat_map(|znode| znode.children()).take(ENTRIES_SEEN_MAX);
+            directory.into_iter().flat_map(|znode| znode.children()).take(ENTRY_SAMPLE_SIZE);
         entries.filter_map(|path| Some((path, &**self.get(path.as_str())?)))
     }
 
     /// Returns the path in the native layout that backs what Curator consumers see at `path`, or
     /// `None` if they see the stored znode itself.
     pub fn own_path(&self, path: &str, by_default: bool) -> Option<String> {
-        match own_path_of(path) {
+        match to_native_path(path) {
             Some((service, native_path)) => {
-                self.shows_to_curator(service, by_default).then_some(native_path)
+                self.has_curator_view(service, by_default).then_some(native_path)
             }
-            None => self.shows_to_curator(path, by_default).then(|| own_list_of(path)),
+            None => self.has_curator_view(path, by_default).then(|| native_list_path(path)),
         }
     }
 
     /// Returns how clients see `event`, which must be one of the events that led to this state.
     pub fn client_event<'e>(&self, event: &'e Event, by_default: bool) -> ClientEvent<'e> {
-        if is_health_note(event.path.as_str()) {
+        if is_health_path(event.path.as_str()) {
             let changed = self.probe_changes(event).into_iter();
             let also =
                 changed.flat_map(|event| self.client_event(&event, by_default).also).collect();
-            let listed = self.listing(event);
+            let listed = self.visibility_event(event);
             return ClientEvent { also, listed, ..ClientEvent::default() };
         }
 
@@ -300,14 +304,15 @@ impl Tree {
             let path = ZnodePath::parse(path).ok()?;
             Some(Event { path, ..event.clone() })
         };
-        if let Some(own) = OwnPath::parse(event.path.as_str()) {
-            if !self.shows_to_curator(own.service, by_default) || !self.is_own_service(own.service)
+        if let Some(own) = NativePath::parse(event.path.as_str()) {
+            if !self.has_curator_view(own.service, by_default)
+                || !self.is_native_service(own.service)
             {
                 return ClientEvent::default();
             }
 
             // An instance that a Curator client has registered under the same id takes precedence.
-            let shown_at = own.shown_at().filter(|path| self.get(path).is_none());
+            let shown_at = own.curator_path().filter(|path| self.get(path).is_none());
             return ClientEvent {
                 hidden_from: Some(own.service),
                 also: shown_at.and_then(|path| event_at(&path)).into_iter().collect(),
@@ -318,9 +323,9 @@ impl Tree {
         // Deleting a Curator instance uncovers the native provider with the same id.
         let mut also = Vec::new();
         if event.kind == EventKind::Deleted
-            && let Some((service, native_path)) = own_path_of(event.path.as_str())
+            && let Some((service, native_path)) = to_native_path(event.path.as_str())
             && self.get(&native_path).is_some()
-            && self.shows_to_curator(service, by_default)
+            && self.has_curator_view(service, by_default)
         {
             also.push(Event { kind: EventKind::Created, ..event.clone() });
         }
@@ -333,9 +338,9 @@ impl Tree {
     /// Other changes to a health record are ignored. Otherwise, many providers that become suspect
     /// simultaneously would cause a flood of events.
     fn probe_changes(&self, event: &Event) -> Vec<Event> {
-        let finding = event.data.as_deref().and_then(Finding::read);
+        let finding = event.data.as_deref().and_then(HealthRecord::read);
         let finding = finding.filter(|finding| finding.probed == Some(event.stat.mzxid.0));
-        let (Some(_), Some(path)) = (finding, noted_at(event.path.as_str())) else {
+        let (Some(_), Some(path)) = (finding, health_record_target(event.path.as_str())) else {
             return Vec::new();
         };
 
@@ -360,21 +365,22 @@ impl Tree {
     /// Fails with `NoAuth` for a provider in the Curator view, because Curator retries deletions
     /// and a retry must not remove a different registration. Also fails with `NoAuth` for a service
     /// that only looks empty.
-    pub fn deletion(
+    pub fn translate_delete(
         &self,
         path: &ZnodePath,
         version: Option<i32>,
         by_default: bool,
     ) -> Result<Option<Op>, Code> {
         let Some(znode) = self.get(path.as_str()) else {
-            let is_provider = own_path_of(path.as_str()).is_some_and(|(service, native_path)| {
-                let provider = self
-                    .get(&native_path)
-                    .and_then(|stored| self.provider_for_curator(&native_path, stored));
-                provider.is_some()
-                    && self.shows_to_curator(service, by_default)
-                    && self.is_own_service(service)
-            });
+            let is_provider =
+                to_native_path(path.as_str()).is_some_and(|(service, native_path)| {
+                    let provider = self
+                        .get(&native_path)
+                        .and_then(|stored| self.provider_for_curator(&native_path, stored));
+                    provider.is_some()
+                        && self.has_curator_view(service, by_default)
+                        && self.is_native_service(service)
+                });
             return if is_provider { Err(Code::NoAuth) } else { Ok(None) };
         };
 
@@ -391,8 +397,8 @@ impl Tree {
 
         let seems_empty = znode.num_children() > 0
             && znode.children().all(|child| OWN_DIRECTORIES.contains(&child.name()))
-            && self.shows_to_curator(path.as_str(), by_default)
-            && self.is_own_service(path.as_str())
+            && self.has_curator_view(path.as_str(), by_default)
+            && self.is_native_service(path.as_str())
             && self.names_max(path.as_str()) == znode.num_children();
         if !seems_empty {
             return Ok(None);
@@ -414,7 +420,7 @@ impl Tree {
     /// Returns an upper bound on the number of children that a client sees at `path`.
     pub fn names_max(&self, path: &str) -> usize {
         let children = |path: &str| self.get(path).map_or(0, |znode| znode.num_children());
-        children(path) + children(&own_list_of(path))
+        children(path) + children(&native_list_path(path))
     }
 
     /// Returns whether the probes of the instance at `path` are failing.
@@ -425,7 +431,7 @@ impl Tree {
 
     /// Returns the zxid of the last probe result that affects how the provider at `native_path` is
     /// shown. If its own probes are failing, the results of all providers in its list matter.
-    fn probed(&self, native_path: &str) -> Zxid {
+    fn last_probe_change(&self, native_path: &str) -> Zxid {
         let Ok(path) = ZnodePath::parse(native_path) else { return Zxid(0) };
         let probe_zxid = |path: &ZnodePath| {
             let (finding, _) = self.finding(path, self.get(path.as_str())?.czxid)?;
@@ -519,29 +525,30 @@ impl<'a> ClientView<'a> {
     /// Returns the number of children.
     pub fn num_children(&self) -> usize {
         match &self.view {
-            View::Service(_) => self.merged().len(),
+            View::Service(_) => self.merged_children().len(),
             _ if self.hidden.is_empty() => self.znode.num_children(),
-            _ => self.living().count(),
+            _ => self.visible_children().count(),
         }
     }
 
     /// Calls `visit` with the name of each child, in order.
     pub fn each_name(&self, visit: impl FnMut(&'a str)) {
         match &self.view {
-            View::Service(_) => self.merged().into_iter().for_each(visit),
-            _ => self.living().for_each(visit),
+            View::Service(_) => self.merged_children().into_iter().for_each(visit),
+            _ => self.visible_children().for_each(visit),
         }
     }
 
     /// Iterates over the names of the stored children that are not hidden.
-    fn living(&self) -> impl Iterator<Item = &'a str> {
+    fn visible_children(&self) -> impl Iterator<Item = &'a str> {
         self.znode.children().map(ZnodePath::name).filter(|name| !self.hidden.contains(name))
     }
 
     /// Returns the sorted union of the names of the Curator instances and the native providers.
-    fn merged(&self) -> Vec<&'a str> {
+    fn merged_children(&self) -> Vec<&'a str> {
         let View::Service(providers) = &self.view else { return Vec::new() };
-        let curator_instances = self.living().filter(|name| !OWN_DIRECTORIES.contains(name));
+        let curator_instances =
+            self.visible_children().filter(|name| !OWN_DIRECTORIES.contains(name));
         let providers =
             providers.iter().copied().flat_map(|list| list.children().map(ZnodePath::name));
         let providers = providers.filter(|name| !self.hidden.contains(name));
@@ -550,6 +557,21 @@ impl<'a> ClientView<'a> {
         names.sort_unstable();
         names.dedup();
         names
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `translate_delete`")]
+    pub fn deletion(
+        &self,
+        path: &ZnodePath,
+        version: Option<i32>,
+        by_default: bool,
+    ) -> Result<Option<Op>, Code> {
+        self.translate_delete(path, version, by_default)
     }
 }
 
@@ -589,7 +611,7 @@ mod tests {
 
     /// Returns a tree with a service that has a native provider `a`, a consumer, and a Curator
     /// instance `c`.
-    fn web() -> (Tree, SessionId) {
+    fn web_service() -> (Tree, SessionId) {
         let mut tree = Tree::new().with_all_features();
         let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
         let (Reply::Session { session, .. }, _) = apply(&mut tree, SessionId::NONE, open) else {
@@ -625,7 +647,7 @@ mod tests {
 
     #[test]
     fn a_service_lists_only_instances_but_its_directories_stay_readable() {
-        let (tree, _) = web();
+        let (tree, _) = web_service();
         assert_eq!(names(&tree, "/services/web", true), ["a", "c"]);
         assert_eq!(names(&tree, "/services/web", false), ["c", "consumers", "providers"]);
         for by_default in [true, false] {
@@ -638,7 +660,7 @@ mod tests {
         let data = data.unwrap();
         assert_eq!(stat.data_length as usize, data.len());
         let list = tree.layouts().list_at("/services/web").unwrap();
-        assert_eq!(instance(&list, "a", Some(&data)).unwrap().addr(), "10.0.0.5:80");
+        assert_eq!(parse_instance(&list, "a", Some(&data)).unwrap().addr(), "10.0.0.5:80");
 
         let own = tree.get("/services/web/providers/a").unwrap().stat();
         assert_eq!((stat.czxid, stat.ephemeral_owner), (own.czxid, own.ephemeral_owner));
@@ -647,7 +669,7 @@ mod tests {
 
     #[test]
     fn an_instance_whose_check_fails_is_disabled_unless_all_fail() {
-        let (mut tree, session) = web();
+        let (mut tree, session) = web_service();
         create(&mut tree, session, "/services/web/providers/b", OWN);
 
         // For each provider: whether it is enabled, and the `mzxid` that clients compare.
@@ -702,7 +724,7 @@ mod tests {
 
     #[test]
     fn foreign_directories_with_the_same_names_are_shown_unchanged() {
-        let (mut tree, session) = web();
+        let (mut tree, session) = web_service();
         for (path, data) in [
             ("/services/shop", ""),
             ("/services/shop/metadata", ""),
@@ -728,7 +750,7 @@ mod tests {
 
     #[test]
     fn the_view_needs_the_feature_and_obeys_policies() {
-        let (mut tree, session) = web();
+        let (mut tree, session) = web_service();
         let level = std::mem::take(&mut tree.level);
         assert_eq!(names(&tree, "/services/web", true).len(), 3);
         tree.level = level;
@@ -751,7 +773,7 @@ mod tests {
 
     #[test]
     fn the_view_respects_the_acls_of_providers() {
-        let (mut tree, _) = web();
+        let (mut tree, _) = web_service();
         let id = AclId::new("ip", "10.9.9.9");
         let acl = vec![Acl { perms: Perms::ALL, id }];
         let path = ZnodePath::parse("/services/web/providers").unwrap();
@@ -765,7 +787,7 @@ mod tests {
 
     #[test]
     fn provider_events_are_reported_at_their_curator_paths() {
-        let (mut tree, session) = web();
+        let (mut tree, session) = web_service();
         let translate = |tree: &Tree, events: &[Event]| {
             let [event] = events else { panic!("{events:?}") };
             let ClientEvent { hidden_from, also, .. } = tree.client_event(event, true);
@@ -800,9 +822,10 @@ mod tests {
 
     #[test]
     fn a_client_can_delete_an_empty_service_but_not_a_provider() {
-        let (mut tree, _) = web();
-        let deletion =
-            |tree: &Tree, path: &str| tree.deletion(&ZnodePath::parse(path).unwrap(), None, true);
+        let (mut tree, _) = web_service();
+        let deletion = |tree: &Tree, path: &str| {
+            tree.translate_delete(&ZnodePath::parse(path).unwrap(), None, true)
+        };
         assert_eq!(deletion(&tree, "/services/web/a"), Err(Code::NoAuth));
         for path in
             ["/services/web/c", "/services/web/none", "/services/web/providers/a", "/services/web"]

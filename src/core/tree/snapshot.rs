@@ -138,7 +138,7 @@ impl SnapshotWriter {
     /// Encodes the next record. The first one is preceded by the header, a session is followed by
     /// its address, and a key by its state.
     fn next_record(&mut self) -> Option<Vec<u8>> {
-        let level = Requirement::of(self.tree.level);
+        let level = Requirement::for_level(self.tree.level);
         let mut framed = Vec::new();
         if self.last.is_none() {
             framed.extend(MAGIC);
@@ -154,7 +154,7 @@ impl SnapshotWriter {
             (Some(Record::Clock { .. }), _) => self.after_origin(0),
             (Some(Record::Origin { node, .. }), _) => self.after_origin(*node),
             (Some(Record::Session { id, .. }), _) => self.after_session(*id),
-            (Some(Record::StoredResult { zxid, .. }), _) => self.after_kept(*zxid),
+            (Some(Record::StoredResult { zxid, .. }), _) => self.after_result(*zxid),
             (Some(Record::DeletedKey { zxid, key }), _) => {
                 self.after_deleted(Bound::Excluded((*zxid, key.clone())))
             }
@@ -168,16 +168,16 @@ impl SnapshotWriter {
         };
 
         self.znodes_written += u64::from(matches!(record, Record::Znode { .. }));
-        frame(&mut framed, &record);
+        write_frame(&mut framed, &record);
         if let Record::Session { id, .. } = record
             && let Some(source) = self.tree.session(id).and_then(|session| session.source)
         {
-            frame(&mut framed, &Record::Source(source));
+            write_frame(&mut framed, &Record::Source(source));
         }
         if let Record::Znode { znode, .. } = &record
             && let Some(state) = znode.key_state.as_deref()
         {
-            frame(&mut framed, &Record::KeyState(*state));
+            write_frame(&mut framed, &Record::KeyState(*state));
         }
 
         self.last = Some(record);
@@ -199,11 +199,11 @@ impl SnapshotWriter {
             Some((id, &Session { timeout_ms, password, owner, .. })) => {
                 Record::Session { id, timeout_ms, password, owner }
             }
-            None => self.after_kept(Zxid(0)),
+            None => self.after_result(Zxid(0)),
         }
     }
 
-    fn after_kept(&self, zxid: Zxid) -> Record {
+    fn after_result(&self, zxid: Zxid) -> Record {
         match self.tree.results.iter_after(zxid).next() {
             Some((&zxid, stored)) => {
                 let key = Arc::clone(&stored.key);
@@ -241,7 +241,7 @@ impl SnapshotWriter {
 }
 
 /// Appends `record` to `out`, prefixed with its length.
-fn frame(out: &mut Vec<u8>, record: &Record) {
+fn write_frame(out: &mut Vec<u8>, record: &Record) {
     let record = codec::encode(record);
     out.extend_from_slice(&(record.len() as u32).to_le_bytes());
     out.extend_from_slice(&record);

@@ -8,7 +8,7 @@ pub(super) const PASSWORD: Password = [7; 16];
 
 /// Applies `op` as the next transaction from the first incarnation of node 1, and returns its
 /// result.
-pub(super) fn done(tree: &mut Tree, session: SessionId, op: Op) -> Result<Reply, Failure> {
+pub(super) fn apply_op(tree: &mut Tree, session: SessionId, op: Op) -> Result<Reply, Failure> {
     let seq = tree.origin_last(1).map_or(1, |(_, last)| last + 1);
     let origin = Origin { node: 1, incarnation: 1, seq };
     let txn = Txn { origin, ..Txn::new(session, Vec::new(), op) };
@@ -20,9 +20,9 @@ pub(super) fn done(tree: &mut Tree, session: SessionId, op: Op) -> Result<Reply,
 }
 
 /// Opens a session with a timeout of 1 s and returns its id.
-pub(super) fn opened(tree: &mut Tree) -> SessionId {
+pub(super) fn open_test_session(tree: &mut Tree) -> SessionId {
     let open = Op::OpenSession { timeout_ms: 1_000, password: PASSWORD, owner: None };
-    match done(tree, SessionId::NONE, open) {
+    match apply_op(tree, SessionId::NONE, open) {
         Ok(Reply::Session { session, .. }) => session,
         other => panic!("{other:?}"),
     }
@@ -37,7 +37,7 @@ pub(super) fn create(path: &str, data: &str, mode: CreateMode) -> Op {
 }
 
 /// Returns a copy of `tree` that was written to a snapshot and loaded again.
-pub(super) fn loaded(tree: &Tree) -> Tree {
+pub(super) fn via_snapshot(tree: &Tree) -> Tree {
     let mut writer = SnapshotWriter::new(tree.clone());
     let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {

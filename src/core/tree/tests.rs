@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::testing::{PASSWORD, create, loaded, opened};
-use super::{Fate, Tree};
-use crate::policy::{Kind, path_of};
+use super::testing::{PASSWORD, create, open_test_session, via_snapshot};
+use super::{ExpiryDecision, Tree};
+use crate::policy::{Kind, policy_path};
 use crate::traffic::{Drain, EFFECTS, Tombstone};
 use crate::types::{
-    Applied, Code, CreateMode, Data, Event, EventKind, KeyCondition, KeyFact, KeyOrder, KeyQuery,
-    KeyRange, KeyReply, KeyRequest, KeyTxn, KeyValue, Op, Outcome, Relation, Reply, Requirement,
-    SessionId, Silence, Txn, TxnTime, ZnodePath,
+    Applied, Code, CompareTarget, CreateMode, Data, Event, EventKind, KeyCondition, KeyOrder,
+    KeyQuery, KeyRange, KeyReply, KeyRequest, KeyTxn, KeyValue, Op, Outcome, Relation, Reply,
+    Requirement, SessionId, Silence, Txn, TxnTime, ZnodePath,
 };
 
 const ADDRESS: &str = "10.0.0.5:80";
@@ -26,7 +26,7 @@ fn path(text: &str) -> ZnodePath {
 
 fn at_level(level: u32) -> Tree {
     let mut tree = Tree::new();
-    apply(&mut tree, Op::RaiseLevel { to: Requirement::of(level).unwrap(), term: 1 });
+    apply(&mut tree, Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 });
     tree
 }
 
@@ -38,7 +38,7 @@ fn try_as(tree: &mut Tree, session: SessionId, op: Op) -> Applied {
         panic!("the transaction was ignored")
     };
 
-    let copy = loaded(tree);
+    let copy = via_snapshot(tree);
     assert_eq!(copy.recomputed_digest(), tree.digest());
     assert_eq!(listed(&copy), listed(tree));
     applied
@@ -67,11 +67,11 @@ fn register(tree: &mut Tree, session: SessionId, target: &str, data: &str) -> Ve
 fn set_policy(tree: &mut Tree, kind: Kind, mut fields: Value) {
     fields["set_by"] = json!("a");
     fields["reason"] = json!("b");
-    write(tree, &path(&path_of(kind, "p")), fields.to_string().as_bytes());
+    write(tree, &path(&policy_path(kind, "p")), fields.to_string().as_bytes());
 }
 
 fn end_override(tree: &mut Tree, instance: &ZnodePath) -> Vec<Event> {
-    apply(tree, Op::Delete { path: path(&path_of(Kind::Overrides, "p")), version: None });
+    apply(tree, Op::Delete { path: path(&policy_path(Kind::Overrides, "p")), version: None });
     assert!(tree.has_outdated_overrides(instance));
 
     let events = apply(tree, Op::ApplyOverrides { path: instance.clone() });
@@ -90,7 +90,7 @@ fn start_drain(tree: &mut Tree, instance: &ZnodePath) -> Vec<Event> {
         expires_at_ms: 0,
         is_overdue: false,
     };
-    write(tree, &Drain::note_of(instance).unwrap(), &drain.to_data())
+    write(tree, &Drain::record_path(instance).unwrap(), &drain.to_data())
 }
 
 fn set_dead(tree: &mut Tree, instance: &ZnodePath, dead: bool) -> Vec<Event> {
@@ -109,7 +109,7 @@ fn grant(tree: &mut Tree, id: u64) -> SessionId {
 }
 
 fn put(key: &str, value: &str, lease: SessionId) -> KeyTxn {
-    KeyTxn::of(KeyRequest::Put {
+    KeyTxn::from_request(KeyRequest::Put {
         key: Data::new(key.as_bytes()),
         value: Some(Data::new(value.as_bytes())),
         lease: Some(lease),
@@ -118,8 +118,8 @@ fn put(key: &str, value: &str, lease: SessionId) -> KeyTxn {
 }
 
 fn put_if_absent(key: &str, value: &str, lease: SessionId) -> KeyTxn {
-    let range = KeyRange::one(Data::new(key.as_bytes()));
-    let absent = KeyCondition { range, relation: Relation::Equal, than: KeyFact::Created(0) };
+    let range = KeyRange::single(Data::new(key.as_bytes()));
+    let absent = KeyCondition { range, relation: Relation::Equal, than: CompareTarget::Created(0) };
     KeyTxn { conditions: vec![absent], ..put(key, value, lease) }
 }
 
@@ -128,7 +128,7 @@ fn all_keys() -> KeyRange {
 }
 
 fn query(tree: &Tree, query: KeyQuery) -> Vec<KeyValue> {
-    let reply = tree.read_keys(&KeyTxn::of(KeyRequest::Range(query)), &[]).unwrap();
+    let reply = tree.read_keys(&KeyTxn::from_request(KeyRequest::Range(query)), &[]).unwrap();
     let [KeyReply::Range(page)] = &reply.replies[..] else { panic!("{reply:?}") };
 
     assert_eq!(page.count, page.keys.len() as u64);
@@ -148,8 +148,8 @@ fn watched(events: &[Event]) -> Vec<Option<KeyValue>> {
 
 /// Returns whether removal protection would hold an unresponsive session whose instance still
 /// accepts connections.
-fn is_kept(tree: &Tree, session: SessionId) -> bool {
-    matches!(tree.fate(session, Silence::Answers, 0), Fate::Held { .. })
+fn is_held(tree: &Tree, session: SessionId) -> bool {
+    matches!(tree.fate(session, Silence::Answers, 0), ExpiryDecision::Held { .. })
 }
 
 #[test]
@@ -163,36 +163,36 @@ fn a_session_is_held_only_if_it_owns_nothing_but_instances_and_consumers() {
         ("/services/leader/n_0000000001", "http://10.0.0.5:80", false),
     ] {
         let mut tree = at_level(5);
-        let session = opened(&mut tree);
+        let session = open_test_session(&mut tree);
         register(&mut tree, session, PROVIDER, HOST);
         register(&mut tree, session, other, data);
 
-        assert_eq!(is_kept(&tree, session), expected, "{other}");
+        assert_eq!(is_held(&tree, session), expected, "{other}");
     }
 }
 
 #[test]
 fn older_members_still_hold_a_session_with_a_lock() {
     let mut tree = at_level(4);
-    let session = opened(&mut tree);
+    let session = open_test_session(&mut tree);
     register(&mut tree, session, PROVIDER, HOST);
     register(&mut tree, session, "/locks/job", "");
-    assert!(is_kept(&tree, session));
+    assert!(is_held(&tree, session));
 
-    apply(&mut tree, Op::RaiseLevel { to: Requirement::of(5).unwrap(), term: 1 });
-    assert!(!is_kept(&tree, session));
+    apply(&mut tree, Op::RaiseLevel { to: Requirement::for_level(5).unwrap(), term: 1 });
+    assert!(!is_held(&tree, session));
 }
 
 #[test]
 fn a_removal_policy_makes_instances_only_in_a_folder_that_it_names() {
     let mut tree = at_level(5);
-    let session = opened(&mut tree);
+    let session = open_test_session(&mut tree);
     register(&mut tree, session, "/workers/a", HOST);
 
     for (pattern, expected) in [("/**", 0), ("/workers", 1), ("/other", 0)] {
         set_policy(&mut tree, Kind::Removal, json!({"pattern": pattern}));
 
-        assert_eq!(is_kept(&tree, session), expected == 1, "{pattern}");
+        assert_eq!(is_held(&tree, session), expected == 1, "{pattern}");
         assert_eq!(tree.providers("/workers", 0).0, expected, "{pattern}");
     }
 }
@@ -213,8 +213,8 @@ fn a_lease_with_a_lock_or_a_candidate_is_never_held() {
         grant(&mut tree, lease.0);
         apply(&mut tree, Op::Keys(txn.clone()));
 
-        assert_eq!(is_kept(&tree, lease), expected, "{txn:?}");
-        assert_eq!(is_kept(&loaded(&tree), lease), expected, "{txn:?} after a snapshot");
+        assert_eq!(is_held(&tree, lease), expected, "{txn:?}");
+        assert_eq!(is_held(&via_snapshot(&tree), lease), expected, "{txn:?} after a snapshot");
         assert_eq!(tree.services().all_after(None).count(), usize::from(expected), "{txn:?}");
     }
 }
@@ -240,7 +240,7 @@ fn a_candidate_is_neither_hidden_nor_blocked_with_the_instances_at_its_address()
 fn a_hidden_key_has_a_valid_history() {
     let mut tree = at_level(5);
     let lease = grant(&mut tree, 1);
-    let instance = ZnodePath::of_key(b"web/1").unwrap();
+    let instance = ZnodePath::from_key(b"web/1").unwrap();
     let register = || Op::Keys(put("web/1", ADDRESS, lease));
     apply(&mut tree, register());
     let visible_at = tree.zxid();
@@ -260,7 +260,7 @@ fn a_hidden_key_has_a_valid_history() {
     // A lock recipe still sees the key.
     let by_creation = KeyQuery { by: KeyOrder::Created, ..KeyQuery::new(all_keys()) };
     let created_since = KeyQuery { created: (1, 0), ..KeyQuery::new(all_keys()) };
-    let single_key = KeyQuery::new(KeyRange::one(Data::new(b"web/1")));
+    let single_key = KeyQuery::new(KeyRange::single(Data::new(b"web/1")));
     for request in [by_creation, created_since, single_key.clone()] {
         assert_eq!(query(&tree, request).len(), 1);
     }
@@ -272,14 +272,14 @@ fn a_hidden_key_has_a_valid_history() {
     assert!(!reply.succeeded);
 
     // Unhiding the key looks like a creation, to every kind of read.
-    let record = Drain::note_of(&instance).unwrap();
+    let record = Drain::record_path(&instance).unwrap();
     let shown = apply(&mut tree, Op::Delete { path: record, version: None });
     let [Some(key)] = &watched(&shown)[..] else { panic!("{shown:?}") };
     assert_eq!((key.created, key.modified, key.version), (tree.zxid(), tree.zxid(), 1));
     assert_eq!(listed(&tree), std::slice::from_ref(key));
     assert_eq!(query(&tree, single_key), std::slice::from_ref(key));
 
-    let range = KeyTxn::of(KeyRequest::Range(KeyQuery::new(all_keys())));
+    let range = KeyTxn::from_request(KeyRequest::Range(KeyQuery::new(all_keys())));
     let past = tree.read_past_keys(&range, &[], shown.iter().rev()).unwrap();
     assert_eq!(past.replies, [KeyReply::Range(Default::default())]);
 
@@ -291,7 +291,7 @@ fn a_hidden_key_has_a_valid_history() {
 fn the_key_of_a_dead_instance_is_hidden_and_is_deleted_only_once() {
     let mut tree = at_level(5);
     let lease = grant(&mut tree, 1);
-    let instance = ZnodePath::of_key(b"web/1").unwrap();
+    let instance = ZnodePath::from_key(b"web/1").unwrap();
     apply(&mut tree, Op::Keys(put("web/1", ADDRESS, lease)));
 
     assert_eq!(watched(&set_dead(&mut tree, &instance, true)), [None]);
@@ -301,7 +301,7 @@ fn the_key_of_a_dead_instance_is_hidden_and_is_deleted_only_once() {
     assert!(matches!(&watched(&events)[..], [Some(key)] if key.version == 1), "{events:?}");
 
     set_dead(&mut tree, &instance, true);
-    let delete = KeyTxn::of(KeyRequest::Delete { range: all_keys(), wants_former: true });
+    let delete = KeyTxn::from_request(KeyRequest::Delete { range: all_keys(), wants_former: true });
     let deleted = try_as(&mut tree, SessionId::NONE, Op::Keys(delete));
     let Ok(Reply::Keys(reply)) = deleted.result else { panic!("{deleted:?}") };
 
@@ -314,7 +314,7 @@ fn the_key_of_a_dead_instance_is_hidden_and_is_deleted_only_once() {
 fn a_drain_belongs_to_one_lease() {
     let mut tree = at_level(5);
     let lease = grant(&mut tree, 1);
-    let instance = ZnodePath::of_key(b"web/1").unwrap();
+    let instance = ZnodePath::from_key(b"web/1").unwrap();
     apply(&mut tree, Op::Keys(put("web/1", ADDRESS, lease)));
     start_drain(&mut tree, &instance);
 
@@ -325,7 +325,7 @@ fn a_drain_belongs_to_one_lease() {
     let events = apply(&mut tree, Op::Keys(put("web/1", ADDRESS, successor)));
     assert_eq!(watched(&events), [listed(&tree).pop()]);
     assert_eq!(listed(&tree)[0].lease, successor);
-    assert!(tree.get(Drain::note_of(&instance).unwrap().as_str()).is_none());
+    assert!(tree.get(Drain::record_path(&instance).unwrap().as_str()).is_none());
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn an_override_applies_in_the_write_that_registers_an_instance() {
     let lease = grant(&mut tree, 1);
     assert_eq!(watched(&apply(&mut tree, Op::Keys(put("web/1", ADDRESS, lease)))), []);
 
-    let session = opened(&mut tree);
+    let session = open_test_session(&mut tree);
     let events = register(&mut tree, session, PROVIDER, r#"{"port":80,"host":"h","load":1e21}"#);
     let provider_events: Vec<_> =
         events.iter().filter(|event| event.path.as_str() == PROVIDER).collect();
@@ -364,7 +364,7 @@ fn an_instance_keeps_its_own_status_even_if_it_equals_that_of_the_override() {
         let mut tree = at_level(5);
         let fields = json!({"pattern": "/services/app/*", "status": "out_of_service"});
         set_policy(&mut tree, Kind::Overrides, fields);
-        let session = opened(&mut tree);
+        let session = open_test_session(&mut tree);
         register(&mut tree, session, SPRING, &spring("UP").to_string());
         assert_eq!(json_at(&tree, SPRING), spring("OUT_OF_SERVICE"));
 
@@ -381,8 +381,8 @@ fn an_instance_keeps_its_own_status_even_if_it_equals_that_of_the_override() {
 #[test]
 fn hiding_an_instance_changes_the_stat_of_its_list_like_a_deletion() {
     let mut tree = at_level(5);
-    let owner = opened(&mut tree);
-    let other = opened(&mut tree);
+    let owner = open_test_session(&mut tree);
+    let other = open_test_session(&mut tree);
     register(&mut tree, owner, PROVIDER, HOST);
 
     // Curator's consumers see the same instance one level higher.
@@ -411,13 +411,13 @@ fn hiding_an_instance_changes_the_stat_of_its_list_like_a_deletion() {
 #[test]
 fn a_list_that_looks_empty_can_be_deleted() {
     let mut tree = at_level(5);
-    let session = opened(&mut tree);
+    let session = open_test_session(&mut tree);
     register(&mut tree, session, PROVIDER, HOST);
     let list = path("/services/web/providers");
-    assert_eq!(tree.deletion(&list, None, true), Ok(None));
+    assert_eq!(tree.translate_delete(&list, None, true), Ok(None));
 
     set_dead(&mut tree, &path(PROVIDER), true);
-    let deletion = tree.deletion(&list, None, true).unwrap().unwrap();
+    let deletion = tree.translate_delete(&list, None, true).unwrap().unwrap();
     apply(&mut tree, deletion);
     assert!(tree.get(list.as_str()).is_none());
 }
@@ -425,12 +425,12 @@ fn a_list_that_looks_empty_can_be_deleted() {
 #[test]
 fn a_restart_does_not_replace_the_lock_of_a_restored_session() {
     let mut tree = at_level(5);
-    let session = opened(&mut tree);
+    let session = open_test_session(&mut tree);
     register(&mut tree, session, PROVIDER, HOST);
     register(&mut tree, session, "/leader", HOST);
 
     let mut tree = tree.restored(0, || PASSWORD);
-    let restarted = opened(&mut tree);
+    let restarted = open_test_session(&mut tree);
     let mut recreate =
         |target| try_as(&mut tree, restarted, create(target, HOST, CreateMode::Ephemeral));
 
@@ -445,7 +445,7 @@ fn a_layout_can_index_into_an_array() {
     let layout = json!({"pattern": "/mesh/{service}/{id}", "read": "json", "fields": fields});
     set_policy(&mut tree, Kind::Layout, layout);
 
-    let session = opened(&mut tree);
+    let session = open_test_session(&mut tree);
     register(&mut tree, session, "/mesh/web/a", r#"{"nodes":[{"at":"a:1"},{"at":"b:2"}]}"#);
 
     let claim = tree.instance_claim(&path("/mesh/web/a"), tree.get("/mesh/web/a").unwrap());
@@ -485,7 +485,7 @@ fn steps() -> impl Strategy<Value = Vec<(u8, Step)>> {
 }
 
 fn take_step(tree: &mut Tree, key: &str, step: Step) -> Vec<Event> {
-    let target = ZnodePath::of_key(key.as_bytes()).unwrap();
+    let target = ZnodePath::from_key(key.as_bytes()).unwrap();
     let exists = tree.get(target.as_str()).is_some();
     let delete = |path| Op::Delete { path, version: None };
 
@@ -495,8 +495,8 @@ fn take_step(tree: &mut Tree, key: &str, step: Step) -> Vec<Event> {
         }
         Step::PutIfAbsent { lease } => Op::Keys(put_if_absent(key, ADDRESS, SessionId(lease))),
         Step::Delete => delete(target),
-        Step::EndDrain => delete(Drain::note_of(&target).unwrap()),
-        Step::RemoveOverride => delete(path(&path_of(Kind::Overrides, "p"))),
+        Step::EndDrain => delete(Drain::record_path(&target).unwrap()),
+        Step::RemoveOverride => delete(path(&policy_path(Kind::Overrides, "p"))),
         Step::ApplyOverrides => Op::ApplyOverrides { path: target },
         Step::Drain if exists => return start_drain(tree, &target),
         Step::SetDead(dead) if exists => return set_dead(tree, &target, dead),

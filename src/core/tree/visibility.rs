@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Tree;
-use crate::policy::{Pattern, denying_following};
+use crate::policy::{Pattern, policies_denying_subscribe};
 use crate::registry::ROOTS;
 use crate::types::{AclId, KEYS};
 
@@ -18,7 +18,7 @@ pub struct Visibility {
     /// The patterns that the client's grants allow it to read, or `None` for all paths.
     readable: Option<BTreeSet<Arc<str>>>,
     /// The client's identities that matter to access control lists.
-    reads_as: BTreeSet<AclId>,
+    read_identities: BTreeSet<AclId>,
     /// The policies that deny the client a subscription to the services that they match.
     denying: BTreeSet<Arc<str>>,
 }
@@ -29,18 +29,18 @@ impl Tree {
     pub fn visibility(&self, authority: &[AclId], namespace: &str) -> Visibility {
         let covers_services = |pattern: &Pattern| {
             if !namespace.is_empty() {
-                return pattern.is_below(&format!("/ns/{namespace}"));
+                return pattern.can_match_below(&format!("/ns/{namespace}"));
             }
             let mut roots = ROOTS.into_iter().chain([KEYS]).filter(|root| *root != "/ns");
-            roots.any(|root| pattern.is_below(root))
-                || self.layouts().custom_roots().any(|root| pattern.is_below(&root))
+            roots.any(|root| pattern.can_match_below(root))
+                || self.layouts().custom_roots().any(|root| pattern.can_match_below(&root))
         };
 
-        let readable = self.access().readable(authority, covers_services);
+        let readable = self.access().readable_patterns(authority, covers_services);
         Visibility {
             readable: readable.map(|patterns| patterns.into_iter().map(Arc::from).collect()),
-            reads_as: self.reads_as(authority),
-            denying: denying_following(self.policies(), authority).cloned().collect(),
+            read_identities: self.read_identities(authority),
+            denying: policies_denying_subscribe(self.policies(), authority).cloned().collect(),
         }
     }
 }

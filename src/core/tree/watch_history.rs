@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::digest::RecordHash;
 use super::{Tree, Znode};
 use crate::limits::{WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_ENTRIES_MAX};
-use crate::registry::{Category, Layouts, mapped};
+use crate::registry::{Category, Layouts, parse_mapping};
 use crate::types::{Data, Feature, ZnodePath, Zxid, ensure};
 
 /// The entry name under which a table stores the revision after which it is complete.
@@ -177,7 +177,7 @@ impl Tree {
 
     /// Clears the tables, so that no watch can resume from an earlier revision.
     pub(super) fn reset_watch_history(&mut self) {
-        self.rolling -= self.watch_history.hashes().sum::<RecordHash>();
+        self.rolling_hash -= self.watch_history.hashes().sum::<RecordHash>();
         self.watch_history = WatchHistory::default();
         self.start_watch_history();
     }
@@ -261,8 +261,8 @@ impl Tree {
         let Some(list) = list.filter(|list| list.category == Category::Mapping) else { return };
         let service = list.service.into_owned();
 
-        let remaining = mapped(after.and_then(Znode::bytes).unwrap_or_default());
-        for application in mapped(before.bytes().unwrap_or_default()) {
+        let remaining = parse_mapping(after.and_then(Znode::bytes).unwrap_or_default());
+        for application in parse_mapping(before.bytes().unwrap_or_default()) {
             if !remaining.contains(&application) {
                 let name = removal_name(&service, &format!("{APPLICATION_MARK}{application}"));
                 self.record_history(RemovedInstances, Data::new(&name), self.zxid);
@@ -357,7 +357,7 @@ impl Tree {
             let table = &mut self.watch_history.0[kind as usize];
             table.revisions.remove(&name);
             table.name_bytes -= name.len();
-            self.rolling -= hash_entry(kind, &name, zxid);
+            self.rolling_hash -= hash_entry(kind, &name, zxid);
 
             if kind == RemovedInstances {
                 // Churn in one service must not invalidate the idle watches of all others.
@@ -373,9 +373,9 @@ impl Tree {
     /// Sets the revision of an entry, and updates the table's size and the rolling hash.
     fn store_history(&mut self, kind: HistoryKind, name: Data, zxid: Zxid) {
         let table = &mut self.watch_history.0[kind as usize];
-        self.rolling += hash_entry(kind, &name, zxid);
+        self.rolling_hash += hash_entry(kind, &name, zxid);
         match table.revisions.insert(name.clone(), zxid) {
-            Some(previous) => self.rolling -= hash_entry(kind, &name, previous),
+            Some(previous) => self.rolling_hash -= hash_entry(kind, &name, previous),
             None => table.name_bytes += name.len(),
         }
     }

@@ -35,7 +35,7 @@ impl Tree {
 
         // A single key that has existed since before `after` cannot have been deleted.
         if range.end.is_empty() {
-            let path = ZnodePath::of_key(&range.key).ok();
+            let path = ZnodePath::from_key(&range.key).ok();
             let znode = path.and_then(|path| self.get(path.as_str()));
             if znode.is_some_and(|znode| znode.czxid <= after) {
                 return true;
@@ -117,7 +117,8 @@ impl Tree {
     }
 
     fn read_range(&self, query: KeyQuery, authority: &[AclId]) -> Option<Vec<KeyValue>> {
-        let reply = self.read_keys(&KeyTxn::of(KeyRequest::Range(query)), authority).ok()?;
+        let reply =
+            self.read_keys(&KeyTxn::from_request(KeyRequest::Range(query)), authority).ok()?;
         match reply.replies.into_iter().next()? {
             KeyReply::Range(page) => Some(page.keys),
             _ => None,
@@ -138,7 +139,7 @@ impl Tree {
             .take_while(move |(zxid, _)| *zxid <= upto)
             .filter(|(_, key)| range.contains(key))
             .filter(|(_, key)| {
-                ZnodePath::of_key(key).is_ok_and(|path| self.is_found(&path, authority))
+                ZnodePath::from_key(key).is_ok_and(|path| self.is_discoverable(&path, authority))
             })
             .map(|(zxid, key)| KeyChange { zxid: *zxid, key: key.clone(), now: None })
     }
@@ -155,7 +156,7 @@ impl Tree {
         }
 
         // The table does not reach back far enough, so decide by the kind of key.
-        let Ok(path) = ZnodePath::of_key(key) else { return true };
+        let Ok(path) = ZnodePath::from_key(key) else { return true };
         if let Some(znode) = self.get(path.as_str()) {
             return !self.is_discovery_record(&path, znode);
         }
@@ -205,7 +206,7 @@ impl Tree {
 mod tests {
     use super::*;
     use crate::limits::{DELETED_KEYS_BYTES_MAX, WATCH_HISTORY_BYTES_MAX};
-    use crate::tree::testing::{done, loaded};
+    use crate::tree::testing::{apply_op, via_snapshot};
     use crate::types::{Op, SessionId};
 
     const INSTANCE: &str = r#"{"host":"10.0.0.7","port":80}"#;
@@ -213,7 +214,7 @@ mod tests {
     const LONG: usize = 3_500;
 
     fn apply(tree: &mut Tree, op: Op) -> Zxid {
-        done(tree, SessionId::NONE, op).unwrap();
+        apply_op(tree, SessionId::NONE, op).unwrap();
         tree.zxid()
     }
 
@@ -224,12 +225,12 @@ mod tests {
             lease: Some(SessionId::NONE),
             wants_former: false,
         };
-        apply(tree, Op::Keys(KeyTxn::of(put)))
+        apply(tree, Op::Keys(KeyTxn::from_request(put)))
     }
 
     fn delete_key(tree: &mut Tree, key: &str) -> Zxid {
         let delete = KeyRequest::Delete { range: range(key, ""), wants_former: false };
-        apply(tree, Op::Keys(KeyTxn::of(delete)))
+        apply(tree, Op::Keys(KeyTxn::from_request(delete)))
     }
 
     fn put_znode(tree: &mut Tree, path: &str, data: &str) -> Zxid {
@@ -248,7 +249,7 @@ mod tests {
     /// Returns the tree as a node would have it after a restart.
     fn restart(tree: &Tree) -> Tree {
         assert_eq!(tree.digest(), tree.recomputed_digest());
-        let restarted = loaded(tree);
+        let restarted = via_snapshot(tree);
         assert_eq!(restarted.digest(), tree.digest());
         restarted
     }

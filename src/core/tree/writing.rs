@@ -17,12 +17,15 @@ fn create(path: &ZnodePath, data: Option<Data>, acl: Vec<Acl>, mode: CreateMode)
 impl Tree {
     /// Returns the ops that create the missing znodes among `parents` and their ancestors as
     /// persistent znodes, with parents before children.
-    pub fn missing<'a>(&self, parents: impl IntoIterator<Item = &'a ZnodePath>) -> Vec<Op> {
-        self.missing_as(CreateMode::Persistent, parents)
+    pub fn create_missing_ops<'a>(
+        &self,
+        parents: impl IntoIterator<Item = &'a ZnodePath>,
+    ) -> Vec<Op> {
+        self.create_missing_ops_with_mode(CreateMode::Persistent, parents)
     }
 
     /// Like [`Tree::create_missing_ops`], but creates the znodes with `mode`.
-    pub(super) fn missing_as<'a>(
+    pub(super) fn create_missing_ops_with_mode<'a>(
         &self,
         mode: CreateMode,
         parents: impl IntoIterator<Item = &'a ZnodePath>,
@@ -40,12 +43,12 @@ impl Tree {
 
     /// Returns the op that creates a znode whose parent exists.
     pub fn create_op(&self, path: &ZnodePath, data: Option<Data>, mode: CreateMode) -> Op {
-        create(path, data, self.rules_for(path), mode)
+        create(path, data, self.default_acl(path), mode)
     }
 
     /// Returns the ops that create a znode and its missing parents.
     pub fn create_ops(&self, path: &ZnodePath, data: Option<Data>, mode: CreateMode) -> Vec<Op> {
-        let mut ops = self.missing(path.parent().as_ref());
+        let mut ops = self.create_missing_ops(path.parent().as_ref());
         ops.push(self.create_op(path, data, mode));
         ops
     }
@@ -76,8 +79,8 @@ impl Tree {
     /// No client may access users, tokens and grants directly. Any other znode inherits the list of
     /// its nearest existing ancestor if that is not world-readable, so that restricting a subtree
     /// also covers znodes created later. Otherwise the znode is open to everyone.
-    fn rules_for(&self, path: &ZnodePath) -> Vec<Acl> {
-        if access::is_own(path.as_str()) {
+    fn default_acl(&self, path: &ZnodePath) -> Vec<Acl> {
+        if access::is_access_path(path.as_str()) {
             return vec![Acl::everyone(Perms(0))];
         }
 
@@ -87,10 +90,20 @@ impl Tree {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `create_missing_ops`")]
+    pub fn missing<'a>(&self, parents: impl IntoIterator<Item = &'a ZnodePath>) -> Vec<Op> {
+        self.create_missing_ops(parents)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::testing::done;
+    use crate::tree::testing::apply_op;
     use crate::types::{AclId, SessionId};
 
     fn path(text: &str) -> ZnodePath {
@@ -100,7 +113,8 @@ mod tests {
     #[test]
     fn missing_parents_are_created_once_and_in_order() {
         let mut tree = Tree::new();
-        let ops = tree.missing([&path("/a/b/c"), &path("/a/b-"), &path("/a/b"), &path("/")]);
+        let ops =
+            tree.create_missing_ops([&path("/a/b/c"), &path("/a/b-"), &path("/a/b"), &path("/")]);
         let created_paths = |ops: &[Op]| {
             ops.iter()
                 .map(|op| match op {
@@ -111,9 +125,12 @@ mod tests {
         };
         assert_eq!(created_paths(&ops), ["/a", "/a/b", "/a/b-", "/a/b/c"]);
 
-        done(&mut tree, SessionId::NONE, Op::Multi(ops)).unwrap();
-        assert_eq!(created_paths(&tree.missing([&path("/a/b/d/e")])), ["/a/b/d", "/a/b/d/e"]);
-        assert!(tree.missing([&path("/a/b")]).is_empty());
+        apply_op(&mut tree, SessionId::NONE, Op::Multi(ops)).unwrap();
+        assert_eq!(
+            created_paths(&tree.create_missing_ops([&path("/a/b/d/e")])),
+            ["/a/b/d", "/a/b/d/e"]
+        );
+        assert!(tree.create_missing_ops([&path("/a/b")]).is_empty());
     }
 
     #[test]
@@ -121,7 +138,7 @@ mod tests {
         let mut tree = Tree::new();
         let target = path("/a/b");
         let data = Data::new(b"1");
-        let write = |tree: &mut Tree, op| done(tree, SessionId::NONE, op).unwrap();
+        let write = |tree: &mut Tree, op| apply_op(tree, SessionId::NONE, op).unwrap();
         let ops = tree.put_ops(&target, data.clone());
         write(&mut tree, Op::Multi(ops));
 
@@ -135,7 +152,7 @@ mod tests {
         write(&mut tree, Op::Multi(ops));
         assert_eq!(tree.get("/a/b").unwrap().acl()[..], restricted[..]);
 
-        let rules = |target: &str| tree.rules_for(&path(target));
+        let rules = |target: &str| tree.default_acl(&path(target));
         assert_eq!(rules("/a/b/c/d"), restricted);
         assert!(rules("/a/c").is_empty());
         assert_eq!(rules(access::USERS), [Acl::everyone(Perms(0))]);

@@ -38,14 +38,14 @@ pub struct Znode {
     pub(super) aversion: i32,
     pub(super) lifetime: Lifetime,
     /// `None` until the znode gets its first child.
-    pub(super) offspring: Option<Box<Offspring>>,
+    pub(super) child_state: Option<Box<ChildState>>,
     /// `None` unless the znode is an etcd key that was created conditionally or has been hidden.
     pub(super) key_state: Option<Arc<KeyState>>,
 }
 
 /// The state of a znode that has or once had children.
 #[derive(Clone, Debug)]
-pub(super) struct Offspring {
+pub(super) struct ChildState {
     /// The last transaction that created or deleted a child.
     pub(super) pzxid: Zxid,
     /// The wrapping count of all children ever created. It supplies the numbers of sequential
@@ -54,7 +54,7 @@ pub(super) struct Offspring {
     pub(super) children: PathSet,
     /// The cluster time at which the znode last lost a child, or the time of the snapshot that it
     /// was loaded from. Replicas may differ in this field.
-    pub(super) lost_ms: u64,
+    pub(super) last_removal_ms: u64,
 }
 
 /// The snapshot representation of a znode. It omits the children, which have their own records.
@@ -90,7 +90,7 @@ impl From<Recorded> for Znode {
             version: recorded.version,
             aversion: recorded.aversion,
             lifetime: recorded.lifetime,
-            offspring: was_parent.then(|| Box::new(Offspring::new(pzxid, created))),
+            child_state: was_parent.then(|| Box::new(ChildState::new(pzxid, created))),
             // The key state has its own snapshot record.
             key_state: None,
         }
@@ -110,9 +110,9 @@ impl PartialEq for Znode {
 
 impl Eq for Znode {}
 
-impl Offspring {
-    fn new(pzxid: Zxid, created: i32) -> Offspring {
-        Offspring { pzxid, created, children: PathSet::default(), lost_ms: 0 }
+impl ChildState {
+    fn new(pzxid: Zxid, created: i32) -> ChildState {
+        ChildState { pzxid, created, children: PathSet::default(), last_removal_ms: 0 }
     }
 }
 
@@ -177,43 +177,43 @@ impl Znode {
     /// Iterates over the paths of the children in name order. Use [`ZnodePath::name`] to get their
     /// names.
     pub fn children(&self) -> impl Iterator<Item = &ZnodePath> {
-        self.offspring.iter().flat_map(|child_state| child_state.children.iter())
+        self.child_state.iter().flat_map(|child_state| child_state.children.iter())
     }
 
     /// Like [`Znode::children`], but starts after `path`, which need not exist. Finding the first
     /// child takes O(log n).
     pub fn children_after(&self, path: &str) -> impl Iterator<Item = &ZnodePath> {
-        self.offspring.iter().flat_map(move |child_state| child_state.children.iter_after(path))
+        self.child_state.iter().flat_map(move |child_state| child_state.children.iter_after(path))
     }
 
     /// Returns the number of children.
     pub fn num_children(&self) -> usize {
-        self.offspring.as_ref().map_or(0, |child_state| child_state.children.len())
+        self.child_state.as_ref().map_or(0, |child_state| child_state.children.len())
     }
 
     /// Returns the zxid at which a child was last created or deleted, or the znode's own creation
     /// zxid if that never happened.
     pub(super) fn pzxid(&self) -> Zxid {
-        self.offspring.as_ref().map_or(self.czxid, |child_state| child_state.pzxid)
+        self.child_state.as_ref().map_or(self.czxid, |child_state| child_state.pzxid)
     }
 
     /// Returns the wrapping count of all children ever created.
     pub(super) fn created(&self) -> i32 {
-        self.offspring.as_ref().map_or(0, |child_state| child_state.created)
+        self.child_state.as_ref().map_or(0, |child_state| child_state.created)
     }
 
     /// Returns the child state for modification, allocating it on first use.
-    pub(super) fn offspring_mut(&mut self) -> &mut Offspring {
+    pub(super) fn child_state_mut(&mut self) -> &mut ChildState {
         let pzxid = self.czxid;
-        self.offspring.get_or_insert_with(|| Box::new(Offspring::new(pzxid, 0)))
+        self.child_state.get_or_insert_with(|| Box::new(ChildState::new(pzxid, 0)))
     }
 
     /// Returns when the znode can be deleted, or `None` if time alone will not make it due.
     pub(super) fn due(&self) -> Option<DeletionTime> {
-        match (self.lifetime, &self.offspring) {
+        match (self.lifetime, &self.child_state) {
             _ if self.num_children() > 0 => None,
             (Lifetime::Container, Some(child_state)) if child_state.created != 0 => {
-                Some(DeletionTime::Emptied(child_state.lost_ms))
+                Some(DeletionTime::Emptied(child_state.last_removal_ms))
             }
             (Lifetime::Ttl { ttl_ms, renewed_ms }, _) => {
                 Some(DeletionTime::At(renewed_ms.saturating_add(ttl_ms).saturating_add(1)))

@@ -87,10 +87,10 @@ impl Acl {
 
 /// Parses a comma-separated list of `scheme:id:perms` entries. The id may contain colons.
 pub fn parse_acl(text: &str) -> Result<Vec<Acl>, String> {
-    text.split(',').map(parse_rule).collect()
+    text.split(',').map(parse_acl_entry).collect()
 }
 
-fn parse_rule(text: &str) -> Result<Acl, String> {
+fn parse_acl_entry(text: &str) -> Result<Acl, String> {
     let malformed = || format!("the rule {text:?} does not have the form scheme:id:perms");
     let (scheme, rest) = text.split_once(':').ok_or_else(malformed)?;
     let (id, letters) = rest.rsplit_once(':').ok_or_else(malformed)?;

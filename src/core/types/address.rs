@@ -16,11 +16,11 @@ pub fn parse_address(text: &str) -> Option<(String, Option<u16>)> {
     if bare.is_empty() || bare.contains('/') {
         return None;
     }
-    Some((normal_host(bare), port))
+    Some((normalize_host(bare), port))
 }
 
 /// Returns whether `text` is an IP address, with or without a port, as opposed to a host name.
-pub fn says_ip(text: &str) -> bool {
+pub fn is_ip_address(text: &str) -> bool {
     parse_address(text).is_some_and(|(host, _)| host.parse::<IpAddr>().is_ok())
 }
 
@@ -31,7 +31,7 @@ pub fn bare_host(host: &str) -> &str {
 
 /// Normalizes `host` for comparison: IP addresses take their canonical form, and names are
 /// lowercased.
-pub fn normal_host(host: &str) -> String {
+pub fn normalize_host(host: &str) -> String {
     match host.parse::<IpAddr>() {
         Ok(ip) => ip.to_canonical().to_string(),
         Err(_) => host.to_ascii_lowercase(),

@@ -106,7 +106,7 @@ impl std::error::Error for Error {}
 /// Cuts out the middle of `message` if it is longer than [`MESSAGE_BYTES_MAX`].
 ///
 /// A message only gets that long by quoting a large value, so the useful parts are at both ends.
-pub fn shortened<'a>(message: impl Into<Cow<'a, str>>) -> Cow<'a, str> {
+pub fn truncate_message<'a>(message: impl Into<Cow<'a, str>>) -> Cow<'a, str> {
     let message = message.into();
     if message.len() <= MESSAGE_BYTES_MAX {
         return message;
@@ -127,10 +127,10 @@ mod tests {
 
     #[test]
     fn a_truncated_message_keeps_both_ends() {
-        assert_eq!(shortened("name is \"a\""), "name is \"a\"");
+        assert_eq!(truncate_message("name is \"a\""), "name is \"a\"");
 
         for value in ["x".repeat(4 << 20), "\u{e9}\u{20ac}".repeat(1 << 20)] {
-            let short = shortened(format!("name is {value:?}: expected a number"));
+            let short = truncate_message(format!("name is {value:?}: expected a number"));
             assert!(short.len() <= MESSAGE_BYTES_MAX, "{}", short.len());
             assert!(short.starts_with("name is \"") && short.ends_with("\": expected a number"));
             assert!(short.contains(" more bytes] "), "{short}");

@@ -134,7 +134,7 @@ pub struct Requirement {
 impl Requirement {
     /// Returns the requirement for `level`, or `None` unless `level` is between 1 and
     /// [`FEATURE_LEVEL_MAX`].
-    pub fn of(level: FeatureLevel) -> Option<Requirement> {
+    pub fn for_level(level: FeatureLevel) -> Option<Requirement> {
         let version = KNOWN_SINCE.get(usize::try_from(level).ok()?.checked_sub(1)?)?;
         Some(Requirement { level, version: (*version).to_owned() })
     }
@@ -154,7 +154,7 @@ impl<'de> Deserialize<'de> for Requirement {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Requirement, D::Error> {
         let (level, version) = <(FeatureLevel, String)>::deserialize(deserializer)?;
 
-        let reason = match Requirement::of(level) {
+        let reason = match Requirement::for_level(level) {
             Some(known) if known.version == version => return Ok(known),
             Some(_) => {
                 format!("it is damaged: feature level {level} does not belong to {version:?}")
@@ -168,6 +168,16 @@ impl<'de> Deserialize<'de> for Requirement {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Requirement {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `for_level`")]
+    pub fn of(level: FeatureLevel) -> Option<Requirement> {
+        Self::for_level(level)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{FEATURE_LEVEL_MAX, Requirement};
@@ -176,7 +186,7 @@ mod tests {
     #[test]
     fn an_unknown_level_is_rejected_with_the_version_to_run() {
         for level in 1..=FEATURE_LEVEL_MAX {
-            let known = Requirement::of(level).unwrap();
+            let known = Requirement::for_level(level).unwrap();
             assert_eq!(decode::<Requirement>(&encode(&known), 100), Ok(known));
         }
 
@@ -185,7 +195,7 @@ mod tests {
         assert!(damaged.contains("damaged"), "{damaged}");
 
         for level in [0, FEATURE_LEVEL_MAX + 1] {
-            assert_eq!(Requirement::of(level), None);
+            assert_eq!(Requirement::for_level(level), None);
             let err =
                 decode::<Requirement>(&encode(&(level, "7.8.9")), 100).unwrap_err().to_string();
             let expected = format!("feature level {level},");

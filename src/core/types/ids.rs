@@ -41,10 +41,10 @@ pub struct SessionId(pub u64);
 /// of microseconds since the Unix epoch, which still fits.
 pub(crate) const SESSION_COUNTER_BITS: u32 = 52;
 /// The bit position of the node id within a session id.
-pub(crate) const SESSION_NODE_AT: u32 = 56;
+pub(crate) const SESSION_NODE_SHIFT: u32 = 56;
 /// The bits to flip in a client-chosen lease number that would otherwise look like the id of a
 /// regular session.
-const MOVED_LEASE: u64 = 0xff << SESSION_NODE_AT | 1 << SESSION_COUNTER_BITS;
+const LEASE_REMAP_MASK: u64 = 0xff << SESSION_NODE_SHIFT | 1 << SESSION_COUNTER_BITS;
 
 impl SessionId {
     /// The absence of a session.
@@ -58,25 +58,25 @@ impl SessionId {
     /// Returns whether this is the id of a lease.
     pub fn is_lease(self) -> bool {
         let is_node_session =
-            self.0 >> SESSION_NODE_AT != 0 && self.0 >> SESSION_COUNTER_BITS & 0xf == 0;
+            self.0 >> SESSION_NODE_SHIFT != 0 && self.0 >> SESSION_COUNTER_BITS & 0xf == 0;
         !self.is_none() && !is_node_session
     }
 
     /// Converts an etcd lease number to a session id. A negative number maps to an id that never
     /// exists.
-    pub fn of_lease(number: i64) -> SessionId {
+    pub fn from_lease(number: i64) -> SessionId {
         match u64::try_from(number) {
             Ok(id) if id == 0 || SessionId(id).is_lease() => SessionId(id),
-            Ok(id) => SessionId(id ^ MOVED_LEASE),
+            Ok(id) => SessionId(id ^ LEASE_REMAP_MASK),
             // No session has this id, because the counter starts at 1.
-            Err(_) => SessionId(1 << SESSION_NODE_AT),
+            Err(_) => SessionId(1 << SESSION_NODE_SHIFT),
         }
     }
 
     /// Returns the lease number that etcd clients see for this id.
     pub fn lease_number(self) -> i64 {
         let is_remapped = self.is_lease() && i64::try_from(self.0).is_err();
-        let number = if is_remapped { self.0 ^ MOVED_LEASE } else { self.0 };
+        let number = if is_remapped { self.0 ^ LEASE_REMAP_MASK } else { self.0 };
         number as i64
     }
 }
@@ -140,6 +140,16 @@ impl fmt::Display for Digest {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl SessionId {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_lease`")]
+    pub fn of_lease(number: i64) -> SessionId {
+        Self::from_lease(number)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,19 +160,19 @@ mod tests {
         let edge_cases =
             (56..63).flat_map(|bit| [(1 << bit) - 1, (1 << bit) + 1, (1 << bit) + (9 << 52)]);
         for number in numbers.into_iter().chain(edge_cases) {
-            let lease = SessionId::of_lease(number);
+            let lease = SessionId::from_lease(number);
             assert!(lease.is_lease() && lease.lease_number() == number, "{number:#x}: {lease}");
-            assert_ne!(lease.0 >> SESSION_NODE_AT, 0xff, "ZooKeeper's clients would see a TTL");
+            assert_ne!(lease.0 >> SESSION_NODE_SHIFT, 0xff, "ZooKeeper's clients would see a TTL");
         }
-        assert!(SessionId::of_lease(0).is_none());
+        assert!(SessionId::from_lease(0).is_none());
 
         for node in 1..=255 {
-            let session = SessionId(node << SESSION_NODE_AT | 1_790_000_000_000_000);
+            let session = SessionId(node << SESSION_NODE_SHIFT | 1_790_000_000_000_000);
             assert!(!session.is_lease(), "{session}");
         }
 
         for number in [-1, i64::MIN, i64::MIN + 1] {
-            assert!(!SessionId::of_lease(number).is_lease(), "{number}");
+            assert!(!SessionId::from_lease(number).is_lease(), "{number}");
         }
     }
 }

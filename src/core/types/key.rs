@@ -11,7 +11,7 @@ use std::ops::{Bound, RangeBounds};
 
 use serde::{Deserialize, Serialize};
 
-use super::path::is_refused;
+use super::path::is_forbidden_char;
 use super::{Data, PathError, SessionId, ZnodePath, Zxid};
 
 /// The znode under which all etcd keys are stored.
@@ -25,13 +25,13 @@ pub fn is_below_keys(path: &str) -> bool {
 impl ZnodePath {
     /// Returns the path of the znode that stores `key`. Fails if the key is empty or too long for a
     /// path.
-    pub fn of_key(key: &[u8]) -> Result<ZnodePath, PathError> {
+    pub fn from_key(key: &[u8]) -> Result<ZnodePath, PathError> {
         if key.is_empty() {
             return Err(PathError { reason: "the key is empty".to_owned() });
         }
 
         let name_start = directory_end(key);
-        let mut text = directory(&key[..name_start]);
+        let mut text = directory_path(&key[..name_start]);
         text.push_str("/=");
         escape(&key[name_start..], &mut text);
         ZnodePath::parse(&text)
@@ -59,7 +59,7 @@ impl ZnodePath {
 
         // Each key has exactly one path, so reject paths with unnecessary escapes.
         let is_canonical = if relative.contains('^') {
-            ZnodePath::of_key(&key).is_ok_and(|path| path == *self)
+            ZnodePath::from_key(&key).is_ok_and(|path| path == *self)
         } else {
             !key.is_empty()
         };
@@ -73,7 +73,7 @@ fn directory_end(key: &[u8]) -> usize {
 }
 
 /// Returns the znode path for the directory part of a key. `key` must be empty or end with a slash.
-fn directory(key: &[u8]) -> String {
+fn directory_path(key: &[u8]) -> String {
     let mut text = KEYS.to_owned();
     let Some((_, parts)) = key.split_last() else { return text };
 
@@ -102,7 +102,7 @@ fn escape_byte(byte: u8, out: &mut String) {
 fn escape(bytes: &[u8], out: &mut String) {
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
-            if char == '^' || is_refused(char) {
+            if char == '^' || is_forbidden_char(char) {
                 for byte in char.encode_utf8(&mut [0; 4]).bytes() {
                     escape_byte(byte, out);
                 }
@@ -141,7 +141,7 @@ pub struct KeyRange {
 
 impl KeyRange {
     /// Returns the range that contains only `key`.
-    pub fn one(key: Data) -> KeyRange {
+    pub fn single(key: Data) -> KeyRange {
         KeyRange { key, end: Data::new(&[]) }
     }
 
@@ -164,20 +164,20 @@ impl KeyRange {
 
     /// Returns the root of the smallest subtree that contains every key in the range. For a single
     /// key, this is the key's own path.
-    pub fn top(&self) -> Result<ZnodePath, PathError> {
+    pub fn subtree_root(&self) -> Result<ZnodePath, PathError> {
         if self.end.is_empty() {
-            return ZnodePath::of_key(&self.key);
+            return ZnodePath::from_key(&self.key);
         }
 
-        let prefix = self.shared();
-        ZnodePath::parse(&directory(&prefix[..directory_end(prefix)]))
+        let prefix = self.common_prefix();
+        ZnodePath::parse(&directory_path(&prefix[..directory_end(prefix)]))
     }
 
     /// If the common prefix of the range ends in the middle of a segment, returns two path
     /// prefixes, one of which matches the path of every key in the range. There are two because the
     /// segment can be either a directory or the last segment of a key.
-    pub fn beginnings(&self) -> Option<[String; 2]> {
-        let prefix = self.shared();
+    pub fn path_prefixes(&self) -> Option<[String; 2]> {
+        let prefix = self.common_prefix();
         let (parent, name) = prefix.split_at(directory_end(prefix));
 
         // The directories `.` and `..` are escaped, but longer names that start with dots are not.
@@ -187,13 +187,13 @@ impl KeyRange {
             return None;
         }
 
-        let mut as_last_segment = directory(parent) + "/=";
+        let mut as_last_segment = directory_path(parent) + "/=";
         escape(name, &mut as_last_segment);
-        Some([directory(&[prefix, b"/"].concat()), as_last_segment])
+        Some([directory_path(&[prefix, b"/"].concat()), as_last_segment])
     }
 
     /// Returns the prefix that all keys in the range have in common.
-    fn shared(&self) -> &[u8] {
+    fn common_prefix(&self) -> &[u8] {
         let key = &self.key[..];
         let end = &self.end[..];
         if end == [0] {
@@ -226,6 +226,36 @@ pub struct KeyValue {
     pub lease: SessionId,
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl ZnodePath {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_key`")]
+    pub fn of_key(key: &[u8]) -> Result<ZnodePath, PathError> {
+        Self::from_key(key)
+    }
+}
+
+impl KeyRange {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `single`")]
+    pub fn one(key: Data) -> KeyRange {
+        Self::single(key)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `subtree_root`")]
+    pub fn top(&self) -> Result<ZnodePath, PathError> {
+        self.subtree_root()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `path_prefixes`")]
+    pub fn beginnings(&self) -> Option<[String; 2]> {
+        self.path_prefixes()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{KeyRange, ZnodePath};
@@ -253,7 +283,7 @@ mod tests {
             (b"\xc3/\xa9", "/etcd/^C3/=^A9"),
         ];
         for (key, path) in pairs {
-            let found = ZnodePath::of_key(key).unwrap();
+            let found = ZnodePath::from_key(key).unwrap();
             assert_eq!((found.as_str(), found.key().as_deref()), (path, Some(key)));
         }
 
@@ -275,8 +305,8 @@ mod tests {
         }
 
         let long = vec![b'a'; PARENT_PATH_BYTES_MAX];
-        assert!(ZnodePath::of_key(&long).is_ok() && ZnodePath::of_key(b"").is_err());
-        assert!(ZnodePath::of_key(&[&long[..], b"/b"].concat()).is_err());
+        assert!(ZnodePath::from_key(&long).is_ok() && ZnodePath::from_key(b"").is_err());
+        assert!(ZnodePath::from_key(&[&long[..], b"/b"].concat()).is_err());
     }
 
     #[test]
@@ -294,12 +324,12 @@ mod tests {
         ];
         for (key, end, top) in ranges {
             let range = KeyRange { key: Data::new(key), end: Data::new(end) };
-            assert_eq!(range.top().unwrap().as_str(), top, "{range:?}");
+            assert_eq!(range.subtree_root().unwrap().as_str(), top, "{range:?}");
         }
 
         let beginnings = |key: &str, end: &str| {
             let [key, end] = [key, end].map(|text| Data::new(text.as_bytes()));
-            KeyRange { key, end }.beginnings()
+            KeyRange { key, end }.path_prefixes()
         };
         let user = ["/etcd/^/s/user", "/etcd/^/s/=user"].map(str::to_owned);
         assert_eq!(beginnings("/s/user", "/s/uses"), Some(user));

@@ -47,7 +47,7 @@ pub struct KeyCondition {
     pub range: KeyRange,
     /// How the key must compare to `than`.
     pub relation: Relation,
-    pub than: KeyFact,
+    pub than: CompareTarget,
 }
 
 /// A comparison operator.
@@ -75,7 +75,7 @@ impl Relation {
 
 /// The field of a key that a condition compares, along with the operand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeyFact {
+pub enum CompareTarget {
     Version(i64),
     /// etcd's `create_revision`.
     Created(i64),
@@ -113,7 +113,7 @@ pub struct KeyQuery {
     pub range: KeyRange,
     /// The maximum number of keys to return, or 0 for no limit.
     pub limit: u64,
-    pub wanted: Wanted,
+    pub wanted: KeyProjection,
     /// The inclusive minimum and maximum creation revision. A bound of 0 is ignored.
     pub created: (i64, i64),
     /// The inclusive minimum and maximum modification revision. A bound of 0 is ignored.
@@ -128,7 +128,7 @@ pub struct KeyQuery {
 
 /// What a query returns for the keys in its range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wanted {
+pub enum KeyProjection {
     Values,
     Keys,
     Count,
@@ -152,7 +152,7 @@ impl KeyQuery {
         KeyQuery {
             range,
             limit: 0,
-            wanted: Wanted::Values,
+            wanted: KeyProjection::Values,
             created: (0, 0),
             modified: (0, 0),
             by: KeyOrder::Key,
@@ -184,7 +184,7 @@ pub struct KeyChange {
 
 /// The result of a [`KeyTxn`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeysDone {
+pub struct KeyTxnReply {
     /// Whether all conditions were met.
     pub succeeded: bool,
     /// One reply for each request in the branch that ran.
@@ -202,12 +202,12 @@ pub enum KeyReply {
         /// The deleted keys and their values, if the request asked for them.
         former: Vec<KeyValue>,
     },
-    Txn(#[serde(deserialize_with = "inner")] KeysDone),
+    Txn(#[serde(deserialize_with = "inner")] KeyTxnReply),
 }
 
 /// The reason why a transaction is invalid, regardless of the state of the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum InvalidKeys {
+pub enum KeyTxnError {
     /// A request has an empty key (etcd's `key is not provided`).
     NoKey,
     /// The transaction has too many requests or is nested too deeply (etcd's
@@ -224,18 +224,18 @@ pub enum InvalidKeys {
 
 impl KeyTxn {
     /// Creates a transaction that runs a single request. Its result contains exactly one reply.
-    pub fn of(request: KeyRequest) -> KeyTxn {
+    pub fn from_request(request: KeyRequest) -> KeyTxn {
         KeyTxn { then: vec![request], ..KeyTxn::default() }
     }
 
     /// Validates everything that does not depend on the state of the tree. Protocols call this
     /// before they propose the transaction.
-    pub fn check(&self) -> Result<(), InvalidKeys> {
+    pub fn check(&self) -> Result<(), KeyTxnError> {
         let mut total_budget = KEY_REQUESTS_TOTAL_MAX;
         self.check_size(KEY_REQUESTS_MAX, 0, &mut total_budget)?;
 
-        Changed::by(&self.then)?;
-        Changed::by(&self.otherwise)?;
+        WriteSet::from_requests(&self.then)?;
+        WriteSet::from_requests(&self.otherwise)?;
         Ok(())
     }
 
@@ -248,17 +248,17 @@ impl KeyTxn {
         budget: usize,
         level: usize,
         total_budget: &mut usize,
-    ) -> Result<(), InvalidKeys> {
+    ) -> Result<(), KeyTxnError> {
         let sizes = [self.conditions.len(), self.then.len(), self.otherwise.len()];
         let longest = *sizes.iter().max().unwrap_or(&0);
         let total: usize = sizes.iter().sum();
         if longest > budget || level > KEY_TXN_LEVELS_MAX || total > *total_budget {
-            return Err(InvalidKeys::TooManyRequests);
+            return Err(KeyTxnError::TooManyRequests);
         }
         *total_budget -= total;
 
         let require_key =
-            |key: &Data| if key.is_empty() { Err(InvalidKeys::NoKey) } else { Ok(()) };
+            |key: &Data| if key.is_empty() { Err(KeyTxnError::NoKey) } else { Ok(()) };
         for condition in &self.conditions {
             require_key(&condition.range.key)?;
         }
@@ -272,9 +272,9 @@ impl KeyTxn {
                 }
                 KeyRequest::Put { key, value, .. } => {
                     require_key(key)?;
-                    ZnodePath::of_key(key).map_err(|err| InvalidKeys::Path(err.reason))?;
+                    ZnodePath::from_key(key).map_err(|err| KeyTxnError::Path(err.reason))?;
                     if value.as_ref().is_some_and(|value| value.len() > DATA_BYTES_MAX) {
-                        return Err(InvalidKeys::TooLarge);
+                        return Err(KeyTxnError::TooLarge);
                     }
                 }
             }
@@ -286,13 +286,13 @@ impl KeyTxn {
     /// Returns whether the transaction is read-only. A read-only transaction needs no log entry and
     /// is served by [`Tree::read_keys`](crate::tree::Tree::read_keys).
     pub fn is_read(&self) -> bool {
-        !self.has(|request| !matches!(request, KeyRequest::Range(_)))
+        !self.has_request(|request| !matches!(request, KeyRequest::Range(_)))
     }
 
     /// Returns whether any request, including those in nested transactions, satisfies `predicate`.
-    pub fn has(&self, predicate: fn(&KeyRequest) -> bool) -> bool {
+    pub fn has_request(&self, predicate: fn(&KeyRequest) -> bool) -> bool {
         self.then.iter().chain(&self.otherwise).any(|request| match request {
-            KeyRequest::Txn(inner) => inner.has(predicate),
+            KeyRequest::Txn(inner) => inner.has_request(predicate),
             request => predicate(request),
         })
     }
@@ -300,19 +300,19 @@ impl KeyTxn {
 
 /// The keys that a list of requests may change.
 #[derive(Default)]
-struct Changed<'a> {
+struct WriteSet<'a> {
     put: HashSet<&'a [u8]>,
     deleted: Vec<&'a KeyRange>,
 }
 
-impl<'a> Changed<'a> {
+impl<'a> WriteSet<'a> {
     /// Collects the keys that `requests` may change. Fails with `DuplicateKey` if two requests
     /// conflict.
     ///
     /// As in etcd, the order of nested transactions matters: a later one may delete a key that an
     /// earlier one has put.
-    fn by(requests: &'a [KeyRequest]) -> Result<Changed<'a>, InvalidKeys> {
-        let mut writes = Changed::default();
+    fn from_requests(requests: &'a [KeyRequest]) -> Result<WriteSet<'a>, KeyTxnError> {
+        let mut writes = WriteSet::default();
 
         for request in requests {
             // etcd ignores unbounded ranges in this check, so clients can delete all keys and put
@@ -326,8 +326,8 @@ impl<'a> Changed<'a> {
 
         for request in requests {
             if let KeyRequest::Txn(txn) = request {
-                let then = Changed::by(&txn.then)?;
-                let otherwise = Changed::by(&txn.otherwise)?;
+                let then = WriteSet::from_requests(&txn.then)?;
+                let otherwise = WriteSet::from_requests(&txn.otherwise)?;
                 // Only one branch runs, so both may put the same key.
                 writes.add(&then.put | &otherwise.put)?;
                 writes.deleted.extend(then.deleted.into_iter().chain(otherwise.deleted));
@@ -344,16 +344,32 @@ impl<'a> Changed<'a> {
     }
 
     /// Adds the keys in `put`. Fails with `DuplicateKey` if one of them is already put or deleted.
-    fn add(&mut self, put: HashSet<&'a [u8]>) -> Result<(), InvalidKeys> {
+    fn add(&mut self, put: HashSet<&'a [u8]>) -> Result<(), KeyTxnError> {
         let conflicts = |key: &&[u8]| {
             self.put.contains(key) || self.deleted.iter().any(|range| range.contains(key))
         };
         if put.iter().any(conflicts) {
-            return Err(InvalidKeys::DuplicateKey);
+            return Err(KeyTxnError::DuplicateKey);
         }
 
         self.put.extend(put);
         Ok(())
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl KeyTxn {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_request`")]
+    pub fn of(request: KeyRequest) -> KeyTxn {
+        Self::from_request(request)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_request`")]
+    pub fn has(&self, predicate: fn(&KeyRequest) -> bool) -> bool {
+        self.has_request(predicate)
     }
 }
 
@@ -402,10 +418,10 @@ mod tests {
             txn([inner(put("a"), put("b")), inner(put("c"), put("b"))], []),
             txn([inner(delete("a", ""), put("b")), inner(put("c"), put("a"))], []),
         ] {
-            assert_eq!(bad.check(), Err(InvalidKeys::DuplicateKey), "{bad:?}");
+            assert_eq!(bad.check(), Err(KeyTxnError::DuplicateKey), "{bad:?}");
         }
 
-        assert_eq!(txn([put("")], []).check(), Err(InvalidKeys::NoKey));
+        assert_eq!(txn([put("")], []).check(), Err(KeyTxnError::NoKey));
     }
 
     #[test]
@@ -413,20 +429,20 @@ mod tests {
         let puts = |count: usize| (0..count).map(|n| put(&n.to_string())).collect();
         let with = |then| KeyTxn { then, ..KeyTxn::default() };
         assert_eq!(with(puts(KEY_REQUESTS_MAX)).check(), Ok(()));
-        assert_eq!(with(puts(KEY_REQUESTS_MAX + 1)).check(), Err(InvalidKeys::TooManyRequests));
+        assert_eq!(with(puts(KEY_REQUESTS_MAX + 1)).check(), Err(KeyTxnError::TooManyRequests));
 
         let full = KeyRequest::Txn(with(puts(KEY_REQUESTS_MAX)));
-        assert_eq!(txn([full], []).check(), Err(InvalidKeys::TooManyRequests));
+        assert_eq!(txn([full], []).check(), Err(KeyTxnError::TooManyRequests));
 
-        let mut nested = KeyTxn::of(put("a"));
+        let mut nested = KeyTxn::from_request(put("a"));
         for _ in 0..KEY_TXN_LEVELS_MAX {
-            nested = KeyTxn::of(KeyRequest::Txn(nested));
+            nested = KeyTxn::from_request(KeyRequest::Txn(nested));
         }
         let round_trip = |txn: &KeyTxn| decode::<KeyTxn>(&encode(txn), 10_000);
         assert_eq!((nested.check(), round_trip(&nested)), (Ok(()), Ok(nested.clone())));
 
-        let deeper = KeyTxn::of(KeyRequest::Txn(nested.clone()));
-        assert_eq!(deeper.check(), Err(InvalidKeys::TooManyRequests));
+        let deeper = KeyTxn::from_request(KeyRequest::Txn(nested.clone()));
+        assert_eq!(deeper.check(), Err(KeyTxnError::TooManyRequests));
         assert!(round_trip(&deeper).unwrap_err().to_string().contains("too many levels"));
         assert_eq!(round_trip(&nested), Ok(nested), "it decodes again after a refusal");
     }

@@ -40,7 +40,7 @@ pub struct MemberStatus {
 /// The version and clock information that a member has reported to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Program {
+pub struct MemberInfo {
     /// The member's roost version.
     pub version: String,
     /// The highest feature level that the member supports.
@@ -66,7 +66,7 @@ pub struct ClusterStatus {
     /// The members, ordered by id.
     pub members: Vec<MemberStatus>,
     /// What each member has reported to the leader. Members that run version 0.1 report nothing.
-    pub programs: BTreeMap<NodeId, Program>,
+    pub programs: BTreeMap<NodeId, MemberInfo>,
     /// A human-readable description of the membership change in progress, if any.
     pub change: Option<String>,
     /// A human-readable reason why writes through this node fail, or `None` if they are accepted.

@@ -19,22 +19,43 @@ mod path;
 mod table;
 
 pub use acl::{Acl, AclId, AclList, Perms, parse_acl};
-pub use address::{bare_host, normal_host, parse_address, says_ip};
+pub use address::{bare_host, is_ip_address, normalize_host, parse_address};
 pub use code::Code;
 pub use data::{Data, Event, EventKind, EventType, Stat};
-pub use error::{Error, shortened};
+pub use error::{Error, truncate_message};
 pub use feature::{FEATURE_LEVEL_MAX, Feature, FeatureLevel, Requirement};
 pub use hash::hash;
 pub use ids::{Digest, NodeId, Origin, Owner, SessionId, Zxid};
-pub(crate) use ids::{SESSION_COUNTER_BITS, SESSION_NODE_AT};
+pub(crate) use ids::{SESSION_COUNTER_BITS, SESSION_NODE_SHIFT};
 pub use key::{KEYS, KeyRange, KeyValue, is_below_keys};
 pub use key_state::{KeyState, KeyTransition, Reappearance};
 pub use key_txn::{
-    InvalidKeys, KeyChange, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyReply,
-    KeyRequest, KeyTxn, KeysDone, Relation, Wanted,
+    CompareTarget, KeyChange, KeyCondition, KeyOrder, KeyPage, KeyProjection, KeyQuery, KeyReply,
+    KeyRequest, KeyTxn, KeyTxnError, KeyTxnReply, Relation,
 };
 pub use map::map_of;
-pub use member::{ClusterId, ClusterStatus, Member, MemberStatus, Program};
+pub use member::{ClusterId, ClusterStatus, Member, MemberInfo, MemberStatus};
 pub use op::{Applied, CreateMode, Failure, Op, Outcome, Password, Reply, Silence, Txn, TxnTime};
-pub use path::{PathError, ZnodePath, escaped};
+pub use path::{PathError, ZnodePath, escape_name};
 pub use table::{ensure, opaque, table};
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::CompareTarget as KeyFact;
+#[doc(hidden)]
+pub use self::KeyProjection as Wanted;
+#[doc(hidden)]
+pub use self::KeyTxnError as InvalidKeys;
+#[doc(hidden)]
+pub use self::KeyTxnReply as KeysDone;
+#[doc(hidden)]
+pub use self::MemberInfo as Program;
+#[doc(hidden)]
+pub use self::escape_name as escaped;
+#[doc(hidden)]
+pub use self::is_ip_address as says_ip;
+#[doc(hidden)]
+pub use self::normalize_host as normal_host;
+#[doc(hidden)]
+pub use self::truncate_message as shortened;

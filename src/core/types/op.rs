@@ -5,8 +5,8 @@ use std::cell::Cell;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
-    Acl, AclId, Code, Data, Event, KeyTxn, KeysDone, Origin, Owner, Requirement, SessionId, Stat,
-    ZnodePath, Zxid, table,
+    Acl, AclId, Code, Data, Event, KeyTxn, KeyTxnReply, Origin, Owner, Requirement, SessionId,
+    Stat, ZnodePath, Zxid, table,
 };
 
 /// The secret with which a client proves that it owns a session.
@@ -395,7 +395,7 @@ pub enum Reply {
         /// The maximum remaining duration of the hold, in milliseconds of the cluster clock.
         for_ms: u64,
     },
-    Keys(KeysDone),
+    Keys(KeyTxnReply),
 }
 
 /// The reason why a transaction was rejected.

@@ -9,11 +9,11 @@ use crate::limits::{PARENT_PATH_BYTES_MAX, PATH_BYTES_MAX};
 
 /// The characters to escape in a znode name: control characters, the path separator and the escape
 /// character itself.
-const IN_NAME: AsciiSet = CONTROLS.add(b'/').add(b'%');
+const NAME_ESCAPE_SET: AsciiSet = CONTROLS.add(b'/').add(b'%');
 
 /// Percent-encodes `text` for use in the name of a znode.
-pub fn escaped(text: &str) -> PercentEncode<'_> {
-    utf8_percent_encode(text, &IN_NAME)
+pub fn escape_name(text: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(text, &NAME_ESCAPE_SET)
 }
 
 /// The absolute path of a znode, validated by ZooKeeper's rules. Cloning is O(1).
@@ -46,14 +46,14 @@ impl ZnodePath {
 
     /// Validates `text` as a path, in O(length). Follows ZooKeeper's `PathUtils.validatePath`.
     pub fn parse(text: &str) -> Result<ZnodePath, PathError> {
-        check(text)?;
+        validate_path(text)?;
         Ok(ZnodePath(Arc::from(text)))
     }
 
     /// Splits the path of a sequential create into its parent and a name prefix. The prefix may be
     /// empty, `.` or `..`, because ten digits will be appended to it.
     pub fn parse_sequential(text: &str) -> Result<(ZnodePath, String), PathError> {
-        check(&format!("{text}0000000000"))?;
+        validate_path(&format!("{text}0000000000"))?;
         let slash = text.rfind('/').unwrap_or(0);
         let parent =
             if slash == 0 { ZnodePath::root() } else { ZnodePath(Arc::from(&text[..slash])) };
@@ -67,7 +67,7 @@ impl ZnodePath {
 
     /// Returns the reference count of the underlying string.
     #[cfg(test)]
-    pub(crate) fn shares(&self) -> usize {
+    pub(crate) fn ref_count(&self) -> usize {
         Arc::strong_count(&self.0)
     }
 
@@ -112,7 +112,7 @@ impl ZnodePath {
     }
 
     /// Returns the deepest path that contains all of `paths`, or `/` if there are none.
-    pub fn common<'a>(mut paths: impl Iterator<Item = &'a ZnodePath>) -> &'a str {
+    pub fn common_ancestor<'a>(mut paths: impl Iterator<Item = &'a ZnodePath>) -> &'a str {
         let Some(first) = paths.next() else { return "/" };
         let mut candidates = first.self_and_ancestors();
         let mut common = candidates.next().unwrap_or("/");
@@ -144,7 +144,7 @@ fn last_slash(text: &str) -> Option<usize> {
     text.rfind('/')
 }
 
-fn check(text: &str) -> Result<(), PathError> {
+fn validate_path(text: &str) -> Result<(), PathError> {
     let reject = |reason: String| Err(PathError { reason });
 
     if text.len() > PATH_BYTES_MAX {
@@ -180,7 +180,7 @@ fn check(text: &str) -> Result<(), PathError> {
     if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         return Ok(());
     }
-    match text.char_indices().find(|(_, c)| is_refused(*c)) {
+    match text.char_indices().find(|(_, c)| is_forbidden_char(*c)) {
         Some((offset, c)) => {
             reject(format!("the path has the character U+{:04X} at byte {offset}", u32::from(c)))
         }
@@ -192,7 +192,7 @@ fn check(text: &str) -> Result<(), PathError> {
 ///
 /// This includes all characters above U+FFFF. Java represents them as surrogate pairs, which
 /// ZooKeeper forbids, so Java clients could neither create nor read such a path.
-pub(super) fn is_refused(c: char) -> bool {
+pub(super) fn is_forbidden_char(c: char) -> bool {
     matches!(u32::from(c), 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..)
 }
 
@@ -230,6 +230,16 @@ impl Serialize for ZnodePath {
 impl<'de> Deserialize<'de> for ZnodePath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ZnodePath, D::Error> {
         ZnodePath::parse(<&str>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl ZnodePath {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `common_ancestor`")]
+    pub fn common<'a>(paths: impl Iterator<Item = &'a ZnodePath>) -> &'a str {
+        Self::common_ancestor(paths)
     }
 }
 

@@ -27,7 +27,7 @@ pub struct Delay {
 
 impl Delay {
     /// Returns whether messages are currently delayed.
-    pub fn is_on(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.until_ms.is_some()
     }
 }
@@ -55,7 +55,7 @@ impl Timing<'_> {
 
     /// Returns when the events in `selection`, out of `event_count` in total, are due for a
     /// subscriber. They are delivered together as soon as the first one is due.
-    pub(super) fn due_of(
+    pub(super) fn selection_due_ms(
         &self,
         delay: &Delay,
         turn: u64,
@@ -92,7 +92,7 @@ impl<Id: Copy + Ord> DelayQueue<Id> {
             delay.until_ms = Some(until_ms);
             self.0.insert((until_ms, id));
         }
-        delay.is_on()
+        delay.is_active()
     }
 
     /// Cancels the delay of a subscriber.
@@ -176,7 +176,7 @@ pub struct Wait {
 
 /// The minimum time for which a measurement of the cluster clock is kept. While waves are in use,
 /// several log entries arrive within this period.
-const AHEAD_PERIOD_MS: u64 = 2 * CLOCK_UNWRITTEN_MS_MAX;
+const OFFSET_PERIOD_MS: u64 = 2 * CLOCK_UNWRITTEN_MS_MAX;
 
 /// Estimates the offset of the cluster clock from the node's clock, so that all nodes agree on
 /// which wave is active.
@@ -186,41 +186,41 @@ const AHEAD_PERIOD_MS: u64 = 2 * CLOCK_UNWRITTEN_MS_MAX;
 /// leader, and because clocks drift. The estimated time never goes backwards. Instead, it runs at
 /// half speed until it is correct again.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ahead {
+pub struct ClockOffset {
     /// The start of the current period.
     began_ms: u64,
     /// The largest offset measured in the current period.
-    now: Option<i64>,
+    current: Option<i64>,
 
     /// The largest offset measured in the previous period.
-    before: Option<i64>,
+    previous: Option<i64>,
     /// The estimated cluster time at the start of the current period.
     floor_ms: Option<u64>,
 }
 
-impl Ahead {
+impl ClockOffset {
     /// Records that a log entry with the time `cluster_ms` is being applied at `now_ms`.
-    pub fn note(&mut self, now_ms: u64, cluster_ms: u64) {
+    pub fn observe(&mut self, now_ms: u64, cluster_ms: u64) {
         let elapsed_ms = now_ms.saturating_sub(self.began_ms);
-        if elapsed_ms >= AHEAD_PERIOD_MS {
-            let before = self.now.filter(|_| elapsed_ms < 2 * AHEAD_PERIOD_MS);
-            let floor_ms = self.known_ms(now_ms);
-            *self = Ahead { began_ms: now_ms, now: None, before, floor_ms };
+        if elapsed_ms >= OFFSET_PERIOD_MS {
+            let before = self.current.filter(|_| elapsed_ms < 2 * OFFSET_PERIOD_MS);
+            let floor_ms = self.estimate_ms(now_ms);
+            *self = ClockOffset { began_ms: now_ms, current: None, previous: before, floor_ms };
         }
 
         let offset_ms = (cluster_ms as i64).saturating_sub(now_ms as i64);
-        self.now = self.now.max(Some(offset_ms));
+        self.current = self.current.max(Some(offset_ms));
     }
 
     /// Returns `now_ms` on both clocks. The cluster time is 0 until the first entry has been
     /// observed.
     pub fn moment(&self, now_ms: u64) -> Moment {
-        Moment { now_ms, cluster_ms: self.known_ms(now_ms).unwrap_or(0) }
+        Moment { now_ms, cluster_ms: self.estimate_ms(now_ms).unwrap_or(0) }
     }
 
     /// Returns the estimated cluster time at `now_ms`, or `None` if there is no measurement yet.
-    fn known_ms(&self, now_ms: u64) -> Option<u64> {
-        let offset_ms = self.now.max(self.before);
+    fn estimate_ms(&self, now_ms: u64) -> Option<u64> {
+        let offset_ms = self.current.max(self.previous);
         let cluster_ms = offset_ms.map(|offset_ms| now_ms.saturating_add_signed(offset_ms));
         let elapsed_ms = now_ms.saturating_sub(self.began_ms);
         cluster_ms.max(self.floor_ms.map(|floor_ms| floor_ms + elapsed_ms / 2))
@@ -265,7 +265,7 @@ impl Pacer {
 
     /// Records `count` new messages and returns the window in milliseconds. The window depends only
     /// on earlier periods, so a single burst is not delayed.
-    pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
+    pub fn record(&mut self, now_ms: u64, count: usize) -> u64 {
         let periods = now_ms.saturating_sub(self.began_ms) / PACING_PERIOD_MS;
         if periods > 0 {
             let is_loaded =
@@ -298,7 +298,7 @@ pub struct Rate {
 impl Rate {
     /// Records `count` events, and returns the rate of the last completed interval of about a
     /// second.
-    pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
+    pub fn record(&mut self, now_ms: u64, count: usize) -> u64 {
         let elapsed_ms = now_ms.saturating_sub(self.began_ms);
         if elapsed_ms >= 1_000 {
             *self = Rate {
@@ -310,6 +310,40 @@ impl Rate {
 
         self.counted += count as u64;
         self.per_s
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Delay {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_active`")]
+    pub fn is_on(&self) -> bool {
+        self.is_active()
+    }
+}
+
+impl ClockOffset {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `observe`")]
+    pub fn note(&mut self, now_ms: u64, cluster_ms: u64) {
+        self.observe(now_ms, cluster_ms)
+    }
+}
+
+impl Pacer {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
+    pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
+        self.record(now_ms, count)
+    }
+}
+
+impl Rate {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
+    pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
+        self.record(now_ms, count)
     }
 }
 
@@ -330,7 +364,7 @@ mod tests {
         assert_eq!((delays.next_ms(), delays.count()), (Some(20), 1));
         assert_eq!((delays.due(19), delays.due(20)), (vec![], vec![1]));
         delays.delivered(1, &mut delay, Moment { now_ms: 20, cluster_ms: 20 });
-        assert!(delays.count() == 0 && !delay.is_on());
+        assert!(delays.count() == 0 && !delay.is_active());
     }
 
     #[test]
@@ -339,7 +373,7 @@ mod tests {
         let at = Moment { now_ms: 5_000, cluster_ms: 230 };
         let timing = Timing { at, waves: &[Some(waves), None], ..Timing::default() };
         let delay = Delay::default();
-        let due_ms = |which| timing.due_of(&delay, 7, &which, 2);
+        let due_ms = |which| timing.selection_due_ms(&delay, 7, &which, 2);
         assert_eq!(due_ms(Selection::Only([0].into())), 5_470);
         assert_eq!((due_ms(Selection::Only([1].into())), due_ms(Selection::All)), (0, 0));
         assert_eq!(timing.due_ms(&delay, 2, 0), 5_000, "its wave runs");
@@ -388,13 +422,13 @@ mod tests {
 
     #[test]
     fn nodes_agree_on_the_time_again_after_a_period_without_a_leader() {
-        let mut old = Ahead::default();
-        let mut new = Ahead::default();
+        let mut old = ClockOffset::default();
+        let mut new = ClockOffset::default();
         assert_eq!(old.moment(7).cluster_ms, 0, "nothing is known");
 
         // Entries arrive with a small delay, except for one that is very late.
         for (now_ms, cluster_ms) in [(1_020, 501_000), (2_900, 502_000), (3_010, 503_000)] {
-            old.note(now_ms, cluster_ms);
+            old.observe(now_ms, cluster_ms);
         }
         assert_eq!(old.moment(4_000).cluster_ms, 503_990);
 
@@ -402,8 +436,8 @@ mod tests {
         // which has no earlier measurements.
         let entries = (1..=5).map(|n| (3_010 + n * 4_000, 499_000 + n * 4_000));
         for (now_ms, cluster_ms) in entries {
-            old.note(now_ms, cluster_ms);
-            new.note(now_ms, cluster_ms);
+            old.observe(now_ms, cluster_ms);
+            new.observe(now_ms, cluster_ms);
         }
         assert_eq!(
             (old.moment(23_010).cluster_ms, new.moment(23_010).cluster_ms),
@@ -432,7 +466,7 @@ mod tests {
 
     /// Records `count` messages in each of `periods`, and returns the window for each.
     fn windows(pacer: &mut Pacer, periods: std::ops::Range<u64>, count: usize) -> Vec<u64> {
-        periods.map(|period| pacer.note(period * PACING_PERIOD_MS, count)).collect()
+        periods.map(|period| pacer.record(period * PACING_PERIOD_MS, count)).collect()
     }
 
     #[test]
@@ -447,27 +481,27 @@ mod tests {
     #[test]
     fn a_single_burst_is_not_delayed_and_idle_time_resets_the_window() {
         let mut pacer = Pacer::new(None);
-        assert_eq!(pacer.note(10_000, 100 * LOAD), 0);
-        assert_eq!(pacer.note(10_001, 1), 0);
-        assert_eq!(pacer.note(10_100, 1), PACING_WINDOW_MS_STEP);
-        assert_eq!(pacer.note(11_000, 1), 0);
+        assert_eq!(pacer.record(10_000, 100 * LOAD), 0);
+        assert_eq!(pacer.record(10_001, 1), 0);
+        assert_eq!(pacer.record(10_100, 1), PACING_WINDOW_MS_STEP);
+        assert_eq!(pacer.record(11_000, 1), 0);
     }
 
     #[test]
     fn the_load_is_averaged_over_idle_periods_too() {
         let mut pacer = Pacer::new(None);
-        pacer.note(0, 2 * LOAD);
-        assert_eq!(pacer.note(2 * PACING_PERIOD_MS, 0), 0);
-        pacer.note(2 * PACING_PERIOD_MS, 2 * LOAD + 1);
-        assert_eq!(pacer.note(4 * PACING_PERIOD_MS, 0), PACING_WINDOW_MS_STEP);
+        pacer.record(0, 2 * LOAD);
+        assert_eq!(pacer.record(2 * PACING_PERIOD_MS, 0), 0);
+        pacer.record(2 * PACING_PERIOD_MS, 2 * LOAD + 1);
+        assert_eq!(pacer.record(4 * PACING_PERIOD_MS, 0), PACING_WINDOW_MS_STEP);
     }
 
     #[test]
     fn the_rate_covers_the_previous_second() {
         let mut rate = Rate::default();
-        assert_eq!((0..10).map(|n| rate.note(n * 100, 50)).max(), Some(0));
-        assert_eq!((rate.note(1_000, 1), rate.note(1_900, 0)), (500, 500));
-        assert_eq!((rate.note(2_000, 0), rate.note(4_000, 0)), (1, 0));
+        assert_eq!((0..10).map(|n| rate.record(n * 100, 50)).max(), Some(0));
+        assert_eq!((rate.record(1_000, 1), rate.record(1_900, 0)), (500, 500));
+        assert_eq!((rate.record(2_000, 0), rate.record(4_000, 0)), (1, 0));
     }
 
     #[test]

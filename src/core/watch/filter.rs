@@ -50,7 +50,7 @@ impl ServiceName {
 
 /// The service that an event affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Concerned {
+pub struct AffectedService {
     /// The name of the service.
     pub service: ServiceName,
     /// Whether the event is about one of the service's lists, as opposed to an instance.
@@ -79,17 +79,17 @@ impl Watched {
         let is_short = |[directory, last]: &[String; 2]| {
             directory.len().max(last.len()) <= BEGINNING_BYTES_MAX
         };
-        if let Some(prefixes) = range.beginnings().filter(is_short) {
+        if let Some(prefixes) = range.path_prefixes().filter(is_short) {
             return Ok(prefixes.map(|prefix| Watched::Beginning(prefix.into())).into());
         }
 
         let kind = if range.end.is_empty() { WatchKind::Data } else { WatchKind::Subtree };
-        Ok(vec![Filter { path: range.top()?, kind }.into()])
+        Ok(vec![Filter { path: range.subtree_root()?, kind }.into()])
     }
 
     /// Returns how much this counts towards the limit on watched paths: one slot, plus one for
     /// every [`FILTER_BYTES`] of its names.
-    pub fn places(&self) -> usize {
+    pub fn slots(&self) -> usize {
         let bytes = match self {
             Watched::Znodes(filter) => filter.path.as_str().len(),
             Watched::Service(service) => service.namespace.len() + service.name.len(),
@@ -102,5 +102,15 @@ impl Watched {
 impl From<Filter> for Watched {
     fn from(filter: Filter) -> Watched {
         Watched::Znodes(filter)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Watched {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `slots`")]
+    pub fn places(&self) -> usize {
+        self.slots()
     }
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::subscriber::{Mailbox, MessageSource, Subscriber, from_mailbox};
+use super::subscriber::{Mailbox, MessageSource, Subscriber, drain_mailbox};
 use super::table::Table;
 use super::{
     Bounds, Change, Delay, DelayQueue, HubMetrics, Message, Moment, Ring, Selection, Start,
@@ -80,7 +80,7 @@ impl Hub {
 
         let (upto, (source, start)) = match since {
             None => (self.ring.last(), (MessageSource::Lost, Start::Reset)),
-            Some(zxid) => (zxid, self.place(zxid)),
+            Some(zxid) => (zxid, self.starting_point(zxid)),
         };
         let mut subscriber = Subscriber {
             id,
@@ -118,7 +118,7 @@ impl Hub {
         }
 
         self.counters.filters += additions.len();
-        Ok(additions.iter().map(Watched::places).sum())
+        Ok(additions.iter().map(Watched::slots).sum())
     }
 
     /// Stops a subscriber from watching `target`. Returns whether it was watching it.
@@ -138,7 +138,7 @@ impl Hub {
     /// Returns `Reset` if the snapshot is older than the ring, and `None` if the subscriber does
     /// not exist.
     pub fn restart(&mut self, id: SubscriberId, snapshot_zxid: Zxid) -> Option<Start> {
-        let (source, start) = self.place(snapshot_zxid);
+        let (source, start) = self.starting_point(snapshot_zxid);
         let subscriber = self.subscribers.get_mut(&id)?;
 
         self.counters.pending -= subscriber.pending();
@@ -210,7 +210,7 @@ impl Hub {
             if events > limits::NOTIFY_RESUMED_SEEN_MAX {
                 return false;
             }
-            if (0..change.events().len()).any(|event| self.table.sees(id, change, event)) {
+            if (0..change.events().len()).any(|event| self.table.is_subscribed(id, change, event)) {
                 if !change.is_spread {
                     return false;
                 }
@@ -261,7 +261,7 @@ impl Hub {
         Some(subscriber.upto)
     }
 
-    /// Returns the subscribers that watch one of the events of `change` that satisfy `is_wanted`.
+    /// Returns the subscribers that watch one of the events of `change` that satisfy `is_selected`.
     /// Costs as much as [`Hub::publish`].
     pub fn subscribers_of(
         &self,
@@ -277,7 +277,7 @@ impl Hub {
     }
 
     /// Records the address of a subscriber's client.
-    pub fn note_address(&mut self, id: SubscriberId, address: &str) {
+    pub fn set_address(&mut self, id: SubscriberId, address: &str) {
         if let Some(subscriber) = self.subscribers.get_mut(&id) {
             subscriber.address = Box::from(address);
         }
@@ -295,7 +295,7 @@ impl Hub {
 
         let messages = match &mut subscriber.source {
             MessageSource::Lost => None,
-            MessageSource::Live(mailbox) => from_mailbox(mailbox, &self.ring, messages_max),
+            MessageSource::Live(mailbox) => drain_mailbox(mailbox, &self.ring, messages_max),
             MessageSource::Behind => catch_up(
                 subscriber,
                 &self.ring,
@@ -368,7 +368,7 @@ impl Hub {
 
     /// Returns the message source and the kind of start for a subscriber that has received
     /// everything up to `upto`.
-    fn place(&self, upto: Zxid) -> (MessageSource, Start) {
+    fn starting_point(&self, upto: Zxid) -> (MessageSource, Start) {
         if upto < self.ring.floor() {
             (MessageSource::Lost, Start::Reset)
         } else if upto < self.ring.last() {
@@ -408,7 +408,8 @@ impl Hub {
         let is_filling_up = overflows || (pending + 1) * 2 > limit;
         let window_ms = if is_filling_up { 0 } else { timing.window_ms };
         let timing = Timing { window_ms, ..*timing };
-        let due_ms = timing.due_of(&subscriber.delay, subscriber.turn, &selection, event_count);
+        let due_ms =
+            timing.selection_due_ms(&subscriber.delay, subscriber.turn, &selection, event_count);
 
         if let MessageSource::Live(mailbox) = &mut subscriber.source {
             if overflows {
@@ -472,7 +473,7 @@ fn catch_up(
 
         let all_indexes = (0u32..).zip(change.events()).map(|(index, _)| index);
         let indexes: Vec<u32> = all_indexes
-            .filter(|index| table.sees(subscriber.id, change, *index as usize))
+            .filter(|index| table.is_subscribed(subscriber.id, change, *index as usize))
             .collect();
         if !indexes.is_empty() {
             let which = Selection::new(indexes, change.events().len());
@@ -909,5 +910,15 @@ pub(super) mod tests {
         assert_eq!((hub.counters().subscriptions, hub.counters().filters), (2, 3));
         assert!(try_filters(&mut hub, 1).is_ok());
         assert!(hub.take(first, 1).is_none() && hub.restart(first, Zxid(0)).is_none());
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Hub {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `set_address`")]
+    pub fn note_address(&mut self, id: SubscriberId, address: &str) {
+        self.set_address(id, address)
     }
 }

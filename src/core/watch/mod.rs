@@ -45,11 +45,25 @@ mod table;
 mod tests;
 mod watches;
 
-pub use delay::{Ahead, Delay, DelayQueue, Moment, Pacer, Rate, Timing, Wait, Waves, turn_of};
-pub use filter::{Concerned, Filter, ServiceName, WatchKind, Watched};
+pub use delay::{
+    ClockOffset, Delay, DelayQueue, Moment, Pacer, Rate, Timing, Wait, Waves, turn_of,
+};
+pub use filter::{AffectedService, Filter, ServiceName, WatchKind, Watched};
 pub use hub::Hub;
 pub use ring::{Change, Message, Ring, Selection};
 pub use subscriber::{Bounds, HubMetrics, Start, Subscriber, SubscriberId, Taken, Wake};
 pub use watches::{
-    Notice, Recipients, WATCH_MODES, WatchMode, WatcherId, Watches, WatchesFull, Whose,
+    AclSource, Recipients, WATCH_MODES, WatchMode, WatchNotification, WatcherId, Watches,
+    WatchesFull,
 };
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::AclSource as Whose;
+#[doc(hidden)]
+pub use self::AffectedService as Concerned;
+#[doc(hidden)]
+pub use self::ClockOffset as Ahead;
+#[doc(hidden)]
+pub use self::WatchNotification as Notice;

@@ -3,7 +3,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::Concerned;
+use super::AffectedService;
 use crate::types::{Event, Stat, Zxid};
 
 /// This node's recent changes, in zxid order.
@@ -100,7 +100,7 @@ pub struct Change {
     pub(super) zxid: Zxid,
     pub(super) events: Vec<Event>,
     /// The service that each event affects. Empty if no event affects a service.
-    pub(super) services: Vec<Option<Concerned>>,
+    pub(super) services: Vec<Option<AffectedService>>,
     /// A lazily filled cache of each event's encoding for znode streams.
     pub(super) encoded: OnceLock<Box<[OnceLock<Bytes>]>>,
     /// When this node published the change.
@@ -124,7 +124,7 @@ impl Change {
     }
 
     /// Attaches, for each event, the service whose instances it may change.
-    pub fn concerning(self, services: Vec<Option<Concerned>>) -> Change {
+    pub fn with_services(self, services: Vec<Option<AffectedService>>) -> Change {
         let has_any = services.iter().any(Option::is_some);
         Change { services: if has_any { services } else { Vec::new() }, ..self }
     }
@@ -140,7 +140,7 @@ impl Change {
     }
 
     /// Returns the service that the event at `index` affects, if any.
-    pub fn concerned(&self, index: usize) -> Option<&Concerned> {
+    pub fn affected_service(&self, index: usize) -> Option<&AffectedService> {
         self.services.get(index)?.as_ref()
     }
 
@@ -206,6 +206,22 @@ impl Message {
         };
         let indexes = all.chain(only.iter().map(|index| *index as usize));
         indexes.map(|index| (index, &self.change.events[index]))
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Change {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_services`")]
+    pub fn concerning(self, services: Vec<Option<AffectedService>>) -> Change {
+        self.with_services(services)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `affected_service`")]
+    pub fn concerned(&self, index: usize) -> Option<&AffectedService> {
+        self.affected_service(index)
     }
 }
 

@@ -86,7 +86,7 @@ impl Subscriber {
 
 /// Takes up to `messages_max` of the oldest messages from `mailbox`. Returns `None` if the ring has
 /// evicted one of their changes.
-pub(super) fn from_mailbox(
+pub(super) fn drain_mailbox(
     mailbox: &mut Mailbox,
     ring: &Ring,
     messages_max: usize,

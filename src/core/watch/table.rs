@@ -2,7 +2,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
 
-use super::{Change, Concerned, Filter, Selection, ServiceName, SubscriberId, WatchKind, Watched};
+use super::{
+    AffectedService, Change, Filter, Selection, ServiceName, SubscriberId, WatchKind, Watched,
+};
 use crate::types::{Event, EventKind, ZnodePath};
 
 /// The sorted subscriber ids for each path, service or namespace. Keys without subscribers have no
@@ -23,9 +25,9 @@ pub(super) struct Table {
     services: Audiences<ServiceName>,
     namespaces: Audiences<Arc<str>>,
     names: Audiences<Arc<str>>,
-    beginnings: Audiences<Arc<str>>,
+    prefixes: Audiences<Arc<str>>,
     /// The number of watched prefixes of each length in bytes. Lookups try only these lengths.
-    lengths: BTreeMap<usize, usize>,
+    prefix_lengths: BTreeMap<usize, usize>,
 }
 
 impl Table {
@@ -43,10 +45,10 @@ impl Table {
                 }
                 Watched::Names(namespace) => self.names.entry(namespace.clone()).or_default(),
                 Watched::Beginning(prefix) => {
-                    if !self.beginnings.contains_key(prefix) {
-                        *self.lengths.entry(prefix.len()).or_default() += 1;
+                    if !self.prefixes.contains_key(prefix) {
+                        *self.prefix_lengths.entry(prefix.len()).or_default() += 1;
                     }
-                    self.beginnings.entry(prefix.clone()).or_default()
+                    self.prefixes.entry(prefix.clone()).or_default()
                 }
             };
 
@@ -61,17 +63,19 @@ impl Table {
         for target in watched {
             match target {
                 Watched::Znodes(Filter { path, kind }) => {
-                    leave(&mut self.paths[*kind as usize], path, id);
+                    remove_from_audience(&mut self.paths[*kind as usize], path, id);
                 }
-                Watched::Service(service) => leave(&mut self.services, service, id),
-                Watched::Services(namespace) => leave(&mut self.namespaces, namespace, id),
-                Watched::Names(namespace) => leave(&mut self.names, namespace, id),
+                Watched::Service(service) => remove_from_audience(&mut self.services, service, id),
+                Watched::Services(namespace) => {
+                    remove_from_audience(&mut self.namespaces, namespace, id)
+                }
+                Watched::Names(namespace) => remove_from_audience(&mut self.names, namespace, id),
                 Watched::Beginning(prefix) => {
-                    let was_watched = self.beginnings.contains_key(prefix);
-                    leave(&mut self.beginnings, prefix, id);
-                    if was_watched && !self.beginnings.contains_key(prefix) {
-                        self.lengths.entry(prefix.len()).and_modify(|count| *count -= 1);
-                        self.lengths.retain(|_, count| *count > 0);
+                    let was_watched = self.prefixes.contains_key(prefix);
+                    remove_from_audience(&mut self.prefixes, prefix, id);
+                    if was_watched && !self.prefixes.contains_key(prefix) {
+                        self.prefix_lengths.entry(prefix.len()).and_modify(|count| *count -= 1);
+                        self.prefix_lengths.retain(|_, count| *count > 0);
                     }
                 }
             }
@@ -80,14 +84,15 @@ impl Table {
 
     /// Returns whether the event at index `event` of `change` matches anything that subscriber `id`
     /// watches. Takes O(depth · log audience).
-    pub(super) fn sees(&self, id: SubscriberId, change: &Change, event: usize) -> bool {
+    pub(super) fn is_subscribed(&self, id: SubscriberId, change: &Change, event: usize) -> bool {
         let mut seen = false;
         self.visit(change, event, |audience| seen = seen || audience.binary_search(&id).is_ok());
         seen
     }
 
-    /// Returns the subscribers that watch an event that satisfies `is_wanted`, in order of id, each
-    /// with its matching events. Subscribers that match the same audiences share one selection.
+    /// Returns the subscribers that watch an event that satisfies `is_selected`, in order of id,
+    /// each with its matching events. Subscribers that match the same audiences share one
+    /// selection.
     pub(super) fn select(
         &self,
         change: &Change,
@@ -115,7 +120,7 @@ impl Table {
             let selection = match cache.get(&hit_indexes) {
                 Some(selection) => selection.clone(),
                 None => {
-                    let selection = merge(&hits, &hit_indexes, change.events().len());
+                    let selection = merge_hits(&hits, &hit_indexes, change.events().len());
                     cache.insert(hit_indexes.clone(), selection.clone());
                     selection
                 }
@@ -126,7 +131,7 @@ impl Table {
         selected
     }
 
-    /// Returns the audiences of the events that satisfy `is_wanted`.
+    /// Returns the audiences of the events that satisfy `is_selected`.
     fn hits<'a>(&'a self, change: &Change, is_wanted: impl Fn(&Event) -> bool) -> Vec<Hit<'a>> {
         let mut hits: Vec<Hit<'a>> = Vec::new();
 
@@ -157,12 +162,12 @@ impl Table {
         event: usize,
         mut visitor: impl FnMut(&'a [SubscriberId]),
     ) {
-        let affected = change.concerned(event);
+        let affected = change.affected_service(event);
         let event = &change.events()[event];
         let is_create_or_delete = event.kind != EventKind::DataChanged;
 
         // Service watches.
-        if let Some(Concerned { service, is_list }) = affected {
+        if let Some(AffectedService { service, is_list }) = affected {
             let namespace = &service.namespace;
             let names = self.names.get(namespace).filter(|_| *is_list && is_create_or_delete);
             let audiences = [self.services.get(service), self.namespaces.get(namespace), names];
@@ -194,9 +199,8 @@ impl Table {
         }
 
         // Prefix watches.
-        for length in self.lengths.keys() {
-            if let Some(audience) =
-                path.get(..*length).and_then(|prefix| self.beginnings.get(prefix))
+        for length in self.prefix_lengths.keys() {
+            if let Some(audience) = path.get(..*length).and_then(|prefix| self.prefixes.get(prefix))
             {
                 visitor(audience);
             }
@@ -205,7 +209,7 @@ impl Table {
 }
 
 /// Removes `id` from the audience of `key`, and drops the audience if it becomes empty.
-fn leave<K: Hash + Eq>(audiences: &mut Audiences<K>, key: &K, id: SubscriberId) {
+fn remove_from_audience<K: Hash + Eq>(audiences: &mut Audiences<K>, key: &K, id: SubscriberId) {
     let Some(audience) = audiences.get_mut(key) else { return };
     if let Ok(index) = audience.binary_search(&id) {
         audience.remove(index);
@@ -216,7 +220,7 @@ fn leave<K: Hash + Eq>(audiences: &mut Audiences<K>, key: &K, id: SubscriberId) 
 }
 
 /// Returns the union of the events of the hits at `hit_indexes`.
-fn merge(hits: &[Hit<'_>], hit_indexes: &[usize], event_count: usize) -> Selection {
+fn merge_hits(hits: &[Hit<'_>], hit_indexes: &[usize], event_count: usize) -> Selection {
     let mut indexes: Vec<u32> =
         hit_indexes.iter().flat_map(|index| hits[*index].events.iter().copied()).collect();
     indexes.sort_unstable();
@@ -249,7 +253,11 @@ mod tests {
             for kind in KINDS {
                 let change = Change::new(Zxid(1), vec![event(kind, path)]);
                 let selected = !table.select(&change, |_| true).is_empty();
-                assert_eq!(selected, table.sees(SubscriberId(1), &change, 0), "{change:?}");
+                assert_eq!(
+                    selected,
+                    table.is_subscribed(SubscriberId(1), &change, 0),
+                    "{change:?}"
+                );
                 if selected {
                     seen.push(format!("{kind:?} {path}"));
                 }
@@ -371,9 +379,9 @@ mod tests {
         }
 
         let seen = |namespace: &str, name: &str, is_list: bool| {
-            let concerned = Concerned { service: ServiceName::new(namespace, name), is_list };
+            let concerned = AffectedService { service: ServiceName::new(namespace, name), is_list };
             let change = Change::new(Zxid(1), vec![event(Created, "/x"), event(Created, "/y")]);
-            let change = change.concerning(vec![Some(concerned), None]);
+            let change = change.with_services(vec![Some(concerned), None]);
             let selected = table.select(&change, |_| true).into_iter();
             let ids = selected.map(|(id, selection)| {
                 assert_eq!(selection, Selection::Only(Arc::from([0])));
@@ -404,7 +412,7 @@ mod tests {
         }
 
         let seen = |key: &str| {
-            let path = ZnodePath::of_key(key.as_bytes()).unwrap();
+            let path = ZnodePath::from_key(key.as_bytes()).unwrap();
             let change = Change::new(Zxid(1), vec![event(DataChanged, path.as_str())]);
             table.select(&change, |_| true).iter().map(|(id, _)| id.0).collect::<Vec<_>>()
         };
@@ -414,7 +422,7 @@ mod tests {
         for (id, targets) in (1..).zip(&watched) {
             table.remove(SubscriberId(id), targets);
         }
-        assert!(table.beginnings.is_empty() && table.lengths.is_empty());
+        assert!(table.prefixes.is_empty() && table.prefix_lengths.is_empty());
 
         let long = format!("/s/{}", "x".repeat(BEGINNING_BYTES_MAX));
         let directory = filter(WatchKind::Subtree, "/etcd/^/s").into();

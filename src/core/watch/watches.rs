@@ -26,12 +26,12 @@ pub struct Watches {
     slots: Vec<Slot>,
 
     /// The indexes of unused slots.
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     by_path: HashMap<ZnodePath, u32>,
     watchers: HashMap<WatcherId, Watcher>,
 
     /// The most recently assigned watcher id.
-    latest: u32,
+    last_id: u32,
 
     /// The total number of watches.
     watches: usize,
@@ -76,15 +76,15 @@ impl Watches {
 
     /// Registers a connection and returns its id. Returns `None` if there are already 2^30
     /// connections.
-    pub fn enter(&mut self) -> Option<WatcherId> {
+    pub fn register(&mut self) -> Option<WatcherId> {
         if self.watchers.len() >= INDEX_MAX as usize {
             return None;
         }
 
         // Ids wrap around after 2^30 connections, so skip those that are still in use.
         loop {
-            self.latest = if self.latest >= INDEX_MAX { 1 } else { self.latest + 1 };
-            let id = WatcherId(self.latest);
+            self.last_id = if self.last_id >= INDEX_MAX { 1 } else { self.last_id + 1 };
+            let id = WatcherId(self.last_id);
             if let Entry::Vacant(entry) = self.watchers.entry(id) {
                 entry.insert(Watcher::default());
                 return Some(id);
@@ -96,7 +96,7 @@ impl Watches {
     /// none left. Returns whether the connection is gone.
     ///
     /// Takes O(`max` · log audience), plus the cost of shifting the audiences in memory.
-    pub fn leave(&mut self, id: WatcherId, max: usize) -> bool {
+    pub fn unregister(&mut self, id: WatcherId, max: usize) -> bool {
         let Some(watcher) = self.watchers.get(&id) else { return true };
         let keys: Vec<u32> = watcher.keys.iter().take(max).copied().collect();
         for key in &keys {
@@ -129,7 +129,7 @@ impl Watches {
             return Err(WatchesFull);
         }
 
-        let slot = self.slot(path);
+        let slot = self.get_or_insert_slot(path);
         self.link(id, slot, mode);
         Ok(())
     }
@@ -156,7 +156,7 @@ impl Watches {
         &mut self,
         event: &Event,
         hidden_from: Option<&str>,
-        notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        notify: impl FnMut(WatcherId, EventType, &ZnodePath, AclSource),
     ) {
         self.fire_for(Recipients::All, event, hidden_from, notify);
     }
@@ -168,7 +168,7 @@ impl Watches {
         recipients: Recipients,
         event: &Event,
         hidden_from: Option<&str>,
-        mut notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        mut notify: impl FnMut(WatcherId, EventType, &ZnodePath, AclSource),
     ) {
         let path = &event.path;
         let kind = match event.kind {
@@ -181,14 +181,14 @@ impl Watches {
         self.notified_before.clear();
         self.collect(recipients, path.as_str(), |mode| mode != WatchMode::Child, WatchMode::Data);
         self.add_recursive(recipients, path, hidden_from.map_or(0, str::len));
-        self.pass_on(kind, path, Whose::Own, &mut notify);
+        self.dispatch(kind, path, AclSource::Own, &mut notify);
 
         // A deletion also fires the child watches of the znode itself, but a connection that has
         // just been notified must not be notified twice.
         if event.kind == EventKind::Deleted {
             std::mem::swap(&mut self.notified, &mut self.notified_before);
-            self.fire_child(recipients, path.as_str());
-            self.pass_on(kind, path, Whose::Own, &mut notify);
+            self.collect_child_watchers(recipients, path.as_str());
+            self.dispatch(kind, path, AclSource::Own, &mut notify);
             self.notified_before.clear();
         }
 
@@ -203,7 +203,7 @@ impl Watches {
         &mut self,
         event: &Event,
         hidden_from: Option<&str>,
-        notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        notify: impl FnMut(WatcherId, EventType, &ZnodePath, AclSource),
     ) {
         self.fire_listed_for(Recipients::All, event, hidden_from, notify);
     }
@@ -214,7 +214,7 @@ impl Watches {
         recipients: Recipients,
         event: &Event,
         hidden_from: Option<&str>,
-        mut notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        mut notify: impl FnMut(WatcherId, EventType, &ZnodePath, AclSource),
     ) {
         self.notified_before.clear();
         self.notified.clear();
@@ -224,7 +224,7 @@ impl Watches {
             EventKind::Deleted => EventType::NodeDeleted,
             _ => EventType::NodeCreated,
         };
-        self.pass_on(kind, &event.path, Whose::Own, &mut notify);
+        self.dispatch(kind, &event.path, AclSource::Own, &mut notify);
         self.fire_parent(recipients, &event.path, &mut notify);
     }
 
@@ -233,23 +233,23 @@ impl Watches {
         &mut self,
         recipients: Recipients,
         path: &ZnodePath,
-        notify: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        notify: &mut impl FnMut(WatcherId, EventType, &ZnodePath, AclSource),
     ) {
         let Some(parent) = path.parent_str() else { return };
         let Some(slot) = self.by_path.get(parent) else { return };
         let parent = self.slots[*slot as usize].path.clone();
 
-        self.fire_child(recipients, parent.as_str());
-        self.pass_on(EventType::NodeChildrenChanged, &parent, Whose::Parents, notify);
+        self.collect_child_watchers(recipients, parent.as_str());
+        self.dispatch(EventType::NodeChildrenChanged, &parent, AclSource::Parents, notify);
     }
 
     /// Calls `notify` for each watcher in `notified` that is not in `notified_before`.
-    fn pass_on(
+    fn dispatch(
         &mut self,
         kind: EventType,
         path: &ZnodePath,
-        acl_source: Whose,
-        notify: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        acl_source: AclSource,
+        notify: &mut impl FnMut(WatcherId, EventType, &ZnodePath, AclSource),
     ) {
         for id in &self.notified {
             if self.notified_before.binary_search(id).is_err() {
@@ -272,7 +272,7 @@ impl Watches {
             let words = self.slots[*slot as usize].audience.iter().map(|word| unpack(*word));
             let recursive = words.filter(|(_, mode)| *mode == WatchMode::Recursive);
             let ids = recursive.map(|(id, _)| WatcherId(id));
-            self.notified.extend(ids.filter(|id| recipients.include(*id)));
+            self.notified.extend(ids.filter(|id| recipients.includes(*id)));
         }
 
         self.notified.sort_unstable();
@@ -280,7 +280,7 @@ impl Watches {
     }
 
     /// Collects the watchers of the children of `path`, and removes their one-shot watches.
-    fn fire_child(&mut self, recipients: Recipients, path: &str) {
+    fn collect_child_watchers(&mut self, recipients: Recipients, path: &str) {
         let wanted = |mode| matches!(mode, WatchMode::Child | WatchMode::Persistent);
         self.collect(recipients, path, wanted, WatchMode::Child);
     }
@@ -304,7 +304,7 @@ impl Watches {
         audience.retain(|word| {
             let (index, mode) = unpack(*word);
             let id = WatcherId(index);
-            if !recipients.include(id) {
+            if !recipients.includes(id) {
                 return true;
             }
 
@@ -332,13 +332,13 @@ impl Watches {
     }
 
     /// Returns the index of the slot for `path`, allocating one if necessary.
-    fn slot(&mut self, path: &ZnodePath) -> u32 {
+    fn get_or_insert_slot(&mut self, path: &ZnodePath) -> u32 {
         if let Some(slot) = self.by_path.get(path) {
             return *slot;
         }
 
         let fresh = Slot { path: path.clone(), audience: Vec::new() };
-        let slot = match self.free.pop() {
+        let slot = match self.free_slots.pop() {
             Some(slot) => {
                 self.slots[slot as usize] = fresh;
                 slot
@@ -394,7 +394,7 @@ impl Watches {
             *audience = Vec::new();
             let path = std::mem::replace(path, ZnodePath::root());
             self.by_path.remove(&path);
-            self.free.push(slot);
+            self.free_slots.push(slot);
         }
     }
 
@@ -424,7 +424,7 @@ impl Watches {
         self.watchers.values().filter(|watcher| !watcher.keys.is_empty()).count()
     }
 
-    /// Counts the connections that watch a path that satisfies `is_wanted`. Takes O(paths + the
+    /// Counts the connections that watch a path that satisfies `is_selected`. Takes O(paths + the
     /// audiences of the matching paths).
     pub fn watching_any(&self, is_wanted: impl Fn(&str) -> bool) -> usize {
         let slots = self.by_path.iter().filter(|(path, _)| is_wanted(path.as_str()));
@@ -434,7 +434,7 @@ impl Watches {
 
     /// Returns the connections that would be notified if `path` got a new child (when `change` is
     /// [`WatchMode::Child`]) or new data (when it is [`WatchMode::Data`]).
-    pub fn following(&self, path: &str, change: WatchMode) -> Vec<WatcherId> {
+    pub fn watchers_of(&self, path: &str, change: WatchMode) -> Vec<WatcherId> {
         let mut watchers = Vec::new();
 
         // Walk from `path` up to the root, because recursive watches on ancestors match too.
@@ -498,7 +498,7 @@ pub const WATCH_MODES: [WatchMode; 4] =
 
 /// The notification that a fired watch sends to its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct WatchNotification {
     /// The transaction that fired the watch.
     pub zxid: Zxid,
     /// The kind of change.
@@ -519,7 +519,7 @@ pub enum Recipients {
 }
 
 impl Recipients {
-    fn include(self, id: WatcherId) -> bool {
+    fn includes(self, id: WatcherId) -> bool {
         match self {
             Recipients::All => true,
             Recipients::Only(only) => id == only,
@@ -535,9 +535,31 @@ pub struct WatchesFull;
 
 /// Which access control list decides whether a client receives a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
+pub enum AclSource {
     /// The list of the event's znode.
     Own,
     /// The list of the znode's parent.
     Parents,
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Watches {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `register`")]
+    pub fn enter(&mut self) -> Option<WatcherId> {
+        self.register()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `unregister`")]
+    pub fn leave(&mut self, id: WatcherId, max: usize) -> bool {
+        self.unregister(id, max)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `watchers_of`")]
+    pub fn following(&self, path: &str, change: WatchMode) -> Vec<WatcherId> {
+        self.watchers_of(path, change)
+    }
 }

@@ -17,7 +17,7 @@ const CREATE_SESSION: i32 = -10;
 
 /// A znode as ZooKeeper stores it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stored {
+pub(super) struct StoredZnode {
     pub(super) data: Option<Data>,
     /// Empty for a znode that is open to everyone.
     pub(super) acl: Arc<[Acl]>,
@@ -33,13 +33,13 @@ pub(super) struct Stored {
 /// The tree of a stopped server.
 #[derive(Debug, Default)]
 pub(in crate::mirror) struct Contents {
-    znodes: BTreeMap<String, Stored>,
+    znodes: BTreeMap<String, StoredZnode>,
     ephemerals: HashMap<u64, BTreeSet<String>>,
     pub(super) zxid: u64,
 }
 
 /// Splits `path` into its parent's path and its name. Returns `None` for the root.
-fn divide(path: &str) -> Option<(&str, &str)> {
+fn split_path(path: &str) -> Option<(&str, &str)> {
     let (parent, name) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty())?;
     Some((if parent.is_empty() { "/" } else { parent }, name))
 }
@@ -48,7 +48,7 @@ impl Contents {
     /// Returns an empty tree that contains only the root.
     pub(super) fn new() -> Contents {
         let mut contents = Contents::default();
-        contents.znodes.insert("/".to_owned(), Stored::default());
+        contents.znodes.insert("/".to_owned(), StoredZnode::default());
         contents
     }
 
@@ -58,7 +58,7 @@ impl Contents {
 
     /// Serves a read request as an old server would: the owner in a stat also encodes containers
     /// and TTLs.
-    pub(in crate::mirror) fn answer(&self, request: &Request) -> ZkResult {
+    pub(in crate::mirror) fn handle_read(&self, request: &Request) -> ZkResult {
         let path = match request {
             Request::GetAcl(path) => path,
             Request::Read(ReadOp::GetData(read) | ReadOp::GetChildren(read)) => &read.path,
@@ -85,7 +85,7 @@ impl Contents {
     }
 
     pub(in crate::mirror) fn kind(&self, path: &str) -> Option<ZnodeKind> {
-        self.znodes.get(path).map(|znode| ZnodeKind::of_owner(znode.owner))
+        self.znodes.get(path).map(|znode| ZnodeKind::from_owner(znode.owner))
     }
 
     /// Returns the paths of the znodes whose ACL was not found in any file.
@@ -94,14 +94,14 @@ impl Contents {
     }
 
     /// Inserts a znode exactly as given, without counting it as a new child of its parent.
-    pub(super) fn insert(&mut self, path: &str, znode: Stored) {
+    pub(super) fn insert(&mut self, path: &str, znode: StoredZnode) {
         let path = if path.is_empty() { "/" } else { path };
-        if let Some((parent, name)) = divide(path)
+        if let Some((parent, name)) = split_path(path)
             && let Some(parent) = self.znodes.get_mut(parent)
         {
             parent.children.insert(name.into());
         }
-        if ZnodeKind::of_owner(znode.owner) == ZnodeKind::Ephemeral {
+        if ZnodeKind::from_owner(znode.owner) == ZnodeKind::Ephemeral {
             self.ephemerals.entry(znode.owner).or_default().insert(path.to_owned());
         }
         self.znodes.insert(path.to_owned(), znode);
@@ -109,8 +109,8 @@ impl Contents {
 
     /// Applies a create transaction. `created` is the parent's new child counter, or -1 to
     /// increment it. This and the following methods mirror ZooKeeper's `DataTree`.
-    fn create(&mut self, path: &str, znode: Stored, created: i32) {
-        let Some((parent_path, _)) = divide(path) else { return };
+    fn create(&mut self, path: &str, znode: StoredZnode, created: i32) {
+        let Some((parent_path, _)) = split_path(path) else { return };
         let Some(parent) = self.znodes.get_mut(parent_path) else { return };
         let created = if created == -1 { parent.created.wrapping_add(1) } else { created };
         parent.created = parent.created.max(created);
@@ -128,7 +128,7 @@ impl Contents {
 
     fn delete(&mut self, path: &str) {
         let Some(znode) = self.znodes.remove(path) else { return };
-        if let Some((parent, name)) = divide(path)
+        if let Some((parent, name)) = split_path(path)
             && let Some(parent) = self.znodes.get_mut(parent)
         {
             parent.children.remove(name);
@@ -165,7 +165,7 @@ impl Contents {
                     _ => 0,
                 };
 
-                let znode = Stored { data, acl: acl.into(), owner, ..Stored::default() };
+                let znode = StoredZnode { data, acl: acl.into(), owner, ..StoredZnode::default() };
                 self.create(&path, znode, created);
             }
             opcodes::DELETE | opcodes::DELETE_CONTAINER => self.delete(&reader.read::<String>()?),

@@ -8,11 +8,11 @@ use adler2::adler32_slice;
 use roost_core::jute::{DecodeError, Reader};
 
 use super::contents::Contents;
-use super::stream::{Stream, damaged};
+use super::stream::{Stream, corrupt};
 
 const MAGIC: &[u8; 4] = b"ZKLG";
 /// The byte that terminates each transaction.
-const END: u8 = b'B';
+const END_OF_RECORD: u8 = b'B';
 
 /// Applies all transactions in the log at `path`. `next` is the first zxid of the following log, if
 /// there is one.
@@ -51,26 +51,26 @@ fn replay_stream(path: &Path, contents: &mut Contents, position: &mut u64) -> io
     let mut stream = Stream::open_as(path, MAGIC, "transaction log")?;
     loop {
         *position = stream.position;
-        let expected_checksum = stream.long()?;
-        let Some(entry) = stream.buffer()?.filter(|entry| !entry.is_empty()) else {
+        let expected_checksum = stream.read_u64()?;
+        let Some(entry) = stream.read_buffer()?.filter(|entry| !entry.is_empty()) else {
             // The rest of the file is preallocated space.
             return Ok(());
         };
 
-        let end = stream.byte()?;
+        let end = stream.read_u8()?;
         if end == 0 && stream.has_only_zeros()? {
             // The server was killed while writing into the preallocated space.
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if end != END || u64::from(adler32_slice(&entry)) != expected_checksum {
-            return Err(damaged("the checksum of a transaction is wrong, so the file is damaged"));
+        if end != END_OF_RECORD || u64::from(adler32_slice(&entry)) != expected_checksum {
+            return Err(corrupt("the checksum of a transaction is wrong, so the file is damaged"));
         }
 
         apply(&entry, contents).map_err(|error| match error {
-            DecodeError::UnknownOp(kind) => damaged(&format!(
+            DecodeError::UnknownOp(kind) => corrupt(&format!(
                 "a newer version of ZooKeeper has written a transaction of the type {kind}"
             )),
-            other => damaged(&format!("a transaction cannot be decoded: {other}")),
+            other => corrupt(&format!("a transaction cannot be decoded: {other}")),
         })?;
     }
 }

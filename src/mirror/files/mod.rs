@@ -21,23 +21,23 @@ use roost_core::types::ensure;
 
 /// A snapshot or log file, whose name ends with a zxid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Numbered {
+struct DataFile {
     zxid: u64,
     path: PathBuf,
 }
 
-impl Numbered {
-    fn of(path: &Path, prefix: &str) -> Option<Numbered> {
+impl DataFile {
+    fn from_path(path: &Path, prefix: &str) -> Option<DataFile> {
         let digits = path.file_name()?.to_str()?.strip_prefix(prefix)?;
         let digits = digits.trim_end_matches(".gz").trim_end_matches(".snappy");
         let zxid = u64::from_str_radix(digits, 16).ok()?;
-        Some(Numbered { zxid, path: path.to_owned() })
+        Some(DataFile { zxid, path: path.to_owned() })
     }
 }
 
 /// Returns whether the file at `path` is a ZooKeeper snapshot, judging by its contents.
 pub fn is_snapshot(path: &Path) -> bool {
-    let magic = Stream::open(path).and_then(|mut stream| stream.int());
+    let magic = Stream::open(path).and_then(|mut stream| stream.read_i32());
     magic.is_ok_and(|magic| magic.to_be_bytes() == *snapshot::MAGIC)
 }
 
@@ -46,7 +46,7 @@ pub fn is_snapshot(path: &Path) -> bool {
 /// missing.
 pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
     let is_renamed = |place: &&PathBuf| {
-        place.is_file() && Numbered::of(place, "snapshot.").is_none() && is_snapshot(place)
+        place.is_file() && DataFile::from_path(place, "snapshot.").is_none() && is_snapshot(place)
     };
     if let Some(renamed) = paths.iter().find(is_renamed) {
         let path = renamed.display();
@@ -66,8 +66,8 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
         files.extend(files_in(place)?);
     }
     let sorted_files = |prefix: &str| {
-        let mut found: Vec<Numbered> =
-            files.iter().filter_map(|path| Numbered::of(path, prefix)).collect();
+        let mut found: Vec<DataFile> =
+            files.iter().filter_map(|path| DataFile::from_path(path, prefix)).collect();
         found.sort();
         found
     };

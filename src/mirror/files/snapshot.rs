@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use roost_core::types::{Acl, AclId, Data, Perms};
 
-use super::contents::{Contents, Stored};
-use super::stream::{Stream, damaged};
+use super::contents::{Contents, StoredZnode};
+use super::stream::{Stream, corrupt};
 
 pub(super) const MAGIC: &[u8; 4] = b"ZKSN";
 /// The id of the ACL that is open to everyone, which snapshots never store.
-const OPEN: u64 = u64::MAX;
+const OPEN_ACL_ID: u64 = u64::MAX;
 /// The path that marks the end of the tree, and again the end of the file.
 const END: &str = "/";
 
@@ -30,43 +30,45 @@ pub(super) fn read(path: &Path) -> Result<Contents, String> {
 fn read_stream(path: &Path) -> io::Result<Contents> {
     let mut stream = Stream::open_as(path, MAGIC, "snapshot")?;
 
-    for _ in 0..stream.int()? {
+    for _ in 0..stream.read_i32()? {
         // Skip the id and timeout of each session.
-        stream.long()?;
-        stream.int()?;
+        stream.read_u64()?;
+        stream.read_i32()?;
     }
 
     let acls = read_acls(&mut stream)?;
     let mut contents = Contents::default();
     loop {
-        let path = stream.text()?;
+        let path = stream.read_string()?;
         if path == END {
             break;
         }
 
-        let data = stream.buffer()?.map(|data| Data::new(&data));
-        let acl_id = stream.long()?;
+        let data = stream.read_buffer()?.map(|data| Data::new(&data));
+        let acl_id = stream.read_u64()?;
         let acl = acls.get(&acl_id).cloned();
-        let lacks_acl = acl.is_none() && acl_id != OPEN;
+        let lacks_acl = acl.is_none() && acl_id != OPEN_ACL_ID;
 
         for _ in 0..4 {
             // Skip `czxid`, `mzxid`, `ctime` and `mtime`.
-            stream.long()?;
+            stream.read_u64()?;
         }
-        stream.int()?; // version
-        let created = stream.int()?;
-        stream.int()?; // aversion
-        let owner = stream.long()?;
-        stream.long()?; // pzxid
+        stream.read_i32()?; // version
+        let created = stream.read_i32()?;
+        stream.read_i32()?; // aversion
+        let owner = stream.read_u64()?;
+        stream.read_u64()?; // pzxid
 
         let acl = acl.unwrap_or_default();
-        contents
-            .insert(&path, Stored { data, acl, lacks_acl, owner, created, ..Stored::default() });
+        contents.insert(
+            &path,
+            StoredZnode { data, acl, lacks_acl, owner, created, ..StoredZnode::default() },
+        );
     }
 
     let expected = stream.checksum();
-    if stream.long()? != expected {
-        return Err(damaged("its checksum is wrong, so it is damaged"));
+    if stream.read_u64()? != expected {
+        return Err(corrupt("its checksum is wrong, so it is damaged"));
     }
     Ok(contents)
 }
@@ -75,12 +77,15 @@ fn read_stream(path: &Path) -> io::Result<Contents> {
 /// created during the snapshot are only in the log.
 fn read_acls(stream: &mut Stream) -> io::Result<HashMap<u64, Arc<[Acl]>>> {
     let mut acls = HashMap::new();
-    for _ in 0..stream.int()? {
-        let acl_id = stream.long()?;
+    for _ in 0..stream.read_i32()? {
+        let acl_id = stream.read_u64()?;
         let mut acl = Vec::new();
-        for _ in 0..stream.int()? {
-            let perms = Perms(stream.int()?.cast_unsigned());
-            acl.push(Acl { perms, id: AclId { scheme: stream.text()?, id: stream.text()? } });
+        for _ in 0..stream.read_i32()? {
+            let perms = Perms(stream.read_i32()?.cast_unsigned());
+            acl.push(Acl {
+                perms,
+                id: AclId { scheme: stream.read_string()?, id: stream.read_string()? },
+            });
         }
         acls.insert(acl_id, acl.into());
     }

@@ -13,14 +13,14 @@ const VERSION: i32 = 2;
 const GZIP: &[u8] = b"\x1f\x8b";
 const SNAPPY: &[u8] = b"\x82SNAPPY\0";
 /// The size of the snappy-java header that precedes the first block.
-const SNAPPY_HEAD_BYTES: usize = 16;
+const SNAPPY_HEADER_BYTES: usize = 16;
 /// The maximum size of a string or buffer. A larger one means that the file is corrupt.
 const VALUE_BYTES_MAX: usize = 256 << 20;
 /// The maximum size of a compressed block. A larger one means that the file is corrupt.
 const BLOCK_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct Stream {
-    from: Box<dyn Read>,
+    reader: Box<dyn Read>,
     checksum: Adler32,
     pub(super) position: u64,
 }
@@ -36,29 +36,29 @@ impl Stream {
         let from: Box<dyn Read> = if is_gzip {
             Box::new(BufReader::new(MultiGzDecoder::new(file)))
         } else if is_snappy {
-            Box::new(Snappy::new(file)?)
+            Box::new(SnappyDecoder::new(file)?)
         } else {
             Box::new(file)
         };
-        Ok(Stream { from, checksum: Adler32::default(), position: 0 })
+        Ok(Stream { reader: from, checksum: Adler32::default(), position: 0 })
     }
 
     /// Opens a file and validates its header against `magic`. `kind` names the expected file type
     /// in error messages.
     pub(super) fn open_as(path: &Path, magic: &[u8; 4], kind: &str) -> io::Result<Stream> {
         let mut stream = Stream::open(path)?;
-        if stream.int()?.to_be_bytes() != *magic {
-            return Err(damaged(&format!("it is not a {kind} of ZooKeeper")));
+        if stream.read_i32()?.to_be_bytes() != *magic {
+            return Err(corrupt(&format!("it is not a {kind} of ZooKeeper")));
         }
 
-        let version = stream.int()?;
+        let version = stream.read_i32()?;
         if version != VERSION {
             let hint = "which this version of roost does not know";
-            return Err(damaged(&format!("it has the format {version}, {hint}")));
+            return Err(corrupt(&format!("it has the format {version}, {hint}")));
         }
 
         // Skip the database id.
-        stream.long()?;
+        stream.read_u64()?;
         Ok(stream)
     }
 
@@ -66,43 +66,43 @@ impl Stream {
         self.checksum.checksum().into()
     }
 
-    fn exact(&mut self, bytes: &mut [u8]) -> io::Result<()> {
-        self.from.read_exact(bytes)?;
+    fn read_exact(&mut self, bytes: &mut [u8]) -> io::Result<()> {
+        self.reader.read_exact(bytes)?;
         self.checksum.write_slice(bytes);
         self.position += bytes.len() as u64;
         Ok(())
     }
 
-    pub(super) fn byte(&mut self) -> io::Result<u8> {
+    pub(super) fn read_u8(&mut self) -> io::Result<u8> {
         let mut byte = [0];
-        self.exact(&mut byte)?;
+        self.read_exact(&mut byte)?;
         Ok(byte[0])
     }
 
-    pub(super) fn int(&mut self) -> io::Result<i32> {
+    pub(super) fn read_i32(&mut self) -> io::Result<i32> {
         let mut bytes = [0; 4];
-        self.exact(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(i32::from_be_bytes(bytes))
     }
 
-    pub(super) fn long(&mut self) -> io::Result<u64> {
+    pub(super) fn read_u64(&mut self) -> io::Result<u64> {
         let mut bytes = [0; 8];
-        self.exact(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(u64::from_be_bytes(bytes))
     }
 
     /// Reads a length-prefixed buffer or string. Returns `None` for null.
-    pub(super) fn buffer(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let length = self.int()?;
+    pub(super) fn read_buffer(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let length = self.read_i32()?;
         if length == -1 {
             return Ok(None);
         }
         let length = usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX);
-        let length = length.ok_or_else(|| damaged("a length is impossible"))?;
+        let length = length.ok_or_else(|| corrupt("a length is impossible"))?;
 
         let mut bytes = Vec::new();
         // Grow the buffer as data arrives, instead of trusting the length.
-        let read = (&mut self.from).take(length as u64).read_to_end(&mut bytes)?;
+        let read = (&mut self.reader).take(length as u64).read_to_end(&mut bytes)?;
         if read < length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -116,7 +116,7 @@ impl Stream {
     pub(super) fn has_only_zeros(&mut self) -> io::Result<bool> {
         let mut bytes = vec![0; 1 << 16];
         loop {
-            match self.from.read(&mut bytes)? {
+            match self.reader.read(&mut bytes)? {
                 0 => return Ok(true),
                 count if bytes[..count].iter().any(|byte| *byte != 0) => return Ok(false),
                 _ => {}
@@ -124,54 +124,55 @@ impl Stream {
         }
     }
 
-    pub(super) fn text(&mut self) -> io::Result<String> {
-        let bytes = self.buffer()?.unwrap_or_default();
-        String::from_utf8(bytes).map_err(|_| damaged("a text is not UTF-8"))
+    pub(super) fn read_string(&mut self) -> io::Result<String> {
+        let bytes = self.read_buffer()?.unwrap_or_default();
+        String::from_utf8(bytes).map_err(|_| corrupt("a text is not UTF-8"))
     }
 }
 
-pub(super) fn damaged(message: &str) -> io::Error {
+pub(super) fn corrupt(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// A decoder for the snappy-java stream format: a header followed by length-prefixed blocks.
-struct Snappy<R> {
-    from: R,
+struct SnappyDecoder<R> {
+    reader: R,
     block: Vec<u8>,
     used: usize,
 }
 
-impl<R: Read> Snappy<R> {
-    fn new(mut from: R) -> io::Result<Snappy<R>> {
-        from.read_exact(&mut [0; SNAPPY_HEAD_BYTES])?;
-        Ok(Snappy { from, block: Vec::new(), used: 0 })
+impl<R: Read> SnappyDecoder<R> {
+    fn new(mut from: R) -> io::Result<SnappyDecoder<R>> {
+        from.read_exact(&mut [0; SNAPPY_HEADER_BYTES])?;
+        Ok(SnappyDecoder { reader: from, block: Vec::new(), used: 0 })
     }
 
     /// Reads and decompresses the next block. Returns `false` at the end of the file.
-    fn next(&mut self) -> io::Result<bool> {
+    fn read_block(&mut self) -> io::Result<bool> {
         let mut length = [0; 4];
-        match self.from.read(&mut length[..1])? {
+        match self.reader.read(&mut length[..1])? {
             0 => return Ok(false),
-            _ => self.from.read_exact(&mut length[1..])?,
+            _ => self.reader.read_exact(&mut length[1..])?,
         }
 
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > BLOCK_BYTES_MAX {
-            return Err(damaged("a compressed block is impossibly long"));
+            return Err(corrupt("a compressed block is impossibly long"));
         }
 
         let mut compressed = vec![0; length];
-        self.from.read_exact(&mut compressed)?;
-        self.block = unpack(&compressed).ok_or_else(|| damaged("a compressed block is damaged"))?;
+        self.reader.read_exact(&mut compressed)?;
+        self.block =
+            decompress(&compressed).ok_or_else(|| corrupt("a compressed block is damaged"))?;
         self.used = 0;
         Ok(true)
     }
 }
 
-impl<R: Read> Read for Snappy<R> {
+impl<R: Read> Read for SnappyDecoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.used == self.block.len() {
-            if !self.next()? {
+            if !self.read_block()? {
                 return Ok(0);
             }
         }
@@ -185,7 +186,7 @@ impl<R: Read> Read for Snappy<R> {
 
 /// Decompresses one Snappy block, which holds the uncompressed length followed by literals and
 /// back-references. Returns `None` if the block is corrupt.
-fn unpack(compressed: &[u8]) -> Option<Vec<u8>> {
+fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
     let mut rest = compressed;
     let mut length = 0usize;
     let mut shift = 0;
@@ -243,15 +244,15 @@ fn unpack(compressed: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::unpack;
+    use super::decompress;
 
     #[test]
     fn snappy_block_is_decompressed() {
         // "abc", then nine bytes from three bytes back, then "xy".
         let packed = [14, 2 << 2, b'a', b'b', b'c', (5 << 2) | 1, 3, 1 << 2, b'x', b'y'];
-        assert_eq!(unpack(&packed).as_deref(), Some(&b"abcabcabcabcxy"[..]));
+        assert_eq!(decompress(&packed).as_deref(), Some(&b"abcabcabcabcxy"[..]));
         for damaged in [&packed[..7], &[3, 0, b'a'], &[4, (5 << 2) | 1, 3], &[0x80; 9]] {
-            assert_eq!(unpack(damaged), None, "{damaged:?}");
+            assert_eq!(decompress(damaged), None, "{damaged:?}");
         }
     }
 }

@@ -8,17 +8,17 @@ use roost_core::jute::{Jute, PathWatch, ReadOp, Request, Response, Writer, opcod
 use roost_core::types::{Acl, AclId, Data, Perms};
 
 use super::{Contents, read};
-use crate::mirror::tree::head;
-use crate::mirror::znode::{Head, ZnodeKind, counter, open};
+use crate::mirror::tree::parse_metadata;
+use crate::mirror::znode::{ZnodeKind, ZnodeMetadata, open_acl, sequence_counter};
 
 impl Contents {
-    fn head(&self, path: &str) -> Option<Head> {
-        head(self.answer(&Request::GetAcl(path.to_owned())).ok()?)
+    fn head(&self, path: &str) -> Option<ZnodeMetadata> {
+        parse_metadata(self.handle_read(&Request::GetAcl(path.to_owned())).ok()?)
     }
 
     fn data(&self, path: &str) -> Option<Option<Data>> {
         let read = PathWatch { path: path.to_owned(), watch: false };
-        match self.answer(&Request::Read(ReadOp::GetData(read))) {
+        match self.handle_read(&Request::Read(ReadOp::GetData(read))) {
             Ok(Response::Data(found)) => Some(found.data),
             _ => None,
         }
@@ -26,7 +26,7 @@ impl Contents {
 
     fn children(&self, path: &str) -> Option<Vec<String>> {
         let read = PathWatch { path: path.to_owned(), watch: false };
-        match self.answer(&Request::Read(ReadOp::GetChildren(read))) {
+        match self.handle_read(&Request::Read(ReadOp::GetChildren(read))) {
             Ok(Response::Names(names)) => Some(names),
             _ => None,
         }
@@ -42,7 +42,7 @@ macro_rules! bytes {
     }};
 }
 
-fn sum(bytes: &[u8]) -> u64 {
+fn checksum(bytes: &[u8]) -> u64 {
     adler2::adler32_slice(bytes).into()
 }
 
@@ -57,9 +57,9 @@ fn znode(path: &str, acl: u64, owner: u64, created: i32) -> Vec<u8> {
 }
 
 /// Appends the end marker and checksum of a snapshot.
-fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
+fn finish_snapshot(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend(bytes!(text("/")));
-    let sum = sum(&bytes);
+    let sum = checksum(&bytes);
     bytes.extend(bytes!(sum, text("/")));
     bytes
 }
@@ -68,19 +68,19 @@ fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
 /// children.
 fn snapshot() -> Vec<u8> {
     let mut bytes = b"ZKSN".to_vec();
-    bytes.extend(bytes!(2i32, 0u64, 1i32, 9u64, 4_000i32, 1i32, 1u64, vec![open()]));
+    bytes.extend(bytes!(2i32, 0u64, 1i32, 9u64, 4_000i32, 1i32, 1u64, vec![open_acl()]));
     let container = ZnodeKind::Container.owner();
     for (path, owner, created) in [("", 0, 3), ("/a", 0, 7), ("/a/e", 9, 0), ("/c", container, 0)] {
         bytes.extend(znode(path, 1, owner, created));
     }
-    sealed(bytes)
+    finish_snapshot(bytes)
 }
 
 /// Encodes one transaction of a log.
 fn entry(zxid: u64, session: u64, kind: i32, body: Vec<u8>) -> Vec<u8> {
     let mut txn = bytes!(session, 1i32, zxid, 0u64, kind);
     txn.extend(body);
-    let mut entry = bytes!(sum(&txn), Some(Data::new(&txn)));
+    let mut entry = bytes!(checksum(&txn), Some(Data::new(&txn)));
     entry.push(b'B');
     entry
 }
@@ -88,10 +88,10 @@ fn entry(zxid: u64, session: u64, kind: i32, body: Vec<u8>) -> Vec<u8> {
 /// Returns a log that starts before the snapshot and ends in preallocated space.
 fn log() -> Vec<u8> {
     let create = |path: &str, is_ephemeral: bool, created: i32| {
-        bytes!(text(path), None::<Data>, vec![open()], is_ephemeral, created)
+        bytes!(text(path), None::<Data>, vec![open_acl()], is_ephemeral, created)
     };
     let set = bytes!(text("/a"), Some(Data::new(b"new")), 1i32);
-    let ttl = bytes!(text("/t"), None::<Data>, vec![open()], 4i32, 5_000u64);
+    let ttl = bytes!(text("/t"), None::<Data>, vec![open_acl()], 4i32, 5_000u64);
     let mut multi = bytes!(2i32, opcodes::DELETE, Some(Data::new(&bytes!(text("/a/x")))));
     multi.extend(bytes!(opcodes::SET_DATA, Some(Data::new(&set))));
     let failed = bytes!(1i32, -1i32, Some(Data::new(&bytes!(-101i32))));
@@ -114,17 +114,17 @@ fn log() -> Vec<u8> {
     bytes
 }
 
-fn put(dir: &Path, name: &str, bytes: &[u8]) -> PathBuf {
+fn write_file(dir: &Path, name: &str, bytes: &[u8]) -> PathBuf {
     let path = dir.join(name);
     fs::write(&path, bytes).unwrap();
     path
 }
 
-fn check(contents: &Contents) {
+fn assert_final_state(contents: &Contents) {
     assert_eq!(contents.children("/").unwrap(), ["a", "c", "t"]);
     assert_eq!(contents.children("/a").unwrap(), Vec::<String>::new());
     assert_eq!(contents.data("/a").unwrap().as_deref(), Some(&b"new"[..]));
-    assert_eq!(counter(&contents.head("/a").unwrap().stat), 9);
+    assert_eq!(sequence_counter(&contents.head("/a").unwrap().stat), 9);
     assert_eq!(contents.head("/c").unwrap().kind, ZnodeKind::Container);
     assert_eq!(contents.head("/t").unwrap().kind, ZnodeKind::Ttl(5_000));
     assert_eq!(contents.zxid, 0x16);
@@ -133,15 +133,15 @@ fn check(contents: &Contents) {
 #[test]
 fn the_log_completes_the_snapshot() {
     let dir = tempfile::tempdir().unwrap();
-    put(dir.path(), "snapshot.10", &snapshot());
-    let log = put(dir.path(), "log.f", &log());
+    write_file(dir.path(), "snapshot.10", &snapshot());
+    let log = write_file(dir.path(), "log.f", &log());
     let paths = [dir.path().to_owned()];
-    check(&read(&paths).unwrap().0);
+    assert_final_state(&read(&paths).unwrap().0);
 
     // A newer but incomplete snapshot is ignored.
-    let unfinished = put(dir.path(), "snapshot.13", &snapshot()[..90]);
+    let unfinished = write_file(dir.path(), "snapshot.13", &snapshot()[..90]);
     let (contents, description) = read(&paths).unwrap();
-    check(&contents);
+    assert_final_state(&contents);
     assert!(description.contains("snapshot.13: it is incomplete"), "{description}");
     fs::remove_file(unfinished).unwrap();
 
@@ -153,8 +153,8 @@ fn the_log_completes_the_snapshot() {
         fs::write(&log, [cut, &vec![0; reserved]].concat()).unwrap();
         assert_eq!(read(&paths).unwrap().0.zxid, 0x15);
         // After a restart, the server writes that transaction to the next log.
-        let next = put(dir.path(), "log.16", &whole);
-        check(&read(&paths).unwrap().0);
+        let next = write_file(dir.path(), "log.16", &whole);
+        assert_final_state(&read(&paths).unwrap().0);
         fs::remove_file(next).unwrap();
     }
 }
@@ -171,7 +171,7 @@ fn acl_missing_from_the_snapshot_is_taken_from_the_log() {
     for (path, acl, created) in znodes {
         bytes.extend(znode(path, acl, 0, created));
     }
-    let snapshot = put(dir.path(), "snapshot.10", &sealed(bytes));
+    let snapshot = write_file(dir.path(), "snapshot.10", &finish_snapshot(bytes));
 
     let ann = |perms| {
         let id = AclId { scheme: text("digest"), id: text("ann:hash") };
@@ -184,11 +184,11 @@ fn acl_missing_from_the_snapshot_is_taken_from_the_log() {
     let mut log = b"ZKLG".to_vec();
     log.extend(bytes!(2i32, 0u64));
     log.extend(entry(0x11, 0, opcodes::CREATE, create));
-    put(dir.path(), "log.11", &log);
+    write_file(dir.path(), "log.11", &log);
     assert_eq!(read(&paths).unwrap().0.without_acl().collect::<Vec<_>>(), ["/changed"]);
 
     log.extend(entry(0x12, 0, opcodes::SET_ACL, set_acl));
-    put(dir.path(), "log.11", &log);
+    write_file(dir.path(), "log.11", &log);
     let (contents, _) = read(&paths).unwrap();
     assert_eq!(contents.without_acl().count(), 0);
     assert_eq!(contents.head("/secret").unwrap().acl, ann(Perms::ALL));
@@ -220,7 +220,7 @@ fn files_of_the_oldest_and_the_newest_version_are_read() {
         assert_eq!(names, ["binary", "größe", "job-0000000003", "live", "multi", "secret"]);
         assert_eq!(kind("live"), ZnodeKind::Ephemeral);
 
-        let created = counter(&contents.head("/app").unwrap().stat);
+        let created = sequence_counter(&contents.head("/app").unwrap().stat);
         assert_eq!(created, if has_lifetimes { 11 } else { 9 });
 
         let expected_data: [(&str, Option<&[u8]>); 4] = [
@@ -250,7 +250,7 @@ fn compressed_snapshots_are_read() {
     let dir = tempfile::tempdir().unwrap();
     let mut compressed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     compressed.write_all(&snapshot()).unwrap();
-    let gz = put(dir.path(), "snapshot.10.gz", &compressed.finish().unwrap());
+    let gz = write_file(dir.path(), "snapshot.10.gz", &compressed.finish().unwrap());
     assert_eq!(read(&[gz]).unwrap().0.len(), 4);
 
     // Snappy blocks of up to 60 bytes, each holding a single literal.
@@ -261,7 +261,7 @@ fn compressed_snapshots_are_read() {
         compressed.extend([length, (length - 1) << 2]);
         compressed.extend(block);
     }
-    let snappy = put(dir.path(), "snapshot.10.snappy", &compressed);
+    let snappy = write_file(dir.path(), "snapshot.10.snappy", &compressed);
     assert_eq!(read(&[snappy]).unwrap().0.len(), 4);
 }
 
@@ -275,13 +275,13 @@ fn errors_name_the_corrupt_or_missing_file() {
     };
 
     assert_fails_with(&["no snapshot.* and no log.*", "dataDir"]);
-    put(dir.path(), "snapshot.10", &snapshot());
+    write_file(dir.path(), "snapshot.10", &snapshot());
     assert_fails_with(&["dataLogDir"]);
-    put(dir.path(), "log.20", &log());
+    write_file(dir.path(), "log.20", &log());
     assert_fails_with(&["0x11 to 0x1f are missing", "log.20"]);
     fs::remove_file(dir.path().join("snapshot.10")).unwrap();
     assert_fails_with(&["no snapshot.*", "first transaction", "`dataDir`"]);
-    put(dir.path(), "snapshot.10", &snapshot());
+    write_file(dir.path(), "snapshot.10", &snapshot());
     fs::remove_file(dir.path().join("log.20")).unwrap();
 
     let (good, find) = (log(), |text: &[u8], bytes: &[u8]| {
@@ -289,32 +289,32 @@ fn errors_name_the_corrupt_or_missing_file() {
     });
     let mut bad = good.clone();
     bad[find(b"/a/x", &good)] = b'!';
-    put(dir.path(), "log.f", &bad);
+    write_file(dir.path(), "log.f", &bad);
     assert_fails_with(&["log.f", "byte", "damaged"]);
 
     let mut newer = good[..16].to_vec();
     newer.extend(entry(0x11, 0, 99, Vec::new()));
-    put(dir.path(), "log.f", &newer);
+    write_file(dir.path(), "log.f", &newer);
     assert_fails_with(&["newer version of ZooKeeper", "99"]);
     newer[7] = 3;
-    put(dir.path(), "log.f", &newer);
+    write_file(dir.path(), "log.f", &newer);
     assert_fails_with(&["log.f", "format 3"]);
 
-    put(dir.path(), "log.f", &good[..good.len() - 70]);
-    put(dir.path(), "log.30", &good);
+    write_file(dir.path(), "log.f", &good[..good.len() - 70]);
+    write_file(dir.path(), "log.30", &good);
     assert_fails_with(&["log.f", "ends within transaction 0x16", "0x30"]);
 
     // A wrong length also makes a transaction look unterminated, but here more data follows.
     let mut bad = good.clone();
     bad[16 + 11] += 1;
-    put(dir.path(), "log.f", &bad);
+    write_file(dir.path(), "log.f", &bad);
     assert_fails_with(&["log.f", "byte 16", "damaged"]);
 
     let mut bad = snapshot();
     let offset = find(b"/a/e", &bad);
     bad[offset + 3] = b'f';
-    put(dir.path(), "snapshot.10", &bad);
+    write_file(dir.path(), "snapshot.10", &bad);
     assert_fails_with(&["snapshot.10", "checksum"]);
-    put(dir.path(), "snapshot.10", b"Dear Ann, how are you?");
+    write_file(dir.path(), "snapshot.10", b"Dear Ann, how are you?");
     assert_fails_with(&["snapshot.10", "not a snapshot of ZooKeeper"]);
 }

@@ -10,7 +10,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::coop::has_budget_remaining;
 
-use super::{Coming, Gate};
+use super::{Gate, PendingClient};
 use crate::clock::Clock;
 
 /// If the kernel's accept queue has not been empty for this long, new connections are refused until
@@ -19,7 +19,7 @@ const QUEUE_MS_MAX: u64 = 1_000;
 /// The length of the accept queue while the node is shedding load.
 const QUEUE_WHILE_REFUSING: u32 = 128;
 /// The delay after a failed accept, for example when file descriptors have run out.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(50);
 
 /// Accepts connections from one listener, applying backpressure from the gates.
 pub struct Acceptor {
@@ -28,7 +28,7 @@ pub struct Acceptor {
     queue_max: u32,
     /// The gates that accepted clients pass through, in order.
     gates: Vec<Gate>,
-    rush: Rush,
+    burst: Burst,
     /// Whether the listener is shut down, so that the kernel refuses all connections.
     is_closed: bool,
 }
@@ -39,7 +39,7 @@ impl Acceptor {
     /// the gates have capacity for.
     pub fn new(clock: Clock, listener: TcpListener, gates: Vec<Gate>, queue_max: u32) -> Acceptor {
         let (rush, is_closed) = Default::default();
-        Acceptor { clock, listener, queue_max, gates, rush, is_closed }
+        Acceptor { clock, listener, queue_max, gates, burst: rush, is_closed }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
@@ -48,10 +48,10 @@ impl Acceptor {
         loop {
             match self.accept().await {
                 Ok(accepted) => return accepted,
-                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept {protocol} connections");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
                 }
             }
         }
@@ -59,7 +59,7 @@ impl Acceptor {
 
     async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         let may_refuse = !self.is_closed && !self.gates.is_empty();
-        if may_refuse && self.rush.is_queue_old(self.clock.now_ms(), self.is_full()) {
+        if may_refuse && self.burst.is_queue_stale(self.clock.now_ms(), self.is_full()) {
             self.close();
         }
 
@@ -69,30 +69,30 @@ impl Acceptor {
         if !has_budget_remaining() || self.is_closed || self.is_full() {
             tokio::task::yield_now().await;
             for gate in &self.gates {
-                if self.is_closed || gate.room() == 0 {
-                    self.rush.since_ms.get_or_insert(self.clock.now_ms());
-                    gate.relaxed().await;
+                if self.is_closed || gate.spare_capacity() == 0 {
+                    self.burst.since_ms.get_or_insert(self.clock.now_ms());
+                    gate.wait_for_capacity().await;
                 }
             }
             if self.is_closed {
-                self.open()?;
+                self.reopen()?;
             }
         }
 
         if let Some(accepted) = self.listener.accept().now_or_never() {
-            self.rush.go_on(self.clock.now_ms());
+            self.burst.record_backlog(self.clock.now_ms());
             return accepted;
         }
 
         // The queue is empty.
-        self.end_rush();
+        self.end_burst();
         let accepted = self.listener.accept().await;
-        self.end_rush();
+        self.end_burst();
         accepted
     }
 
     fn is_full(&self) -> bool {
-        self.gates.iter().any(|gate| gate.room() == 0)
+        self.gates.iter().any(|gate| gate.spare_capacity() == 0)
     }
 
     /// Refuses all queued and new connections, so that their clients retry or go to another node.
@@ -111,12 +111,12 @@ impl Acceptor {
 
         self.is_closed = true;
         if let Some(gate) = self.gates.last() {
-            gate.complain();
+            gate.warn_overloaded();
         }
     }
 
     /// Resumes listening after `close`, with a short accept queue.
-    fn open(&mut self) -> io::Result<()> {
+    fn reopen(&mut self) -> io::Result<()> {
         let socket = SockRef::from(&self.listener);
         socket.listen(QUEUE_WHILE_REFUSING as i32)?;
         // tokio treats the shutdown as final, so register a duplicate of the socket.
@@ -124,14 +124,14 @@ impl Acceptor {
         self.is_closed = false;
 
         // The queue starts out empty, because the kernel has refused connections until now.
-        self.rush.queue_since_ms = None;
-        self.rush.refused_ms = Some(self.clock.now_ms());
+        self.burst.queue_since_ms = None;
+        self.burst.refused_ms = Some(self.clock.now_ms());
         Ok(())
     }
 
     /// Records that the accept queue is empty, and restores its full length once the burst is over.
-    fn end_rush(&mut self) {
-        if self.rush.end(self.clock.now_ms()) {
+    fn end_burst(&mut self) {
+        if self.burst.end(self.clock.now_ms()) {
             // The socket is already listening, so this only changes the queue length and cannot
             // fail.
             let _ = SockRef::from(&self.listener).listen(self.queue_max as i32);
@@ -140,19 +140,19 @@ impl Acceptor {
 
     /// Counts a newly accepted client as pending at the last gate, until it requests its turn there
     /// or the guard is dropped.
-    pub fn expect(&self) -> Option<Coming> {
-        self.gates.last().map(Gate::expect)
+    pub fn add_pending(&self) -> Option<PendingClient> {
+        self.gates.last().map(Gate::add_pending)
     }
 
     /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
     /// those clients may appear unresponsive for that long.
     pub fn behind_ms(&self) -> u64 {
-        self.rush.lasted_ms(self.clock.now_ms())
+        self.burst.duration_ms(self.clock.now_ms())
     }
 }
 
 /// Returns whether `error` only affects one connection, so that the next accept may succeed.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -163,7 +163,7 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 
 /// A period during which clients connect faster than they are served.
 #[derive(Debug, Default)]
-struct Rush {
+struct Burst {
     /// When the burst started. Since then, the accept queue has been non-empty, the gates have been
     /// full, or connections have been refused.
     since_ms: Option<u64>,
@@ -173,16 +173,16 @@ struct Rush {
     refused_ms: Option<u64>,
 }
 
-impl Rush {
+impl Burst {
     /// Records that a connection was found waiting in the queue.
-    fn go_on(&mut self, now_ms: u64) {
+    fn record_backlog(&mut self, now_ms: u64) {
         self.since_ms.get_or_insert(now_ms);
         self.queue_since_ms.get_or_insert(now_ms);
     }
 
     /// Returns whether most queued clients would give up before their turn. After connections have
     /// been refused once, this is assumed as soon as the gates are full.
-    fn is_queue_old(&self, now_ms: u64, is_full: bool) -> bool {
+    fn is_queue_stale(&self, now_ms: u64, is_full: bool) -> bool {
         let is_old = |since_ms| now_ms >= since_ms + QUEUE_MS_MAX;
         self.queue_since_ms.is_some_and(is_old) || is_full && self.refused_ms.is_some()
     }
@@ -199,8 +199,18 @@ impl Rush {
         self.refused_ms.take().is_some()
     }
 
-    fn lasted_ms(&self, now_ms: u64) -> u64 {
+    fn duration_ms(&self, now_ms: u64) -> u64 {
         self.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Acceptor {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `add_pending`")]
+    pub fn expect(&self) -> Option<PendingClient> {
+        self.add_pending()
     }
 }
 
@@ -278,8 +288,8 @@ mod tests {
         }
 
         let mut pending = Vec::new();
-        while gate.room() > 0 {
-            pending.push(acceptor.expect());
+        while gate.spare_capacity() > 0 {
+            pending.push(acceptor.add_pending());
         }
 
         tokio::time::advance(Duration::from_millis(QUEUE_MS_MAX)).await;

@@ -7,24 +7,24 @@ const CLIENTS_MIN: usize = 16;
 
 /// Counts arrivals in the current and previous periods.
 #[derive(Debug, Default)]
-pub(super) struct Groups {
+pub(super) struct ArrivalBatcher {
     period: u64,
     clients: usize,
-    clients_before: usize,
+    previous_clients: usize,
 }
 
-impl Groups {
+impl ArrivalBatcher {
     /// Counts an arriving client, and returns how long it should wait for others, in ms.
     pub(super) fn join(&mut self, now_ms: u64) -> u64 {
         let period = now_ms / PERIOD_MS;
         if period != self.period {
             let is_next = period == self.period + 1;
             let clients_before = if is_next { self.clients } else { 0 };
-            *self = Groups { period, clients: 0, clients_before };
+            *self = ArrivalBatcher { period, clients: 0, previous_clients: clients_before };
         }
 
         self.clients += 1;
-        let is_burst = self.clients.max(self.clients_before) >= CLIENTS_MIN;
+        let is_burst = self.clients.max(self.previous_clients) >= CLIENTS_MIN;
         if is_burst { PERIOD_MS - now_ms % PERIOD_MS } else { 0 }
     }
 }
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn clients_are_batched_only_during_a_burst() {
-        let mut groups = Groups::default();
+        let mut groups = ArrivalBatcher::default();
         for period in 0..9 {
             let waits = (1..CLIENTS_MIN).map(|_| groups.join(period * PERIOD_MS));
             assert_eq!(waits.max(), Some(0), "few clients come in each period");

@@ -60,7 +60,7 @@ use crate::clock::Clock;
 use crate::log_throttle::LogThrottle;
 use crate::threads::spawn;
 
-use groups::Groups;
+use groups::ArrivalBatcher;
 
 pub use accept::Acceptor;
 pub use hangup::has_left;
@@ -70,8 +70,8 @@ pub use newest::NewestFirst;
 /// An ongoing period of queueing is recorded in steps of at least this length.
 const STEP_MS: u64 = 100;
 /// The bounds of the retry delay that a rejected client is given.
-const RETURN_MS_MIN: u64 = 1_000;
-const RETURN_MS_MAX: u64 = 10_000;
+const RETRY_AFTER_MS_MIN: u64 = 1_000;
+const RETRY_AFTER_MS_MAX: u64 = 10_000;
 /// A [`Gate::paced`] lowers its concurrency limit when a turn takes longer than this. Clients allow
 /// little time for opening a session, and they still have to register afterwards.
 const TURN_MS_MAX: u64 = 1_000;
@@ -79,10 +79,10 @@ const TURN_MS_MAX: u64 = 1_000;
 const SLOW_SESSION_MS: u64 = 200;
 /// The number of round trips that a provider needs to replace the registration of its previous
 /// process. Each takes about as long as opening the session.
-const REGISTRATION_SESSIONS: u32 = 3;
+const REGISTRATION_ROUND_TRIPS: u32 = 3;
 /// The minimum concurrency limit of a paced gate is the maximum divided by this value, so that its
 /// clients can still share log entries.
-const PLACES_PER_KEPT: usize = 16;
+const MIN_LIMIT_DIVISOR: usize = 16;
 
 /// A concurrency limiter with a LIFO queue. Clones share the same state.
 #[derive(Clone)]
@@ -90,33 +90,33 @@ pub struct Gate(Arc<Inner>);
 
 struct Inner {
     /// What clients are waiting for, as shown in log messages.
-    what: &'static str,
+    purpose: &'static str,
     clock: Clock,
 
     /// The upper bound of the concurrency limit.
-    places: usize,
+    limit_max: usize,
 
     /// The lower bound of the concurrency limit.
-    places_min: usize,
+    limit_min: usize,
     queue: Mutex<Queue>,
     /// Notified when the gate has capacity for many more clients.
-    relaxed: Notify,
-    said: LogThrottle,
+    capacity_available: Notify,
+    log_throttle: LogThrottle,
 }
 
 #[derive(Default)]
 struct Queue {
     /// The number of accepted clients that have not sent their first request yet.
-    coming: usize,
+    pending: usize,
     /// The current concurrency limit.
-    places: usize,
+    limit: usize,
     running: usize,
     /// The waiting clients, keyed by order of arrival. Empty unless the limit has been reached.
     waiting: BTreeMap<u64, oneshot::Sender<Turn>>,
     arrivals: u64,
     served: u64,
     lost: u64,
-    groups: Groups,
+    groups: ArrivalBatcher,
     /// The time during which clients were waiting.
     waits: LastMinute,
     /// The start of the part of the current waiting period that has not been recorded yet.
@@ -140,7 +140,7 @@ pub struct Load {
 
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Gate({})", self.0.what)
+        write!(f, "Gate({})", self.0.purpose)
     }
 }
 
@@ -148,19 +148,27 @@ impl Gate {
     /// Creates a gate that serves `limit` clients at a time. `purpose` describes what they are
     /// waiting for in log messages.
     pub fn new(purpose: &'static str, clock: Clock, limit: usize) -> Gate {
-        Gate::between(purpose, clock, (limit, limit))
+        Gate::with_bounds(purpose, clock, (limit, limit))
     }
 
     /// Like [`Gate::new`], but the limit shrinks while turns are slow. Only use this if the
     /// duration of a turn depends on the node alone, and clients cannot prolong it.
     pub fn paced(purpose: &'static str, clock: Clock, limit: usize) -> Gate {
-        Gate::between(purpose, clock, (limit.div_ceil(PLACES_PER_KEPT), limit))
+        Gate::with_bounds(purpose, clock, (limit.div_ceil(MIN_LIMIT_DIVISOR), limit))
     }
 
-    fn between(what: &'static str, clock: Clock, (places_min, places): (usize, usize)) -> Gate {
+    fn with_bounds(what: &'static str, clock: Clock, (places_min, places): (usize, usize)) -> Gate {
         let (relaxed, said) = Default::default();
-        let queue = Mutex::new(Queue { places, ..Queue::default() });
-        Gate(Arc::new(Inner { what, clock, places, places_min, queue, relaxed, said }))
+        let queue = Mutex::new(Queue { limit: places, ..Queue::default() });
+        Gate(Arc::new(Inner {
+            purpose: what,
+            clock,
+            limit_max: places,
+            limit_min: places_min,
+            queue,
+            capacity_available: relaxed,
+            log_throttle: said,
+        }))
     }
 
     fn give_turn(&self, now_ms: u64) -> Turn {
@@ -173,7 +181,7 @@ impl Gate {
         let now_ms = self.0.clock.now_ms();
         let (place, receiver) = {
             let mut queue = self.0.queue.lock();
-            if queue.running < queue.places {
+            if queue.running < queue.limit {
                 queue.running += 1;
                 return self.give_turn(now_ms);
             }
@@ -182,7 +190,7 @@ impl Gate {
             queue.arrivals += 1;
             let place = queue.arrivals;
             queue.waiting.insert(place, sender);
-            queue.count_waiting(now_ms);
+            queue.record_wait_time(now_ms);
             (place, receiver)
         };
 
@@ -192,12 +200,12 @@ impl Gate {
 
     /// Waits up to [`ARRIVAL_MS_MAX`] for a turn. On timeout, returns the delay in ms after which
     /// the client should retry.
-    pub async fn turn_in_time(&self) -> Result<Turn, u64> {
+    pub async fn turn_with_timeout(&self) -> Result<Turn, u64> {
         let served_before = self.0.queue.lock().served;
         let turn = timeout(Duration::from_millis(ARRIVAL_MS_MAX), self.turn()).await;
         turn.map_err(|_| {
             let queue = self.0.queue.lock();
-            return_ms(queue.waiting.len() as u64, queue.served - served_before)
+            retry_after_ms(queue.waiting.len() as u64, queue.served - served_before)
         })
     }
 
@@ -208,7 +216,7 @@ impl Gate {
             let now_ms = self.0.clock.now_ms();
             let mut queue = self.0.queue.lock();
             let wait_ms = queue.groups.join(now_ms);
-            if queue.running > queue.places / 2 { 0 } else { wait_ms }
+            if queue.running > queue.limit / 2 { 0 } else { wait_ms }
         };
         if wait_ms > 0 {
             sleep(Duration::from_millis(wait_ms)).await;
@@ -217,26 +225,26 @@ impl Gate {
 
     /// Counts a newly accepted client as pending, until the returned guard is dropped or the client
     /// requests its turn.
-    fn expect(&self) -> Coming {
-        self.0.queue.lock().coming += 1;
-        Coming(self.clone())
+    fn add_pending(&self) -> PendingClient {
+        self.0.queue.lock().pending += 1;
+        PendingClient(self.clone())
     }
 
-    fn room(&self) -> usize {
-        self.0.queue.lock().room()
+    fn spare_capacity(&self) -> usize {
+        self.0.queue.lock().spare_capacity()
     }
 
     /// Wakes the acceptor if the gate has capacity for many more clients again.
-    fn make_room(&self, queue: &Queue) {
-        if queue.is_relaxed() {
-            self.0.relaxed.notify_one();
+    fn wake_acceptor(&self, queue: &Queue) {
+        if queue.has_ample_capacity() {
+            self.0.capacity_available.notify_one();
         }
     }
 
     /// Waits until the gate has capacity for many more clients.
-    async fn relaxed(&self) {
-        while !self.0.queue.lock().is_relaxed() {
-            self.0.relaxed.notified().await;
+    async fn wait_for_capacity(&self) {
+        while !self.0.queue.lock().has_ample_capacity() {
+            self.0.capacity_available.notified().await;
         }
     }
 
@@ -244,7 +252,7 @@ impl Gate {
     pub fn load(&self) -> Load {
         let now_ms = self.0.clock.now_ms();
         let mut queue = self.0.queue.lock();
-        queue.count_waiting(now_ms);
+        queue.record_wait_time(now_ms);
         Load {
             waiting: queue.waiting.len(),
             running: queue.running,
@@ -255,14 +263,14 @@ impl Gate {
     }
 
     /// Logs a rate-limited overload warning.
-    fn complain(&self) {
-        if self.0.said.note(self.0.clock.now_ms()).is_some() {
+    fn warn_overloaded(&self) {
+        if self.0.log_throttle.record(self.0.clock.now_ms()).is_some() {
             let Load { served, lost, .. } = self.load();
             tracing::warn!(
                 served,
                 lost,
                 "overloaded: more clients come than this node can serve. They wait for {}, or leave and retry",
-                self.0.what
+                self.0.purpose
             );
         }
     }
@@ -271,35 +279,35 @@ impl Gate {
 /// Estimates how long it takes to serve half of the `waiting` clients, given that `served` clients
 /// were served in the last [`ARRIVAL_MS_MAX`]. It is half rather than all, because a waiting client
 /// costs nothing while an empty queue wastes the node's time.
-fn return_ms(waiting: u64, served: u64) -> u64 {
-    (waiting * ARRIVAL_MS_MAX / served.max(1) / 2).clamp(RETURN_MS_MIN, RETURN_MS_MAX)
+fn retry_after_ms(waiting: u64, served: u64) -> u64 {
+    (waiting * ARRIVAL_MS_MAX / served.max(1) / 2).clamp(RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX)
 }
 
 impl Queue {
     /// Returns how many more clients can be accepted.
-    fn room(&self) -> usize {
-        let taken = self.coming + self.running + self.waiting.len();
-        (self.places + self.waiting_max()).saturating_sub(taken)
+    fn spare_capacity(&self) -> usize {
+        let taken = self.pending + self.running + self.waiting.len();
+        (self.limit + self.waiting_max()).saturating_sub(taken)
     }
 
     /// Returns whether there is capacity for many more clients.
-    fn is_relaxed(&self) -> bool {
-        self.room() >= self.waiting_max() / 2
+    fn has_ample_capacity(&self) -> bool {
+        self.spare_capacity() >= self.waiting_max() / 2
     }
 
     /// Returns how many waiting clients are enough to ensure that one is ready whenever a turn
     /// finishes.
     fn waiting_max(&self) -> usize {
-        self.places / 2
+        self.limit / 2
     }
 
     /// Records the time up to `now_ms` during which clients were waiting.
-    fn count_waiting(&mut self, now_ms: u64) {
+    fn record_wait_time(&mut self, now_ms: u64) {
         let is_over = self.waiting.is_empty();
         let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
         let waited_ms = now_ms.saturating_sub(since_ms);
         if waited_ms >= STEP_MS || is_over && waited_ms > 0 {
-            self.waits.note(now_ms, waited_ms);
+            self.waits.record(now_ms, waited_ms);
             self.waiting_since_ms = Some(now_ms);
         }
         if is_over {
@@ -310,14 +318,14 @@ impl Queue {
 
 /// A guard for a client that has been accepted but has not requested its turn yet.
 #[derive(Debug)]
-pub struct Coming(Gate);
+pub struct PendingClient(Gate);
 
-impl Drop for Coming {
+impl Drop for PendingClient {
     fn drop(&mut self) {
-        let Coming(gate) = self;
+        let PendingClient(gate) = self;
         let mut queue = gate.0.queue.lock();
-        queue.coming -= 1;
-        gate.make_room(&queue);
+        queue.pending -= 1;
+        gate.wake_acceptor(&queue);
     }
 }
 
@@ -334,12 +342,12 @@ impl Drop for QueuedClient<'_> {
             let mut queue = self.gate.0.queue.lock();
             let has_left = queue.waiting.remove(&self.place).is_some();
             queue.lost += u64::from(has_left);
-            queue.count_waiting(now_ms);
-            self.gate.make_room(&queue);
+            queue.record_wait_time(now_ms);
+            self.gate.wake_acceptor(&queue);
             has_left
         };
         if has_left {
-            self.gate.complain();
+            self.gate.warn_overloaded();
         }
     }
 }
@@ -366,7 +374,7 @@ impl Turn {
         }
 
         Some(AbortOnDropHandle::new(spawn(async move {
-            sleep(REGISTRATION_SESSIONS * Duration::from_millis(took_ms)).await;
+            sleep(REGISTRATION_ROUND_TRIPS * Duration::from_millis(took_ms)).await;
             drop(self);
         })))
     }
@@ -382,18 +390,18 @@ impl Drop for Turn {
             queue.running -= 1;
 
             // Lower the limit after a slow turn, and raise it after a fast one.
-            queue.places = if now_ms.saturating_sub(*since_ms) > TURN_MS_MAX {
-                gate.0.places_min.max(queue.places - 1)
+            queue.limit = if now_ms.saturating_sub(*since_ms) > TURN_MS_MAX {
+                gate.0.limit_min.max(queue.limit - 1)
             } else {
-                gate.0.places.min(queue.places + 1)
+                gate.0.limit_max.min(queue.limit + 1)
             };
 
             // Admit the newest clients first.
-            let free = queue.places.saturating_sub(queue.running);
+            let free = queue.limit.saturating_sub(queue.running);
             let next: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_last()).take(free).collect();
             queue.running += next.len();
-            queue.count_waiting(now_ms);
-            gate.make_room(&queue);
+            queue.record_wait_time(now_ms);
+            gate.wake_acceptor(&queue);
             next
         };
 
@@ -402,6 +410,18 @@ impl Drop for Turn {
             // next client.
             drop(waiter.send(gate.give_turn(now_ms)));
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::PendingClient as Coming;
+impl Gate {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `turn_with_timeout`")]
+    pub async fn turn_in_time(&self) -> Result<Turn, u64> {
+        self.turn_with_timeout().await
     }
 }
 
@@ -489,14 +509,14 @@ mod tests {
     async fn timed_out_client_gets_a_retry_delay() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let turn = gate.turn().await;
-        assert_eq!(gate.turn_in_time().await.unwrap_err(), RETURN_MS_MIN);
+        assert_eq!(gate.turn_with_timeout().await.unwrap_err(), RETRY_AFTER_MS_MIN);
         assert_eq!(gate.load().waiting, 0);
 
         drop(turn);
-        assert!(gate.turn_in_time().await.is_ok());
+        assert!(gate.turn_with_timeout().await.is_ok());
 
-        assert_eq!(return_ms(6_000, 5_000), 3_000);
-        assert_eq!(return_ms(3_000, 0), RETURN_MS_MAX);
+        assert_eq!(retry_after_ms(6_000, 5_000), 3_000);
+        assert_eq!(retry_after_ms(3_000, 0), RETRY_AFTER_MS_MAX);
     }
 
     #[tokio::test(start_paused = true)]

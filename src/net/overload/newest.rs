@@ -11,7 +11,7 @@ use tokio::task::yield_now;
 use super::hangup::has_left;
 use super::{Acceptor, Gate};
 use crate::clock::Clock;
-use crate::process::Holder;
+use crate::process::ConnectionClass;
 
 /// The maximum number of queued connections. The oldest is closed when the queue is full or file
 /// descriptors run low.
@@ -49,29 +49,29 @@ impl NewestFirst {
         loop {
             if self.waiting.is_empty() {
                 let first = self.acceptor.next(protocol).await;
-                self.keep(first);
+                self.enqueue(first);
             }
 
             // Let the tasks of earlier clients run first. This paces new clients to the rate at
             // which they are served, so each one finds a short queue.
             yield_now().await;
             while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
-                self.keep(accepted);
+                self.enqueue(accepted);
             }
 
-            if let Some(gate) = self.gate.as_ref().filter(|gate| gate.room() == 0) {
+            if let Some(gate) = self.gate.as_ref().filter(|gate| gate.spare_capacity() == 0) {
                 tokio::select! {
-                    accepted = self.acceptor.next(protocol) => self.keep(accepted),
-                    () = gate.relaxed() => {}
+                    accepted = self.acceptor.next(protocol) => self.enqueue(accepted),
+                    () = gate.wait_for_capacity() => {}
                 }
-            } else if let Some(newest) = self.take() {
+            } else if let Some(newest) = self.pop_newest() {
                 return newest;
             }
         }
     }
 
-    fn keep(&mut self, accepted: (TcpStream, SocketAddr)) {
-        if self.waiting.len() >= WAITING_MAX || !Holder::Client.may_keep(&accepted.0) {
+    fn enqueue(&mut self, accepted: (TcpStream, SocketAddr)) {
+        if self.waiting.len() >= WAITING_MAX || !ConnectionClass::Client.may_keep(&accepted.0) {
             self.waiting.pop_front();
         }
         self.waiting.push_back(accepted);
@@ -79,7 +79,7 @@ impl NewestFirst {
 
     /// Removes the newest connection from the queue. Returns `None` if the queue is empty or that
     /// client has left.
-    fn take(&mut self) -> Option<(TcpStream, SocketAddr)> {
+    fn pop_newest(&mut self) -> Option<(TcpStream, SocketAddr)> {
         let newest = self.waiting.pop_back()?;
         let was_behind = self.since_ms.is_some();
         self.since_ms = if self.waiting.is_empty() {

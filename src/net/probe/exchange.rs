@@ -21,7 +21,7 @@ use crate::tls::Duplex;
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// Creates a request body that contains `bytes`.
-pub fn whole(bytes: impl Into<Bytes>) -> Body {
+pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
@@ -88,7 +88,7 @@ impl Drop for HttpConnection {
 
 /// Reads at least the first `len` bytes of `body`, or less if the body is shorter or the connection
 /// fails.
-pub(super) async fn beginning(mut body: Incoming, len: usize) -> Vec<u8> {
+pub(super) async fn read_prefix(mut body: Incoming, len: usize) -> Vec<u8> {
     let mut prefix = Vec::new();
     while prefix.len() < len
         && let Some(Ok(frame)) = body.frame().await

@@ -17,18 +17,18 @@ use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use tokio::net::TcpStream;
 use url::Url;
 
-use super::exchange::{Body, HttpConnection, beginning, whole};
+use super::exchange::{Body, HttpConnection, full_body, read_prefix};
 use super::prober::{ProbeOutcome, Probed};
-use super::secure::{Secure, Trust};
-use super::{ProbeFailure, ascii, host_of, target_of};
+use super::secure::{ProbeTls, TrustStore};
+use super::{ProbeFailure, host_of, request_target, to_ascii_authority};
 use crate::tls::Duplex;
 
 const REDIRECTS_MAX: usize = 10;
 /// The maximum number of bytes read from the body of an error response.
-const ANSWER_BYTES_MAX: usize = 4 << 10;
+const RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// Headers that are derived from the connection and the body, and not copied from the check
 /// definition.
-const OWN: [HeaderName; 4] = [HOST, CONTENT_LENGTH, TRANSFER_ENCODING, TRAILER];
+const RESERVED_HEADERS: [HeaderName; 4] = [HOST, CONTENT_LENGTH, TRANSFER_ENCODING, TRAILER];
 
 /// The request of an HTTP check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,13 +62,13 @@ impl HttpRequest {
     pub(super) async fn send(
         &self,
         socket: TcpStream,
-        tls: Option<Secure>,
-        trust: &Trust,
+        tls: Option<ProbeTls>,
+        trust: &TrustStore,
     ) -> Result<Probed, ProbeFailure> {
-        let from_error = |err: &(dyn Error + 'static)| ProbeFailure::of(&self.url, err);
+        let from_error = |err: &(dyn Error + 'static)| ProbeFailure::from_error(&self.url, err);
         let from_reason = |reason: String| ProbeFailure::new(&self.url, &reason);
         let mut addr = socket.peer_addr().map_err(|err| from_error(&err))?;
-        let mut call = self.call().map_err(from_reason)?;
+        let mut call = self.initial_call().map_err(from_reason)?;
         let mut socket = socket;
         let mut secure = tls.clone();
 
@@ -85,8 +85,10 @@ impl HttpRequest {
             let mut connection = connection.map_err(|err| from_error(&err))?;
             let response = connection.send(call.request()).await.map_err(|err| from_error(&err))?;
 
-            let next = if self.follows { call.redirected(&response) } else { None };
-            let Some(next) = next else { return Ok(self.judged(&call.method, response).await) };
+            let next = if self.follows { call.follow_redirect(&response) } else { None };
+            let Some(next) = next else {
+                return Ok(self.evaluate_response(&call.method, response).await);
+            };
             let next = next.map_err(from_reason)?;
 
             // Reconnect to the same IP address. A redirect can only change the port and scheme.
@@ -96,7 +98,7 @@ impl HttpRequest {
             }
             let accepts_any = tls.as_ref().is_some_and(|tls| tls.accepts_any);
             let server = format!("{}:{}", next.url.host_str().unwrap_or_default(), addr.port());
-            secure = (next.url.scheme() == "https").then_some(Secure { server, accepts_any });
+            secure = (next.url.scheme() == "https").then_some(ProbeTls { server, accepts_any });
             socket = TcpStream::connect(addr).await.map_err(|err| from_error(&err))?;
             call = next;
         }
@@ -104,12 +106,12 @@ impl HttpRequest {
     }
 
     /// Builds the initial request.
-    fn call(&self) -> Result<Call, String> {
+    fn initial_call(&self) -> Result<Call, String> {
         let url = Url::parse(&self.url).map_err(|err| err.to_string())?;
         let method = if self.method.is_empty() { "GET" } else { &self.method };
         let method = Method::from_bytes(method.as_bytes()).map_err(|err| err.to_string())?;
 
-        let mut host = ascii(host_of(&self.url));
+        let mut host = to_ascii_authority(host_of(&self.url));
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(|err| err.to_string())?;
@@ -124,7 +126,7 @@ impl HttpRequest {
         for (name, value) in defaults {
             headers.entry(name).or_insert(HeaderValue::from_static(value));
         }
-        for name in OWN {
+        for name in RESERVED_HEADERS {
             headers.remove(name);
         }
 
@@ -133,13 +135,13 @@ impl HttpRequest {
 
     /// Maps `response` to a probe outcome. Unless the check passed, the output includes the
     /// response body.
-    async fn judged(&self, method: &Method, response: Response<Incoming>) -> Probed {
+    async fn evaluate_response(&self, method: &Method, response: Response<Incoming>) -> Probed {
         let status = response.status();
         if status.is_success() {
             return (ProbeOutcome::Answers, String::new());
         }
 
-        let output = text(response).await;
+        let output = read_output(response).await;
         let outcome = match status {
             StatusCode::TOO_MANY_REQUESTS => ProbeOutcome::Warns,
             _ => ProbeOutcome::Silent,
@@ -150,9 +152,9 @@ impl HttpRequest {
 
 impl Call {
     fn request(&self) -> Request<Body> {
-        let mut request = Request::new(whole(self.body.clone()));
+        let mut request = Request::new(full_body(self.body.clone()));
         *request.method_mut() = self.method.clone();
-        *request.uri_mut() = target_of(&self.url).parse().unwrap_or_default();
+        *request.uri_mut() = request_target(&self.url).parse().unwrap_or_default();
         *request.headers_mut() = self.all_headers();
         request
     }
@@ -184,7 +186,7 @@ impl Call {
 
     /// Returns the request that follows `response`, if it is a redirect. Fails if the redirect
     /// leads to another host, which the registry must not contact.
-    fn redirected(&self, response: &Response<Incoming>) -> Option<Result<Call, String>> {
+    fn follow_redirect(&self, response: &Response<Incoming>) -> Option<Result<Call, String>> {
         let keeps_method = match response.status().as_u16() {
             301..=303 => matches!(self.method, Method::GET | Method::HEAD),
             307 | 308 => true,
@@ -215,18 +217,19 @@ impl Call {
 }
 
 /// Reads the start of the response body as text, decompressing it if necessary.
-async fn text(response: Response<Incoming>) -> String {
+async fn read_output(response: Response<Incoming>) -> String {
     let is_gzip =
         response.headers().get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip");
-    let mut bytes = beginning(response.into_body(), ANSWER_BYTES_MAX).await;
+    let mut bytes = read_prefix(response.into_body(), RESPONSE_BYTES_MAX).await;
     if is_gzip {
         let mut decoded = Vec::new();
         // The input may be truncated, so ignore errors and use whatever was decoded.
-        let _ = GzDecoder::new(&bytes[..]).take(ANSWER_BYTES_MAX as u64).read_to_end(&mut decoded);
+        let _ =
+            GzDecoder::new(&bytes[..]).take(RESPONSE_BYTES_MAX as u64).read_to_end(&mut decoded);
         bytes = decoded;
     }
 
-    bytes.truncate(ANSWER_BYTES_MAX);
+    bytes.truncate(RESPONSE_BYTES_MAX);
     String::from_utf8_lossy(&bytes).into_owned()
 }
 

@@ -36,9 +36,9 @@ use tokio::net::TcpStream;
 use url::{Position, Url};
 
 use crate::tls::Duplex;
-use exchange::beginning;
+use exchange::read_prefix;
 
-pub use exchange::{Body, HttpConnection, whole};
+pub use exchange::{Body, HttpConnection, full_body};
 #[cfg(feature = "server")]
 pub use http::HttpRequest;
 #[cfg(feature = "server")]
@@ -46,7 +46,7 @@ pub use node_finder::{FoundNode, NetNodeFinder, NodeFinder};
 #[cfg(feature = "server")]
 pub use prober::{NetProber, ProbeOutcome, ProbeTarget, Probed, Prober};
 #[cfg(feature = "server")]
-pub use secure::Secure;
+pub use secure::ProbeTls;
 
 /// A health check, written as a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,14 +86,17 @@ impl fmt::Display for ProbeFailure {
 }
 
 impl ProbeFailure {
-    fn of(probe: &dyn fmt::Display, err: &(dyn Error + 'static)) -> ProbeFailure {
-        let cause = innermost(err);
+    fn from_error(probe: &dyn fmt::Display, err: &(dyn Error + 'static)) -> ProbeFailure {
+        let cause = root_cause(err);
         let code = cause.downcast_ref::<io::Error>().and_then(io::Error::raw_os_error);
         ProbeFailure { code, ..ProbeFailure::new(probe, &cause) }
     }
 
     fn new(probe: &dyn fmt::Display, reason: &dyn fmt::Display) -> ProbeFailure {
-        ProbeFailure { why: format!("{}: {reason}", without_login(&probe.to_string())), code: None }
+        ProbeFailure {
+            why: format!("{}: {reason}", strip_credentials(&probe.to_string())),
+            code: None,
+        }
     }
 }
 
@@ -152,10 +155,11 @@ impl Probe {
 
     /// Runs the probe once. There is no timeout, so the caller must apply one.
     pub async fn run(&self) -> Result<(), ProbeFailure> {
-        let server = ascii(self.server());
+        let server = to_ascii_authority(self.server());
         let has_port = split_port(&server).1.is_some();
         let addr = if has_port { server.clone() } else { format!("{server}:80") };
-        let socket = TcpStream::connect(addr).await.map_err(|err| ProbeFailure::of(self, &err))?;
+        let socket =
+            TcpStream::connect(addr).await.map_err(|err| ProbeFailure::from_error(self, &err))?;
         self.run_over(Box::new(socket), "http", &server).await
     }
 
@@ -166,25 +170,25 @@ impl Probe {
         scheme: &str,
         server: &str,
     ) -> Result<(), ProbeFailure> {
-        let to_failure = |err: &(dyn Error + 'static)| ProbeFailure::of(self, err);
+        let to_failure = |err: &(dyn Error + 'static)| ProbeFailure::from_error(self, err);
         let (request, body) = match self {
             Probe::Tcp { .. } => return Ok(()),
             Probe::Http { url } => {
-                let authorization = login_in(url);
+                let authorization = authorization_from_url(url);
                 let url = Url::parse(url).map_err(|err| to_failure(&err))?;
-                let mut request = Request::get(target_of(&url)).header(HOST, server);
+                let mut request = Request::get(request_target(&url)).header(HOST, server);
                 if let Some(authorization) = authorization {
                     request = request.header(AUTHORIZATION, authorization);
                 }
                 (request, Vec::new())
             }
             Probe::Grpc { service, .. } => {
-                let request = Request::post(format!("{scheme}://{server}{HEALTH}"));
+                let request = Request::post(format!("{scheme}://{server}{GRPC_HEALTH_PATH}"));
                 let request = request.header(CONTENT_TYPE, "application/grpc");
                 (request.header(TE, "trailers"), health_request(service))
             }
         };
-        let request = request.body(whole(body)).map_err(|err| to_failure(&err))?;
+        let request = request.body(full_body(body)).map_err(|err| to_failure(&err))?;
 
         let is_grpc = matches!(self, Probe::Grpc { .. });
         let connection = HttpConnection::open(stream, is_grpc).await;
@@ -202,7 +206,7 @@ impl Probe {
             let reason = format!("gRPC status {}", code.to_str().unwrap_or("?"));
             return Err(ProbeFailure::new(self, &reason));
         }
-        if is_serving(&beginning(response.into_body(), SERVING_BYTES).await) {
+        if is_serving(&read_prefix(response.into_body(), SERVING_BYTES).await) {
             Ok(())
         } else {
             Err(ProbeFailure::new(self, &"the health service does not report SERVING"))
@@ -227,7 +231,7 @@ fn split_port(server: &str) -> (&str, Option<&str>) {
 
 /// Converts `server` (`host:port`) to the ASCII form that DNS and HTTP require. This affects
 /// internationalized names such as `bücher.example`.
-fn ascii(server: &str) -> String {
+fn to_ascii_authority(server: &str) -> String {
     match Url::parse(&format!("http://{server}")) {
         Ok(url) if !server.is_ascii() => url[Position::BeforeHost..Position::AfterPort].to_owned(),
         _ => server.to_owned(),
@@ -235,7 +239,7 @@ fn ascii(server: &str) -> String {
 }
 
 /// Returns `url` with its credentials removed, for use in messages.
-pub fn without_login(url: &str) -> String {
+pub fn strip_credentials(url: &str) -> String {
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |index| index + 3));
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let host_start = rest[..end].rfind('@').map_or(0, |index| index + 1);
@@ -244,7 +248,7 @@ pub fn without_login(url: &str) -> String {
 
 /// Returns the `Authorization` header value for the credentials in a URL such as
 /// `http://NAME:PASSWORD@host:port`.
-pub fn login_in(url: &str) -> Option<String> {
+pub fn authorization_from_url(url: &str) -> Option<String> {
     let url = Url::parse(url).ok()?;
     let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
     let credentials: Vec<u8> = percent_decode_str(&credentials).collect();
@@ -252,16 +256,16 @@ pub fn login_in(url: &str) -> Option<String> {
 }
 
 /// Returns the path and query of `url`.
-fn target_of(url: &Url) -> &str {
+fn request_target(url: &Url) -> &str {
     &url[Position::BeforePath..Position::AfterQuery]
 }
 
 /// Describes the root cause of `err`. The outer errors would only repeat the URL.
 pub fn describe(err: &(dyn Error + 'static)) -> String {
-    innermost(err).to_string()
+    root_cause(err).to_string()
 }
 
-fn innermost<'a>(err: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+fn root_cause<'a>(err: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     let mut cause = err;
     while let Some(inner) = cause.source() {
         cause = inner;
@@ -271,7 +275,7 @@ fn innermost<'a>(err: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
 
 /// The path of `grpc.health.v1.Health/Check`. Its messages are small enough to encode and decode by
 /// hand.
-const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const GRPC_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 
 /// Encodes a gRPC frame that contains a `HealthCheckRequest` for `service`.
 fn health_request(service: &str) -> Vec<u8> {
@@ -303,12 +307,21 @@ fn is_serving(body: &[u8]) -> bool {
     body.len() >= SERVING_BYTES && body[0] == 0 && body[5..].starts_with(&[0x08, 0x01])
 }
 
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::ProbeTls as Secure;
+#[doc(hidden)]
+pub use self::full_body as whole;
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    use super::{Probe, ProbeFailure, ascii, health_request, is_serving, login_in, without_login};
+    use super::{
+        Probe, ProbeFailure, authorization_from_url, health_request, is_serving, strip_credentials,
+        to_ascii_authority,
+    };
 
     #[test]
     fn url_credentials_are_extracted_and_stripped() {
@@ -317,16 +330,16 @@ mod tests {
             ("https://a:1", None, "https://a:1"),
             ("http://a:1/b@c", None, "http://a:1/b@c"),
         ] {
-            assert_eq!(login_in(url).as_deref(), authorization, "{url}");
-            assert_eq!(without_login(url), shown);
+            assert_eq!(authorization_from_url(url).as_deref(), authorization, "{url}");
+            assert_eq!(strip_credentials(url), shown);
         }
     }
 
     #[test]
     fn names_are_looked_up_in_ascii() {
-        assert_eq!(ascii("bücher.example:8080"), "xn--bcher-kva.example:8080");
+        assert_eq!(to_ascii_authority("bücher.example:8080"), "xn--bcher-kva.example:8080");
         for same in ["App.web.1:80", "[::1]", "10.0.0.7:80"] {
-            assert_eq!(ascii(same), same);
+            assert_eq!(to_ascii_authority(same), same);
         }
     }
 

@@ -10,13 +10,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::describe;
-use super::exchange::{Body, HttpConnection, beginning};
-use crate::tls::{Duplex, TlsFiles, connect_to_anybody};
+use super::exchange::{Body, HttpConnection, read_prefix};
+use crate::tls::{Duplex, TlsFiles, connect_unverified};
 
 /// The timeout for identifying the node at an address.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of response bytes to read. Even the largest cluster's response is smaller.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The identity of the node that responds at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,8 @@ async fn find(is_zk: bool, addr: String, identity: TlsFiles) -> Result<FoundNode
         let mut error = String::new();
         for is_secure in [begins_with_tls, !begins_with_tls] {
             let tls = Some(&identity).filter(|_| is_secure);
-            let found = if is_zk { zk(&addr, tls).await } else { http(&addr, tls).await };
+            let found =
+                if is_zk { find_by_zk(&addr, tls).await } else { find_by_http(&addr, tls).await };
             match found {
                 Ok(found) => return Ok(found),
                 Err(reason) if !is_secure => error = reason,
@@ -73,17 +74,17 @@ async fn find(is_zk: bool, addr: String, identity: TlsFiles) -> Result<FoundNode
         Err(error)
     };
 
-    timeout(PATIENCE, attempts).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+    timeout(FIND_TIMEOUT, attempts).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
 }
 
 async fn connect(addr: &str, tls: Option<&TlsFiles>) -> Result<Box<dyn Duplex>, String> {
     match tls {
-        Some(identity) => connect_to_anybody(addr, identity).await.map_err(|err| err.to_string()),
+        Some(identity) => connect_unverified(addr, identity).await.map_err(|err| err.to_string()),
         None => Ok(Box::new(TcpStream::connect(addr).await.map_err(|err| err.to_string())?)),
     }
 }
 
-async fn http(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
+async fn find_by_http(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
     let request = Request::get("/v1/cluster").header(HOST, addr).body(Body::default());
     let request = request.map_err(|err| err.to_string())?;
     let connection = HttpConnection::open(connect(addr, tls).await?, false).await;
@@ -91,32 +92,34 @@ async fn http(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
     let response = connection.send(request).await.map_err(|err| describe(&err))?;
 
     // If the cluster requires authentication, the node only discloses its id, in a header.
-    let id = response.headers().get(NODE).and_then(|id| id.to_str().ok()?.trim().parse().ok());
+    let id =
+        response.headers().get(NODE_ID_HEADER).and_then(|id| id.to_str().ok()?.trim().parse().ok());
     let from_header = id.map(|id| FoundNode { node: Some(id), cluster: None });
-    let from_body = resident(&beginning(response.into_body(), ANSWER_BYTES_MAX).await);
+    let from_body =
+        parse_cluster_response(&read_prefix(response.into_body(), RESPONSE_BYTES_MAX).await);
     from_body.or(from_header).ok_or_else(|| "another program answers there".to_owned())
 }
 
 /// The header in which a node includes its id in every response.
-const NODE: &str = "roost-node";
+const NODE_ID_HEADER: &str = "roost-node";
 
 /// Parses the response to `/v1/cluster`. Returns `None` if it did not come from a roost node.
-fn resident(body: &[u8]) -> Option<FoundNode> {
+fn parse_cluster_response(body: &[u8]) -> Option<FoundNode> {
     let cluster: Value = serde_json::from_slice(body).ok()?;
     let id = cluster.get("cluster_id")?.as_str();
     let id = id.map(|id| u128::from_str_radix(id, 16)).transpose().ok()?;
     Some(FoundNode { node: Some(cluster.get("node")?.as_u64()?), cluster: id })
 }
 
-async fn zk(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
-    let version = word(addr, tls, "srvr").await?;
-    let settings = word(addr, tls, "conf").await?;
-    let found = resident_by_words(&version, &settings);
+async fn find_by_zk(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
+    let version = send_command(addr, tls, "srvr").await?;
+    let settings = send_command(addr, tls, "conf").await?;
+    let found = parse_zk_responses(&version, &settings);
     found.ok_or_else(|| "another program answers there, not the ZooKeeper port of a node".into())
 }
 
 /// Sends a ZooKeeper four-letter command and returns the response.
-async fn word(addr: &str, tls: Option<&TlsFiles>, command: &str) -> Result<String, String> {
+async fn send_command(addr: &str, tls: Option<&TlsFiles>, command: &str) -> Result<String, String> {
     let mut stream = connect(addr, tls).await?;
     stream.write_all(command.as_bytes()).await.map_err(|err| err.to_string())?;
     // Close the write side, so that a server that expects more input does not keep waiting.
@@ -125,14 +128,14 @@ async fn word(addr: &str, tls: Option<&TlsFiles>, command: &str) -> Result<Strin
     let mut response = Vec::new();
     // Ignore read errors: one after the response is harmless, and one before it leaves the response
     // empty.
-    let _ = stream.take(ANSWER_BYTES_MAX as u64).read_to_end(&mut response).await;
+    let _ = stream.take(RESPONSE_BYTES_MAX as u64).read_to_end(&mut response).await;
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Identifies a node from its responses to `srvr` (`version`) and `conf` (`settings`). Either
 /// command can be disabled in the configuration, and `srvr` omits the version until the node is
 /// serving.
-fn resident_by_words(version: &str, settings: &str) -> Option<FoundNode> {
+fn parse_zk_responses(version: &str, settings: &str) -> Option<FoundNode> {
     let is_rejected_command = |response: &str| {
         response.contains("not in the whitelist") || response.contains("requires a login")
     };
@@ -151,19 +154,21 @@ fn resident_by_words(version: &str, settings: &str) -> Option<FoundNode> {
 
 #[cfg(test)]
 mod tests {
-    use super::{FoundNode, resident, resident_by_words};
+    use super::{FoundNode, parse_cluster_response, parse_zk_responses};
 
     #[test]
     fn only_a_valid_cluster_response_identifies_a_node() {
-        let fresh = resident(br#"{"cluster_id":null,"node":4,"members":[]}"#);
+        let fresh = parse_cluster_response(br#"{"cluster_id":null,"node":4,"members":[]}"#);
         assert_eq!(fresh, Some(FoundNode { node: Some(4), cluster: None }));
-        let member = resident(br#"{"cluster_id":"0000000000000000000000000000001f","node":4}"#);
+        let member = parse_cluster_response(
+            br#"{"cluster_id":"0000000000000000000000000000001f","node":4}"#,
+        );
         assert_eq!(member, Some(FoundNode { node: Some(4), cluster: Some(31) }));
 
         for other in
             ["", "<html>", "{}", r#"{"cluster_id":"x","node":4}"#, r#"{"cluster_id":null}"#]
         {
-            assert_eq!(resident(other.as_bytes()), None, "{other}");
+            assert_eq!(parse_cluster_response(other.as_bytes()), None, "{other}");
         }
     }
 
@@ -175,15 +180,15 @@ mod tests {
         let node = |node| Some(FoundNode { node, cluster: None });
         let settings = "clientPort=2181\nserverId=4\n";
 
-        assert_eq!(resident_by_words(idle, settings), node(Some(4)));
-        assert_eq!(resident_by_words(roost, settings), node(Some(4)));
-        assert_eq!(resident_by_words(&off("srvr"), &off("conf")), node(None));
+        assert_eq!(parse_zk_responses(idle, settings), node(Some(4)));
+        assert_eq!(parse_zk_responses(roost, settings), node(Some(4)));
+        assert_eq!(parse_zk_responses(&off("srvr"), &off("conf")), node(None));
         let closed = "conf is not executed because this cluster requires a login.\n";
-        assert_eq!(resident_by_words(closed, closed), node(None));
+        assert_eq!(parse_zk_responses(closed, closed), node(None));
 
         let zookeeper = "Zookeeper version: 3.9.3-c26634f, built on x\n";
-        assert_eq!(resident_by_words(zookeeper, settings), None);
-        assert_eq!(resident_by_words(zookeeper, &off("conf")), None);
-        assert_eq!(resident_by_words("", "HTTP/1.1 400 Bad Request"), None);
+        assert_eq!(parse_zk_responses(zookeeper, settings), None);
+        assert_eq!(parse_zk_responses(zookeeper, &off("conf")), None);
+        assert_eq!(parse_zk_responses("", "HTTP/1.1 400 Bad Request"), None);
     }
 }

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use roost_core::identity::Network;
 
 use super::http::HttpRequest;
-use super::secure::{Secure, Trust};
+use super::secure::{ProbeTls, TrustStore};
 use super::{Probe, ProbeFailure};
-use crate::process::Holder;
+use crate::process::ConnectionClass;
 
 /// The outcome of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct ProbeTarget {
     /// The request that an HTTP probe sends. `None` for a plain GET.
     pub http: Option<HttpRequest>,
     /// The TLS settings. `None` for plaintext.
-    pub tls: Option<Secure>,
+    pub tls: Option<ProbeTls>,
     /// The timeout for the whole probe.
     pub within: Duration,
 }
@@ -74,8 +74,8 @@ pub trait Prober: Send + Sync + 'static {
 pub struct NetProber {
     networks: Vec<Network>,
     /// Whether clients may be probed at the addresses that they connect from.
-    asks_clients: bool,
-    trust: Arc<Trust>,
+    probes_clients: bool,
+    trust: Arc<TrustStore>,
 }
 
 impl NetProber {
@@ -88,9 +88,9 @@ impl NetProber {
         asks_clients: bool,
         ca: Option<PathBuf>,
     ) -> Option<NetProber> {
-        let trust = Arc::new(Trust::new(ca));
+        let trust = Arc::new(TrustStore::new(ca));
         let is_useful = asks_clients || !networks.is_empty();
-        is_useful.then_some(NetProber { networks, asks_clients, trust })
+        is_useful.then_some(NetProber { networks, probes_clients: asks_clients, trust })
     }
 }
 
@@ -100,7 +100,7 @@ impl Prober for NetProber {
     }
 
     fn asks_clients(&self) -> bool {
-        self.asks_clients
+        self.probes_clients
     }
 
     fn allows_some(&self, network: Network) -> bool {
@@ -116,20 +116,25 @@ impl Prober for NetProber {
         let probing = async move {
             let socket = match TcpStream::connect(at).await {
                 // The last file descriptors are reserved for storage.
-                Ok(socket) if !Holder::Peer.may_keep(&socket) => {
+                Ok(socket) if !ConnectionClass::Peer.may_keep(&socket) => {
                     return (ProbeOutcome::Unasked, String::new());
                 }
                 Ok(socket) => socket,
-                Err(err) => return (found_by(err.raw_os_error()), format!("{name}: {err}")),
+                Err(err) => {
+                    return (outcome_for_os_error(err.raw_os_error()), format!("{name}: {err}"));
+                }
             };
 
             if let Some(request) = http {
-                return request.send(socket, tls, &trust).await.unwrap_or_else(failed);
+                return request
+                    .send(socket, tls, &trust)
+                    .await
+                    .unwrap_or_else(failure_after_connect);
             }
 
             let result = match &tls {
                 Some(secure) => match trust.connector(secure).await {
-                    Ok(connector) => probe.run_on(socket, &connector, &secure.server).await,
+                    Ok(connector) => probe.run_over_tls(socket, &connector, &secure.server).await,
                     Err(why) => {
                         tracing::debug!(why, "cannot check certificates of probed servers");
                         return (ProbeOutcome::Unasked, why);
@@ -139,7 +144,7 @@ impl Prober for NetProber {
             };
             match result {
                 Ok(()) => (ProbeOutcome::Answers, String::new()),
-                Err(failure) => failed(failure),
+                Err(failure) => failure_after_connect(failure),
             }
         };
 
@@ -150,9 +155,9 @@ impl Prober for NetProber {
 }
 
 /// Returns the result of a probe that failed after it had connected.
-fn failed(failure: ProbeFailure) -> Probed {
+fn failure_after_connect(failure: ProbeFailure) -> Probed {
     tracing::debug!(%failure, "a probe has failed");
-    let outcome = match found_by(failure.code) {
+    let outcome = match outcome_for_os_error(failure.code) {
         // The port accepted a connection a moment ago, so the provider is not dead.
         ProbeOutcome::Refuses => ProbeOutcome::Silent,
         outcome => outcome,
@@ -161,7 +166,7 @@ fn failed(failure: ProbeFailure) -> Probed {
 }
 
 /// Maps an OS error code, if there is one, to what it implies about the target.
-fn found_by(code: Option<i32>) -> ProbeOutcome {
+fn outcome_for_os_error(code: Option<i32>) -> ProbeOutcome {
     match code.map(Errno::from_raw) {
         Some(Errno::ECONNREFUSED) => ProbeOutcome::Refuses,
         // This node is out of descriptors, ports or memory, or its network is down. That says
@@ -185,7 +190,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn outcome_distinguishes_healthy_failing_and_closed_ports() {
@@ -216,7 +221,7 @@ mod tests {
 
         let target = |probe: &Probe| {
             let probe = probe.clone();
-            ProbeTarget { at, probe, http: None, tls: None, within: PATIENCE }
+            ProbeTarget { at, probe, http: None, tls: None, within: TIMEOUT }
         };
         let healthy = (ProbeOutcome::Answers, String::new());
         assert_eq!(prober.probe(target(&tcp)).await, healthy);
@@ -245,9 +250,9 @@ mod tests {
             (Errno::EHOSTUNREACH, ProbeOutcome::Silent),
             (Errno::ECONNRESET, ProbeOutcome::Silent),
         ] {
-            assert_eq!(found_by(Some(code as i32)), outcome, "{code}");
+            assert_eq!(outcome_for_os_error(Some(code as i32)), outcome, "{code}");
         }
-        assert_eq!(found_by(None), ProbeOutcome::Silent);
+        assert_eq!(outcome_for_os_error(None), ProbeOutcome::Silent);
     }
 
     #[tokio::test]

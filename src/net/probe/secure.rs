@@ -14,7 +14,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The TLS settings of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Secure {
+pub struct ProbeTls {
     /// The `name:port` by which the probe addresses the server. The server's certificate must
     /// contain the name.
     pub server: String,
@@ -24,26 +24,26 @@ pub struct Secure {
 
 /// The CAs that a node trusts when probing.
 #[derive(Debug)]
-pub(super) struct Trust {
+pub(super) struct TrustStore {
     /// A file of CA certificates to trust in addition to the system's.
     ca: Option<PathBuf>,
 
     /// The connector, and when its CAs were loaded.
-    known: Mutex<Option<(Connector, Instant)>>,
+    cached: Mutex<Option<(Connector, Instant)>>,
 }
 
-impl Trust {
-    pub(super) fn new(ca: Option<PathBuf>) -> Trust {
-        Trust { ca, known: Mutex::default() }
+impl TrustStore {
+    pub(super) fn new(ca: Option<PathBuf>) -> TrustStore {
+        TrustStore { ca, cached: Mutex::default() }
     }
 
     /// Returns a TLS connector with the settings in `secure`. Fails if no CAs can be loaded.
-    pub(super) async fn connector(&self, secure: &Secure) -> Result<Connector, String> {
+    pub(super) async fn connector(&self, secure: &ProbeTls) -> Result<Connector, String> {
         if secure.accepts_any {
-            return Connector::to_anybody(&TlsFiles::default());
+            return Connector::unverified(&TlsFiles::default());
         }
 
-        let mut cached = self.known.lock().await;
+        let mut cached = self.cached.lock().await;
         if let Some((connector, _)) =
             cached.as_ref().filter(|(_, loaded_at)| loaded_at.elapsed() < AGE_MAX)
         {
@@ -51,7 +51,7 @@ impl Trust {
         }
 
         let ca = self.ca.clone();
-        let loading = spawn_blocking(move || Connector::to_known(ca.as_deref()));
+        let loading = spawn_blocking(move || Connector::with_system_roots(ca.as_deref()));
         let connector = loading.await.map_err(|err| err.to_string())??;
         *cached = Some((connector.clone(), Instant::now()));
         Ok(connector)
@@ -61,14 +61,14 @@ impl Trust {
 impl Probe {
     /// Runs the probe once over TLS. It reuses `socket` instead of opening another connection,
     /// because servers log errors for connections that close before the handshake.
-    pub(super) async fn run_on(
+    pub(super) async fn run_over_tls(
         &self,
         socket: TcpStream,
         connector: &Connector,
         server: &str,
     ) -> Result<(), ProbeFailure> {
         let protocols: &[&str] = if matches!(self, Probe::Grpc { .. }) { &["h2"] } else { &[] };
-        let stream = connector.connect_for(protocols, socket, server).await;
+        let stream = connector.connect_with_alpn(protocols, socket, server).await;
         let stream = stream.map_err(|reason| ProbeFailure::new(self, &reason))?;
         self.run_over(stream, "https", server).await
     }
@@ -96,7 +96,7 @@ mod tests {
     use crate::probe::{NetProber, ProbeOutcome, ProbeTarget, Prober};
     use crate::tls::{Authority, Files, Port, Subject, Tls, TlsMode};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Starts a healthy server named `web.example`, and writes its CA certificate to `dir`.
     async fn serve(dir: &Path, is_http2: bool) -> SocketAddr {
@@ -125,7 +125,7 @@ mod tests {
             while let Ok((socket, peer)) = listener.accept().await {
                 let port = port.clone();
                 tokio::spawn(async move {
-                    let Some(stream) = port.open(socket, peer, PATIENCE).await else { return };
+                    let Some(stream) = port.open(socket, peer, TIMEOUT).await else { return };
                     let io = TokioIo::new(stream);
                     // The client disconnects as soon as it has the response, so ignore errors.
                     let _ = if is_http2 {
@@ -156,9 +156,10 @@ mod tests {
             let untrusting = prober(None).unwrap();
             let passes =
                 async |prober: &NetProber, probe: &Probe, name: &str, accepts_any: bool| {
-                    let tls = Some(Secure { server: format!("{name}:{}", at.port()), accepts_any });
+                    let tls =
+                        Some(ProbeTls { server: format!("{name}:{}", at.port()), accepts_any });
                     let target =
-                        ProbeTarget { at, probe: probe.clone(), http: None, tls, within: PATIENCE };
+                        ProbeTarget { at, probe: probe.clone(), http: None, tls, within: TIMEOUT };
                     prober.probe(target).await.0 == ProbeOutcome::Answers
                 };
 

@@ -13,20 +13,20 @@ use super::{Connector, Duplex, TlsFiles};
 
 /// Opens a TLS connection to `addr` without verifying the certificate. Only use this to identify
 /// the node behind an address.
-pub(crate) async fn connect_to_anybody(
+pub(crate) async fn connect_unverified(
     addr: &str,
     identity: &TlsFiles,
 ) -> io::Result<Box<dyn Duplex>> {
     let socket = TcpStream::connect(addr).await?;
-    let connector = Connector::to_anybody(identity).map_err(io::Error::other)?;
+    let connector = Connector::unverified(identity).map_err(io::Error::other)?;
     connector.connect(socket, addr).await.map_err(io::Error::other)
 }
 
 /// A verifier that accepts any certificate, as long as the server proves that it holds the key.
 #[derive(Debug)]
-pub(super) struct Anybody(pub(super) Arc<CryptoProvider>);
+pub(super) struct NoCertVerifier(pub(super) Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for NoCertVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

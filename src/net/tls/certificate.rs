@@ -29,7 +29,7 @@ pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
 /// Returns the host names and IP addresses in the first certificate of the PEM file at `path`.
 /// Fails if the file cannot be read.
 pub fn names_in(path: &Path) -> Result<Vec<String>, String> {
-    let chain = files::certificates(path, &files::read(path)?)?;
+    let chain = files::parse_certificates(path, &files::read(path)?)?;
     let alt_names = chain.first().and_then(|leaf| subject_alt_names(leaf));
     let names = alt_names.map_or_else(Vec::new, |alt_names| alt_names.0);
     Ok(names.into_iter().filter_map(format_host).collect())
@@ -55,7 +55,7 @@ fn format_host(name: GeneralName) -> Option<String> {
 
 /// Returns the certificate's authority key identifier, which identifies the key that signed it, if
 /// it has one.
-pub(super) fn authority_key(certificate: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn authority_key_id(certificate: &[u8]) -> Option<Vec<u8>> {
     let certificate = parse(certificate)?;
     let (_, key): (_, AuthorityKeyIdentifier) =
         certificate.tbs_certificate().get_extension().ok()??;
@@ -64,14 +64,14 @@ pub(super) fn authority_key(certificate: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{authority_key, validity};
+    use super::{authority_key_id, validity};
 
     #[test]
     fn malformed_der_yields_none() {
         for bytes in [&b""[..], b"0", b"\x30\x80", b"\x30\x84\xFF\xFF\xFF\xFF", b"\x30\x02\x30\x00"]
         {
             assert_eq!(validity(bytes), None, "{bytes:?}");
-            assert_eq!(authority_key(bytes), None, "{bytes:?}");
+            assert_eq!(authority_key_id(bytes), None, "{bytes:?}");
         }
     }
 }

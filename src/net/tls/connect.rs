@@ -10,9 +10,9 @@ use tokio_rustls::TlsConnector;
 
 use roost_core::types::opaque;
 
-use super::anybody::Anybody;
+use super::anybody::NoCertVerifier;
 use super::port::server_name;
-use super::trust::all_authorities;
+use super::trust::system_and_file_roots;
 use super::{Duplex, TlsFiles, why_client_failed};
 
 /// The client configuration for outbound TLS connections. Cheap to clone.
@@ -24,49 +24,49 @@ opaque!(Connector);
 impl Connector {
     /// Creates a connector from `files`. An error names the file and what is wrong with it.
     pub fn new(files: &TlsFiles) -> Result<Connector, String> {
-        files.load().map(Connector::of)
+        files.load().map(Connector::from_config)
     }
 
     /// Creates a connector that trusts the system's CAs and those in the file `ca`. Fails if there
     /// are no CAs at all.
-    pub(crate) fn to_known(ca: Option<&Path>) -> Result<Connector, String> {
-        let mut config = TlsFiles::default().configure(Some(all_authorities(ca)?))?;
+    pub(crate) fn with_system_roots(ca: Option<&Path>) -> Result<Connector, String> {
+        let mut config = TlsFiles::default().configure(Some(system_and_file_roots(ca)?))?;
         // A resumed session would skip verification, although the certificate may have expired
         // since.
         config.resumption = Resumption::disabled();
-        Ok(Connector::of(config))
+        Ok(Connector::from_config(config))
     }
 
     /// Creates a connector that accepts any server certificate, and presents the client certificate
     /// in `identity`.
-    pub(crate) fn to_anybody(identity: &TlsFiles) -> Result<Connector, String> {
+    pub(crate) fn unverified(identity: &TlsFiles) -> Result<Connector, String> {
         let mut config = identity.configure(None)?;
-        let verifier = Anybody(config.crypto_provider().clone());
+        let verifier = NoCertVerifier(config.crypto_provider().clone());
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
-        Ok(Connector::of(config))
+        Ok(Connector::from_config(config))
     }
 
     /// Returns a connector with the same settings and its own session cache, as a separate client
     /// would have.
-    pub fn of_another_client(&self) -> Connector {
+    pub fn with_own_session_cache(&self) -> Connector {
         let mut config = ClientConfig::clone(self.0.config());
         // This is enough for one server.
         config.resumption = Resumption::in_memory_sessions(1);
-        Connector::of(config)
+        Connector::from_config(config)
     }
 
-    fn of(config: ClientConfig) -> Connector {
+    fn from_config(config: ClientConfig) -> Connector {
         Connector(TlsConnector::from(Arc::new(config)))
     }
 
     /// Performs the TLS handshake over `socket`, which is connected to `addr`. An error explains
     /// what is wrong with the certificate or the port.
     pub async fn connect(&self, socket: TcpStream, addr: &str) -> Result<Box<dyn Duplex>, String> {
-        self.connect_for(&[], socket, addr).await
+        self.connect_with_alpn(&[], socket, addr).await
     }
 
     /// Like `connect`, but offers `protocols`, such as `h2`, through ALPN.
-    pub async fn connect_for(
+    pub async fn connect_with_alpn(
         &self,
         protocols: &[&str],
         socket: TcpStream,
@@ -82,5 +82,26 @@ impl Connector {
             reason.trim_end_matches(": use http://").to_owned()
         })?;
         Ok(Box::new(stream))
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Connector {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_own_session_cache`")]
+    pub fn of_another_client(&self) -> Connector {
+        self.with_own_session_cache()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `connect_with_alpn`")]
+    pub async fn connect_for(
+        &self,
+        protocols: &[&str],
+        socket: TcpStream,
+        addr: &str,
+    ) -> Result<Box<dyn Duplex>, String> {
+        self.connect_with_alpn(protocols, socket, addr).await
     }
 }

@@ -15,14 +15,14 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use roost_core::types::ensure;
 
-use super::flaws::{self, Offer};
-use super::reason::OF_AUTHORITY;
-use super::tickets::{RecordingVerifier, Tickets, Trust, trust};
+use super::flaws::{self, ChainWithRoots};
+use super::reason::CA_AS_LEAF;
+use super::tickets::{RecordingVerifier, Tickets, TrustFingerprint, trust_fingerprint};
 use super::{files, validity};
 use crate::clock::Clock;
 
 /// How often the files are checked for changes.
-const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1_000 });
+const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1_000 });
 /// The number of consecutive read failures after which a warning is logged.
 const UNREADABLE_ROUNDS: u32 = 5;
 /// How long to wait before retrying rejected files. The new certificate may become valid, or the
@@ -32,7 +32,7 @@ const RETRY_MS: u64 = 60_000;
 const REMINDER_MS: u64 = 86_400_000;
 /// A certificate is overdue for renewal when its remaining validity is less than its lifetime
 /// divided by this value.
-const LAST_PART: i64 = 5;
+const RENEWAL_DIVISOR: i64 = 5;
 
 /// A node's TLS configuration. All files are in PEM format.
 #[derive(Clone, Debug, Default)]
@@ -52,14 +52,14 @@ pub struct Files {
 
 /// The raw contents of the files, which are compared to detect changes.
 #[derive(Clone, PartialEq, Eq)]
-struct Texts {
+struct FileContents {
     certificate: Vec<u8>,
     key: Vec<u8>,
     ca: Option<Vec<u8>>,
 }
 
 /// The rustls configurations built from one version of the files.
-pub(super) struct Loaded {
+pub(super) struct LoadedCredentials {
     /// The server configuration for client connections.
     pub(super) server: Arc<ServerConfig>,
     /// The server and client configurations for connections between nodes, which always use mutual
@@ -68,17 +68,17 @@ pub(super) struct Loaded {
     /// The certificate, followed by any intermediate certificates.
     pub(super) chain: Vec<CertificateDer<'static>>,
     roots: Option<RootCertStore>,
-    pub(super) trust: Trust,
-    texts: Texts,
+    pub(super) trust: TrustFingerprint,
+    contents: FileContents,
 }
 
-impl Loaded {
+impl LoadedCredentials {
     pub(super) fn certificate(&self) -> &CertificateDer<'static> {
         &self.chain[0]
     }
 
-    fn offer(&self) -> Offer<'_> {
-        Offer { chain: &self.chain, roots: self.roots.as_ref() }
+    fn offer(&self) -> ChainWithRoots<'_> {
+        ChainWithRoots { chain: &self.chain, roots: self.roots.as_ref() }
     }
 }
 
@@ -86,10 +86,10 @@ impl Loaded {
 /// using the old ones.
 pub(super) struct NodeCredentials {
     files: Files,
-    loaded: ArcSwap<Loaded>,
+    loaded: ArcSwap<LoadedCredentials>,
     /// Why the current files are not in use: either the node could not start with them, or others
     /// would reject them.
-    pub(super) refusal: Mutex<Option<String>>,
+    pub(super) reload_error: Mutex<Option<String>>,
     /// The host names by which clients and other nodes reach this node.
     pub(super) hosts: Mutex<Vec<String>>,
     /// Set when an operator has confirmed that all clients trust the CA of the certificate that is
@@ -110,10 +110,18 @@ impl NodeCredentials {
         let clock = Clock::system();
         let tickets = Tickets::new(files.shared.as_deref(), clock.clone())?;
         let tickets = (!files.client_certificate_required).then_some(tickets);
-        Ok(NodeCredentials { files, loaded, refusal, hosts, is_confirmed, clock, tickets })
+        Ok(NodeCredentials {
+            files,
+            loaded,
+            reload_error: refusal,
+            hosts,
+            is_confirmed,
+            clock,
+            tickets,
+        })
     }
 
-    pub(super) fn current(&self) -> Arc<Loaded> {
+    pub(super) fn current(&self) -> Arc<LoadedCredentials> {
         self.loaded.load_full()
     }
 
@@ -144,15 +152,15 @@ impl NodeCredentials {
             problems.push(problem.to_owned());
         }
 
-        if flaws::is_of_authority(loaded.certificate()) {
-            problems.push(format!("its certificate {OF_AUTHORITY}"));
+        if flaws::is_ca_certificate(loaded.certificate()) {
+            problems.push(format!("its certificate {CA_AS_LEAF}"));
         }
         problems
     }
 
     /// Switches to the changed files, unless clients or other nodes would reject the new
     /// certificate.
-    fn replace(&self, texts: Texts) -> Result<(), String> {
+    fn replace(&self, texts: FileContents) -> Result<(), String> {
         let new = self.files.load(texts)?;
         let now_s = (self.clock.wall_ms() / 1_000) as i64;
         let hosts = self.hosts.lock().clone();
@@ -160,7 +168,7 @@ impl NodeCredentials {
         let current = self.loaded.load();
         let is_confirmed = self.is_confirmed.swap(false, Relaxed);
         let objection =
-            flaws::of_replacement(current.offer(), new.offer(), &hosts, now_s, is_confirmed);
+            flaws::replacement_problem(current.offer(), new.offer(), &hosts, now_s, is_confirmed);
         if let Some(reason) = objection {
             return Err(reason);
         }
@@ -174,7 +182,7 @@ impl NodeCredentials {
     fn seconds_left(&self) -> Option<i64> {
         let (from, until) = validity(self.loaded.load().certificate())?;
         let left_s = until - (self.clock.wall_ms() / 1_000) as i64;
-        (left_s < (until - from) / LAST_PART).then_some(left_s)
+        (left_s < (until - from) / RENEWAL_DIVISOR).then_some(left_s)
     }
 }
 
@@ -189,7 +197,7 @@ pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(),
 
     let now_s = (credentials.clock.wall_ms() / 1_000) as i64;
     let path = credentials.files.certificate.display();
-    if let Some(reason) = flaws::of_time(credentials.current().certificate(), now_s) {
+    if let Some(reason) = flaws::validity_problem(credentials.current().certificate(), now_s) {
         return Err(format!("tls.certificate: {path} {reason}"));
     }
 
@@ -199,10 +207,10 @@ pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(),
 }
 
 /// Polls the files and reloads them when they change, until the credentials are dropped.
-pub(super) async fn follow(credentials: Weak<NodeCredentials>) {
+pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
     // Changed contents that were seen in the last round but are not in use. They are only loaded
     // once they are stable, because a file may be half written.
-    let mut candidate: Option<Texts> = None;
+    let mut candidate: Option<FileContents> = None;
     let mut refusal: Option<String> = None;
     let mut retry_at_ms = 0;
     let mut unreadable = 0;
@@ -238,7 +246,7 @@ pub(super) async fn follow(credentials: Weak<NodeCredentials>) {
         }
 
         if let Ok(texts) = read {
-            if texts == credentials.current().texts {
+            if texts == credentials.current().contents {
                 (candidate, refusal) = (None, None);
                 credentials.is_confirmed.store(false, Relaxed);
             } else if candidate.as_ref() != Some(&texts) {
@@ -266,31 +274,31 @@ pub(super) async fn follow(credentials: Weak<NodeCredentials>) {
             }
         }
 
-        *credentials.refusal.lock() = refusal.clone().or(missing);
+        *credentials.reload_error.lock() = refusal.clone().or(missing);
         drop(credentials);
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Prefixes an error with the name of the configuration key.
-fn keyed<T>(key: &str, result: Result<T, String>) -> Result<T, String> {
+fn with_key<T>(key: &str, result: Result<T, String>) -> Result<T, String> {
     result.map_err(|reason| format!("{key}: {reason}"))
 }
 
 impl Files {
-    fn read(&self) -> Result<Texts, String> {
-        Ok(Texts {
-            certificate: keyed("tls.certificate", files::read(&self.certificate))?,
-            key: keyed("tls.key", files::read(&self.key))?,
-            ca: keyed("tls.ca", self.ca.as_deref().map(files::read).transpose())?,
+    fn read(&self) -> Result<FileContents, String> {
+        Ok(FileContents {
+            certificate: with_key("tls.certificate", files::read(&self.certificate))?,
+            key: with_key("tls.key", files::read(&self.key))?,
+            ca: with_key("tls.ca", self.ca.as_deref().map(files::read).transpose())?,
         })
     }
 
     /// Builds the rustls configurations from the contents of the files.
-    fn load(&self, texts: Texts) -> Result<Loaded, String> {
-        let chain = files::certificates(&self.certificate, &texts.certificate);
-        let chain = keyed("tls.certificate", chain)?;
-        let key = keyed("tls.key", files::key(&self.key, &texts.key))?;
+    fn load(&self, texts: FileContents) -> Result<LoadedCredentials, String> {
+        let chain = files::parse_certificates(&self.certificate, &texts.certificate);
+        let chain = with_key("tls.certificate", chain)?;
+        let key = with_key("tls.key", files::parse_key(&self.key, &texts.key))?;
         let provider = Arc::new(default_provider());
 
         let key_mismatch = |err: rustls::Error| {
@@ -314,13 +322,20 @@ impl Files {
             Ok::<_, String>(config)
         };
 
-        let trust = trust(&chain, texts.ca.as_deref());
+        let trust = trust_fingerprint(&chain, texts.ca.as_deref());
         let (Some(path), Some(text)) = (&self.ca, &texts.ca) else {
             let server = Arc::new(server_config(WebPkiClientVerifier::no_client_auth())?);
-            return Ok(Loaded { server, nodes: None, chain, roots: None, trust, texts });
+            return Ok(LoadedCredentials {
+                server,
+                nodes: None,
+                chain,
+                roots: None,
+                trust,
+                contents: texts,
+            });
         };
 
-        let roots = keyed("tls.ca", files::authorities(path, text))?;
+        let roots = with_key("tls.ca", files::parse_roots(path, text))?;
         let verifier = |is_required| {
             let roots = Arc::new(roots.clone());
             let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
@@ -337,13 +352,13 @@ impl Files {
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(key_mismatch)?;
 
-        Ok(Loaded {
+        Ok(LoadedCredentials {
             server: Arc::new(server),
             nodes: Some((Arc::new(peer_server), Arc::new(peer_client))),
             chain,
             roots: Some(roots),
             trust,
-            texts,
+            contents: texts,
         })
     }
 }

@@ -16,12 +16,12 @@ use crate::text;
 /// Reads a file and strips any byte order mark. An error includes the path.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = std::fs::read(path).map_err(|err| format!("{}: {err}", path.display()))?;
-    Ok(text::without_mark(&bytes).map_or_else(|| bytes.clone(), Cow::into_owned))
+    Ok(text::strip_bom(&bytes).map_or_else(|| bytes.clone(), Cow::into_owned))
 }
 
 /// Normalizes PEM text so that every BEGIN and END marker is on its own line. Concatenating a file
 /// that lacks a final newline puts two markers on one line, and the parser would ignore the second.
-fn sections(text: &[u8]) -> String {
+fn normalize_pem(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text).replace("\\n", "\n");
     let mut out = String::with_capacity(text.len() + 64);
     let mut rest = text.as_str();
@@ -40,12 +40,12 @@ fn sections(text: &[u8]) -> String {
 }
 
 /// Parses all certificates in `text`. `path` is only used in error messages.
-pub(super) fn certificates(
+pub(super) fn parse_certificates(
     path: &Path,
     text: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, String> {
     let path = path.display();
-    let text = sections(text);
+    let text = normalize_pem(text);
     let sections = CertificateDer::pem_slice_iter(text.as_bytes());
     let found: Vec<CertificateDer<'static>> = sections.map_while(Result::ok).collect();
 
@@ -66,8 +66,8 @@ pub(super) fn certificates(
     }
 }
 
-pub(super) fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(sections(text).as_bytes()).map_err(|_| {
+pub(super) fn parse_key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::from_pem_slice(normalize_pem(text).as_bytes()).map_err(|_| {
         let path = path.display();
         if text.windows(9).any(|word| word == b"ENCRYPTED") {
             format!("{path} has an encrypted key: decrypt it with `openssl pkey -in FILE -out NEW`")
@@ -77,9 +77,9 @@ pub(super) fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, St
     })
 }
 
-pub(super) fn authorities(path: &Path, text: &[u8]) -> Result<RootCertStore, String> {
+pub(super) fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path, text)? {
+    for certificate in parse_certificates(path, text)? {
         roots.add(certificate).map_err(|err| format!("{}: {err}", path.display()))?;
     }
     Ok(roots)
@@ -100,7 +100,8 @@ mod tests {
         let b = issued();
         let first = a.certificate.trim_end();
         let second = b.certificate.trim_end();
-        let expected = certificates("x".as_ref(), format!("{first}\n{second}").as_bytes()).unwrap();
+        let expected =
+            parse_certificates("x".as_ref(), format!("{first}\n{second}").as_bytes()).unwrap();
         assert_eq!(expected.len(), 2);
 
         for text in [
@@ -113,12 +114,12 @@ mod tests {
             format!("{first}\n{second}").replace('\n', " "),
             format!("{first}{second}").replace("CERTIFICATE", "X509 CERTIFICATE"),
         ] {
-            let found = certificates("x".as_ref(), text.as_bytes());
+            let found = parse_certificates("x".as_ref(), text.as_bytes());
             assert_eq!(found.as_ref(), Ok(&expected), "{text}");
         }
 
         let joined = format!("{first}{}", b.key);
-        assert!(key("x".as_ref(), joined.as_bytes()).is_ok(), "{joined}");
+        assert!(parse_key("x".as_ref(), joined.as_bytes()).is_ok(), "{joined}");
     }
 
     #[test]
@@ -130,7 +131,7 @@ mod tests {
             (pem.clone() + &pem.replace("-----BEGIN", "----BEGIN"), "only 1 of 2"),
             (pem.clone() + &pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
         ] {
-            let err = certificates("x.pem".as_ref(), text.as_bytes()).unwrap_err();
+            let err = parse_certificates("x.pem".as_ref(), text.as_bytes()).unwrap_err();
             assert!(err.contains(expected) && err.contains("x.pem"), "{err}");
         }
     }

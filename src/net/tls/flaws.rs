@@ -9,20 +9,20 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{Error, RootCertStore};
 
-use super::certificate::{authority_key, validity};
-use super::reason::{self, OF_AUTHORITY};
-use super::trust::system_authorities;
+use super::certificate::{authority_key_id, validity};
+use super::reason::{self, CA_AS_LEAF};
+use super::trust::system_roots;
 
 /// A certificate chain, together with the CAs that the node itself trusts.
 #[derive(Clone, Copy)]
-pub(super) struct Offer<'a> {
+pub(super) struct ChainWithRoots<'a> {
     pub(super) chain: &'a [CertificateDer<'static>],
     pub(super) roots: Option<&'a RootCertStore>,
 }
 
 /// Returns why `certificate` is not valid at `now_s`, in seconds since the Unix epoch, or `None` if
 /// it is.
-pub(super) fn of_time(certificate: &[u8], now_s: i64) -> Option<&'static str> {
+pub(super) fn validity_problem(certificate: &[u8], now_s: i64) -> Option<&'static str> {
     let (from, until) = validity(certificate)?;
     if now_s >= until {
         Some("has expired")
@@ -64,41 +64,41 @@ pub(super) fn is_trusted(chain: &[CertificateDer<'_>], roots: &RootCertStore) ->
 
 /// Returns whether `certificate` is a CA certificate, which roost's clients and nodes reject as a
 /// server certificate.
-pub(super) fn is_of_authority(certificate: &CertificateDer<'_>) -> bool {
+pub(super) fn is_ca_certificate(certificate: &CertificateDer<'_>) -> bool {
     let verified = verify(slice::from_ref(certificate), &RootCertStore::empty());
-    matches!(verified, Some(Err(Error::InvalidCertificate(err))) if reason::is_of_authority(&err))
+    matches!(verified, Some(Err(Error::InvalidCertificate(err))) if reason::is_ca_used_as_leaf(&err))
 }
 
 /// Returns the key identifier of the CA at the end of `chain`, in hex. Empty if the chain does not
 /// include it.
-pub(super) fn authority_of(chain: &[CertificateDer<'static>]) -> String {
-    let key = chain.last().and_then(|last| authority_key(last)).unwrap_or_default();
+pub(super) fn root_key_id(chain: &[CertificateDer<'static>]) -> String {
+    let key = chain.last().and_then(|last| authority_key_id(last)).unwrap_or_default();
     key.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns why a node should keep its `current` certificate, if clients or other nodes accept that
 /// one but would reject `new`.
 ///
-/// `hosts` are the names by which they reach this node. `is_confirmed` means that an operator has
+/// `hosts` are the names by which they reach this node. `prompt_yes_no` means that an operator has
 /// confirmed that all clients trust the new CA. Without that, `tls.ca` is the only evidence.
-pub(super) fn of_replacement(
-    current: Offer<'_>,
-    new: Offer<'_>,
+pub(super) fn replacement_problem(
+    current: ChainWithRoots<'_>,
+    new: ChainWithRoots<'_>,
     hosts: &[String],
     now_s: i64,
     is_confirmed: bool,
 ) -> Option<String> {
     let (Some(old), Some(leaf)) = (current.chain.first(), new.chain.first()) else { return None };
-    if of_time(old, now_s).is_some() {
+    if validity_problem(old, now_s).is_some() {
         // The current certificate is not valid either, so the new one cannot be worse.
         return None;
     }
 
-    if let Some(problem) = of_time(leaf, now_s) {
+    if let Some(problem) = validity_problem(leaf, now_s) {
         return Some(format!("the new certificate {problem}"));
     }
-    if is_of_authority(leaf) && !is_of_authority(old) {
-        return Some(format!("the new certificate {OF_AUTHORITY}"));
+    if is_ca_certificate(leaf) && !is_ca_certificate(old) {
+        return Some(format!("the new certificate {CA_AS_LEAF}"));
     }
     if let Some(host) = hosts.iter().find(|host| has_name(old, host) && !has_name(leaf, host)) {
         return Some(format!(
@@ -119,8 +119,8 @@ pub(super) fn of_replacement(
         Some(_) => None,
         None if is_confirmed => None,
         None => {
-            let is_other_ca = authority_of(current.chain) != authority_of(new.chain)
-                && !system_authorities().is_ok_and(|roots| is_trusted(new.chain, &roots));
+            let is_other_ca = root_key_id(current.chain) != root_key_id(new.chain)
+                && !system_roots().is_ok_and(|roots| is_trusted(new.chain, &roots));
             is_other_ca.then(|| {
                 "the new certificate comes from another authority than the present one: if all clients trust it already, run `systemctl reload \
                  roost`, or send SIGHUP to the node"
@@ -167,8 +167,8 @@ mod tests {
         let hosts = ["roost-1".to_owned(), "10.0.0.1".to_owned()];
         let current = own.issue(&["roost-1"], now_s);
         let problem_with = |roots: Option<&RootCertStore>, new: &[CertificateDer<'static>]| {
-            let [current, new] = [&current[..], new].map(|chain| Offer { chain, roots });
-            of_replacement(current, new, &hosts, now_s as i64, false)
+            let [current, new] = [&current[..], new].map(|chain| ChainWithRoots { chain, roots });
+            replacement_problem(current, new, &hosts, now_s as i64, false)
         };
 
         for roots in [None, Some(&own.1)] {
@@ -187,12 +187,17 @@ mod tests {
 
         let root = Authority::create(1, now_s).unwrap();
         let root = CertificateDer::from_pem_slice(root.certificate.as_bytes()).unwrap();
-        assert!(is_of_authority(&root) && !is_of_authority(&current[0]));
+        assert!(is_ca_certificate(&root) && !is_ca_certificate(&current[0]));
         assert!(problem_with(None, &[root]).unwrap().contains("CA:TRUE"));
 
         let [expired, new] = [own.issue(&["roost-1"], now_s - 3 * DAY_S), own.issue(&["b"], now_s)];
-        let [expired, new] = [&expired[..], &new].map(|chain| Offer { chain, roots: None });
-        assert_eq!(of_replacement(expired, new, &hosts, now_s as i64, false), None, "it is better");
+        let [expired, new] =
+            [&expired[..], &new].map(|chain| ChainWithRoots { chain, roots: None });
+        assert_eq!(
+            replacement_problem(expired, new, &hosts, now_s as i64, false),
+            None,
+            "it is better"
+        );
 
         let mut both = own.1.clone();
         both.extend(other.1.roots.iter().cloned());

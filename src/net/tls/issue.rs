@@ -56,7 +56,7 @@ impl Authority {
     /// since the Unix epoch.
     pub fn create(days: u32, now_s: u64) -> Result<Issued, String> {
         let key = new_key()?;
-        let mut params = authority_of(&key);
+        let mut params = ca_params(&key);
         let expires_s = now_s + u64::from(days) * DAY_S;
         set_validity(&mut params, now_s, expires_s);
         let certificate = params.self_signed(&key).map_err(|err| err.to_string())?.pem();
@@ -68,7 +68,7 @@ impl Authority {
     pub fn read(certificate: &str, key: &str) -> Result<Authority, String> {
         let key =
             KeyPair::from_pem(key).map_err(|err| format!("the key is not readable: {err}"))?;
-        let params = authority_of(&key);
+        let params = ca_params(&key);
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes())
             .map_err(|err| format!("the certificate is not readable: {err}"))?;
         let (_, expires_s) = validity(&certificate).ok_or("the certificate is not readable")?;
@@ -101,7 +101,7 @@ impl Authority {
 
         let mut params = CertificateParams::new(names).map_err(|err| err.to_string())?;
         params.distinguished_name =
-            named(&name.chars().take(COMMON_NAME_CHARS_MAX).collect::<String>());
+            common_name(&name.chars().take(COMMON_NAME_CHARS_MAX).collect::<String>());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = purposes;
         params.use_authority_key_identifier_extension = true;
@@ -124,15 +124,15 @@ fn authority_name(key: &KeyPair) -> String {
     format!("roost authority {id}")
 }
 
-fn authority_of(key: &KeyPair) -> CertificateParams {
+fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = named(&authority_name(key));
+    params.distinguished_name = common_name(&authority_name(key));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn named(name: &str) -> DistinguishedName {
+fn common_name(name: &str) -> DistinguishedName {
     let mut distinguished_name = DistinguishedName::new();
     distinguished_name.push(DnType::CommonName, name);
     distinguished_name

@@ -60,7 +60,7 @@ pub use stream::Stream;
 pub use trust::TlsFiles;
 
 #[cfg(feature = "server")]
-pub(crate) use anybody::connect_to_anybody;
+pub(crate) use anybody::connect_unverified;
 pub use reason::for_client as why_client_failed;
 
 /// A bidirectional connection, either TLS or plaintext.

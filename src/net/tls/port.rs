@@ -24,8 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 use roost_core::limits::{TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX};
 use roost_core::types::opaque;
 
-use super::credentials::{Files, NodeCredentials, follow};
-use super::flaws::{authority_of, has_name};
+use super::credentials::{Files, NodeCredentials, watch_files};
+use super::flaws::{has_name, root_key_id};
 use super::reason;
 use super::stream::Stream;
 use super::tickets::with_tickets;
@@ -36,15 +36,15 @@ use crate::threads::{Threads, boxed};
 
 /// The first byte of a TLS connection: the content type of a handshake record. No HTTP request,
 /// ZooKeeper request or four-letter command starts with it.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_RECORD: u8 = 0x16;
 /// The length of a ClientHello up to and including its legacy version field: the record header, the
 /// message header and the version.
 const HELLO_BYTES: usize = 11;
 const TLS_1_2: [u8; 2] = [3, 3];
 /// A fatal `protocol_version` alert, which tells the client that its TLS version is not supported.
-const PROTOCOL_VERSION: [u8; 7] = [0x15, 3, 1, 0, 2, 2, 70];
+const PROTOCOL_VERSION_ALERT: [u8; 7] = [0x15, 3, 1, 0, 2, 2, 70];
 /// How long a rejected client's connection stays open so that it can read the alert.
-const FAREWELL: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The byte that a node sends to a peer once it has accepted the peer's certificate. In TLS 1.3,
 /// the handshake alone does not tell the connecting side.
 const ADMITTED: u8 = 1;
@@ -80,12 +80,12 @@ pub struct Tls {
     completed: AtomicU64,
     failed: AtomicU64,
     /// One log rate limiter per failure reason. The reasons are constants, so the map stays small.
-    said: Mutex<HashMap<&'static str, LogThrottle>>,
-    report: OnceLock<RefusalReport>,
+    log_throttles: Mutex<HashMap<&'static str, LogThrottle>>,
+    on_rejection: OnceLock<RejectionCallback>,
 }
 
 /// A callback that receives the address of a rejected client and the reason.
-type RefusalReport = Box<dyn Fn(IpAddr, &'static str) + Send + Sync>;
+type RejectionCallback = Box<dyn Fn(IpAddr, &'static str) + Send + Sync>;
 
 opaque!(Tls);
 
@@ -96,15 +96,15 @@ impl Tls {
         let credentials = Arc::new(NodeCredentials::load(files)?);
         let cores = available_parallelism().map_or(1, usize::from);
         let threads = Threads::start("tls", (cores / 2).clamp(1, THREADS_MAX))?;
-        threads.spawn(boxed(follow(Arc::downgrade(&credentials))));
+        threads.spawn(boxed(watch_files(Arc::downgrade(&credentials))));
 
         Ok(Arc::new(Tls {
             credentials,
             threads,
             completed: AtomicU64::new(0),
             failed: AtomicU64::new(0),
-            said: Mutex::default(),
-            report: OnceLock::new(),
+            log_throttles: Mutex::default(),
+            on_rejection: OnceLock::new(),
         }))
     }
 
@@ -117,7 +117,7 @@ impl Tls {
             ("roost_tls_certificate_expires_seconds", self.credentials.expires_s() as f64),
             (
                 "roost_tls_files_unusable",
-                f64::from(u8::from(self.credentials.refusal.lock().is_some())),
+                f64::from(u8::from(self.credentials.reload_error.lock().is_some())),
             ),
         ]
     }
@@ -137,21 +137,21 @@ impl Tls {
     /// Installs a callback that is invoked for every rejected client, but not for clients that
     /// merely disconnect.
     pub fn report_refusals(&self, report: impl Fn(IpAddr, &'static str) + Send + Sync + 'static) {
-        let _ = self.report.set(Box::new(report));
+        let _ = self.on_rejection.set(Box::new(report));
     }
 
     /// Inspects the certificate for a checkup. Returns the id of its CA, the reasons why clients or
     /// other nodes would reject it, and the reason why the current files are not in use, if any.
     /// `is_for_nodes` is whether it also secures connections between nodes.
     pub fn examine(&self, is_for_nodes: bool) -> (String, Vec<String>, Option<String>) {
-        let authority = authority_of(&self.credentials.current().chain);
-        let refusal = self.credentials.refusal.lock().clone();
+        let authority = root_key_id(&self.credentials.current().chain);
+        let refusal = self.credentials.reload_error.lock().clone();
         (authority, self.credentials.flaws(is_for_nodes), refusal)
     }
 
     /// Performs the client side of the handshake with the peer at `addr`, and waits for the peer to
     /// accept this node's certificate.
-    pub async fn call_node(
+    pub async fn connect_to_peer(
         &self,
         addr: &str,
         socket: TcpStream,
@@ -172,10 +172,16 @@ impl Tls {
     }
 
     /// Logs the rejection of a client, and reports it to the callback.
-    fn refused(&self, port: &'static str, peer: SocketAddr, name: Option<&str>, why: &'static str) {
+    fn record_rejection(
+        &self,
+        port: &'static str,
+        peer: SocketAddr,
+        name: Option<&str>,
+        why: &'static str,
+    ) {
         self.log(port, peer, name, why);
-        let should_report = port != PEER_PORT && !reason::is_departure(why);
-        if should_report && let Some(report) = self.report.get() {
+        let should_report = port != PEER_PORT && !reason::is_disconnect(why);
+        if should_report && let Some(report) = self.on_rejection.get() {
             report(peer.ip().to_canonical(), why);
         }
     }
@@ -183,23 +189,23 @@ impl Tls {
     /// Logs a TLS problem with a client. Each reason is rate-limited separately.
     fn log(&self, port: &'static str, peer: SocketAddr, name: Option<&str>, why: &'static str) {
         let now_ms = self.credentials.clock.now_ms();
-        let clients = self.said.lock().entry(why).or_default().note(now_ms);
+        let clients = self.log_throttles.lock().entry(why).or_default().record(now_ms);
         if let Some(clients) = clients {
             tracing::warn!(port, clients, %peer, name, why, "TLS with a client failed");
         }
     }
 
     /// Performs the server side of the handshake. On failure, logs the reason and returns `None`.
-    async fn shake<S>(
+    async fn accept<S>(
         self: &Arc<Tls>,
-        secured: &Secured,
+        secured: &PortTls,
         peer: SocketAddr,
         stream: S,
     ) -> Option<Box<TlsStream<S>>>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Secured { name: port, ref gate, protocols, .. } = *secured;
+        let PortTls { name: port, ref gate, protocols, .. } = *secured;
         let loaded = self.credentials.current();
         let is_node = gate.is_none();
         let mut config = match &loaded.nodes {
@@ -218,7 +224,7 @@ impl Tls {
             Ok(start) => start,
             Err(error) => {
                 self.failed.fetch_add(1, Relaxed);
-                self.refused(port, peer, None, reason::for_server(&error));
+                self.record_rejection(port, peer, None, reason::for_server(&error));
                 return None;
             }
         };
@@ -242,7 +248,7 @@ impl Tls {
                     // ServerHello.
                     biased;
                     _ = start.io.read_u8() => return None,
-                    turn = gate.turn_in_time() => Some(turn.ok()?),
+                    turn = gate.turn_with_timeout() => Some(turn.ok()?),
                 }
             }
         };
@@ -283,7 +289,7 @@ impl Tls {
             Err(error) => {
                 self.failed.fetch_add(1, Relaxed);
                 let why = if is_name_mismatch { OTHER_NAME } else { reason::for_server(&error) };
-                self.refused(port, peer, name.as_deref(), why);
+                self.record_rejection(port, peer, name.as_deref(), why);
                 None
             }
         }
@@ -309,7 +315,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
                 socket.shutdown().await?;
                 tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
             };
-            let _ = timeout(FAREWELL, linger).await;
+            let _ = timeout(LINGER_TIMEOUT, linger).await;
             Err(error)
         }
     }
@@ -317,10 +323,10 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// The TLS settings of one listener. The default is plaintext only. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Port(Option<Secured>);
+pub struct Port(Option<PortTls>);
 
 #[derive(Clone, Debug)]
-struct Secured {
+struct PortTls {
     tls: Arc<Tls>,
     /// The port's name in log messages.
     name: &'static str,
@@ -350,7 +356,7 @@ impl Port {
         let is_required = mode == TlsMode::Required;
         Port(tls.map(|tls| {
             let gate = Gate::new("TLS", tls.credentials.clock.clone(), TLS_HANDSHAKES_MAX);
-            Secured { tls, name, gate: Some(gate), is_required, protocols: &[] }
+            PortTls { tls, name, gate: Some(gate), is_required, protocols: &[] }
         }))
     }
 
@@ -369,37 +375,37 @@ impl Port {
 
     /// Creates the settings for the port that other nodes connect to.
     pub fn for_nodes(tls: Arc<Tls>, is_required: bool) -> Port {
-        Port(Some(Secured { tls, name: PEER_PORT, gate: None, is_required, protocols: &[] }))
+        Port(Some(PortTls { tls, name: PEER_PORT, gate: None, is_required, protocols: &[] }))
     }
 
     /// Peeks at the client's first bytes to detect TLS, waiting up to `read_timeout` for them.
     /// Returns immediately if the port has no TLS.
-    pub async fn greet(
+    pub async fn detect_tls(
         &self,
         stream: &TcpStream,
         peer: SocketAddr,
         read_timeout: Duration,
     ) -> io::Result<Greeting> {
-        let Some(Secured { tls, name, is_required, .. }) = &self.0 else {
+        let Some(PortTls { tls, name, is_required, .. }) = &self.0 else {
             return Ok(Greeting::Plain);
         };
 
         let mut prefix = [0; HELLO_BYTES];
         let count = timeout(read_timeout, stream.peek(&mut prefix)).await??;
-        if count > 0 && prefix[0] == HANDSHAKE {
+        if count > 0 && prefix[0] == HANDSHAKE_RECORD {
             if count == HELLO_BYTES && prefix[HELLO_BYTES - 2..] < TLS_1_2[..] {
                 // Reject old TLS versions here, because rustls would only report a generic
                 // handshake failure.
-                tls.refused(name, peer, None, OLD_VERSION);
+                tls.record_rejection(name, peer, None, OLD_VERSION);
                 let _ = stream.try_read(&mut [0; 1_024]);
-                let _ = stream.try_write(&PROTOCOL_VERSION);
+                let _ = stream.try_write(&PROTOCOL_VERSION_ALERT);
                 return Err(io::Error::new(io::ErrorKind::Unsupported, OLD_VERSION));
             }
             return Ok(Greeting::Secure);
         }
 
         if *is_required && count > 0 {
-            tls.refused(name, peer, None, WITHOUT_TLS);
+            tls.record_rejection(name, peer, None, WITHOUT_TLS);
             return Ok(Greeting::Refused);
         }
         Ok(Greeting::Plain)
@@ -414,7 +420,7 @@ impl Port {
         let secured = self.0.as_ref()?;
         // Box the future. Otherwise, every connection, even a plaintext one, would hold about 20 KB
         // of handshake state for its whole life.
-        Box::pin(secured.tls.shake(secured, peer, stream)).await.map(Stream::Secure)
+        Box::pin(secured.tls.accept(secured, peer, stream)).await.map(Stream::Secure)
     }
 
     /// Detects TLS, and performs the handshake if necessary. Returns `None` if the client is
@@ -425,7 +431,7 @@ impl Port {
         peer: SocketAddr,
         read_timeout: Duration,
     ) -> Option<Stream<TcpStream>> {
-        match self.greet(&stream, peer, read_timeout).await.ok()? {
+        match self.detect_tls(&stream, peer, read_timeout).await.ok()? {
             Greeting::Plain => Some(Stream::Plain(stream)),
             Greeting::Secure => self.secure(stream, peer).await,
             Greeting::Refused => None,
@@ -448,5 +454,32 @@ pub struct Listener {
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Listener {
         Listener { socket, port: Port::default(), hosts: Arc::default() }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Tls {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `connect_to_peer`")]
+    pub async fn call_node(
+        &self,
+        addr: &str,
+        socket: TcpStream,
+    ) -> Result<CalledStream<TcpStream>, String> {
+        self.connect_to_peer(addr, socket).await
+    }
+}
+
+impl Port {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `detect_tls`")]
+    pub async fn greet(
+        &self,
+        stream: &TcpStream,
+        peer: SocketAddr,
+        read_timeout: Duration,
+    ) -> io::Result<Greeting> {
+        self.detect_tls(stream, peer, read_timeout).await
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// The explanation for a CA certificate that is used as a server certificate.
-pub(super) const OF_AUTHORITY: &str = "is that of an authority (CA:TRUE), as `openssl req -x509` creates it: use `roost cert`, or add \
+pub(super) const CA_AS_LEAF: &str = "is that of an authority (CA:TRUE), as `openssl req -x509` creates it: use `roost cert`, or add \
                                        `-addext basicConstraints=critical,CA:FALSE`";
 
 /// Finds the rustls error in a chain of errors.
@@ -32,7 +32,7 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
 pub fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
     use AlertDescription as Alert;
     let text = match tls_error(error)? {
-        Error::InvalidCertificate(err) => return Some(of_server_certificate(err)),
+        Error::InvalidCertificate(err) => return Some(explain_server_certificate(err)),
         Error::InvalidMessage(_) => "the port does not speak TLS: use http://",
         Error::PeerIncompatible(_) | Error::AlertReceived(Alert::ProtocolVersion) => {
             "the server does not speak TLS 1.2 or 1.3"
@@ -56,15 +56,15 @@ pub fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
 
 /// Returns whether a certificate was rejected for being a CA certificate. rustls has no variant for
 /// this error.
-pub(super) fn is_of_authority(err: &CertificateError) -> bool {
+pub(super) fn is_ca_used_as_leaf(err: &CertificateError) -> bool {
     matches!(err, CertificateError::Other(_)) && format!("{err:?}").contains("CaUsedAsEndEntity")
 }
 
-fn of_server_certificate(err: &CertificateError) -> String {
+fn explain_server_certificate(err: &CertificateError) -> String {
     match err {
-        _ if is_of_authority(err) => format!("the server's certificate {OF_AUTHORITY}"),
+        _ if is_ca_used_as_leaf(err) => format!("the server's certificate {CA_AS_LEAF}"),
         CertificateError::NotValidForNameContext { expected, presented } => {
-            let names: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
+            let names: Vec<&str> = presented.iter().map(|name| unwrap_name(name)).collect();
             let expected = expected.to_str();
             format!(
                 "the server's certificate is not valid for {expected}, only for {}: use one of these names, or create a certificate for {expected}",
@@ -86,7 +86,7 @@ fn of_server_certificate(err: &CertificateError) -> String {
 }
 
 /// Extracts the name from `DnsName("roost-1")` or `IpAddress(10.0.0.1)`.
-fn bare(name: &str) -> &str {
+fn unwrap_name(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"')
 }
@@ -94,13 +94,13 @@ fn bare(name: &str) -> &str {
 /// The reasons for a handshake that the client never finished. Load balancers do this to check
 /// whether a port is open.
 #[cfg(feature = "server")]
-const DEPARTURES: [&str; 2] =
+const DISCONNECT_REASONS: [&str; 2] =
     ["the client did not complete the handshake in time", "the client left during the handshake"];
 
 /// Returns whether `reason` only means that the client went away.
 #[cfg(feature = "server")]
-pub(super) fn is_departure(reason: &str) -> bool {
-    DEPARTURES.contains(&reason)
+pub(super) fn is_disconnect(reason: &str) -> bool {
+    DISCONNECT_REASONS.contains(&reason)
 }
 
 /// Explains, from the server's side, why the server rejected the client or the client rejected the
@@ -111,9 +111,9 @@ pub(super) fn for_server(error: &io::Error) -> &'static str {
     use rustls::PeerIncompatible as Incompatible;
 
     if error.kind() == io::ErrorKind::TimedOut {
-        return DEPARTURES[0];
+        return DISCONNECT_REASONS[0];
     }
-    let Some(error) = tls_error(error) else { return DEPARTURES[1] };
+    let Some(error) = tls_error(error) else { return DISCONNECT_REASONS[1] };
 
     match error {
         Error::AlertReceived(Alert::UnknownCA) => {
@@ -135,7 +135,7 @@ pub(super) fn for_server(error: &io::Error) -> &'static str {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "the client's certificate is from an authority that tls.ca does not contain",
-        Error::InvalidCertificate(err) if is_of_authority(err) => {
+        Error::InvalidCertificate(err) if is_ca_used_as_leaf(err) => {
             "the client's certificate is that of an authority (CA:TRUE), as `openssl req -x509` creates it"
         }
         Error::InvalidCertificate(_) => "the client's certificate is not valid for a client",

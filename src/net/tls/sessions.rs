@@ -18,9 +18,9 @@ const TICKETS_MAX: usize = 16;
 /// Only use it if all endpoints belong to one cluster, because one server could otherwise resume a
 /// session while posing as another.
 #[derive(Default)]
-pub(super) struct OneCluster(Mutex<ClusterTickets>);
+pub(super) struct ClusterSessionStore(Mutex<ClusterTickets>);
 
-opaque!(OneCluster);
+opaque!(ClusterSessionStore);
 
 #[derive(Default)]
 struct ClusterTickets {
@@ -28,7 +28,7 @@ struct ClusterTickets {
     group: Option<NamedGroup>,
 }
 
-impl ClientSessionStore for OneCluster {
+impl ClientSessionStore for ClusterSessionStore {
     fn set_kx_hint(&self, _: ServerName<'static>, group: NamedGroup) {
         self.0.lock().group = Some(group);
     }

@@ -9,7 +9,7 @@ use x509_cert::der::{Encode, Tag, Tagged};
 use super::certificate::parse;
 
 /// The ASN.1 types that the JDK decodes as strings.
-const TEXTS: [Tag; 6] = [
+const STRING_TAGS: [Tag; 6] = [
     Tag::Utf8String,
     Tag::PrintableString,
     Tag::Ia5String,
@@ -18,7 +18,7 @@ const TEXTS: [Tag; 6] = [
     Tag::BmpString,
 ];
 /// How many of these types, counting from the first, roost 0.2.0 decoded as strings.
-const TEXTS_BEFORE: usize = 3;
+const LEGACY_STRING_TAGS: usize = 3;
 
 /// The attributes that have a short name in RFC 2253.
 const KEYWORDS: [(&str, &str); 9] = [
@@ -35,11 +35,11 @@ const KEYWORDS: [(&str, &str); 9] = [
 
 /// The format in which a subject is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum SubjectFormat {
     /// The JDK's format, which ZooKeeper uses. See `sun.security.x509.AVA.toRFC2253String`.
     Jdk,
     /// The format of older roost versions, which escaped fewer characters.
-    Before,
+    Legacy,
 }
 
 /// Returns the certificate's subject as ZooKeeper writes it in ACLs, such as `CN=ann,O=Example`
@@ -49,19 +49,19 @@ enum Form {
 /// existing ACLs and grants still match. Returns nothing if `certificate` is not a DER certificate
 /// or has an empty subject.
 pub(super) fn subjects(certificate: &[u8]) -> Vec<String> {
-    let mut names: Vec<String> = [Form::Jdk, Form::Before]
+    let mut names: Vec<String> = [SubjectFormat::Jdk, SubjectFormat::Legacy]
         .into_iter()
-        .filter_map(|form| subject(certificate, form))
+        .filter_map(|form| format_subject(certificate, form))
         .collect();
     names.dedup();
     names
 }
 
-fn subject(certificate: &[u8], form: Form) -> Option<String> {
+fn format_subject(certificate: &[u8], form: SubjectFormat) -> Option<String> {
     let certificate = parse(certificate)?;
     let elements = certificate.tbs_certificate().subject().iter_rdn().map(|element| {
         let attributes: Vec<String> =
-            element.iter().map(|attribute| text(attribute, form)).collect();
+            element.iter().map(|attribute| format_attribute(attribute, form)).collect();
         attributes.join("+")
     });
     let mut elements: Vec<String> = elements.collect();
@@ -70,21 +70,25 @@ fn subject(certificate: &[u8], form: Form) -> Option<String> {
 }
 
 /// Formats one attribute, such as `CN=ann`.
-fn text(attribute: &AttributeTypeAndValue, form: Form) -> String {
+fn format_attribute(attribute: &AttributeTypeAndValue, form: SubjectFormat) -> String {
     let id = attribute.oid.to_string();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == id).map(|(_, keyword)| *keyword);
 
-    let string_tags = if form == Form::Jdk { &TEXTS[..] } else { &TEXTS[..TEXTS_BEFORE] };
+    let string_tags = if form == SubjectFormat::Jdk {
+        &STRING_TAGS[..]
+    } else {
+        &STRING_TAGS[..LEGACY_STRING_TAGS]
+    };
     let bytes = attribute.value.value();
     let readable = if !string_tags.contains(&attribute.value.tag()) {
         None
-    } else if form == Form::Jdk {
+    } else if form == SubjectFormat::Jdk {
         Some(String::from_utf8_lossy(bytes))
     } else {
         std::str::from_utf8(bytes).ok().map(Cow::Borrowed)
     };
     if let (Some(keyword), Some(text)) = (keyword, readable) {
-        return format!("{keyword}={}", escaped(&text, form));
+        return format!("{keyword}={}", escape(&text, form));
     }
 
     // Anything else is written as hex-encoded DER.
@@ -95,7 +99,7 @@ fn text(attribute: &AttributeTypeAndValue, form: Form) -> String {
     })
 }
 
-fn escaped(text: &str, form: Form) -> String {
+fn escape(text: &str, form: SubjectFormat) -> String {
     let count = text.chars().count();
     let is_blank = |c: char| c == ' ' || c == '\r';
     let content_start = text.chars().take_while(|c| is_blank(*c)).count();
@@ -105,8 +109,10 @@ fn escaped(text: &str, form: Form) -> String {
     for (index, c) in text.chars().enumerate() {
         let is_special = ",+\"\\<>;".contains(c)
             || match form {
-                Form::Jdk => "=#".contains(c) || index < content_start || index >= content_end,
-                Form::Before => {
+                SubjectFormat::Jdk => {
+                    "=#".contains(c) || index < content_start || index >= content_end
+                }
+                SubjectFormat::Legacy => {
                     (c == ' ' && (index == 0 || index + 1 == count)) || (c == '#' && index == 0)
                 }
             };
@@ -114,7 +120,7 @@ fn escaped(text: &str, form: Form) -> String {
             out.push('\\');
         }
         match (c, form) {
-            ('\0', Form::Jdk) => out.push_str("\\00"),
+            ('\0', SubjectFormat::Jdk) => out.push_str("\\00"),
             _ => out.push(c),
         }
     }
@@ -123,7 +129,7 @@ fn escaped(text: &str, form: Form) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Form, escaped, subjects};
+    use super::{SubjectFormat, escape, subjects};
 
     #[test]
     fn subject_is_escaped_like_the_jdk_and_keeps_its_legacy_form() {
@@ -133,7 +139,8 @@ mod tests {
         for (name, expected) in [("ann", &["CN=ann"][..]), ("svc#1", &["CN=svc\\#1", "CN=svc#1"])] {
             let client = crate::tls::Subject::Client(name);
             let issued = authority.issue(client, 1, 1_797_761_015).unwrap();
-            let der = crate::tls::files::certificates("x".as_ref(), issued.certificate.as_bytes());
+            let der =
+                crate::tls::files::parse_certificates("x".as_ref(), issued.certificate.as_bytes());
             assert_eq!(subjects(&der.unwrap()[0]), expected);
         }
 
@@ -143,8 +150,8 @@ mod tests {
             ("a\0b", "a\\00b", "a\0b"),
             ("größe", "größe", "größe"),
         ] {
-            assert_eq!(escaped(name, Form::Jdk), jdk);
-            assert_eq!(escaped(name, Form::Before), legacy);
+            assert_eq!(escape(name, SubjectFormat::Jdk), jdk);
+            assert_eq!(escape(name, SubjectFormat::Legacy), legacy);
         }
     }
 

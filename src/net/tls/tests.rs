@@ -24,20 +24,20 @@ use super::{
 };
 use crate::clock::Clock;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A CA, and a directory with a node's TLS files.
-struct Ground {
+struct Fixture {
     dir: tempfile::TempDir,
     root: Issued,
     authority: Authority,
 }
 
-impl Ground {
-    fn new() -> Ground {
+impl Fixture {
+    fn new() -> Fixture {
         let root = Authority::create(10, now_s()).unwrap();
         let authority = Authority::read(&root.certificate, &root.key).unwrap();
-        let ground = Ground { dir: tempfile::tempdir().unwrap(), root, authority };
+        let ground = Fixture { dir: tempfile::tempdir().unwrap(), root, authority };
         ground.renew();
         fs::write(ground.path("ca.crt"), &ground.root.certificate).unwrap();
         ground
@@ -105,14 +105,14 @@ async fn connect(
     };
     let accepting = async {
         let (socket, peer) = listener.accept().await.unwrap();
-        port.open(socket, peer, PATIENCE).await
+        port.open(socket, peer, TIMEOUT).await
     };
     tokio::join!(connecting, accepting)
 }
 
 #[tokio::test]
 async fn one_port_serves_clients_with_and_without_tls() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for (mode, greeting) in [
         (TlsMode::Off, Greeting::Plain),
@@ -124,7 +124,7 @@ async fn one_port_serves_clients_with_and_without_tls() {
         client.write_all(b"GET").await.unwrap();
 
         let (mut socket, peer) = listener.accept().await.unwrap();
-        assert_eq!(port.greet(&socket, peer, PATIENCE).await.unwrap(), greeting, "{mode:?}");
+        assert_eq!(port.detect_tls(&socket, peer, TIMEOUT).await.unwrap(), greeting, "{mode:?}");
         let mut prefix = [0; 3];
         socket.read_exact(&mut prefix).await.unwrap();
         assert_eq!(&prefix, b"GET", "greeting reads nothing");
@@ -138,7 +138,7 @@ async fn one_port_serves_clients_with_and_without_tls() {
 
 #[test]
 fn key_that_does_not_match_the_certificate_is_rejected() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     fs::write(fixture.path("node.key"), &fixture.root.key).unwrap();
     let err = NodeCredentials::load(fixture.files()).err().unwrap();
     assert!(err.starts_with("tls.key: ") && err.contains("does not fit the certificate"), "{err}");
@@ -146,7 +146,7 @@ fn key_that_does_not_match_the_certificate_is_rejected() {
 
 #[tokio::test]
 async fn changed_files_are_reloaded_without_closing_connections() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let client = fixture.client(None);
     let (client_end, server_end) = connect(&port, &client, "localhost").await;
@@ -161,7 +161,7 @@ async fn changed_files_are_reloaded_without_closing_connections() {
     let loaded = async {
         while peer_certificate(&connect(&port, &client, "localhost").await.0.unwrap()) == before {}
     };
-    tokio::time::timeout(PATIENCE, loaded).await.expect("the new certificate is in use");
+    tokio::time::timeout(TIMEOUT, loaded).await.expect("the new certificate is in use");
 
     server_end.write_all(b"still here").await.unwrap();
     server_end.flush().await.unwrap();
@@ -172,8 +172,8 @@ async fn changed_files_are_reloaded_without_closing_connections() {
 
 #[tokio::test]
 async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
-    let fixture = Ground::new();
-    let other = Ground::new();
+    let fixture = Fixture::new();
+    let other = Fixture::new();
     let tls = Tls::start(fixture.files()).unwrap();
     let port = Port::new(Some(tls.clone()), "test", TlsMode::Optional);
     for name in ["node.crt", "node.key"] {
@@ -186,18 +186,18 @@ async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
             connect(&port, &fixture.client(None), "localhost").await.0.expect("the earlier one");
         }
     };
-    tokio::time::timeout(PATIENCE, rejected).await.expect("the new one is refused");
+    tokio::time::timeout(TIMEOUT, rejected).await.expect("the new one is refused");
     connect(&port, &fixture.client(None), "localhost").await.0.expect("the earlier one");
 
     tls.confirm_authority();
     let loaded =
         async { while connect(&port, &other.client(None), "localhost").await.0.is_err() {} };
-    tokio::time::timeout(PATIENCE, loaded).await.expect("the new one is in use");
+    tokio::time::timeout(TIMEOUT, loaded).await.expect("the new one is in use");
 }
 
 #[tokio::test]
 async fn rejected_clients_are_reported_but_disconnects_are_not() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let tls = Tls::start(fixture.files()).unwrap();
     let port = Port::new(Some(tls.clone()), "test", TlsMode::Optional);
     let (sender, mut reported) = tokio::sync::mpsc::unbounded_channel();
@@ -211,9 +211,9 @@ async fn rejected_clients_are_reported_but_disconnects_are_not() {
     leaving.write_all(&[0x16, 3, 1, 0]).await.unwrap();
     drop(leaving);
     let (socket, peer) = listener.accept().await.unwrap();
-    assert!(port.open(socket, peer, PATIENCE).await.is_none());
+    assert!(port.open(socket, peer, TIMEOUT).await.is_none());
 
-    let other_ca = Ground::new();
+    let other_ca = Fixture::new();
     assert!(connect(&port, &other_ca.client(None), "localhost").await.1.is_none());
     let (address, message) = reported.recv().await.unwrap();
     assert_eq!(address, "127.0.0.1");
@@ -222,7 +222,7 @@ async fn rejected_clients_are_reported_but_disconnects_are_not() {
 
 #[tokio::test]
 async fn queued_handshake_is_abandoned_when_the_client_disconnects() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let gate = port.gate().unwrap();
     let mut turns = Vec::new();
@@ -236,7 +236,7 @@ async fn queued_handshake_is_abandoned_when_the_client_disconnects() {
     let client = fixture.client(None);
     let mut connecting = Box::pin(client.connect(name, socket));
     let (socket, peer) = listener.accept().await.unwrap();
-    let mut accepting = Box::pin(port.open(socket, peer, PATIENCE));
+    let mut accepting = Box::pin(port.open(socket, peer, TIMEOUT));
 
     while gate.load().waiting == 0 {
         assert!(futures::poll!(connecting.as_mut()).is_pending());
@@ -251,7 +251,7 @@ async fn queued_handshake_is_abandoned_when_the_client_disconnects() {
 
 #[tokio::test]
 async fn client_with_a_certificate_never_resumes_a_session() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let files = Files { ca: Some(fixture.path("ca.crt")), ..fixture.files() };
     let port = fixture.port(files, TlsMode::Optional);
     let ann = fixture.authority.issue(Subject::Client("ann"), 5, now_s()).unwrap();
@@ -271,7 +271,7 @@ async fn client_with_a_certificate_never_resumes_a_session() {
 
 #[tokio::test]
 async fn session_resumes_on_any_node_of_the_cluster_and_nowhere_else() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let port = |shared: &str, ca| {
         let files = Files { ca, shared: Some(shared.to_owned()), ..fixture.files() };
         fixture.port(files, TlsMode::Optional)
@@ -307,7 +307,7 @@ async fn session_resumes_on_any_node_of_the_cluster_and_nowhere_else() {
     }
 
     // The client has tickets, but does not trust this node's new CA.
-    let replaced = Ground::new();
+    let replaced = Fixture::new();
     let files = Files { ca: ca(), shared: Some("secret".to_owned()), ..replaced.files() };
     let (result, _) = connect(&fixture.port(files, TlsMode::Optional), &client, "localhost").await;
     let message = reason::for_client(&result.unwrap_err()).unwrap();
@@ -316,7 +316,7 @@ async fn session_resumes_on_any_node_of_the_cluster_and_nowhere_else() {
 
 #[tokio::test]
 async fn handshake_failures_are_explained() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let explain = |error: io::Error| reason::for_client(&error).unwrap();
     let (error, server_end) = connect(&port, &fixture.client(None), "roost-9").await;
@@ -324,11 +324,11 @@ async fn handshake_failures_are_explained() {
     assert!(text.contains("not valid for roost-9, only for localhost, 127.0.0.1"), "{text}");
     assert!(server_end.is_none());
 
-    let (error, _) = connect(&port, &Ground::new().client(None), "localhost").await;
+    let (error, _) = connect(&port, &Fixture::new().client(None), "localhost").await;
     assert!(explain(error.unwrap_err()).contains("unknown authority"));
 
     // A self-signed CA certificate, as `openssl req -x509` creates.
-    let self_signed = Ground::new();
+    let self_signed = Fixture::new();
     fs::write(self_signed.path("node.crt"), &self_signed.root.certificate).unwrap();
     fs::write(self_signed.path("node.key"), &self_signed.root.key).unwrap();
     let self_signed_port = self_signed.port(self_signed.files(), TlsMode::Optional);
@@ -346,7 +346,7 @@ async fn handshake_failures_are_explained() {
     let ann = fixture.authority.issue(Subject::Client("ann"), 1, now_s()).unwrap();
     let expired = fixture.authority.issue(Subject::Client("ann"), 1, now_s() - 200_000).unwrap();
     let foreign = {
-        let other = Ground::new();
+        let other = Fixture::new();
         other.authority.issue(Subject::Client("ann"), 1, now_s()).unwrap()
     };
     for (identity, expected_error) in [
@@ -368,7 +368,7 @@ async fn handshake_failures_are_explained() {
 
 #[tokio::test]
 async fn old_tls_version_gets_a_protocol_version_alert() {
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -380,7 +380,7 @@ async fn old_tls_version_gets_a_protocol_version_alert() {
     client.write_all(&[&headers[..], &hello].concat()).await.unwrap();
 
     let (socket, peer) = listener.accept().await.unwrap();
-    assert!(port.open(socket, peer, PATIENCE).await.is_none());
+    assert!(port.open(socket, peer, TIMEOUT).await.is_none());
     let mut alert = [0; 7];
     client.read_exact(&mut alert).await.unwrap();
     assert_eq!((alert[0], alert[6]), (0x15, 70), "protocol_version: {alert:?}");
@@ -389,7 +389,7 @@ async fn old_tls_version_gets_a_protocol_version_alert() {
 #[tokio::test]
 async fn buffered_tls_data_is_flushed_while_waiting_for_readiness() {
     const BYTES: usize = 3 << 20;
-    let fixture = Ground::new();
+    let fixture = Fixture::new();
     let port = fixture.port(fixture.files(), TlsMode::Optional);
     let (client_end, server_end) = connect(&port, &fixture.client(None), "localhost").await;
     let mut client_end = client_end.unwrap();

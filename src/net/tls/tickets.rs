@@ -33,7 +33,7 @@ use rustls::{CipherSuite, DigitallySignedStruct, DistinguishedName, SignatureSch
 
 use roost_core::types::opaque;
 
-use super::certificate::authority_key;
+use super::certificate::authority_key_id;
 use crate::clock::Clock;
 
 /// How long one key is used to encrypt tickets, in seconds. Its tickets are still accepted during
@@ -41,12 +41,12 @@ use crate::clock::Clock;
 const PERIOD_S: u64 = 6 * 3_600;
 /// The PBKDF2 iteration count. It makes it expensive to brute-force the cluster secret from a
 /// ticket, which any anonymous client can get. It adds about 10 ms to startup.
-const STRETCHES: NonZeroU32 = NonZeroU32::new(20_000).expect("it is not 0");
+const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(20_000).expect("it is not 0");
 /// The values of the byte after the `TrustFingerprint` in a ticket, which says who can decrypt the
 /// rest.
-const OF_PROCESS: u8 = 0;
+const SCOPE_PROCESS: u8 = 0;
 /// Version 0.5 uses 1, for tickets with a different content.
-const OF_CLUSTER: u8 = 2;
+const SCOPE_CLUSTER: u8 = 2;
 const PERIOD_BYTES: usize = 4;
 /// The size of a `TrustFingerprint`.
 const TRUST_BYTES: usize = 8;
@@ -70,13 +70,17 @@ pub(super) async fn with_tickets<T>(handshake: impl Future<Output = T>) -> T {
 
 /// A fingerprint of the CA that issued a node's certificate and of the client CAs that the node
 /// trusts. Every ticket starts with it.
-pub(super) type Trust = [u8; TRUST_BYTES];
+pub(super) type TrustFingerprint = [u8; TRUST_BYTES];
 
 /// Computes the fingerprint from the node's certificate `chain` and the contents of its client CA
 /// file.
-pub(super) fn trust(chain: &[CertificateDer<'_>], ca: Option<&[u8]>) -> Trust {
+pub(super) fn trust_fingerprint(
+    chain: &[CertificateDer<'_>],
+    ca: Option<&[u8]>,
+) -> TrustFingerprint {
     // If a certificate has no authority key identifier, use the certificate itself.
-    let authority = chain.last().map(|last| authority_key(last).unwrap_or_else(|| last.to_vec()));
+    let authority =
+        chain.last().map(|last| authority_key_id(last).unwrap_or_else(|| last.to_vec()));
     let mut hasher = Context::new(&SHA256);
     for part in [authority.as_deref(), ca] {
         hasher.update(digest(&SHA256, part.unwrap_or_default()).as_ref());
@@ -89,8 +93,8 @@ pub(super) fn trust(chain: &[CertificateDer<'_>], ca: Option<&[u8]>) -> Trust {
 
 /// The keys with which a node encrypts and decrypts tickets.
 pub(super) struct Tickets {
-    of_cluster: Prk,
-    of_process: Arc<dyn ProducesTickets>,
+    cluster_key: Prk,
+    process_ticketer: Arc<dyn ProducesTickets>,
     clock: Clock,
 }
 
@@ -101,7 +105,7 @@ impl Tickets {
         let mut key = [0; 32];
         match secret.map(str::as_bytes) {
             Some(secret) => {
-                pbkdf2::derive(PBKDF2_HMAC_SHA256, STRETCHES, b"roost", secret, &mut key);
+                pbkdf2::derive(PBKDF2_HMAC_SHA256, PBKDF2_ITERATIONS, b"roost", secret, &mut key);
             }
             None => {
                 let filled = SystemRandom::new().fill(&mut key);
@@ -111,14 +115,14 @@ impl Tickets {
 
         let of_cluster = Salt::new(HKDF_SHA256, b"roost").extract(&key);
         let of_process = Ticketer::new().map_err(|err| err.to_string())?;
-        Ok(Arc::new(Tickets { of_cluster, of_process, clock }))
+        Ok(Arc::new(Tickets { cluster_key: of_cluster, process_ticketer: of_process, clock }))
     }
 
     /// Returns the ticketer for the connection that sent `hello`.
     pub(super) fn for_client(
         self: &Arc<Tickets>,
         hello: &ClientHello<'_>,
-        trust: Trust,
+        trust: TrustFingerprint,
     ) -> Arc<dyn ProducesTickets> {
         // rustls prefers TLS 1.3, and clients offer its cipher suites only if they support it.
         let is_tls_1_3 = hello.cipher_suites().iter().any(|suite| TLS_1_3_SUITES.contains(suite));
@@ -132,7 +136,7 @@ impl Tickets {
 
     fn key(&self, period: &[u8]) -> Option<LessSafeKey> {
         let info = [&b"tickets"[..], period];
-        let key = self.of_cluster.expand(&info, &CHACHA20_POLY1305).ok()?;
+        let key = self.cluster_key.expand(&info, &CHACHA20_POLY1305).ok()?;
         Some(LessSafeKey::new(UnboundKey::from(key)))
     }
 }
@@ -141,7 +145,7 @@ impl Tickets {
 struct ConnectionTicketer {
     tickets: Arc<Tickets>,
     is_tls_1_3: bool,
-    trust: Trust,
+    trust: TrustFingerprint,
 }
 
 opaque!(ConnectionTicketer);
@@ -162,8 +166,8 @@ impl ProducesTickets for ConnectionTicketer {
         }
 
         if !self.is_tls_1_3 {
-            let ticket = self.tickets.of_process.encrypt(session)?;
-            return Some([&self.trust[..], &[OF_PROCESS], &ticket].concat());
+            let ticket = self.tickets.process_ticketer.encrypt(session)?;
+            return Some([&self.trust[..], &[SCOPE_PROCESS], &ticket].concat());
         }
 
         let period = self.tickets.period().to_be_bytes();
@@ -179,13 +183,13 @@ impl ProducesTickets for ConnectionTicketer {
         )
         .ok()?;
 
-        Some([&self.trust[..], &[OF_CLUSTER], &period, &nonce, &sealed].concat())
+        Some([&self.trust[..], &[SCOPE_CLUSTER], &period, &nonce, &sealed].concat())
     }
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
         let (scope, rest) = ticket.strip_prefix(&self.trust)?.split_first()?;
-        if *scope != OF_CLUSTER {
-            return self.tickets.of_process.decrypt(rest);
+        if *scope != SCOPE_CLUSTER {
+            return self.tickets.process_ticketer.decrypt(rest);
         }
 
         // Accept the next period as well as the previous one, because the nodes' clocks differ.
@@ -263,7 +267,7 @@ mod tests {
     /// Returns a ticketer of a new process of the same cluster.
     fn ticketer(is_tls_1_3: bool) -> ConnectionTicketer {
         let tickets = Tickets::new(Some("secret"), Clock::system()).unwrap();
-        ConnectionTicketer { tickets, is_tls_1_3, trust: Trust::default() }
+        ConnectionTicketer { tickets, is_tls_1_3, trust: TrustFingerprint::default() }
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use rustls::crypto::ring::default_provider;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, SupportedCipherSuite};
 
 use super::files;
-use super::sessions::OneCluster;
+use super::sessions::ClusterSessionStore;
 
 /// The PEM files that a client uses for `https` endpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,8 +51,8 @@ impl TlsFiles {
     /// it.
     pub(crate) fn load(&self) -> Result<ClientConfig, String> {
         let roots = match &self.ca {
-            Some(path) => files::authorities(path, &files::read(path)?)?,
-            None => system_authorities()?,
+            Some(path) => files::parse_roots(path, &files::read(path)?)?,
+            None => system_roots()?,
         };
         self.configure(Some(roots))
     }
@@ -61,7 +61,7 @@ impl TlsFiles {
     /// node.
     pub fn load_for_cluster(&self) -> Result<ClientConfig, String> {
         let mut config = self.load()?;
-        config.resumption = Resumption::store(Arc::new(OneCluster::default()));
+        config.resumption = Resumption::store(Arc::new(ClusterSessionStore::default()));
         Ok(config)
     }
 
@@ -87,9 +87,9 @@ impl TlsFiles {
             };
         };
 
-        let certificates = files::certificates(path, &files::read(path)?)?;
+        let certificates = files::parse_certificates(path, &files::read(path)?)?;
         let key_path = self.key.as_ref().unwrap_or(path);
-        let key = files::key(key_path, &files::read(key_path)?)?;
+        let key = files::parse_key(key_path, &files::read(key_path)?)?;
         builder.with_client_auth_cert(certificates, key).map_err(|err| {
             format!(
                 "{} does not fit the certificate in {}: {err}",
@@ -103,14 +103,14 @@ impl TlsFiles {
 /// Returns the system's trusted CAs together with those in the file `ca`. Fails if there are none
 /// or the file cannot be read.
 #[cfg(feature = "server")]
-pub(super) fn all_authorities(ca: Option<&Path>) -> Result<RootCertStore, String> {
-    let Some(path) = ca else { return system_authorities() };
-    let mut roots = files::authorities(path, &files::read(path)?)?;
-    roots.roots.extend(system_authorities().map_or(Vec::new(), |system| system.roots));
+pub(super) fn system_and_file_roots(ca: Option<&Path>) -> Result<RootCertStore, String> {
+    let Some(path) = ca else { return system_roots() };
+    let mut roots = files::parse_roots(path, &files::read(path)?)?;
+    roots.roots.extend(system_roots().map_or(Vec::new(), |system| system.roots));
     Ok(roots)
 }
 
-pub(super) fn system_authorities() -> Result<RootCertStore, String> {
+pub(super) fn system_roots() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {

@@ -2,8 +2,8 @@
 
 /// Condenses toml's multi-line error, which draws the location, into a single line with the line
 /// number and the key.
-pub(super) fn one_line(text: &str, err: &toml::de::Error) -> String {
-    let message = plain(err.message()).replace('\n', "; ");
+pub(super) fn format_error(text: &str, err: &toml::de::Error) -> String {
+    let message = humanize_type_name(err.message()).replace('\n', "; ");
     let Some(span) = err.span() else { return message };
 
     let before = &text[..span.start.min(text.len())];
@@ -23,7 +23,7 @@ pub(super) fn one_line(text: &str, err: &toml::de::Error) -> String {
 }
 
 /// Replaces the Rust type name at the end of `message` with a description of what to write.
-fn plain(message: &str) -> String {
+fn humanize_type_name(message: &str) -> String {
     let Some((rest, name)) = message.rsplit_once(", expected ") else { return message.to_owned() };
     let expected = match name {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number without quotes, such as 100",

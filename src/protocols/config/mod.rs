@@ -21,16 +21,16 @@ use roost_core::values;
 use roost_net::tls::TlsMode;
 
 use crate::http::WebOrigin;
-use crate::interface::{About, Common, Configured, section};
+use crate::interface::{CommonSettings, ConfiguredProtocol, ProtocolInfo, section};
 
-use mistake::one_line;
+use mistake::format_error;
 
 /// Declares `Config` with one section per protocol. A protocol's section has the same name as its
 /// folder.
 macro_rules! interfaces {
     ($($name:ident $page:literal)+) => {
         /// The static description of each protocol that serves other registries' clients.
-        pub const INTERFACES: &[&About] = &[$(&crate::$name::ABOUT),+];
+        pub const INTERFACES: &[&ProtocolInfo] = &[$(&crate::$name::ABOUT),+];
 
         /// The entire configuration file. `config/` contains commented examples of every key.
         #[derive(Clone, Debug, Deserialize)]
@@ -81,10 +81,10 @@ macro_rules! interfaces {
         impl Config {
             /// Returns the configuration of each protocol for other registries' clients, in the
             /// order of [`INTERFACES`].
-            pub fn interfaces(&self) -> Vec<Configured<'_>> {
+            pub fn interfaces(&self) -> Vec<ConfiguredProtocol<'_>> {
                 vec![$({
                     let section = &self.$name;
-                    Configured { about: &crate::$name::ABOUT, listen: section.listen, tls: section.tls, section }
+                    ConfiguredProtocol { about: &crate::$name::ABOUT, listen: section.listen, tls: section.tls, section }
                 }),+]
             }
 
@@ -142,7 +142,7 @@ pub struct HttpConfig {
 }
 
 fn origins<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<WebOrigin>, D::Error> {
-    values::all(deserializer, |text| {
+    values::from_strings(deserializer, |text| {
         WebOrigin::parse(text).ok_or_else(|| {
             format!("{text:?} is not the origin of a web page: write it as https://HOST or https://HOST:PORT")
         })
@@ -199,7 +199,7 @@ pub struct ClusterConfig {
 opaque!(ClusterConfig);
 
 impl ClusterConfig {
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let too_short =
             "must have at least 16 characters: use the output of `openssl rand -hex 32`";
         let ClusterConfig { secret, other_secret: other } = self;
@@ -340,12 +340,12 @@ impl Config {
 
     /// Parses and validates the text of a configuration file.
     pub fn parse(text: &str) -> Result<Config, String> {
-        let config: Config = toml::from_str(text).map_err(|err| one_line(text, &err))?;
-        config.check()?;
+        let config: Config = toml::from_str(text).map_err(|err| format_error(text, &err))?;
+        config.validate()?;
         Ok(config)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let Config { node, raft, znodes, audit, sessions, .. } = self;
         for (key, value, min, max) in [
             ("node.id", node.id, 1, 255),
@@ -356,8 +356,8 @@ impl Config {
             ensure!(is_in_range, "{key}: {value} is not between {min} and {max}");
         }
 
-        self.cluster.check()?;
-        self.check_tls()?;
+        self.cluster.validate()?;
+        self.validate_tls()?;
         for interface in self.interfaces() {
             let name = interface.about.name;
             interface.section.check().map_err(|reason| format!("{name}.{reason}"))?;
@@ -401,8 +401,8 @@ impl Config {
     }
 
     /// Returns the settings that several protocols expose to their clients.
-    pub fn common(&self) -> Common {
-        Common {
+    pub fn common(&self) -> CommonSettings {
+        CommonSettings {
             datacenter: self.consul.datacenter.clone(),
             data_dir: self.node.data_dir.display().to_string(),
             tick_ms: self.sessions.tick_ms,
@@ -410,7 +410,7 @@ impl Config {
         }
     }
 
-    fn check_tls(&self) -> Result<(), String> {
+    fn validate_tls(&self) -> Result<(), String> {
         let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
         let TlsConfig { certificate, key, ca, client_certificate_required } = &self.tls;
 

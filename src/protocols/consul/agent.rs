@@ -15,7 +15,7 @@ use super::model::{CatalogEntry, node_id};
 use super::request::ConsulRequest;
 use super::wait;
 
-const CONTENT: HeaderName = HeaderName::from_static("x-consul-contenthash");
+const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 
 /// The Consul version that this API emulates. Clients use it for feature detection, and some reject
 /// old versions.
@@ -24,9 +24,9 @@ const REVISION: &str = concat!("roost-", env!("CARGO_PKG_VERSION"));
 
 /// Handles `GET /v1/agent/self`: the agent's version and datacenter, the client's node name, and
 /// the cluster state.
-pub(super) async fn own_self(request: ConsulRequest) -> Response {
-    let node = &request.node;
-    let id = node_id(&request.node);
+pub(super) async fn agent_self(request: ConsulRequest) -> Response {
+    let node = &request.node_name;
+    let id = node_id(&request.node_name);
     let datacenter = &request.server.datacenter;
     let status = request.server.node.cluster().local_status();
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();
@@ -71,7 +71,7 @@ pub(super) async fn version(_: ConsulRequest) -> Response {
 /// name is reported, because no agent collects statistics on its host.
 pub(super) async fn host(request: ConsulRequest) -> Response {
     answer::json(&json!({
-        "Host": { "hostname": request.node, "hostid": node_id(&request.node) }, "CPU": null, "Disk": null, "Memory": null,
+        "Host": { "hostname": request.node_name, "hostid": node_id(&request.node_name) }, "CPU": null, "Disk": null, "Memory": null,
         "CollectionTime": request.server.node.wall_ms().saturating_mul(1_000_000), "Errors": null,
     }))
 }
@@ -98,49 +98,52 @@ pub(super) async fn members(request: ConsulRequest) -> Response {
 
 /// Returns the instances that Consul clients on the caller's host have registered, as they appear
 /// in discovery and subject to the caller's permissions.
-async fn own_entries(request: &ConsulRequest) -> Vec<Arc<CatalogEntry>> {
+async fn local_entries(request: &ConsulRequest) -> Vec<Arc<CatalogEntry>> {
     let view = request.server.catalogue.all(&request.caller.authority, "").await;
-    let mut entries = view.projection.of_host(&request.node);
-    entries.retain(|entry| entry.is_own);
+    let mut entries = view.projection.on_host(&request.node_name);
+    entries.retain(|entry| entry.is_native);
     entries
 }
 
 /// Finds the instance on the caller's host whose service ID is in the URL.
-async fn named(request: &ConsulRequest) -> Option<Arc<CatalogEntry>> {
-    own_entries(request).await.into_iter().find(|entry| entry.listed.id == request.named)
+async fn find_local_entry(request: &ConsulRequest) -> Option<Arc<CatalogEntry>> {
+    local_entries(request).await.into_iter().find(|entry| entry.instance.id == request.path_param)
 }
 
 /// Renders an instance as the agent endpoints show it, including the datacenter.
-fn as_service(request: &ConsulRequest, entry: &CatalogEntry) -> Value {
-    let mut service = entry.service();
+fn agent_service_json(request: &ConsulRequest, entry: &CatalogEntry) -> Value {
+    let mut service = entry.service_json();
     service["Datacenter"] = json!(request.server.datacenter);
     service
 }
 
 /// Handles `GET /v1/agent/services`: the instances on the caller's host, keyed by service ID.
 pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&request.server.node, request.question.freshness).await?;
-    let entries = own_entries(&request).await.into_iter();
-    by_id(&request, entries.map(|entry| (entry.listed.id.clone(), as_service(&request, &entry))))
+    wait::read_state(&request.server.node, request.options.consistency).await?;
+    let entries = local_entries(&request).await.into_iter();
+    respond_by_id(
+        &request,
+        entries.map(|entry| (entry.instance.id.clone(), agent_service_json(&request, &entry))),
+    )
 }
 
 /// Handles `GET /v1/agent/checks`: the checks on the caller's host, keyed by check ID.
 pub(super) async fn checks(request: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&request.server.node, request.question.freshness).await?;
-    let checks = own_entries(&request).await.into_iter().flat_map(|entry| entry.checks());
+    wait::read_state(&request.server.node, request.options.consistency).await?;
+    let checks = local_entries(&request).await.into_iter().flat_map(|entry| entry.checks_json());
     let id = |check: &Value| check["CheckID"].as_str().unwrap_or_default().to_owned();
-    by_id(&request, checks.map(|check| (id(&check), check)))
+    respond_by_id(&request, checks.map(|check| (id(&check), check)))
 }
 
 /// Responds with a JSON object, keyed by ID, of the `entries` that match the request's filter.
-fn by_id(
+fn respond_by_id(
     request: &ConsulRequest,
     entries: impl Iterator<Item = (String, Value)>,
 ) -> Result<Response, ConsulError> {
     let mut matching = Map::new();
     for (id, value) in entries {
-        request.question.check_filter(&value).map_err(ConsulError::bad)?;
-        if request.question.is_met(&value) {
+        request.options.validate_filter(&value).map_err(ConsulError::bad_request)?;
+        if request.options.matches(&value) {
             matching.insert(id, value);
         }
     }
@@ -150,47 +153,48 @@ fn by_id(
 /// Handles `GET /v1/agent/service/{id}`. With `?hash=`, blocks until the content hash differs
 /// (hash-based blocking).
 pub(super) async fn service(request: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&request.server.node, request.question.freshness).await?;
-    let query = wait::Query::of_all(&request)?;
+    wait::read_state(&request.server.node, request.options.consistency).await?;
+    let query = wait::Query::watch_all(&request)?;
 
     loop {
-        let Some(entry) = named(&request).await else {
-            let message = format!("unknown service ID: {}", request.named);
+        let Some(entry) = find_local_entry(&request).await else {
+            let message = format!("unknown service ID: {}", request.path_param);
             return Err(ConsulError::new(StatusCode::NOT_FOUND, message));
         };
 
-        let hash = format!("{:016x}", hash(&(&entry.listed, &entry.checks)));
-        if request.question.other("hash") == Some(&hash) && query.next_change().await? {
+        let hash = format!("{:016x}", hash(&(&entry.instance, &entry.checks)));
+        if request.options.param("hash") == Some(&hash) && query.next_change().await? {
             continue;
         }
 
-        let mut service = as_service(&request, &entry);
+        let mut service = agent_service_json(&request, &entry);
         service["ContentHash"] = json!(hash);
         let value = HeaderValue::from_str(&hash).expect("hex digits are a header value");
-        return Ok(([(CONTENT, value)], answer::json(&service)).into_response());
+        return Ok(([(CONTENT_HASH, value)], answer::json(&service)).into_response());
     }
 }
 
 /// Handles `GET /v1/agent/health/service/id/{id}`: the health of one instance on the caller's host.
 pub(super) async fn health_by_id(request: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&request.server.node, request.question.freshness).await?;
+    wait::read_state(&request.server.node, request.options.consistency).await?;
     let missing = json!({ "AggregatedStatus": "critical", "Checks": null, "Service": null });
     let first_or_missing = |entries: Vec<Value>| entries.into_iter().next().unwrap_or(missing);
-    Ok(health(&request, named(&request).await.as_slice(), first_or_missing))
+    Ok(health_response(&request, find_local_entry(&request).await.as_slice(), first_or_missing))
 }
 
 /// Handles `GET /v1/agent/health/service/name/{name}`: the health of a service's instances on the
 /// caller's host.
 pub(super) async fn health_by_name(request: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&request.server.node, request.question.freshness).await?;
-    let mut entries = own_entries(&request).await;
-    entries.retain(|entry| entry.listed.service.to_lowercase() == request.named.to_lowercase());
-    Ok(health(&request, &entries, Value::Array))
+    wait::read_state(&request.server.node, request.options.consistency).await?;
+    let mut entries = local_entries(&request).await;
+    entries
+        .retain(|entry| entry.instance.service.to_lowercase() == request.path_param.to_lowercase());
+    Ok(health_response(&request, &entries, Value::Array))
 }
 
 /// Builds an agent health response, whose status code reflects the worst status among `entries`.
 /// `body` wraps the per-instance JSON objects.
-fn health(
+fn health_response(
     request: &ConsulRequest,
     entries: &[Arc<CatalogEntry>],
     body: impl FnOnce(Vec<Value>) -> Value,
@@ -203,13 +207,13 @@ fn health(
         Some(CheckStatus::Critical) => StatusCode::SERVICE_UNAVAILABLE,
     };
 
-    if request.takes_text || request.question.other("format") == Some("text") {
+    if request.accepts_text || request.options.param("format") == Some("text") {
         return (status, worst.unwrap_or_default().name()).into_response();
     }
 
     let items = entries.iter().map(|entry| {
         json!({
-            "AggregatedStatus": entry.status().name(), "Service": as_service(request, entry), "Checks": entry.checks(),
+            "AggregatedStatus": entry.status().name(), "Service": agent_service_json(request, entry), "Checks": entry.checks_json(),
         })
     });
     (status, answer::json(&body(items.collect()))).into_response()

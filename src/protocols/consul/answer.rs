@@ -4,9 +4,9 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 
-use roost_core::types::{Code, Error, hash, shortened};
+use roost_core::types::{Code, Error, hash, truncate_message};
 
-use crate::http_server::{CachedResponse, Packed};
+use crate::http_server::{CachedResponse, EncodedBody};
 use crate::services::ServiceError;
 use crate::services::error::ErrorCause::{Failed, Rejected};
 
@@ -32,7 +32,11 @@ pub(super) struct ConsulError {
 
 impl ConsulError {
     pub(super) fn new(status: StatusCode, text: impl Into<String>) -> ConsulError {
-        ConsulError { status, text: shortened(text.into()).into_owned(), retry_after_s: None }
+        ConsulError {
+            status,
+            text: truncate_message(text.into()).into_owned(),
+            retry_after_s: None,
+        }
     }
 
     pub(super) fn busy() -> ConsulError {
@@ -40,13 +44,13 @@ impl ConsulError {
         ConsulError::from(ServiceError::busy(message, RETRY_AFTER_MS))
     }
 
-    pub(super) fn bad(text: impl Into<String>) -> ConsulError {
+    pub(super) fn bad_request(text: impl Into<String>) -> ConsulError {
         ConsulError::new(StatusCode::BAD_REQUEST, text)
     }
 
     /// Creates the error for an unknown ID. `kind` is `service` or `check`. The wording is
     /// Consul's, because clients match on it.
-    pub(super) fn unknown(kind: &str, id: &str) -> ConsulError {
+    pub(super) fn unknown_id(kind: &str, id: &str) -> ConsulError {
         let text = format!(
             "Unknown {kind} ID {id:?}. Ensure that the {kind} ID is passed, not the {kind} name."
         );
@@ -56,7 +60,7 @@ impl ConsulError {
 
 impl From<ServiceError> for ConsulError {
     fn from(err: ServiceError) -> ConsulError {
-        let reason = err.reason();
+        let reason = err.details();
         let status = match &reason.cause {
             Rejected(Code::NoAuth | Code::AuthFailed) => StatusCode::FORBIDDEN,
             Rejected(Code::NoNode) => StatusCode::NOT_FOUND,
@@ -102,8 +106,8 @@ impl IntoResponse for ConsulError {
 pub(super) struct IndexedBody {
     pub(super) index: u64,
     /// A hash of the queried data, which changes only when that data does.
-    pub(super) content: u64,
-    pub(super) body: Packed,
+    pub(super) content_hash: u64,
+    pub(super) body: EncodedBody,
 }
 
 impl CachedResponse for IndexedBody {
@@ -114,7 +118,7 @@ impl CachedResponse for IndexedBody {
 
 /// The staleness information that is sent in the `X-Consul-*` headers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Age {
+pub(super) struct QueryMeta {
     pub(super) has_leader: bool,
     pub(super) age_ms: u64,
     pub(super) consistency: &'static str,
@@ -131,10 +135,10 @@ impl IndexedBody {
     ) -> IndexedBody {
         let text = body.to_string();
         let content_hash = content_hash.unwrap_or_else(|| hash(&text));
-        IndexedBody { index, content: content_hash, body: Packed::new(text, accepts_gzip) }
+        IndexedBody { index, content_hash, body: EncodedBody::new(text, accepts_gzip) }
     }
 
-    pub(super) fn answer(&self, meta: Age) -> Response {
+    pub(super) fn to_response(&self, meta: QueryMeta) -> Response {
         let leader = if meta.has_leader { "true" } else { "false" };
         let headers = [
             (KNOWN_LEADER, HeaderValue::from_static(leader)),
@@ -143,13 +147,13 @@ impl IndexedBody {
             // Clients treat index 0 as a server bug.
             (INDEX, HeaderValue::from(self.index.max(1))),
         ];
-        (headers, self.body.answer(JSON)).into_response()
+        (headers, self.body.to_response(JSON)).into_response()
     }
 }
 
 /// Builds an uncompressed JSON response without index headers.
 pub(super) fn json(body: &Value) -> Response {
-    Packed::new(body.to_string(), false).answer(JSON)
+    EncodedBody::new(body.to_string(), false).to_response(JSON)
 }
 
 #[cfg(test)]
@@ -161,8 +165,8 @@ mod tests {
         for (cause, status, expected) in [
             (ServiceError::from(Error::NoLeader), 503, "No cluster leader"),
             (ServiceError::from(Error::OutcomeUnknown), 503, "unknown"),
-            (ServiceError::code(Code::NoAuth), 403, "Permission denied"),
-            (ServiceError::code(Code::AuthFailed), 403, "Permission denied"),
+            (ServiceError::from_code(Code::NoAuth), 403, "Permission denied"),
+            (ServiceError::from_code(Code::AuthFailed), 403, "Permission denied"),
             (ServiceError::bad_arguments("port is 0"), 400, "port is 0"),
             (ServiceError::busy("the node is busy", 100), 429, "busy"),
         ] {
@@ -173,7 +177,7 @@ mod tests {
         }
 
         assert_eq!(
-            ConsulError::unknown("check", "x").text,
+            ConsulError::unknown_id("check", "x").text,
             "Unknown check ID \"x\". Ensure that the check ID is passed, not the check name."
         );
     }
@@ -181,8 +185,8 @@ mod tests {
     #[test]
     fn index_is_never_zero() {
         let body = IndexedBody::new(0, None, &Value::Null, true);
-        let meta = Age { has_leader: true, age_ms: 3, consistency: "leader" };
-        let headers = body.answer(meta).headers().clone();
+        let meta = QueryMeta { has_leader: true, age_ms: 3, consistency: "leader" };
+        let headers = body.to_response(meta).headers().clone();
 
         let value = |name: &str| headers[name].to_str().unwrap().to_owned();
         assert_eq!(

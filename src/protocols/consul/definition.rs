@@ -14,14 +14,14 @@ use roost_core::types::{bare_host, ensure, map_of};
 use super::duration;
 
 /// The roost weight that corresponds to a Consul weight of 1.
-pub(super) const WEIGHT: u32 = 100;
+pub(super) const WEIGHT_SCALE: u32 = 100;
 /// The probe timeout for checks that specify none.
-const TIMEOUT_MS: u64 = 10_000;
+const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 /// The minimum for `DeregisterCriticalServiceAfter`. Lower values are raised to it.
 const DEREGISTER_AFTER_MS_MIN: u64 = 60_000;
 
 /// The caller's address and the node's limits, against which checks are validated.
-pub(super) struct Means<'a> {
+pub(super) struct CheckContext<'a> {
     /// The request's source address.
     pub(super) client: IpAddr,
     /// The Consul node name of the client's host.
@@ -34,7 +34,7 @@ pub(super) struct Means<'a> {
 
 /// A parsed service definition.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Definition {
+pub(super) struct ServiceDefinition {
     pub(super) name: String,
     pub(super) host: String,
     pub(super) port: u16,
@@ -56,7 +56,7 @@ impl ObjectFields {
         ObjectFields(map_of(fields))
     }
 
-    fn of(value: Value, label: &str) -> Result<ObjectFields, String> {
+    fn from_value(value: Value, label: &str) -> Result<ObjectFields, String> {
         match value {
             Value::Object(object) => Ok(ObjectFields::new(object)),
             _ => Err(format!("{label} must be a JSON object")),
@@ -69,7 +69,7 @@ impl ObjectFields {
 
     /// Takes a string field. An empty string counts as absent, because some clients send one for
     /// unset fields.
-    fn text(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn take_string(&mut self, name: &str) -> Result<Option<String>, String> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text).filter(|text| !text.is_empty())),
@@ -78,13 +78,13 @@ impl ObjectFields {
     }
 
     /// Takes an unsigned integer, given as a JSON number or a string.
-    fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
+    fn take_u64(&mut self, name: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
         number.map(Some).ok_or_else(|| format!("{name} is {value}: expected a whole number"))
     }
 
-    fn is_set(&mut self, name: &str) -> Result<bool, String> {
+    fn take_bool(&mut self, name: &str) -> Result<bool, String> {
         match self.take(name) {
             None | Some(Value::Bool(false)) => Ok(false),
             Some(Value::Bool(true)) => Ok(true),
@@ -92,40 +92,43 @@ impl ObjectFields {
         }
     }
 
-    fn duration_ms(&mut self, name: &str) -> Result<Option<u64>, String> {
+    fn take_duration_ms(&mut self, name: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.take(name) else { return Ok(None) };
         if value.as_str() == Some("") {
             return Ok(None);
         }
 
-        let ms = duration::of_json(&value);
+        let ms = duration::from_json(&value);
         ms.map(Some)
             .ok_or_else(|| format!("{name} is {value}: expected a duration such as \"10s\""))
     }
 
-    fn texts(&mut self, name: &str) -> Result<BTreeMap<String, String>, String> {
+    fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, String> {
         let Some(value) = self.take(name) else { return Ok(BTreeMap::new()) };
         serde_json::from_value(value).map_err(|_| format!("{name} must be an object with strings"))
     }
 }
 
-impl Definition {
+impl ServiceDefinition {
     /// Parses a service definition. The error message names the invalid field.
-    pub(super) fn parse(body: Value, context: &Means<'_>) -> Result<Definition, String> {
-        let mut fields = ObjectFields::of(body, "the body")?;
+    pub(super) fn parse(
+        body: Value,
+        context: &CheckContext<'_>,
+    ) -> Result<ServiceDefinition, String> {
+        let mut fields = ObjectFields::from_value(body, "the body")?;
 
         // Reject service mesh registrations.
         for name in ["Connect", "Proxy"] {
-            let is_used = fields.take(name).is_some_and(|value| says_anything(&value));
+            let is_used = fields.take(name).is_some_and(|value| is_non_empty(&value));
             ensure!(!is_used, "{name}: Connect is not enabled");
         }
-        let is_typical = fields.text("Kind")?.is_none_or(|kind| kind == "typical");
+        let is_typical = fields.take_string("Kind")?.is_none_or(|kind| kind == "typical");
         ensure!(is_typical, "Kind: Connect is not enabled");
 
-        let name = fields.text("Name")?.ok_or("Missing service name")?;
-        let id = fields.text("ID")?.unwrap_or_else(|| name.clone());
-        let host = fields.text("Address")?.unwrap_or_else(|| context.node.to_owned());
-        let port = fields.number("Port")?.unwrap_or(0);
+        let name = fields.take_string("Name")?.ok_or("Missing service name")?;
+        let id = fields.take_string("ID")?.unwrap_or_else(|| name.clone());
+        let host = fields.take_string("Address")?.unwrap_or_else(|| context.node.to_owned());
+        let port = fields.take_u64("Port")?.unwrap_or(0);
         let port = u16::try_from(port).ok().filter(|port| *port != 0).ok_or_else(|| {
             format!("Port is {port}: it must be 1 to 65535, because consumers could not call the instance")
         })?;
@@ -133,9 +136,9 @@ impl Definition {
         let tags = serde_json::from_value(fields.take("Tags").unwrap_or_else(|| json!([])));
         let tags: Vec<String> = tags.map_err(|_| "Tags must be a list of strings")?;
         let weights = fields.take("Weights").unwrap_or_else(|| json!({}));
-        let mut weights = ObjectFields::of(weights, "Weights")?;
+        let mut weights = ObjectFields::from_value(weights, "Weights")?;
         let weight = |number: Option<u64>| number.map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-        let passing = weight(weights.number("Passing")?);
+        let passing = weight(weights.take_u64("Passing")?);
 
         // `Check` and `Checks` are merged into one list.
         let mut checks = Vec::new();
@@ -145,7 +148,7 @@ impl Definition {
             Some(_) => return Err("Checks must be a list".to_owned()),
         };
         // Some clients send an empty `Check` object when there is no check.
-        let single = fields.take("Check").filter(says_anything);
+        let single = fields.take("Check").filter(is_non_empty);
         let definitions: Vec<Value> = single.into_iter().chain(listed).collect();
         let count = definitions.len();
         ensure!(
@@ -155,7 +158,8 @@ impl Definition {
 
         // Fill in the default IDs and names that Consul would assign.
         for (index, check) in definitions.into_iter().enumerate() {
-            let mut check = check_of(ObjectFields::of(check, "a check")?, &host, context)?;
+            let mut check =
+                parse_check(ObjectFields::from_value(check, "a check")?, &host, context)?;
             if check.id.is_empty() {
                 let number = if count > 1 { format!(":{}", index + 1) } else { String::new() };
                 check.id = format!("service:{id}{number}");
@@ -170,30 +174,30 @@ impl Definition {
             id,
             node: context.node.to_owned(),
             tags,
-            tagged_addresses: tagged_addresses(&mut fields)?,
-            enable_tag_override: fields.is_set("EnableTagOverride")?,
-            warning_weight: weight(weights.number("Warning")?),
+            tagged_addresses: parse_tagged_addresses(&mut fields)?,
+            enable_tag_override: fields.take_bool("EnableTagOverride")?,
+            warning_weight: weight(weights.take_u64("Warning")?),
             checks,
         };
-        let meta = fields.texts("Meta")?;
-        let weight = passing.map(|weight| weight.saturating_mul(WEIGHT));
-        Ok(Definition { name, host, port, weight, meta, service })
+        let meta = fields.take_string_map("Meta")?;
+        let weight = passing.map(|weight| weight.saturating_mul(WEIGHT_SCALE));
+        Ok(ServiceDefinition { name, host, port, weight, meta, service })
     }
 }
 
 /// Returns the `ServiceID` of a check definition.
-pub(super) fn service_of_check(body: Value) -> Result<String, String> {
-    let id = ObjectFields::of(body, "the body")?.text("ServiceID")?;
+pub(super) fn parse_check_service_id(body: Value) -> Result<String, String> {
+    let id = ObjectFields::from_value(body, "the body")?.take_string("ServiceID")?;
     Ok(id.ok_or("ServiceID is missing: only instances of services can have checks")?)
 }
 
 /// Parses a check that is being added to an existing instance at `host`.
-pub(super) fn added_check(
+pub(super) fn parse_added_check(
     body: Value,
     host: &str,
-    context: &Means<'_>,
+    context: &CheckContext<'_>,
 ) -> Result<HealthCheck, String> {
-    let mut check = check_of(ObjectFields::of(body, "the body")?, host, context)?;
+    let mut check = parse_check(ObjectFields::from_value(body, "the body")?, host, context)?;
     ensure!(!check.name.is_empty(), "Missing check name");
     if check.id.is_empty() {
         check.id.clone_from(&check.name);
@@ -203,9 +207,9 @@ pub(super) fn added_check(
 
 /// Returns whether `value` contains anything other than zero values. Some clients send every field,
 /// even if it is unset.
-fn says_anything(value: &Value) -> bool {
+fn is_non_empty(value: &Value) -> bool {
     match value {
-        Value::Object(fields) => fields.values().any(says_anything),
+        Value::Object(fields) => fields.values().any(is_non_empty),
         Value::Array(items) => !items.is_empty(),
         Value::String(text) => !text.is_empty(),
         Value::Bool(is_set) => *is_set,
@@ -216,7 +220,9 @@ fn says_anything(value: &Value) -> bool {
 
 /// Parses `TaggedAddresses`, in which each value is a plain address or an object with `Address` and
 /// `Port`.
-fn tagged_addresses(fields: &mut ObjectFields) -> Result<BTreeMap<String, (String, u16)>, String> {
+fn parse_tagged_addresses(
+    fields: &mut ObjectFields,
+) -> Result<BTreeMap<String, (String, u16)>, String> {
     let Some(value) = fields.take("TaggedAddresses") else { return Ok(BTreeMap::new()) };
     let Value::Object(entries) = value else {
         return Err("TaggedAddresses must be an object".to_owned());
@@ -229,10 +235,10 @@ fn tagged_addresses(fields: &mut ObjectFields) -> Result<BTreeMap<String, (Strin
             continue;
         }
 
-        let mut fields = ObjectFields::of(value, &format!("TaggedAddresses.{name}"))?;
-        let port = u16::try_from(fields.number("Port")?.unwrap_or(0));
+        let mut fields = ObjectFields::from_value(value, &format!("TaggedAddresses.{name}"))?;
+        let port = u16::try_from(fields.take_u64("Port")?.unwrap_or(0));
         let port = port.map_err(|_| format!("TaggedAddresses.{name}.Port must be 0 to 65535"))?;
-        addresses.insert(name, (fields.text("Address")?.unwrap_or_default(), port));
+        addresses.insert(name, (fields.take_string("Address")?.unwrap_or_default(), port));
     }
     Ok(addresses)
 }
@@ -254,18 +260,18 @@ const UNSUPPORTED: [&str; 10] = [
 
 /// Parses a check definition, and names the check in any error. The ID and name stay empty if the
 /// client omitted them.
-fn check_of(
+fn parse_check(
     mut fields: ObjectFields,
     host: &str,
-    context: &Means<'_>,
+    context: &CheckContext<'_>,
 ) -> Result<HealthCheck, String> {
-    let id = match fields.text("CheckID")? {
-        None => fields.text("ID")?,
+    let id = match fields.take_string("CheckID")? {
+        None => fields.take_string("ID")?,
         id => id,
     };
-    let name = fields.text("Name")?;
+    let name = fields.take_string("Name")?;
 
-    let check = nameless_check(fields, host, context).map_err(|reason| {
+    let check = parse_check_settings(fields, host, context).map_err(|reason| {
         match id.as_ref().or(name.as_ref()) {
             Some(check) => format!("check {check:?}: {reason}"),
             None => format!("the check: {reason}"),
@@ -275,49 +281,49 @@ fn check_of(
 }
 
 /// Parses everything in a check definition except its ID and name.
-fn nameless_check(
+fn parse_check_settings(
     mut fields: ObjectFields,
     host: &str,
-    context: &Means<'_>,
+    context: &CheckContext<'_>,
 ) -> Result<HealthCheck, String> {
     for unsupported in UNSUPPORTED {
-        let is_used = fields.take(unsupported).is_some_and(|value| says_anything(&value));
+        let is_used = fields.take(unsupported).is_some_and(|value| is_non_empty(&value));
         ensure!(!is_used, "{unsupported} is not supported: use TTL, HTTP, TCP or GRPC");
     }
 
     // Parse the settings that a TTL check uses.
-    let ttl_ms = fields.duration_ms("TTL")?.filter(|ttl_ms| *ttl_ms > 0);
+    let ttl_ms = fields.take_duration_ms("TTL")?.filter(|ttl_ms| *ttl_ms > 0);
     let ttl_ms = ttl_ms.map(|ttl_ms| u32::try_from(ttl_ms).unwrap_or(u32::MAX));
     ensure!(
         ttl_ms.is_none_or(|ttl_ms| ttl_ms <= context.ttl_ms_max),
         "TTL: at most {}s (sessions.timeout_ms_max)",
         context.ttl_ms_max / 1_000
     );
-    let status = match fields.text("Status")? {
+    let status = match fields.take_string("Status")? {
         None => CheckStatus::Critical,
         Some(status) => CheckStatus::parse(&status).ok_or_else(|| {
             format!("Status is {status:?}: expected passing, warning or critical")
         })?,
     };
-    let after_ms = fields.duration_ms("DeregisterCriticalServiceAfter")?.filter(|ms| *ms > 0);
+    let after_ms = fields.take_duration_ms("DeregisterCriticalServiceAfter")?.filter(|ms| *ms > 0);
     let deregister_after_ms = after_ms.map(|ms| ms.max(DEREGISTER_AFTER_MS_MIN));
-    let notes = fields.text("Notes")?.unwrap_or_default();
+    let notes = fields.take_string("Notes")?.unwrap_or_default();
     let base = HealthCheck { notes, ttl_ms, deregister_after_ms, status, ..HealthCheck::default() };
 
     // Parse the probe settings.
-    let request = request_of(&mut fields)?;
-    let interval_ms = fields.duration_ms("Interval")?.unwrap_or(0);
-    let timeout_ms = fields.duration_ms("Timeout")?.unwrap_or(TIMEOUT_MS);
+    let request = parse_http_request(&mut fields)?;
+    let interval_ms = fields.take_duration_ms("Interval")?.unwrap_or(0);
+    let timeout_ms = fields.take_duration_ms("Timeout")?.unwrap_or(DEFAULT_TIMEOUT_MS);
     let thresholds = (
-        fields.number("SuccessBeforePassing")?.unwrap_or(0),
-        fields.number("FailuresBeforeCritical")?.unwrap_or(0),
+        fields.take_u64("SuccessBeforePassing")?.unwrap_or(0),
+        fields.take_u64("FailuresBeforeCritical")?.unwrap_or(0),
     );
-    let skip_verify = fields.is_set("TLSSkipVerify")?;
+    let skip_verify = fields.take_bool("TLSSkipVerify")?;
 
     // A check has either a TTL or exactly one probe.
     let mut probes = Vec::new();
     for kind in ["HTTP", "TCP", "GRPC"] {
-        if let Some(target) = fields.text(kind)? {
+        if let Some(target) = fields.take_string(kind)? {
             probes.push((kind, target));
         }
     }
@@ -328,7 +334,7 @@ fn nameless_check(
         _ => return Err("only one of TTL, HTTP, TCP and GRPC is allowed".to_owned()),
     };
 
-    let (probe, tls_server) = probe_of(kind, &target, host, &mut fields, context)?;
+    let (probe, tls_server) = resolve_probe(kind, &target, host, &mut fields, context)?;
     ensure!(interval_ms > 0, "Interval is missing");
     let interval_ms = interval_ms.clamp(PROBE_INTERVAL_MS_MIN, PROBE_INTERVAL_MS_MAX);
     let is_http = kind == "HTTP";
@@ -347,7 +353,7 @@ fn nameless_check(
 
 /// Parses the method, headers, body and redirect setting of an HTTP check. Clients may send unset
 /// fields as empty values.
-fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
+fn parse_http_request(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
     let mut headers = BTreeMap::new();
     let header_fields = match fields.take("Header") {
         None => Map::new(),
@@ -370,7 +376,7 @@ fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
         headers.insert(name, values);
     }
 
-    let method = fields.text("Method")?.unwrap_or_default();
+    let method = fields.take_string("Method")?.unwrap_or_default();
     let is_valid = method.is_empty() || Method::from_bytes(method.as_bytes()).is_ok();
     ensure!(
         is_valid && method != "CONNECT",
@@ -380,8 +386,8 @@ fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
     Ok(CheckRequest {
         method: if method.eq_ignore_ascii_case("GET") { String::new() } else { method },
         headers,
-        body: fields.text("Body")?.unwrap_or_default(),
-        stays: fields.is_set("DisableRedirects")?,
+        body: fields.take_string("Body")?.unwrap_or_default(),
+        stays: fields.take_bool("DisableRedirects")?,
     })
 }
 
@@ -390,17 +396,17 @@ fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
 ///
 /// The target must be on the client's or the instance's own host. Otherwise a client could make the
 /// registry connect to arbitrary addresses.
-fn probe_of(
+fn resolve_probe(
     kind: &str,
     target: &str,
     host: &str,
     fields: &mut ObjectFields,
-    context: &Means<'_>,
+    context: &CheckContext<'_>,
 ) -> Result<(String, Option<String>), String> {
     let (scheme, rest) = target.split_once("://").unwrap_or(("", target));
     let is_http = kind == "HTTP";
     let is_secure = match scheme.to_ascii_lowercase().as_str() {
-        _ if !is_http => fields.is_set(&format!("{kind}UseTLS"))?,
+        _ if !is_http => fields.take_bool(&format!("{kind}UseTLS"))?,
         "https" => true,
         "http" => false,
         _ => return Err(format!("HTTP is {target:?}: expected a URL with http:// or https://")),
@@ -456,7 +462,7 @@ fn probe_of(
         _ => format!("grpc://{probe_addr}{path}"),
     };
     let server =
-        addr(&fields.text("TLSServerName")?.unwrap_or_else(|| normalize(target_host)), port);
+        addr(&fields.take_string("TLSServerName")?.unwrap_or_else(|| normalize(target_host)), port);
     Ok((probe, is_secure.then_some(server)))
 }
 
@@ -464,11 +470,14 @@ fn probe_of(
 mod tests {
     use super::*;
 
-    fn parse(body: Value) -> Result<Definition, String> {
+    fn parse(body: Value) -> Result<ServiceDefinition, String> {
         let may_probe = |ip: IpAddr| ip.to_string() != "10.0.9.9";
         let client = "10.0.0.7".parse().unwrap();
         let node = "10.0.0.7";
-        Definition::parse(body, &Means { client, node, may_probe: &may_probe, ttl_ms_max: 600_000 })
+        ServiceDefinition::parse(
+            body,
+            &CheckContext { client, node, may_probe: &may_probe, ttl_ms_max: 600_000 },
+        )
     }
 
     fn checks(checks: Value) -> Vec<HealthCheck> {

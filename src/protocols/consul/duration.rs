@@ -36,7 +36,7 @@ pub(super) fn parse(text: &str) -> Option<u64> {
 }
 
 /// Parses a JSON duration, either a string or a number of nanoseconds, into milliseconds.
-pub(super) fn of_json(value: &Value) -> Option<u64> {
+pub(super) fn from_json(value: &Value) -> Option<u64> {
     match value {
         Value::String(text) => parse(text),
         Value::Number(ns) => ns.as_f64().filter(|ns| *ns >= 0.0).map(|ns| (ns / 1e6) as u64),
@@ -70,8 +70,8 @@ mod tests {
             assert_eq!(parse(bad), None, "{bad}");
         }
 
-        assert_eq!(of_json(&json!("10s")), Some(10_000));
-        assert_eq!(of_json(&json!(10_000_000_000_u64)), Some(10_000));
-        assert_eq!(of_json(&json!([1])), None);
+        assert_eq!(from_json(&json!("10s")), Some(10_000));
+        assert_eq!(from_json(&json!(10_000_000_000_u64)), Some(10_000));
+        assert_eq!(from_json(&json!([1])), None);
     }
 }

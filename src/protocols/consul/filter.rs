@@ -13,7 +13,7 @@ const DEPTH_MAX: usize = 64;
 /// The maximum size of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 /// Fields that are maps with user-defined keys. All other objects have a fixed set of fields.
-const MAPS: [&str; 6] =
+const MAP_FIELDS: [&str; 6] =
     ["Meta", "ServiceMeta", "NodeMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Definition"];
 
 /// A parsed filter expression.
@@ -25,15 +25,15 @@ pub(super) enum Filter {
     /// Applies `test` to the field at the selector path `field`. `negated` inverts the result.
     Test {
         field: Vec<String>,
-        test: Test,
-        is_not: bool,
+        test: Operator,
+        negated: bool,
     },
 }
 
 /// A matching operator and its operand.
 #[derive(Clone, Debug)]
-pub(super) enum Test {
-    Is(String),
+pub(super) enum Operator {
+    Equals(String),
     /// The field is a list, string or map that contains the value.
     Contains(String),
     /// The field is a string in which the regular expression matches anywhere.
@@ -48,26 +48,26 @@ struct FilterToken {
     is_quoted: bool,
 }
 
-const SIGNS: [&str; 7] = ["==", "!=", "(", ")", "[", "]", "."];
+const SYMBOLS: [&str; 7] = ["==", "!=", "(", ")", "[", "]", "."];
 
 impl FilterToken {
     fn is(&self, expected: &str) -> bool {
         !self.is_quoted && self.text == expected
     }
 
-    fn is_sign(&self) -> bool {
-        !self.is_quoted && SIGNS.contains(&&*self.text)
+    fn is_symbol(&self) -> bool {
+        !self.is_quoted && SYMBOLS.contains(&&*self.text)
     }
 }
 
 impl Filter {
     /// Parses an expression. Fails with a description of the syntax error.
     pub(super) fn parse(text: &str) -> Result<Filter, String> {
-        let mut tokens = tokens(text)?;
+        let mut tokens = tokenize(text)?;
         tokens.reverse();
         let mut parser = Parser { tokens, depth: 0 };
 
-        let filter = parser.any()?;
+        let filter = parser.parse_or()?;
         match parser.tokens.pop() {
             None => Ok(filter),
             Some(token) => Err(format!("unexpected {:?}", token.text)),
@@ -76,14 +76,14 @@ impl Filter {
 
     /// Checks that every selector refers to an existing field. `example` is an entry with all
     /// fields present.
-    pub(super) fn check(&self, example: &Value) -> Result<(), String> {
+    pub(super) fn validate_selectors(&self, example: &Value) -> Result<(), String> {
         match self {
             Filter::And(a, b) | Filter::Or(a, b) => {
-                a.check(example).and_then(|()| b.check(example))
+                a.validate_selectors(example).and_then(|()| b.validate_selectors(example))
             }
-            Filter::Not(filter) => filter.check(example),
+            Filter::Not(filter) => filter.validate_selectors(example),
             Filter::Test { field, .. } => {
-                if exists(example, field) {
+                if selector_exists(example, field) {
                     Ok(())
                 } else {
                     Err(format!("Selector {:?} is not valid", field.join(".")))
@@ -92,23 +92,25 @@ impl Filter {
         }
     }
 
-    pub(super) fn is_met(&self, entry: &Value) -> bool {
+    pub(super) fn matches(&self, entry: &Value) -> bool {
         match self {
-            Filter::And(a, b) => a.is_met(entry) && b.is_met(entry),
-            Filter::Or(a, b) => a.is_met(entry) || b.is_met(entry),
-            Filter::Not(filter) => !filter.is_met(entry),
-            Filter::Test { field, test, is_not } => is_met(entry, field, test, *is_not),
+            Filter::And(a, b) => a.matches(entry) && b.matches(entry),
+            Filter::Or(a, b) => a.matches(entry) || b.matches(entry),
+            Filter::Not(filter) => !filter.matches(entry),
+            Filter::Test { field, test, negated: is_not } => {
+                field_matches(entry, field, test, *is_not)
+            }
         }
     }
 }
 
-fn exists(example: &Value, field: &[String]) -> bool {
+fn selector_exists(example: &Value, field: &[String]) -> bool {
     let Some((first, rest)) = field.split_first() else { return true };
     match example {
-        Value::Array(items) => items.first().is_some_and(|item| exists(item, field)),
+        Value::Array(items) => items.first().is_some_and(|item| selector_exists(item, field)),
         Value::Object(fields) => match fields.get(first) {
-            Some(_) if MAPS.contains(&first.as_str()) => true,
-            Some(value) => exists(value, rest),
+            Some(_) if MAP_FIELDS.contains(&first.as_str()) => true,
+            Some(value) => selector_exists(value, rest),
             None => false,
         },
         _ => false,
@@ -117,26 +119,26 @@ fn exists(example: &Value, field: &[String]) -> bool {
 
 /// Applies `test` to the selector path `field` within `value`. A list of objects matches if any
 /// element does.
-fn is_met(value: &Value, field: &[String], test: &Test, negated: bool) -> bool {
+fn field_matches(value: &Value, field: &[String], test: &Operator, negated: bool) -> bool {
     let passes = match (value, field.split_first()) {
         (Value::Array(items), Some(_)) => {
-            return items.iter().any(|item| is_met(item, field, test, negated));
+            return items.iter().any(|item| field_matches(item, field, test, negated));
         }
         (_, Some((first, rest))) => match value.get(first) {
-            Some(value) => return is_met(value, rest, test, negated),
-            None => matches!(test, Test::Empty),
+            Some(value) => return field_matches(value, rest, test, negated),
+            None => matches!(test, Operator::Empty),
         },
         (value, None) => match test {
-            Test::Is(text) => is_same(value, text),
-            Test::Contains(text) => contains(value, text),
-            Test::Matches(pattern) => value.as_str().is_some_and(|text| pattern.is_match(text)),
-            Test::Empty => is_empty(value),
+            Operator::Equals(text) => equals_literal(value, text),
+            Operator::Contains(text) => contains(value, text),
+            Operator::Matches(pattern) => value.as_str().is_some_and(|text| pattern.is_match(text)),
+            Operator::Empty => is_empty(value),
         },
     };
     passes != negated
 }
 
-fn is_same(value: &Value, text: &str) -> bool {
+fn equals_literal(value: &Value, text: &str) -> bool {
     match value {
         Value::String(value) => value == text,
         Value::Null => text.is_empty(),
@@ -148,7 +150,7 @@ fn is_same(value: &Value, text: &str) -> bool {
 
 fn contains(value: &Value, text: &str) -> bool {
     match value {
-        Value::Array(items) => items.iter().any(|item| is_same(item, text)),
+        Value::Array(items) => items.iter().any(|item| equals_literal(item, text)),
         Value::Object(fields) => fields.contains_key(text),
         Value::String(value) => value.contains(text),
         _ => false,
@@ -164,16 +166,16 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-fn tokens(text: &str) -> Result<Vec<FilterToken>, String> {
+fn tokenize(text: &str) -> Result<Vec<FilterToken>, String> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let is_quoted = first == '"' || first == '`';
         let (text, after) = if is_quoted {
-            quoted(&rest[1..], first)?
+            read_quoted(&rest[1..], first)?
         } else {
             let is_word_char = |c: char| c.is_alphanumeric() || "_-/:@".contains(c);
-            let symbol = SIGNS.into_iter().find(|symbol| rest.starts_with(symbol));
+            let symbol = SYMBOLS.into_iter().find(|symbol| rest.starts_with(symbol));
             let word_len = || rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
             let end = symbol.map_or_else(word_len, str::len);
             ensure!(end > 0, "unexpected {first:?}");
@@ -190,7 +192,7 @@ fn tokens(text: &str) -> Result<Vec<FilterToken>, String> {
 ///
 /// Within double quotes, a backslash escapes only a quote or another backslash. Before any other
 /// character it is kept, so that regular expressions need no double escaping.
-fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
+fn read_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     let mut content = String::new();
     let mut chars = text.char_indices();
     while let Some((index, c)) = chars.next() {
@@ -209,7 +211,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     Err("a quote is not closed".to_owned())
 }
 
-fn pattern(text: &str) -> Result<Regex, String> {
+fn compile_regex(text: &str) -> Result<Regex, String> {
     let parsed = RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build();
     parsed.map_err(|err| format!("{text:?} is not a regular expression: {err}"))
 }
@@ -222,115 +224,117 @@ struct Parser {
 }
 
 impl Parser {
-    fn any(&mut self) -> Result<Filter, String> {
-        let first = self.all()?;
-        if self.takes("or") {
-            Ok(Filter::Or(Box::new(first), Box::new(self.deeper(Parser::any)?)))
+    fn parse_or(&mut self) -> Result<Filter, String> {
+        let first = self.parse_and()?;
+        if self.consume("or") {
+            Ok(Filter::Or(Box::new(first), Box::new(self.parse_nested(Parser::parse_or)?)))
         } else {
             Ok(first)
         }
     }
 
-    fn all(&mut self) -> Result<Filter, String> {
-        let first = self.one()?;
-        if self.takes("and") {
-            Ok(Filter::And(Box::new(first), Box::new(self.deeper(Parser::all)?)))
+    fn parse_and(&mut self) -> Result<Filter, String> {
+        let first = self.parse_unary()?;
+        if self.consume("and") {
+            Ok(Filter::And(Box::new(first), Box::new(self.parse_nested(Parser::parse_and)?)))
         } else {
             Ok(first)
         }
     }
 
-    fn one(&mut self) -> Result<Filter, String> {
-        if self.takes("not") {
-            return Ok(Filter::Not(Box::new(self.deeper(Parser::one)?)));
+    fn parse_unary(&mut self) -> Result<Filter, String> {
+        if self.consume("not") {
+            return Ok(Filter::Not(Box::new(self.parse_nested(Parser::parse_unary)?)));
         }
 
-        if self.takes("(") {
-            let filter = self.deeper(Parser::any)?;
-            return if self.takes(")") {
+        if self.consume("(") {
+            let filter = self.parse_nested(Parser::parse_or)?;
+            return if self.consume(")") {
                 Ok(filter)
             } else {
                 Err("a parenthesis is not closed".to_owned())
             };
         }
 
-        self.test()
+        self.parse_match()
     }
 
-    fn test(&mut self) -> Result<Filter, String> {
+    fn parse_match(&mut self) -> Result<Filter, String> {
         // `value in Field` and `value not in Field`.
-        if self.is_word(1, "in") || self.is_word(1, "not") && self.is_word(2, "in") {
-            let test = Test::Contains(self.value()?);
-            let negated = self.takes("not");
+        if self.is_word_at(1, "in") || self.is_word_at(1, "not") && self.is_word_at(2, "in") {
+            let test = Operator::Contains(self.parse_value()?);
+            let negated = self.consume("not");
             self.tokens.pop();
-            return Ok(Filter::Test { field: self.field()?, test, is_not: negated });
+            return Ok(Filter::Test { field: self.parse_selector()?, test, negated });
         }
 
-        let field = self.field()?;
-        if self.takes("is") {
-            let negated = self.takes("not");
-            return if self.takes("empty") {
-                Ok(Filter::Test { field, test: Test::Empty, is_not: negated })
+        let field = self.parse_selector()?;
+        if self.consume("is") {
+            let negated = self.consume("not");
+            return if self.consume("empty") {
+                Ok(Filter::Test { field, test: Operator::Empty, negated })
             } else {
                 Err("expected empty".to_owned())
             };
         }
 
-        let negated = self.takes("not");
+        let negated = self.consume("not");
         let Some(token) = self.tokens.pop() else {
             return Err(format!("{} is not compared with anything", field.join(".")));
         };
         let (test, negated) = match &*token.text {
-            "==" | "!=" if token.is_sign() && !negated => {
-                (Test::Is(self.value()?), token.text == "!=")
+            "==" | "!=" if token.is_symbol() && !negated => {
+                (Operator::Equals(self.parse_value()?), token.text == "!=")
             }
-            "contains" if !token.is_quoted => (Test::Contains(self.value()?), negated),
-            "matches" if !token.is_quoted => (Test::Matches(pattern(&self.value()?)?), negated),
+            "contains" if !token.is_quoted => (Operator::Contains(self.parse_value()?), negated),
+            "matches" if !token.is_quoted => {
+                (Operator::Matches(compile_regex(&self.parse_value()?)?), negated)
+            }
             other => return Err(format!("expected a comparison, found {other:?}")),
         };
-        Ok(Filter::Test { field, test, is_not: negated })
+        Ok(Filter::Test { field, test, negated })
     }
 
     /// Parses a selector such as `Service.Meta.zone` or `Service.Meta["zone"]`.
-    fn field(&mut self) -> Result<Vec<String>, String> {
+    fn parse_selector(&mut self) -> Result<Vec<String>, String> {
         let mut field = vec![match self.tokens.pop() {
-            Some(token) if !token.is_quoted && !token.is_sign() => token.text,
+            Some(token) if !token.is_quoted && !token.is_symbol() => token.text,
             Some(token) => return Err(format!("expected a field, found {:?}", token.text)),
             None => return Err("a field is missing".to_owned()),
         }];
 
         loop {
-            let is_index = self.takes("[");
-            if !is_index && !self.takes(".") {
+            let is_index = self.consume("[");
+            if !is_index && !self.consume(".") {
                 return Ok(field);
             }
-            field.push(self.value()?);
-            let is_closed = !is_index || self.takes("]");
+            field.push(self.parse_value()?);
+            let is_closed = !is_index || self.consume("]");
             ensure!(is_closed, "a bracket is not closed");
         }
     }
 
-    fn value(&mut self) -> Result<String, String> {
+    fn parse_value(&mut self) -> Result<String, String> {
         match self.tokens.pop() {
-            Some(token) if !token.is_sign() => Ok(token.text),
+            Some(token) if !token.is_symbol() => Ok(token.text),
             Some(token) => Err(format!("expected a value, found {:?}", token.text)),
             None => Err("a value is missing".to_owned()),
         }
     }
 
     /// Returns whether the token `ahead` positions after the next one is the word `expected`.
-    fn is_word(&self, ahead: usize, expected: &str) -> bool {
+    fn is_word_at(&self, ahead: usize, expected: &str) -> bool {
         let index = self.tokens.len().checked_sub(ahead + 1);
         index.and_then(|index| self.tokens.get(index)).is_some_and(|token| token.is(expected))
     }
 
     /// Consumes the next token if it is the word or symbol `expected`.
-    fn takes(&mut self, expected: &str) -> bool {
+    fn consume(&mut self, expected: &str) -> bool {
         self.tokens.pop_if(|token| token.is(expected)).is_some()
     }
 
     /// Runs `parse` one nesting level deeper. Fails if that would exceed `DEPTH_MAX`.
-    fn deeper(
+    fn parse_nested(
         &mut self,
         parse: impl Fn(&mut Parser) -> Result<Filter, String>,
     ) -> Result<Filter, String> {
@@ -385,8 +389,8 @@ mod tests {
             (r#"Service.ID == x or Node.Node == h1 and v1 in Service.Tags"#, true),
         ] {
             let filter = Filter::parse(text).unwrap_or_else(|err| panic!("{text}: {err}"));
-            assert_eq!(filter.check(&entry), Ok(()), "{text}");
-            assert_eq!(filter.is_met(&entry), expected, "{text}");
+            assert_eq!(filter.validate_selectors(&entry), Ok(()), "{text}");
+            assert_eq!(filter.matches(&entry), expected, "{text}");
         }
     }
 
@@ -413,6 +417,11 @@ mod tests {
         }
 
         let filter = Filter::parse("Service.Colour == red").unwrap();
-        assert!(filter.check(&json!({"Service": {"ID": ""}})).unwrap_err().contains("Colour"));
+        assert!(
+            filter
+                .validate_selectors(&json!({"Service": {"ID": ""}}))
+                .unwrap_err()
+                .contains("Colour")
+        );
     }
 }

@@ -6,10 +6,12 @@ use roost_core::values;
 use roost_net::tls::TlsMode;
 
 use super::{ConsulServer, DATACENTER, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section, urls};
+use crate::interface::{
+    Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, join_urls, section,
+};
 
 /// Static information about the Consul protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "consul",
     title: "Consul",
     port: 8500,
@@ -17,7 +19,7 @@ pub const ABOUT: About = About {
     sockets: &[Socket::Tcp(0)],
     has_tls: true,
     invitation: "Consul clients connect to one of",
-    addresses: |scheme, nodes| urls(scheme, nodes, "", ", "),
+    addresses: |scheme, nodes| join_urls(scheme, nodes, "", ", "),
 };
 
 section! {
@@ -50,7 +52,7 @@ impl Interface for Section {
         vec![("datacenter", self.datacenter.clone())]
     }
 
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let server = ConsulServer::new(context.node, self.datacenter.clone(), context.stop.clone());
         let serving = serve(context.sockets.next_tcp(), server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)

@@ -56,10 +56,10 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
 use roost_core::registry::CheckStatus;
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
-use crate::http_server::{self, ResponseCache, Served};
+use crate::http_server::{self, ResponseCache, ServerSpec};
 use crate::services::Catalogue;
 use answer::{ConsulError, IndexedBody};
 use limits::{
@@ -81,17 +81,17 @@ pub struct ConsulServer {
     writes: FairLimit,
     /// Limits concurrent TTL check updates. This is separate from `writes` because registrations
     /// can block while there is no leader.
-    reports: FairLimit,
+    check_updates: FairLimit,
     /// Limits the memory used by request bodies, in bytes.
     bodies: FairLimit,
-    answered: wait::Answered,
-    answers: ResponseCache<IndexedBody>,
+    response_hashes: wait::ResponseHashes,
+    response_cache: ResponseCache<IndexedBody>,
     catalogue: Catalogue<visible_instances::VisibleInstances>,
     registrations: Catalogue<registrations::Registrations>,
     requests: AtomicUsize,
-    failed: AtomicUsize,
+    failed_requests: AtomicUsize,
     /// Each blocking query holds a clone, so the reference count tracks how many are waiting.
-    waiting: Arc<()>,
+    blocking_queries: Arc<()>,
 }
 
 impl ConsulServer {
@@ -106,13 +106,13 @@ impl ConsulServer {
             stop,
             connections: FairLimit::new(CONSUL_CONNECTIONS_MAX),
             writes: FairLimit::new(CONSUL_WRITES_MAX),
-            reports: FairLimit::new(CONSUL_REPORTS_MAX),
-            bodies: FairLimit::new(memory_part(CONSUL_BODIES_BYTES_MAX)),
-            answered: wait::Answered::default(),
-            answers: ResponseCache::default(),
+            check_updates: FairLimit::new(CONSUL_REPORTS_MAX),
+            bodies: FairLimit::new(memory_budget(CONSUL_BODIES_BYTES_MAX)),
+            response_hashes: wait::ResponseHashes::default(),
+            response_cache: ResponseCache::default(),
             requests: AtomicUsize::new(0),
-            failed: AtomicUsize::new(0),
-            waiting: Arc::new(()),
+            failed_requests: AtomicUsize::new(0),
+            blocking_queries: Arc::new(()),
         })
     }
 
@@ -123,8 +123,11 @@ impl ConsulServer {
             ("roost_consul_connections", self.connections.taken() as f64),
             ("roost_consul_connections_max", CONSUL_CONNECTIONS_MAX as f64),
             ("roost_consul_requests", count(&self.requests)),
-            ("roost_consul_requests_failed", count(&self.failed)),
-            ("roost_consul_queries_waiting", (Arc::strong_count(&self.waiting) - 1) as f64),
+            ("roost_consul_requests_failed", count(&self.failed_requests)),
+            (
+                "roost_consul_queries_waiting",
+                (Arc::strong_count(&self.blocking_queries) - 1) as f64,
+            ),
         ]
     }
 }
@@ -151,14 +154,14 @@ pub async fn serve(
     let without_tls = None;
     let http2 = None;
     let refuse = |err| ConsulError::from(err).into_response();
-    let served = Served { name, router, without_tls, connections, http2, refuse };
+    let served = ServerSpec { name, router, without_tls, connections, http2, reject: refuse };
     http_server::serve(listener, node, served, shutdown).await
 }
 
 /// Builds the router. Names and IDs are matched with wildcards because they can contain slashes,
 /// which most clients do not escape.
 fn router(server: Arc<ConsulServer>) -> Router {
-    let set_status = |status| put(move |request| write::note(request, status));
+    let set_status = |status| put(move |request| write::set_check_status(request, status));
 
     Router::new()
         .route("/v1/status/leader", get(read::leader))
@@ -167,15 +170,21 @@ fn router(server: Arc<ConsulServer>) -> Router {
         .route("/v1/catalog/services", get(read::services))
         .route(
             "/v1/catalog/service/{*name}",
-            get(|request| read::service(request, read::as_catalog)),
+            get(|request| read::service(request, read::render_catalog)),
         )
         .route("/v1/catalog/nodes", get(read::nodes))
         .route("/v1/catalog/node/{*node}", get(read::node))
-        .route("/v1/health/service/{*name}", get(|request| read::service(request, read::as_health)))
-        .route("/v1/health/checks/{*name}", get(|request| read::service(request, read::as_checks)))
+        .route(
+            "/v1/health/service/{*name}",
+            get(|request| read::service(request, read::render_health)),
+        )
+        .route(
+            "/v1/health/checks/{*name}",
+            get(|request| read::service(request, read::render_checks)),
+        )
         .route("/v1/health/state/{state}", get(read::health_state))
         .route("/v1/health/node/{*node}", get(read::health_node))
-        .route("/v1/agent/self", get(agent::own_self))
+        .route("/v1/agent/self", get(agent::agent_self))
         .route("/v1/agent/host", get(agent::host))
         .route("/v1/agent/version", get(agent::version))
         .route("/v1/agent/members", get(agent::members))
@@ -192,12 +201,12 @@ fn router(server: Arc<ConsulServer>) -> Router {
         .route("/v1/agent/check/pass/{*id}", set_status(CheckStatus::Passing))
         .route("/v1/agent/check/warn/{*id}", set_status(CheckStatus::Warning))
         .route("/v1/agent/check/fail/{*id}", set_status(CheckStatus::Critical))
-        .route("/v1/agent/check/update/{*id}", put(write::update))
+        .route("/v1/agent/check/update/{*id}", put(write::update_check))
         .method_not_allowed_fallback(async || {
             ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
         })
-        .fallback(async |uri: Uri| lacks(uri.path()))
-        .layer(from_fn_with_state(server.clone(), count))
+        .fallback(async |uri: Uri| unsupported_endpoint(uri.path()))
+        .layer(from_fn_with_state(server.clone(), limit_and_count))
         .with_state(server)
 }
 
@@ -205,7 +214,7 @@ fn router(server: Arc<ConsulServer>) -> Router {
 ///
 /// Uses Consul's own error for a disabled feature if there is one, and 501 otherwise. Clients would
 /// take 404 to mean "no such key", 403 an invalid token, and 500 a reason to retry.
-fn lacks(path: &str) -> ConsulError {
+fn unsupported_endpoint(path: &str) -> ConsulError {
     let mut parts = path.strip_prefix("/v1/").unwrap_or_default().split('/');
     let segments = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let unsupported = StatusCode::NOT_IMPLEMENTED;
@@ -236,17 +245,21 @@ fn lacks(path: &str) -> ConsulError {
 }
 
 /// Middleware that limits concurrent writes and counts requests.
-async fn count(State(server): State<Arc<ConsulServer>>, request: Request, next: Next) -> Response {
+async fn limit_and_count(
+    State(server): State<Arc<ConsulServer>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let check_action = request.uri().path().strip_prefix("/v1/agent/check/");
     let is_check_update = check_action
         .is_some_and(|action| !action.starts_with("register") && !action.starts_with("deregister"));
     let limit = match *request.method() {
-        Method::PUT if is_check_update => Some(&server.reports),
+        Method::PUT if is_check_update => Some(&server.check_updates),
         Method::PUT => Some(&server.writes),
         _ => None,
     };
 
-    let site = http_server::site_of(request.extensions());
+    let site = http_server::client_network(request.extensions());
     let response = match limit.map(|limit| limit.take(site, 1)) {
         Some(None) => ConsulError::busy().into_response(),
         // The binding holds the permit until the handler returns.
@@ -255,7 +268,7 @@ async fn count(State(server): State<Arc<ConsulServer>>, request: Request, next: 
 
     server.requests.fetch_add(1, Ordering::Relaxed);
     if response.status().is_server_error() {
-        server.failed.fetch_add(1, Ordering::Relaxed);
+        server.failed_requests.fetch_add(1, Ordering::Relaxed);
     }
     response
 }

@@ -11,7 +11,7 @@ use roost_core::registry::{
 };
 use roost_core::types::map_of;
 
-use super::definition::WEIGHT;
+use super::definition::WEIGHT_SCALE;
 use crate::services::Registered;
 
 /// A health check as Consul clients see it.
@@ -49,17 +49,17 @@ pub(super) struct ConsulInstance {
 /// An instance with its checks and its create and modify indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct CatalogEntry {
-    pub(super) listed: ConsulInstance,
+    pub(super) instance: ConsulInstance,
     pub(super) checks: Vec<Check>,
     /// Whether the instance was registered through the Consul API.
-    pub(super) is_own: bool,
-    pub(super) created: u64,
-    pub(super) modified: u64,
+    pub(super) is_native: bool,
+    pub(super) create_index: u64,
+    pub(super) modify_index: u64,
 }
 
 impl CatalogEntry {
     /// Converts an instance that was registered through any protocol to Consul's model.
-    pub(super) fn of(service: &str, registered: &Registered<'_>) -> CatalogEntry {
+    pub(super) fn new(service: &str, registered: &Registered<'_>) -> CatalogEntry {
         let instance = &registered.instance;
         let record = registered.checked.clone().unwrap_or_default();
         let is_native = registered.checked.is_some();
@@ -67,16 +67,16 @@ impl CatalogEntry {
 
         let status = (&*instance.status, registered.status_by);
         let reason = || registered.status_reason().map(str::to_owned);
-        let checks = checks_of(&id, &record.checks, status, registered.health.0, reason);
+        let checks = visible_checks(&id, &record.checks, status, registered.health.0, reason);
 
-        let passing = instance.weight.div_ceil(WEIGHT);
+        let passing = instance.weight.div_ceil(WEIGHT_SCALE);
         let listed = ConsulInstance {
             service: service.to_owned(),
             id,
             address: instance.host.clone(),
             port: instance.port,
-            tags: CheckedService::tags_of(instance),
-            meta: record.own_metadata(&instance.metadata),
+            tags: CheckedService::instance_tags(instance),
+            meta: record.client_metadata(&instance.metadata),
             node: if record.node.is_empty() { instance.host.clone() } else { record.node },
             tagged_addresses: record.tagged_addresses,
             weight: instance.weight,
@@ -86,11 +86,11 @@ impl CatalogEntry {
 
         let modified = registered.stat.mzxid.max(registered.health.1).0;
         CatalogEntry {
-            listed,
+            instance: listed,
             checks,
-            is_own: is_native,
-            created: registered.stat.czxid.0,
-            modified,
+            is_native,
+            create_index: registered.stat.czxid.0,
+            modify_index: modified,
         }
     }
 
@@ -100,37 +100,41 @@ impl CatalogEntry {
     }
 
     /// Renders an element of the `/v1/health/service` response.
-    pub(super) fn health(&self, datacenter: &str) -> Value {
-        let mut service = self.service();
-        service["CreateIndex"] = json!(self.created);
-        service["ModifyIndex"] = json!(self.modified);
-        json!({ "Node": self.node(datacenter), "Service": service, "Checks": self.checks() })
+    pub(super) fn health_json(&self, datacenter: &str) -> Value {
+        let mut service = self.service_json();
+        service["CreateIndex"] = json!(self.create_index);
+        service["ModifyIndex"] = json!(self.modify_index);
+        json!({ "Node": self.node_json(datacenter), "Service": service, "Checks": self.checks_json() })
     }
 
     /// Renders the `Service` object that health and agent responses share.
-    pub(super) fn service(&self) -> Value {
+    pub(super) fn service_json(&self) -> Value {
         let ConsulInstance { service, id, address, port, tags, meta, enable_tag_override, .. } =
-            &self.listed;
+            &self.instance;
         json!({
             "ID": id, "Service": service, "Tags": tags, "Address": address, "Port": port, "Meta": meta,
-            "TaggedAddresses": self.listed.tagged(), "Weights": self.listed.weights(), "EnableTagOverride": enable_tag_override,
+            "TaggedAddresses": self.instance.tagged_addresses_json(), "Weights": self.instance.weights_json(), "EnableTagOverride": enable_tag_override,
         })
     }
 
     /// Renders an element of the `/v1/catalog/service` response.
-    pub(super) fn catalog(&self, datacenter: &str) -> Value {
-        let CatalogEntry { listed, created, modified, .. } = self;
+    pub(super) fn catalog_json(&self, datacenter: &str) -> Value {
+        let CatalogEntry {
+            instance: listed, create_index: created, modify_index: modified, ..
+        } = self;
         json!({
             "ID": node_id(&listed.node), "Node": listed.node, "Address": listed.address, "Datacenter": datacenter,
             "TaggedAddresses": {}, "NodeMeta": {}, "ServiceID": listed.id, "ServiceName": listed.service, "ServiceTags": listed.tags,
             "ServiceAddress": listed.address, "ServicePort": listed.port, "ServiceMeta": listed.meta,
-            "ServiceTaggedAddresses": listed.tagged(), "ServiceWeights": listed.weights(),
+            "ServiceTaggedAddresses": listed.tagged_addresses_json(), "ServiceWeights": listed.weights_json(),
             "ServiceEnableTagOverride": listed.enable_tag_override, "CreateIndex": created, "ModifyIndex": modified,
         })
     }
 
-    pub(super) fn checks(&self) -> Vec<Value> {
-        let CatalogEntry { listed, created, modified, .. } = self;
+    pub(super) fn checks_json(&self) -> Vec<Value> {
+        let CatalogEntry {
+            instance: listed, create_index: created, modify_index: modified, ..
+        } = self;
         let json = |check: &Check| {
             json!({
                 "Node": listed.node, "CheckID": check.id, "Name": check.name, "Status": check.status.name(), "Notes": check.notes,
@@ -142,8 +146,8 @@ impl CatalogEntry {
     }
 
     /// Renders the instance's host as a Consul node.
-    pub(super) fn node(&self, datacenter: &str) -> Value {
-        let (ConsulInstance { node, address, .. }, created) = (&self.listed, self.created);
+    pub(super) fn node_json(&self, datacenter: &str) -> Value {
+        let (ConsulInstance { node, address, .. }, created) = (&self.instance, self.create_index);
         json!({
             "ID": node_id(node), "Node": node, "Address": address, "Datacenter": datacenter,
             "TaggedAddresses": {}, "Meta": {}, "CreateIndex": created, "ModifyIndex": created,
@@ -151,19 +155,19 @@ impl CatalogEntry {
     }
 
     /// Returns a copy whose Consul weights are expressed in multiples of `unit`.
-    pub(super) fn in_unit(&self, unit: u32) -> CatalogEntry {
+    pub(super) fn with_weight_unit(&self, unit: u32) -> CatalogEntry {
         let mut entry = self.clone();
-        let passing = self.listed.weight / unit;
-        let warning = self.listed.weights.1.saturating_mul(WEIGHT / unit);
-        entry.listed.weights = (passing, warning.min(passing));
+        let passing = self.instance.weight / unit;
+        let warning = self.instance.weights.1.saturating_mul(WEIGHT_SCALE / unit);
+        entry.instance.weights = (passing, warning.min(passing));
         entry
     }
 }
 
 /// Returns the roost weight that a Consul weight of 1 stands for among `instances`. This is
 /// `WEIGHT_SCALE`, unless a smaller unit is needed to express all their weights as integers.
-pub(super) fn unit_of(instances: &[Arc<CatalogEntry>]) -> u32 {
-    instances.iter().map(|entry| entry.listed.weight).fold(WEIGHT, gcd)
+pub(super) fn weight_unit(instances: &[Arc<CatalogEntry>]) -> u32 {
+    instances.iter().map(|entry| entry.instance.weight).fold(WEIGHT_SCALE, gcd)
 }
 
 fn gcd(mut a: u32, mut b: u32) -> u32 {
@@ -174,14 +178,14 @@ fn gcd(mut a: u32, mut b: u32) -> u32 {
 }
 
 impl ConsulInstance {
-    fn tagged(&self) -> Value {
+    fn tagged_addresses_json(&self) -> Value {
         let address = |(name, (address, port)): (&String, &(String, u16))| {
             (name.clone(), json!({ "Address": address, "Port": port }))
         };
         Value::Object(map_of(self.tagged_addresses.iter().map(address)))
     }
 
-    fn weights(&self) -> Value {
+    fn weights_json(&self) -> Value {
         json!({ "Passing": self.weights.0, "Warning": self.weights.1 })
     }
 }
@@ -206,7 +210,7 @@ pub(super) fn node_id(host: &str) -> String {
 
 /// Returns the checks that Consul clients see: the `registered` ones, plus synthetic checks for
 /// what only the registry knows. `reason` returns the operator's reason for a status override.
-fn checks_of(
+fn visible_checks(
     id: &str,
     registered: &[HealthCheck],
     (status, status_by): (&str, StatusSource),
@@ -305,7 +309,7 @@ mod tests {
                 "ttl passing, _service_maintenance:a critical",
             ),
         ] {
-            let mut registered = Instance::at("roost", "h", 80).unwrap();
+            let mut registered = Instance::new("roost", "h", 80).unwrap();
             status.clone_into(&mut registered.status);
             if let Some(record) = record {
                 record.store(&mut registered.metadata);
@@ -316,7 +320,7 @@ mod tests {
             let status = (&*resolved.instance.status, resolved.status_by);
             let record = resolved.checked.map_or_else(Vec::new, |record| record.checks);
             let reason = || is_overridden.then(|| "disk".to_owned());
-            let checks = checks_of("a", &record, status, health, reason);
+            let checks = visible_checks("a", &record, status, health, reason);
 
             let describe = |check: &Check| format!("{} {}", check.id, check.status.name());
             let actual: Vec<String> = checks.iter().map(describe).collect();
@@ -337,9 +341,14 @@ mod tests {
             weights: (1, 1),
             ..ConsulInstance::default()
         };
-        let entry = CatalogEntry { listed, created: 9, modified: 12, ..CatalogEntry::default() };
+        let entry = CatalogEntry {
+            instance: listed,
+            create_index: 9,
+            modify_index: 12,
+            ..CatalogEntry::default()
+        };
 
-        let health = entry.health("dc1");
+        let health = entry.health_json("dc1");
         assert_eq!(
             health["Service"],
             json!({"ID": "shop-1", "Service": "shop", "Tags": ["v1"], "Address": "10.0.0.7", "Port": 8080, "Meta": {"zone": "a"},
@@ -354,7 +363,7 @@ mod tests {
         let id = json!("8839d356-f787-5a0b-8010-d454645c55f8");
         assert_eq!(health["Node"]["ID"], id);
 
-        let catalog = entry.catalog("dc1");
+        let catalog = entry.catalog_json("dc1");
         for (field, value) in [
             ("ID", id),
             ("Node", json!("h1")),

@@ -9,21 +9,21 @@ use super::filter::Filter;
 
 /// Consul's consistency mode for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Freshness {
+pub(super) enum ConsistencyMode {
     /// Reads the latest state, but falls back to this node's state while there is no leader.
     #[default]
-    Usual,
+    Default,
     Consistent,
     Stale,
 }
 
-impl Freshness {
+impl ConsistencyMode {
     /// Returns the value of the `X-Consul-Effective-Consistency` header.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Freshness::Usual => "leader",
-            Freshness::Consistent => "consistent",
-            Freshness::Stale => "stale",
+            ConsistencyMode::Default => "leader",
+            ConsistencyMode::Consistent => "consistent",
+            ConsistencyMode::Stale => "stale",
         }
     }
 }
@@ -34,8 +34,8 @@ pub(super) struct QueryOptions {
     /// The last index that the client saw, or `None` if this is not a blocking query.
     pub(super) index: Option<u64>,
     pub(super) wait_ms: u64,
-    pub(super) freshness: Freshness,
-    pub(super) is_passing: bool,
+    pub(super) consistency: ConsistencyMode,
+    pub(super) passing_only: bool,
     /// The tags that an entry must all have.
     pub(super) tags: Vec<String>,
     pub(super) filter: Option<Filter>,
@@ -45,7 +45,7 @@ pub(super) struct QueryOptions {
     pub(super) datacenter: Option<String>,
     pub(super) token: Option<String>,
     /// All remaining parameters.
-    pub(super) others: Vec<(String, String)>,
+    pub(super) extra: Vec<(String, String)>,
 }
 
 impl QueryOptions {
@@ -63,15 +63,17 @@ impl QueryOptions {
                     let wait_ms = duration::parse(&value).ok_or("Invalid wait time")?;
                     options.wait_ms = wait_ms.min(POLL_ANSWERED_MS_MAX);
                 }
-                "stale" if is_on(&name, &value)? => options.freshness = Freshness::Stale,
-                "consistent" if is_on(&name, &value)? => {
-                    options.freshness = Freshness::Consistent;
+                "stale" if parse_bool(&name, &value)? => {
+                    options.consistency = ConsistencyMode::Stale
                 }
-                "passing" => options.is_passing = is_on(&name, &value)?,
+                "consistent" if parse_bool(&name, &value)? => {
+                    options.consistency = ConsistencyMode::Consistent;
+                }
+                "passing" => options.passing_only = parse_bool(&name, &value)?,
                 "tag" => options.tags.push(value),
                 "filter" if !value.is_empty() => {
                     let filter = Filter::parse(&value);
-                    options.filter = Some(filter.map_err(|reason| filter_refused(&reason))?);
+                    options.filter = Some(filter.map_err(|reason| filter_error(&reason))?);
                 }
                 "node-meta" => options.has_node_meta = true,
                 "dc" if !value.is_empty() => options.datacenter = Some(value),
@@ -79,7 +81,7 @@ impl QueryOptions {
                 "ns" | "partition" | "peer" if !matches!(value.as_str(), "" | "default") => {
                     return Err(format!("Invalid query parameter: {name:?} is not supported"));
                 }
-                _ => options.others.push((name, value)),
+                _ => options.extra.push((name, value)),
             }
         }
 
@@ -88,33 +90,34 @@ impl QueryOptions {
 
     /// Validates the filter's selectors against `example`, an entry with all fields present. Fails
     /// with the message for the client.
-    pub(super) fn check_filter(&self, example: &Value) -> Result<(), String> {
-        let result = self.filter.as_ref().map_or(Ok(()), |filter| filter.check(example));
-        result.map_err(|reason| filter_refused(&reason))
+    pub(super) fn validate_filter(&self, example: &Value) -> Result<(), String> {
+        let result =
+            self.filter.as_ref().map_or(Ok(()), |filter| filter.validate_selectors(example));
+        result.map_err(|reason| filter_error(&reason))
     }
 
     /// Returns whether neither `?filter` nor `?node-meta` was given.
-    pub(super) fn takes_all(&self) -> bool {
+    pub(super) fn is_unfiltered(&self) -> bool {
         self.filter.is_none() && !self.has_node_meta
     }
 
     /// Returns whether a response element passes `?filter` and `?node-meta`.
-    pub(super) fn is_met(&self, entry: &Value) -> bool {
-        !self.has_node_meta && self.filter.as_ref().is_none_or(|filter| filter.is_met(entry))
+    pub(super) fn matches(&self, entry: &Value) -> bool {
+        !self.has_node_meta && self.filter.as_ref().is_none_or(|filter| filter.matches(entry))
     }
 
     /// Returns the value of a parameter that has no field of its own.
-    pub(super) fn other(&self, name: &str) -> Option<&str> {
-        self.others.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    pub(super) fn param(&self, name: &str) -> Option<&str> {
+        self.extra.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 }
 
-fn filter_refused(reason: &str) -> String {
+fn filter_error(reason: &str) -> String {
     format!("Failed to create boolean expression evaluator: {reason}")
 }
 
 /// Parses a boolean parameter. A parameter without a value is true.
-pub(super) fn is_on(name: &str, value: &str) -> Result<bool, String> {
+pub(super) fn parse_bool(name: &str, value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "" | "1" | "t" | "true" => Ok(true),
         "0" | "f" | "false" => Ok(false),
@@ -144,14 +147,14 @@ mod tests {
         ])
         .unwrap();
         assert_eq!((options.index, options.wait_ms), (Some(7), 1_500));
-        assert!(options.is_passing && options.freshness == Freshness::Stale);
+        assert!(options.passing_only && options.consistency == ConsistencyMode::Stale);
         assert_eq!(options.tags, ["a", "b"]);
 
         assert_eq!(parse(&[("index", "0")]).unwrap().index, None);
         assert_eq!(parse(&[("wait", "1h")]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert_eq!(parse(&[]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
-        assert!(!parse(&[("passing", "false")]).unwrap().is_passing);
-        assert!(!parse(&[("node-meta", "rack:1")]).unwrap().is_met(&Value::Null));
+        assert!(!parse(&[("passing", "false")]).unwrap().passing_only);
+        assert!(!parse(&[("node-meta", "rack:1")]).unwrap().matches(&Value::Null));
     }
 
     #[test]

@@ -11,17 +11,17 @@ use roost_core::registry::CheckStatus;
 use roost_core::types::{hash, map_of};
 
 use super::answer::{ConsulError, json as answer_json};
-use super::definition::WEIGHT;
-use super::model::{CatalogEntry, Check, unit_of};
+use super::definition::WEIGHT_SCALE;
+use super::model::{CatalogEntry, Check, weight_unit};
 use super::query_options::QueryOptions;
 use super::request::ConsulRequest;
-use super::visible_instances::{self, Signs, VisibleInstances};
+use super::visible_instances::{self, Digests, VisibleInstances};
 use super::wait;
 use crate::services::ServiceIndex;
 
 /// Handles `GET /v1/status/leader`: the leader's address, or an empty string if there is no leader.
 pub(super) async fn leader(request: ConsulRequest) -> Response {
-    let leader = request.server.node.cluster().present_leader();
+    let leader = request.server.node.cluster().reachable_leader();
     let members = request.server.node.cluster().local_status().members;
     let found = members.into_iter().find(|status| Some(status.member.node) == leader);
     answer_json(&json!(found.map_or(String::new(), |status| status.member.peer_addr)))
@@ -40,67 +40,67 @@ pub(super) async fn datacenters(request: ConsulRequest) -> Response {
 
 /// Renders an entry, given the datacenter name, as zero or more response elements. The query's
 /// filter is applied to each element.
-pub(super) type Shape = fn(&CatalogEntry, &str) -> Vec<Value>;
+pub(super) type Renderer = fn(&CatalogEntry, &str) -> Vec<Value>;
 
-pub(super) fn as_health(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
-    vec![entry.health(datacenter)]
+pub(super) fn render_health(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
+    vec![entry.health_json(datacenter)]
 }
 
-pub(super) fn as_catalog(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
-    vec![entry.catalog(datacenter)]
+pub(super) fn render_catalog(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
+    vec![entry.catalog_json(datacenter)]
 }
 
-pub(super) fn as_checks(entry: &CatalogEntry, _: &str) -> Vec<Value> {
-    entry.checks()
+pub(super) fn render_checks(entry: &CatalogEntry, _: &str) -> Vec<Value> {
+    entry.checks_json()
 }
 
-fn as_node(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
-    vec![entry.node(datacenter)]
+fn render_node(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
+    vec![entry.node_json(datacenter)]
 }
 
 /// Handles the endpoints that read a single service. They differ only in how entries are rendered.
 pub(super) async fn service(
     request: ConsulRequest,
-    render: Shape,
+    render: Renderer,
 ) -> Result<Response, ConsulError> {
-    check_filter(&request.question, render)?;
-    wait::service(&request, render).await
+    validate_filter(&request.options, render)?;
+    wait::query_service(&request, render).await
 }
 
 /// Validates the filter's selectors against what `render` produces for an entry with all fields.
-fn check_filter(options: &QueryOptions, render: Shape) -> Result<(), ConsulError> {
+fn validate_filter(options: &QueryOptions, render: Renderer) -> Result<(), ConsulError> {
     if options.filter.is_none() {
         return Ok(());
     }
 
     let example = CatalogEntry { checks: vec![Check::default()], ..CatalogEntry::default() };
     for element in render(&example, "") {
-        options.check_filter(&element).map_err(ConsulError::bad)?;
+        options.validate_filter(&element).map_err(ConsulError::bad_request)?;
     }
     Ok(())
 }
 
 /// Filters and renders `instances`. Returns a hash of the selected content, and the response body.
-pub(super) fn page(
+pub(super) fn render_instances(
     options: &QueryOptions,
     instances: &[Arc<CatalogEntry>],
-    render: Shape,
+    render: Renderer,
     datacenter: &str,
 ) -> (u64, Value) {
     let mut hasher = DefaultHasher::new();
     let mut body = Vec::new();
-    let unit = unit_of(instances);
+    let unit = weight_unit(instances);
 
-    for entry in instances.iter().filter(|entry| is_wanted(options, entry)) {
-        let rescaled = (unit != WEIGHT).then(|| entry.in_unit(unit));
+    for entry in instances.iter().filter(|entry| is_selected(options, entry)) {
+        let rescaled = (unit != WEIGHT_SCALE).then(|| entry.with_weight_unit(unit));
         let entry = rescaled.as_ref().unwrap_or(entry);
 
         let mut values = render(entry, datacenter);
-        values.retain(|value| options.is_met(value));
+        values.retain(|value| options.matches(value));
 
         // Hash the content without its indexes, so that only real changes end a blocking query.
         if !values.is_empty() {
-            (&entry.listed, &entry.checks, values.len()).hash(&mut hasher);
+            (&entry.instance, &entry.checks, values.len()).hash(&mut hasher);
         }
         body.extend(values);
     }
@@ -109,14 +109,14 @@ pub(super) fn page(
 }
 
 /// Returns whether `entry` passes `?passing` and `?tag`.
-fn is_wanted(options: &QueryOptions, entry: &CatalogEntry) -> bool {
+fn is_selected(options: &QueryOptions, entry: &CatalogEntry) -> bool {
     let has_tag =
-        |tag: &String| entry.listed.tags.iter().any(|actual| actual.eq_ignore_ascii_case(tag));
-    (!options.is_passing || entry.status() == CheckStatus::Passing)
+        |tag: &String| entry.instance.tags.iter().any(|actual| actual.eq_ignore_ascii_case(tag));
+    (!options.passing_only || entry.status() == CheckStatus::Passing)
         && options.tags.iter().all(has_tag)
 }
 
-fn of_registrations(digests: &Signs) -> u64 {
+fn registrations_digest(digests: &Digests) -> u64 {
     digests.registrations
 }
 
@@ -126,78 +126,79 @@ fn of_registrations(digests: &Signs) -> u64 {
 /// but not when a check changes.
 pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulError> {
     let request = &request;
-    check_filter(&request.question, as_catalog)?;
+    validate_filter(&request.options, render_catalog)?;
 
     // Without a filter, the tag index has the whole result.
-    if request.question.takes_all() {
+    if request.options.is_unfiltered() {
         let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-            let digest = index.projection.signs.registrations;
+            let digest = index.projection.digests.registrations;
             let tags = index.projection.tags();
             move || (Some(digest), json!(tags))
         };
-        return wait::all(request, of_registrations, snapshot).await;
+        return wait::query_all(request, registrations_digest, snapshot).await;
     }
 
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
         let mut entries = visible_instances::all(index);
         move || {
             entries.retain(|entry| {
-                request.question.is_met(&entry.catalog(&request.server.datacenter))
+                request.options.matches(&entry.catalog_json(&request.server.datacenter))
             });
 
             let mut body = BTreeMap::<&str, BTreeSet<&String>>::new();
-            for CatalogEntry { listed, .. } in entries.iter().map(Arc::as_ref) {
+            for CatalogEntry { instance: listed, .. } in entries.iter().map(Arc::as_ref) {
                 body.entry(&listed.service).or_default().extend(&listed.tags);
             }
 
             let content: Vec<_> =
-                entries.iter().map(|entry| (&entry.listed, entry.created)).collect();
+                entries.iter().map(|entry| (&entry.instance, entry.create_index)).collect();
             (Some(hash(&content)), json!(body))
         }
     };
-    wait::all(request, of_registrations, snapshot).await
+    wait::query_all(request, registrations_digest, snapshot).await
 }
 
 /// Handles `GET /v1/catalog/nodes`: the hosts that have registered instances. A blocking query
 /// returns when a host appears or disappears.
 pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulError> {
     let request = &request;
-    check_filter(&request.question, as_node)?;
+    validate_filter(&request.options, render_node)?;
 
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let hosts = index.projection.hosts();
+        let hosts = index.projection.one_per_host();
         move || {
             let mut nodes: Vec<Value> =
-                hosts.iter().map(|entry| entry.node(&request.server.datacenter)).collect();
-            nodes.retain(|node| request.question.is_met(node));
+                hosts.iter().map(|entry| entry.node_json(&request.server.datacenter)).collect();
+            nodes.retain(|node| request.options.matches(node));
             let names: Vec<Option<&str>> = nodes.iter().map(|node| node["Node"].as_str()).collect();
             (Some(hash(&names)), json!(nodes))
         }
     };
-    wait::all(request, of_registrations, snapshot).await
+    wait::query_all(request, registrations_digest, snapshot).await
 }
 
 /// Handles `GET /v1/catalog/node/{node}`: a host and its instances, or `null` if it has none.
 pub(super) async fn node(request: ConsulRequest) -> Result<Response, ConsulError> {
     let request = &request;
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let entries = index.projection.of_host(&request.named);
+        let entries = index.projection.on_host(&request.path_param);
         move || {
-            let node = entries.first().map(|first| first.node(&request.server.datacenter));
-            let services = entries.iter().map(|entry| (entry.listed.id.clone(), entry.service()));
+            let node = entries.first().map(|first| first.node_json(&request.server.datacenter));
+            let services =
+                entries.iter().map(|entry| (entry.instance.id.clone(), entry.service_json()));
             let services: BTreeMap<String, Value> = map_of(services);
             (None, json!(node.map(|node| json!({ "Node": node, "Services": services }))))
         }
     };
-    wait::all(request, of_registrations, snapshot).await
+    wait::query_all(request, registrations_digest, snapshot).await
 }
 
 /// Handles `GET /v1/health/state/{state}`: all checks with the given status.
 pub(super) async fn health_state(request: ConsulRequest) -> Result<Response, ConsulError> {
-    let state = match request.named.as_str() {
+    let state = match request.path_param.as_str() {
         "any" => None,
         name => Some(CheckStatus::parse(name).ok_or_else(|| {
-            ConsulError::bad(format!(
+            ConsulError::bad_request(format!(
                 "{name:?} is not a state: expected any, passing, warning or critical"
             ))
         })?),
@@ -205,36 +206,37 @@ pub(super) async fn health_state(request: ConsulRequest) -> Result<Response, Con
 
     let select = |index: &ServiceIndex<VisibleInstances>| match state {
         None | Some(CheckStatus::Passing) => visible_instances::all(index),
-        Some(CheckStatus::Warning | CheckStatus::Critical) => index.projection.troubled(),
+        Some(CheckStatus::Warning | CheckStatus::Critical) => index.projection.not_passing(),
     };
-    of_checks(&request, select, state).await
+    query_checks(&request, select, state).await
 }
 
 /// Handles `GET /v1/health/node/{node}`: all checks on a host.
 pub(super) async fn health_node(request: ConsulRequest) -> Result<Response, ConsulError> {
-    let select = |index: &ServiceIndex<VisibleInstances>| index.projection.of_host(&request.named);
-    of_checks(&request, select, None).await
+    let select =
+        |index: &ServiceIndex<VisibleInstances>| index.projection.on_host(&request.path_param);
+    query_checks(&request, select, None).await
 }
 
 /// Responds with the checks of the instances that `select` returns, optionally only those with
 /// `status`.
-async fn of_checks(
+async fn query_checks(
     request: &ConsulRequest,
     select: impl Fn(&ServiceIndex<VisibleInstances>) -> Vec<Arc<CatalogEntry>>,
     status: Option<CheckStatus>,
 ) -> Result<Response, ConsulError> {
-    check_filter(&request.question, as_checks)?;
+    validate_filter(&request.options, render_checks)?;
 
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
         let instances = select(index);
         move || {
             let has_status =
                 |check: &Value| status.is_none_or(|status| check["Status"] == status.name());
-            let checks = instances.iter().flat_map(|entry| entry.checks());
+            let checks = instances.iter().flat_map(|entry| entry.checks_json());
             let matching =
-                checks.filter(|check| has_status(check) && request.question.is_met(check));
+                checks.filter(|check| has_status(check) && request.options.matches(check));
             (None, matching.collect())
         }
     };
-    wait::all(request, |digests| digests.checks, snapshot).await
+    wait::query_all(request, |digests| digests.checks, snapshot).await
 }

@@ -25,7 +25,7 @@ pub(super) struct ConsulRegistration {
 
 impl ConsulRegistration {
     /// Reads the registration at `path`. Returns `None` unless a Consul client created it.
-    fn at(tree: &Tree, path: &ZnodePath) -> Option<ConsulRegistration> {
+    fn read(tree: &Tree, path: &ZnodePath) -> Option<ConsulRegistration> {
         let (data, record, _) = tree.checked(path)?;
         tree.own_session(path.as_str())?;
         let host = data["host"].as_str()?.to_owned();
@@ -43,19 +43,19 @@ pub(super) enum IdKind {
 }
 
 /// A node name, and a service or check ID on that node.
-type RegistrationName = (String, IdKind, String);
+type RegistrationKey = (String, IdKind, String);
 
 /// An index of all Consul registrations, by each of their IDs.
 #[derive(Default)]
-pub(super) struct Registrations(BTreeSet<(RegistrationName, ZnodePath)>);
+pub(super) struct Registrations(BTreeSet<(RegistrationKey, ZnodePath)>);
 
 impl Projection for Registrations {
-    type Instance = Vec<RegistrationName>;
+    type Instance = Vec<RegistrationKey>;
     type Answer = ();
 
     const FINDS_ALL: bool = true;
 
-    fn instance(_: &str, registered: &Registered<'_>) -> Vec<RegistrationName> {
+    fn instance(_: &str, registered: &Registered<'_>) -> Vec<RegistrationKey> {
         let Some(CheckedService { node, id, checks, .. }) = &registered.checked else {
             return Vec::new();
         };
@@ -72,7 +72,7 @@ impl Projection for Registrations {
         &mut self,
         _: Zxid,
         (_, path): &(Arc<str>, ZnodePath),
-        keys: Arc<Vec<RegistrationName>>,
+        keys: Arc<Vec<RegistrationKey>>,
         is_present: bool,
     ) {
         for key in keys.iter() {
@@ -96,7 +96,7 @@ pub(super) async fn find(
     id: &str,
 ) -> Result<Option<ConsulRegistration>, ConsulError> {
     let node = &request.server.node;
-    let first = ((request.node.clone(), kind, id.to_owned()), ZnodePath::root());
+    let first = ((request.node_name.clone(), kind, id.to_owned()), ZnodePath::root());
     let lookup = async || {
         let index = request.server.registrations.all(&[superuser()], "").await;
         let tree = node.local();
@@ -105,7 +105,7 @@ pub(super) async fn find(
         let may_modify =
             |path: &&ZnodePath| tree.may(&request.caller.authority, path.as_str(), Right::Register);
         let mut paths = candidates.map(|(_, path)| path).filter(may_modify);
-        paths.find_map(|path| ConsulRegistration::at(&tree, path))
+        paths.find_map(|path| ConsulRegistration::read(&tree, path))
     };
 
     if let Some(registration) = lookup().await {
@@ -117,11 +117,11 @@ pub(super) async fn find(
 }
 
 /// Like [`find`], but fails with 404 if there is no such registration.
-pub(super) async fn need(
+pub(super) async fn require(
     request: &ConsulRequest,
     kind: IdKind,
     id: &str,
 ) -> Result<ConsulRegistration, ConsulError> {
     let label = if kind == IdKind::Check { "check" } else { "service" };
-    find(request, kind, id).await?.ok_or_else(|| ConsulError::unknown(label, id))
+    find(request, kind, id).await?.ok_or_else(|| ConsulError::unknown_id(label, id))
 }

@@ -15,7 +15,7 @@ use roost_core::types::{bare_host, hash};
 use super::ConsulServer;
 use super::answer::ConsulError;
 use super::query_options::QueryOptions;
-use crate::http_server::{authorization, check_client, parameters, takes_gzip};
+use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
 use crate::services::Caller;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
@@ -24,33 +24,33 @@ const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 pub(super) struct ConsulRequest {
     pub(super) server: Arc<ConsulServer>,
     /// The name or ID in the URL path, or an empty string if the route has none.
-    pub(super) named: String,
+    pub(super) path_param: String,
     pub(super) caller: Caller,
     /// The client's IP address.
-    pub(super) client: IpAddr,
+    pub(super) client_ip: IpAddr,
     /// The Consul node name of the client's host. IDs are unique per node name.
-    pub(super) node: String,
-    pub(super) question: QueryOptions,
+    pub(super) node_name: String,
+    pub(super) options: QueryOptions,
     /// Whether the client accepts gzip-compressed responses.
-    pub(super) takes_gzip: bool,
+    pub(super) accepts_gzip: bool,
 
     /// Whether the client's `Accept` header asks for plain text.
-    pub(super) takes_text: bool,
+    pub(super) accepts_text: bool,
     /// A hash of the path, query and accepted encoding, excluding the token and the blocking
     /// parameters.
-    asked: u64,
+    query_hash: u64,
 }
 
 impl ConsulRequest {
     /// Returns a hash of everything besides the state that the response depends on. Clients with
     /// the same visibility get the same key, so they share cached responses.
-    pub(super) fn key(&self, tree: &Tree) -> u64 {
-        self.key_for(&tree.visibility(&self.caller.authority, ""))
+    pub(super) fn cache_key(&self, tree: &Tree) -> u64 {
+        self.cache_key_for(&tree.visibility(&self.caller.authority, ""))
     }
 
     /// Like `cache_key`, but for an already computed `visibility`.
-    pub(super) fn key_for(&self, visibility: &impl Hash) -> u64 {
-        hash(&(self.asked, visibility))
+    pub(super) fn cache_key_for(&self, visibility: &impl Hash) -> u64 {
+        hash(&(self.query_hash, visibility))
     }
 }
 
@@ -64,10 +64,11 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
         check_client(parts)?;
 
         let segments = RawPathParams::from_request_parts(parts, server).await;
-        let segments = segments.map_err(|err| ConsulError::bad(err.body_text()))?;
+        let segments = segments.map_err(|err| ConsulError::bad_request(err.body_text()))?;
         let path_param =
             segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
-        let mut options = QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad)?;
+        let mut options =
+            QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad_request)?;
         if options.datacenter.as_deref().is_some_and(|name| name != server.datacenter) {
             let message = "No path to datacenter";
             return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
@@ -75,36 +76,37 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
 
         // `X-Consul-Token` takes precedence over `?token`, and that over `Authorization`.
         let credentials = match (parts.headers.get(TOKEN), options.token.take()) {
-            (Some(token), _) => token.to_str().ok().map(of_token),
-            (None, Some(token)) => Some(of_token(&token)),
+            (Some(token), _) => token.to_str().ok().map(parse_token),
+            (None, Some(token)) => Some(parse_token(&token)),
             (None, None) => authorization(&parts.headers)?,
         };
         let peer = parts.extensions.get();
-        let caller = Caller::log_in(&server.node, peer, credentials).await?;
+        let caller = Caller::authenticate(&server.node, peer, credentials).await?;
 
         let client = peer.and_then(|peer| peer.address.parse().ok());
-        let (client, host) = host_of(client.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), server);
+        let (client, host) =
+            resolve_client_host(client.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), server);
 
         let affects_body = |pair: &&str| {
             !["index=", "wait=", "token="].iter().any(|prefix| pair.starts_with(*prefix))
         };
         let query = parts.uri.query().unwrap_or_default();
         let pairs: Vec<&str> = query.split('&').filter(affects_body).collect();
-        let accepts_gzip = takes_gzip(&parts.headers);
+        let accepts_gzip = accepts_gzip(&parts.headers);
         let accept = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
         let accepts_text = accept.is_some_and(|value| value.starts_with("text/plain"));
         let query_hash = hash(&(parts.uri.path(), pairs, accepts_gzip));
 
         Ok(ConsulRequest {
             server: server.clone(),
-            named: path_param,
+            path_param,
             caller,
-            client,
-            node: host,
-            question: options,
-            takes_gzip: accepts_gzip,
-            takes_text: accepts_text,
-            asked: query_hash,
+            client_ip: client,
+            node_name: host,
+            options,
+            accepts_gzip,
+            accepts_text,
+            query_hash,
         })
     }
 }
@@ -113,7 +115,7 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
 ///
 /// A loopback address is replaced with this node's own address, because loopback is the same on
 /// every machine and unreachable from other hosts.
-fn host_of(client: IpAddr, server: &ConsulServer) -> (IpAddr, String) {
+fn resolve_client_host(client: IpAddr, server: &ConsulServer) -> (IpAddr, String) {
     let client = client.to_canonical();
     if !client.is_loopback() {
         return (client, client.to_string());
@@ -128,7 +130,7 @@ fn host_of(client: IpAddr, server: &ConsulServer) -> (IpAddr, String) {
 }
 
 /// Interprets a Consul ACL token as either `name:password` or a roost token.
-fn of_token(text: &str) -> Credentials {
+fn parse_token(text: &str) -> Credentials {
     if text.contains(':') {
         Credentials::Password(text.to_owned())
     } else {

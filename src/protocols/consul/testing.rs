@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use roost_core::limits::{POLL_ANSWERED_MS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
 use roost_core::registry::{CheckedService, HealthCheck, Instance};
 
-use super::definition::{Definition, Means, added_check};
+use super::definition::{CheckContext, ServiceDefinition, parse_added_check};
 use super::filter::Filter;
 use super::query_options::QueryOptions;
 
@@ -35,29 +35,30 @@ pub(super) fn check(request: &[u8]) {
     let Ok(body) = serde_json::from_slice::<Value>(body) else { return };
     // Allow probes of only one private network.
     let may_probe = |ip: IpAddr| ip.to_string().starts_with("10.");
-    let context = Means { client: CLIENT, node: "h1", may_probe: &may_probe, ttl_ms_max: 600_000 };
-    if let Ok(check) = added_check(body.clone(), "10.0.0.8", &context) {
-        check_check(&check, "10.0.0.8");
+    let context =
+        CheckContext { client: CLIENT, node: "h1", may_probe: &may_probe, ttl_ms_max: 600_000 };
+    if let Ok(check) = parse_added_check(body.clone(), "10.0.0.8", &context) {
+        assert_safe_check(&check, "10.0.0.8");
     }
 
-    let Ok(definition) = Definition::parse(body, &context) else { return };
+    let Ok(definition) = ServiceDefinition::parse(body, &context) else { return };
     for check in &definition.service.checks {
-        check_check(check, &definition.host);
+        assert_safe_check(check, &definition.host);
     }
 
     // The definition survives a round trip through the znode's data.
     let mut provider =
-        Instance::at("roost", &definition.host, definition.port).expect("others can call it");
+        Instance::new("roost", &definition.host, definition.port).expect("others can call it");
     provider.metadata.clone_from(&definition.meta);
     definition.service.store(&mut provider.metadata);
-    let (_, stored) = CheckedService::in_data(&provider.to_data(Default::default()))
+    let (_, stored) = CheckedService::parse_data(&provider.to_data(Default::default()))
         .expect("a registration is found again");
     assert_eq!(stored, definition.service);
 }
 
 /// Asserts that a check probes only the registering host or the instance's host, and at a bounded
 /// rate.
-fn check_check(check: &HealthCheck, host: &str) {
+fn assert_safe_check(check: &HealthCheck, host: &str) {
     let Some(probe) = &check.probe else {
         assert!(check.ttl_ms.is_some(), "{check:?}");
         return;
@@ -79,7 +80,7 @@ fn check_filter(filter: Filter) {
         "Service": {"ID": "shop-1", "Port": 8080, "Tags": ["v1"], "Meta": {"zone": "a"}},
     });
     // Only the absence of a panic matters here, not whether the fields exist.
-    drop(filter.check(&entry));
-    let is_match = filter.is_met(&entry);
-    assert_ne!(Filter::Not(Box::new(filter)).is_met(&entry), is_match);
+    drop(filter.validate_selectors(&entry));
+    let is_match = filter.matches(&entry);
+    assert_ne!(Filter::Not(Box::new(filter)).matches(&entry), is_match);
 }

@@ -25,14 +25,14 @@ pub(super) struct VisibleInstances {
     /// The instances by Consul node name.
     hosts: BTreeMap<String, BTreeMap<Key, Arc<CatalogEntry>>>,
     /// Instances with at least one check that is not passing.
-    troubled: BTreeMap<Key, Arc<CatalogEntry>>,
-    pub(super) signs: Signs,
+    not_passing: BTreeMap<Key, Arc<CatalogEntry>>,
+    pub(super) digests: Digests,
 }
 
 /// Order-independent hashes over all instances. A blocking query compares them to tell whether its
 /// response may have changed.
 #[derive(Default)]
-pub(super) struct Signs {
+pub(super) struct Digests {
     /// Covers the registration data, but not the checks.
     pub(super) registrations: u64,
     /// Covers everything, including the checks.
@@ -46,17 +46,17 @@ impl Projection for VisibleInstances {
     const PROTOCOL: Option<Protocol> = Some(Protocol::Consul);
 
     fn instance(service: &str, registered: &Registered<'_>) -> CatalogEntry {
-        CatalogEntry::of(service, registered)
+        CatalogEntry::new(service, registered)
     }
 
     fn note_instance(&mut self, _: Zxid, key: &Key, entry: Arc<CatalogEntry>, is_present: bool) {
         let adjust = |sum: &mut u64, number: u64| {
             *sum = if is_present { sum.wrapping_add(number) } else { sum.wrapping_sub(number) };
         };
-        adjust(&mut self.signs.registrations, hash(&(&entry.listed, entry.created)));
-        adjust(&mut self.signs.checks, hash(&*entry));
+        adjust(&mut self.digests.registrations, hash(&(&entry.instance, entry.create_index)));
+        adjust(&mut self.digests.checks, hash(&*entry));
 
-        for tag in entry.listed.tags.iter().cloned().map(Some).chain([None]) {
+        for tag in entry.instance.tags.iter().cloned().map(Some).chain([None]) {
             let tag = (key.0.clone(), tag);
             let count = self.tags.entry(tag.clone()).or_default();
             adjust(count, 1);
@@ -65,18 +65,18 @@ impl Projection for VisibleInstances {
             }
         }
 
-        let host = self.hosts.entry(entry.listed.node.clone()).or_default();
+        let host = self.hosts.entry(entry.instance.node.clone()).or_default();
         host.remove(key);
         if is_present {
             host.insert(key.clone(), entry.clone());
         }
         if host.is_empty() {
-            self.hosts.remove(&entry.listed.node);
+            self.hosts.remove(&entry.instance.node);
         }
 
-        self.troubled.remove(key);
+        self.not_passing.remove(key);
         if is_present && entry.status() != CheckStatus::Passing {
-            self.troubled.insert(key.clone(), entry);
+            self.not_passing.insert(key.clone(), entry);
         }
     }
 }
@@ -95,16 +95,16 @@ impl VisibleInstances {
         services
     }
 
-    pub(super) fn troubled(&self) -> Vec<Arc<CatalogEntry>> {
-        self.troubled.values().cloned().collect()
+    pub(super) fn not_passing(&self) -> Vec<Arc<CatalogEntry>> {
+        self.not_passing.values().cloned().collect()
     }
 
     /// Returns one instance per host.
-    pub(super) fn hosts(&self) -> Vec<Arc<CatalogEntry>> {
+    pub(super) fn one_per_host(&self) -> Vec<Arc<CatalogEntry>> {
         self.hosts.values().filter_map(|host| host.values().next().cloned()).collect()
     }
 
-    pub(super) fn of_host(&self, host: &str) -> Vec<Arc<CatalogEntry>> {
+    pub(super) fn on_host(&self, host: &str) -> Vec<Arc<CatalogEntry>> {
         self.hosts.get(host).into_iter().flat_map(|entries| entries.values().cloned()).collect()
     }
 }

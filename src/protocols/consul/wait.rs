@@ -25,67 +25,67 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, Zxid, hash};
 
 use super::ConsulServer;
-use super::answer::{Age, ConsulError, IndexedBody};
+use super::answer::{ConsulError, IndexedBody, QueryMeta};
 use super::limits::CONSUL_ANSWERS_KNOWN_MAX;
 use super::model::CatalogEntry;
-use super::query_options::Freshness;
-use super::read::{Shape, page};
+use super::query_options::ConsistencyMode;
+use super::read::{Renderer, render_instances};
 use super::request::ConsulRequest;
-use super::visible_instances::{Signs, VisibleInstances};
+use super::visible_instances::{Digests, VisibleInstances};
 use crate::http_server;
-use crate::services::{Follower, ServiceError, ServiceIndex};
+use crate::services::{ServiceError, ServiceIndex, Subscriber};
 
 /// How long a read in the default consistency mode waits for the leader before it falls back to
 /// local state.
-const LEADER_PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between wakeups of a query that watches all services.
-const PAUSE: Duration = Duration::from_millis(200);
+const WAKEUP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The content hashes of past responses, by cache key and index.
 #[derive(Debug, Default)]
-pub(super) struct Answered(Mutex<HashMap<(u64, u64), u64>>);
+pub(super) struct ResponseHashes(Mutex<HashMap<(u64, u64), u64>>);
 
-impl Answered {
-    fn note(&self, key: u64, body: &IndexedBody) {
+impl ResponseHashes {
+    fn record(&self, key: u64, body: &IndexedBody) {
         let mut hashes = self.0.lock();
         if hashes.len() >= CONSUL_ANSWERS_KNOWN_MAX {
             // This costs each blocking client one spurious wakeup.
             hashes.clear();
         }
-        hashes.insert((key, body.index), body.content);
+        hashes.insert((key, body.index), body.content_hash);
     }
 
-    fn content(&self, key: u64, index: u64) -> Option<u64> {
+    fn get(&self, key: u64, index: u64) -> Option<u64> {
         self.0.lock().get(&(key, index)).copied()
     }
 }
 
 /// The result that a blocking client already has.
-struct KnownAnswer {
+struct KnownResult {
     index: u64,
     /// The content hash that was sent with `index`, if this node knows it.
-    content: Option<u64>,
+    content_hash: Option<u64>,
 }
 
-impl KnownAnswer {
+impl KnownResult {
     /// Returns whether `body` differs from the client's result. If the client's hash is unknown, an
     /// equal index is taken to mean equal content, and that hash is remembered.
-    fn differs(&mut self, body: &IndexedBody) -> bool {
+    fn differs_from(&mut self, body: &IndexedBody) -> bool {
         let has_same_index = body.index.max(1) == self.index;
-        let content = self.content.or(has_same_index.then_some(body.content));
-        self.content = content;
-        content != Some(body.content)
+        let content = self.content_hash.or(has_same_index.then_some(body.content_hash));
+        self.content_hash = content;
+        content != Some(body.content_hash)
     }
 }
 
 /// A query in progress, which may block until its result changes.
 pub(super) struct Query<'a> {
-    ask: &'a ConsulRequest,
+    request: &'a ConsulRequest,
     /// The state to respond from, if this is not a blocking query.
-    present: Option<(Arc<Tree>, Age)>,
-    known: KnownAnswer,
+    immediate: Option<(Arc<Tree>, QueryMeta)>,
+    known: KnownResult,
     /// The subscriptions, by service name. `None` stands for all services.
-    follower: Follower<Option<Arc<str>>>,
+    subscriber: Subscriber<Option<Arc<str>>>,
     /// When to respond even if nothing has changed.
     deadline: Instant,
 
@@ -95,14 +95,17 @@ pub(super) struct Query<'a> {
 
 impl<'a> Query<'a> {
     /// Creates a query that blocks until a change. `interval` is the minimum time between wakeups.
-    fn waiting(request: &'a ConsulRequest, interval: Duration) -> Query<'a> {
+    fn blocking(request: &'a ConsulRequest, interval: Duration) -> Query<'a> {
         let node = &request.server.node;
-        let wait_ms = patience_ms(request.question.wait_ms, node.random());
+        let wait_ms = add_jitter_ms(request.options.wait_ms, node.random());
         Query {
-            ask: request,
-            present: None,
-            known: KnownAnswer { index: request.question.index.unwrap_or_default(), content: None },
-            follower: Follower::new(node, request.caller.again(), interval),
+            request,
+            immediate: None,
+            known: KnownResult {
+                index: request.options.index.unwrap_or_default(),
+                content_hash: None,
+            },
+            subscriber: Subscriber::new(node, request.caller.for_next_request(), interval),
             deadline: Instant::now() + Duration::from_millis(wait_ms),
             _waiting: None,
         }
@@ -111,38 +114,40 @@ impl<'a> Query<'a> {
     /// Creates a query that blocks if the client sent an index, and responds immediately otherwise.
     async fn new(request: &'a ConsulRequest, interval: Duration) -> Result<Query<'a>, ConsulError> {
         let server = &request.server;
-        let mut query = Query::waiting(request, interval);
-        match request.question.index {
-            None => query.present = Some(latest(&server.node, request.question.freshness).await?),
+        let mut query = Query::blocking(request, interval);
+        match request.options.index {
+            None => {
+                query.immediate = Some(read_state(&server.node, request.options.consistency).await?)
+            }
             Some(index) => {
                 query.confirm_quorum().await?;
-                query.known.content =
-                    server.answered.content(request.key(&server.node.local()), index);
-                let stream = server.node.access().note_stream(&request.caller.authority);
-                query._waiting = Some((server.waiting.clone(), stream));
+                query.known.content_hash =
+                    server.response_hashes.get(request.cache_key(&server.node.local()), index);
+                let stream = server.node.access().track_stream(&request.caller.authority);
+                query._waiting = Some((server.blocking_queries.clone(), stream));
             }
         }
         Ok(query)
     }
 
     /// Creates a blocking query that is subscribed to all services.
-    pub(super) fn of_all(request: &'a ConsulRequest) -> Result<Query<'a>, ConsulError> {
-        let query = Query::waiting(request, PAUSE);
-        query.follow(None)?;
+    pub(super) fn watch_all(request: &'a ConsulRequest) -> Result<Query<'a>, ConsulError> {
+        let query = Query::blocking(request, WAKEUP_INTERVAL);
+        query.subscribe(None)?;
         Ok(query)
     }
 
     /// Subscribes a blocking query to the service `name`, or to all services for `None`. Fails if
     /// the caller may not read the service or, for a blocking query, subscribe to it.
-    fn follow(&self, name: Option<Arc<str>>) -> Result<(), ConsulError> {
-        let is_blocking = self.present.is_none();
+    fn subscribe(&self, name: Option<Arc<str>>) -> Result<(), ConsulError> {
+        let is_blocking = self.immediate.is_none();
         if let Some(name) = &name {
             let right = if is_blocking { Right::Follow } else { Right::Read };
-            self.ask.caller.admit(&self.ask.server.node, ("", name), right)?;
+            self.request.caller.authorize_service(&self.request.server.node, ("", name), right)?;
         }
 
         if is_blocking {
-            self.follower.follow(name.clone(), "", name.as_deref())?;
+            self.subscriber.subscribe(name.clone(), "", name.as_deref())?;
         }
         Ok(())
     }
@@ -151,11 +156,11 @@ impl<'a> Query<'a> {
     /// has timed out or the server is stopping.
     pub(super) async fn next_change(&self) -> Result<bool, ConsulError> {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
-        let ConsulServer { node, stop, .. } = &*self.ask.server;
+        let ConsulServer { node, stop, .. } = &*self.request.server;
         let has_changed = tokio::select! {
             biased;
-            () = http_server::ends(node, stop) => false,
-            update = self.follower.next(remaining) => {
+            () = http_server::wait_for_failover(node, stop) => false,
+            update = self.subscriber.next(remaining) => {
                 let update = update.transpose()?;
                 update.is_some_and(|update| !update.topics.is_empty())
             }
@@ -169,8 +174,8 @@ impl<'a> Query<'a> {
     /// If the client asked for `?consistent`, waits until this node has applied every committed
     /// write. Fails without a quorum.
     async fn confirm_quorum(&self) -> Result<(), ConsulError> {
-        if self.ask.question.freshness == Freshness::Consistent {
-            self.ask.server.node.read(Consistency::Linearizable, Zxid(0)).await?;
+        if self.request.options.consistency == ConsistencyMode::Consistent {
+            self.request.server.node.read(Consistency::Linearizable, Zxid(0)).await?;
         }
         Ok(())
     }
@@ -180,12 +185,12 @@ impl<'a> Query<'a> {
     /// the unchanged result on timeout.
     ///
     /// Fails if the caller's credentials have expired or were revoked in the meantime.
-    async fn answer(&mut self, mut body: IndexedBody) -> Result<Option<Response>, ConsulError> {
-        let ConsulRequest { server, caller, .. } = self.ask;
-        let (tree, meta) = match self.present.take() {
+    async fn respond(&mut self, mut body: IndexedBody) -> Result<Option<Response>, ConsulError> {
+        let ConsulRequest { server, caller, .. } = self.request;
+        let (tree, meta) = match self.immediate.take() {
             Some(immediate) => immediate,
             None => {
-                if !self.known.differs(&body) {
+                if !self.known.differs_from(&body) {
                     if self.next_change().await? {
                         return Ok(None);
                     }
@@ -194,51 +199,53 @@ impl<'a> Query<'a> {
 
                 if caller.login.has_ended(&server.node) {
                     let message = "the login has ended while the query was waiting";
-                    return Err(ServiceError::because(Code::AuthFailed, message).into());
+                    return Err(ServiceError::with_message(Code::AuthFailed, message).into());
                 }
 
-                if self.ask.question.freshness == Freshness::Consistent {
-                    (server.node.local(), confirmed_age(Freshness::Consistent))
+                if self.request.options.consistency == ConsistencyMode::Consistent {
+                    (server.node.local(), confirmed_meta(ConsistencyMode::Consistent))
                 } else {
-                    latest(&server.node, Freshness::Stale).await?
+                    read_state(&server.node, ConsistencyMode::Stale).await?
                 }
             }
         };
 
-        server.answered.note(self.ask.key(&tree), &body);
-        Ok(Some(body.answer(meta)))
+        server.response_hashes.record(self.request.cache_key(&tree), &body);
+        Ok(Some(body.to_response(meta)))
     }
 }
 
 /// Runs a query for one service. If it blocks, only changes to that service wake it.
-pub(super) async fn service(
+pub(super) async fn query_service(
     request: &ConsulRequest,
-    render: Shape,
+    render: Renderer,
 ) -> Result<Response, ConsulError> {
     let mut query = Query::new(request, Duration::ZERO).await?;
     loop {
         // Consul service names are case-insensitive.
-        let mut names =
-            request.server.catalogue.spelled_like(&request.caller.authority, &request.named);
+        let mut names = request
+            .server
+            .catalogue
+            .find_ignoring_case(&request.caller.authority, &request.path_param);
         if names.is_empty() {
-            names.push(Arc::from(&*request.named));
+            names.push(Arc::from(&*request.path_param));
         }
         for name in &names {
-            query.follow(Some(name.clone()))?;
+            query.subscribe(Some(name.clone()))?;
         }
 
-        let body = of_services(request, &names, render).await?;
-        if let Some(response) = query.answer(body).await? {
+        let body = read_services(request, &names, render).await?;
+        if let Some(response) = query.respond(body).await? {
             return Ok(response);
         }
     }
 }
 
 /// Reads the services called `names` and renders the query's result, using the response cache.
-async fn of_services(
+async fn read_services(
     request: &ConsulRequest,
     names: &[Arc<str>],
-    render: Shape,
+    render: Renderer,
 ) -> Result<IndexedBody, ConsulError> {
     let mut services = Vec::new();
     for name in names {
@@ -249,8 +256,8 @@ async fn of_services(
     let index = services.iter().map(|service| service.revision.0).max().unwrap_or_default();
     let (visibilities, zxids): (Vec<u64>, Vec<u64>) =
         services.iter().map(|service| (service.visibility, service.zxid.0)).unzip();
-    let key = (request.key_for(&visibilities), hash(&(index, zxids)));
-    if let Some(cached) = request.server.answers.get(key) {
+    let key = (request.cache_key_for(&visibilities), hash(&(index, zxids)));
+    if let Some(cached) = request.server.response_cache.get(key) {
         return Ok(cached);
     }
 
@@ -258,10 +265,10 @@ async fn of_services(
     let instances: Vec<Arc<CatalogEntry>> = instances.collect();
     let build = || {
         let (content, body) =
-            page(&request.question, &instances, render, &request.server.datacenter);
-        IndexedBody::new(index, Some(content), &body, request.takes_gzip)
+            render_instances(&request.options, &instances, render, &request.server.datacenter);
+        IndexedBody::new(index, Some(content), &body, request.accepts_gzip)
     };
-    Ok(request.server.answers.make(key, instances.len(), build).await)
+    Ok(request.server.response_cache.build(key, instances.len(), build).await)
 }
 
 /// Runs a query across all services.
@@ -269,19 +276,19 @@ async fn of_services(
 /// `digest` selects a hash that changes whenever the result does. `snapshot` copies what the result
 /// needs out of the catalog, and returns a closure that builds the body after the catalog is
 /// released. That closure also returns a content hash, or `None` to use the hash of the body.
-pub(super) async fn all<Make: FnOnce() -> (Option<u64>, Value)>(
+pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
     request: &ConsulRequest,
-    digest: fn(&Signs) -> u64,
+    digest: fn(&Digests) -> u64,
     snapshot: impl Fn(&ServiceIndex<VisibleInstances>) -> Make,
 ) -> Result<Response, ConsulError> {
-    let mut query = Query::new(request, PAUSE).await?;
+    let mut query = Query::new(request, WAKEUP_INTERVAL).await?;
     loop {
-        query.follow(None)?;
+        query.subscribe(None)?;
 
         let view = request.server.catalogue.all(&request.caller.authority, "").await;
-        let index = view.latest().0;
-        let key = (request.key_for(&view.visibility), digest(&view.projection.signs));
-        let cached = request.server.answers.get(key);
+        let index = view.last_change().0;
+        let key = (request.cache_key_for(&view.visibility), digest(&view.projection.digests));
+        let cached = request.server.response_cache.get(key);
         let cached = cached.ok_or_else(|| (snapshot(&view), view.projection.len()));
         // Release the catalog before building the body, so that other clients can use it.
         drop(view);
@@ -291,12 +298,12 @@ pub(super) async fn all<Make: FnOnce() -> (Option<u64>, Value)>(
             Err((build_json, count)) => {
                 let build = || {
                     let (content, body) = build_json();
-                    IndexedBody::new(index, content, &body, request.takes_gzip)
+                    IndexedBody::new(index, content, &body, request.accepts_gzip)
                 };
-                request.server.answers.make(key, count, build).await
+                request.server.response_cache.build(key, count, build).await
             }
         };
-        if let Some(response) = query.answer(IndexedBody { index, ..result }).await? {
+        if let Some(response) = query.respond(IndexedBody { index, ..result }).await? {
             return Ok(response);
         }
     }
@@ -304,34 +311,37 @@ pub(super) async fn all<Make: FnOnce() -> (Option<u64>, Value)>(
 
 /// Adds up to 1/16 of jitter to `wait_ms`, so that clients do not all return simultaneously. Even
 /// the maximum wait then stays below a minute, after which proxies close idle requests.
-fn patience_ms(wait_ms: u64, random: u64) -> u64 {
+fn add_jitter_ms(wait_ms: u64, random: u64) -> u64 {
     wait_ms + random % (wait_ms / 16 + 1)
 }
 
 /// Returns the state to serve a non-blocking query from, according to the consistency `mode`.
-pub(super) async fn latest(node: &Node, mode: Freshness) -> Result<(Arc<Tree>, Age), ConsulError> {
+pub(super) async fn read_state(
+    node: &Node,
+    mode: ConsistencyMode,
+) -> Result<(Arc<Tree>, QueryMeta), ConsulError> {
     let linearizable_read = node.read(Consistency::Linearizable, Zxid(0));
     let confirmed = match mode {
-        Freshness::Stale => None,
-        Freshness::Consistent => Some(linearizable_read.await?),
+        ConsistencyMode::Stale => None,
+        ConsistencyMode::Consistent => Some(linearizable_read.await?),
         // While there is no leader, local state is better than an error.
-        Freshness::Usual => {
-            timeout(LEADER_PATIENCE, linearizable_read).await.ok().and_then(Result::ok)
+        ConsistencyMode::Default => {
+            timeout(LEADER_TIMEOUT, linearizable_read).await.ok().and_then(Result::ok)
         }
     };
     if let Some(view) = confirmed {
-        return Ok((view.tree, confirmed_age(mode)));
+        return Ok((view.tree, confirmed_meta(mode)));
     }
 
     let View { tree, age_ms } = node.read(Consistency::Stale, Zxid(0)).await?;
-    let has_leader = node.cluster().present_leader().is_some();
-    let consistency = Freshness::Stale.name();
-    Ok((tree, Age { has_leader, age_ms: age_ms.unwrap_or(0), consistency }))
+    let has_leader = node.cluster().reachable_leader().is_some();
+    let consistency = ConsistencyMode::Stale.name();
+    Ok((tree, QueryMeta { has_leader, age_ms: age_ms.unwrap_or(0), consistency }))
 }
 
 /// Returns the metadata for a state that the leader confirmed during this request.
-fn confirmed_age(mode: Freshness) -> Age {
-    Age { has_leader: true, age_ms: 0, consistency: mode.name() }
+fn confirmed_meta(mode: ConsistencyMode) -> QueryMeta {
+    QueryMeta { has_leader: true, age_ms: 0, consistency: mode.name() }
 }
 
 #[cfg(test)]
@@ -340,37 +350,37 @@ mod tests {
 
     use super::*;
 
-    fn found(index: u64, content: u64) -> IndexedBody {
+    fn body(index: u64, content: u64) -> IndexedBody {
         IndexedBody::new(index, Some(content), &Value::Null, false)
     }
 
     #[test]
     fn blocking_query_returns_before_proxies_time_out() {
         for random in 0..10_000 {
-            assert!((50_000..58_000).contains(&patience_ms(POLL_ANSWERED_MS_MAX, random)));
-            assert!((1_000..1_100).contains(&patience_ms(1_000, random)));
+            assert!((50_000..58_000).contains(&add_jitter_ms(POLL_ANSWERED_MS_MAX, random)));
+            assert!((1_000..1_100).contains(&add_jitter_ms(1_000, random)));
         }
     }
 
     #[test]
     fn blocking_query_returns_only_when_its_result_changes() {
-        let hashes = Answered::default();
-        hashes.note(1, &found(7, 70));
-        let known_at = |index| KnownAnswer { index, content: hashes.content(1, index) };
+        let hashes = ResponseHashes::default();
+        hashes.record(1, &body(7, 70));
+        let known_at = |index| KnownResult { index, content_hash: hashes.get(1, index) };
 
         // The service changed, but the query's result did not.
-        assert!(!known_at(7).differs(&found(9, 70)));
-        assert!(known_at(7).differs(&found(9, 71)));
+        assert!(!known_at(7).differs_from(&body(9, 70)));
+        assert!(known_at(7).differs_from(&body(9, 71)));
 
         // Another node served the client's index.
-        assert!(!known_at(8).differs(&found(8, 70)));
-        assert!(known_at(8).differs(&found(9, 70)));
+        assert!(!known_at(8).differs_from(&body(8, 70)));
+        assert!(known_at(8).differs_from(&body(9, 70)));
 
         let mut known = known_at(8);
-        assert!(!known.differs(&found(8, 70)) && !known.differs(&found(9, 70)));
-        assert!(known.differs(&found(10, 72)));
+        assert!(!known.differs_from(&body(8, 70)) && !known.differs_from(&body(9, 70)));
+        assert!(known.differs_from(&body(10, 72)));
 
         // An empty result has index 0, which clients see as 1.
-        assert!(!known_at(1).differs(&found(0, 5)));
+        assert!(!known_at(1).differs_from(&body(0, 5)));
     }
 }

@@ -16,10 +16,12 @@ use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERV
 
 use super::ConsulServer;
 use super::answer::ConsulError;
-use super::definition::{Definition, Means, added_check, service_of_check};
+use super::definition::{
+    CheckContext, ServiceDefinition, parse_added_check, parse_check_service_id,
+};
 use super::limits::CONSUL_BODY_BYTES_MAX;
-use super::query_options::is_on;
-use super::registrations::{IdKind, find, need};
+use super::query_options::parse_bool;
+use super::registrations::{IdKind, find, require};
 use super::request::ConsulRequest;
 use crate::http_server::{BODY_TIMED_OUT, BodyBudget, BodyError, try_read_body};
 use crate::services;
@@ -27,7 +29,7 @@ use crate::services;
 /// A JSON request body. It counts against the memory limit for bodies until it is dropped.
 pub(super) struct JsonBody {
     body: Value,
-    _room: BodyBudget,
+    _budget: BodyBudget,
 }
 
 impl FromRequest<Arc<ConsulServer>> for JsonBody {
@@ -38,7 +40,7 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
         server: &Arc<ConsulServer>,
     ) -> Result<JsonBody, ConsulError> {
         let label = "the request, in bytes,";
-        let budget = BodyBudget::of(request.extensions().get());
+        let budget = BodyBudget::new(request.extensions().get());
         request.extensions_mut().insert(budget.clone());
 
         let body = match try_read_body(request, &server.bodies, label, CONSUL_BODY_BYTES_MAX).await
@@ -52,18 +54,22 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
         };
 
         let body = serde_json::from_slice(&body);
-        let body = body.map_err(|err| ConsulError::bad(format!("Request decode failed: {err}")))?;
-        Ok(JsonBody { body, _room: budget })
+        let body =
+            body.map_err(|err| ConsulError::bad_request(format!("Request decode failed: {err}")))?;
+        Ok(JsonBody { body, _budget: budget })
     }
 }
 
 /// Calls `parse` with the context that check definitions in this request are validated against.
-async fn read<T>(request: &ConsulRequest, parse: impl FnOnce(&Means<'_>) -> T) -> T {
+async fn with_check_context<T>(
+    request: &ConsulRequest,
+    parse: impl FnOnce(&CheckContext<'_>) -> T,
+) -> T {
     let node = &request.server.node;
-    let client = request.client;
+    let client = request.client_ip;
 
     // The client's own address may be probed even if it is outside the configured networks.
-    let may_probe_client = node.instances().may_ask(client, client).await;
+    let may_probe_client = node.instances().may_probe_address(client, client).await;
     let may_probe = |ip: IpAddr| {
         let network = Network::parse(&ip.to_string());
         may_probe_client && ip == client
@@ -71,29 +77,33 @@ async fn read<T>(request: &ConsulRequest, parse: impl FnOnce(&Means<'_>) -> T) -
     };
 
     let ttl_ms_max = node.sessions().negotiate_timeout_ms(u32::MAX);
-    parse(&Means { client, node: &request.node, may_probe: &may_probe, ttl_ms_max })
+    parse(&CheckContext { client, node: &request.node_name, may_probe: &may_probe, ttl_ms_max })
 }
 
 /// Handles `PUT /v1/agent/service/register`. When a host re-registers an instance, the checks keep
 /// their current results.
 pub(super) async fn register(
     request: ConsulRequest,
-    JsonBody { body, _room }: JsonBody,
+    JsonBody { body, _budget: _room }: JsonBody,
 ) -> Result<StatusCode, ConsulError> {
     let node = &request.server.node;
-    let definition = read(&request, |context| Definition::parse(body, context)).await;
     let definition =
-        definition.map_err(|reason| ConsulError::bad(format!("Invalid service: {reason}")))?;
-    let Definition { name, host, port, weight, meta: mut metadata, mut service } = definition;
+        with_check_context(&request, |context| ServiceDefinition::parse(body, context)).await;
+    let definition = definition
+        .map_err(|reason| ConsulError::bad_request(format!("Invalid service: {reason}")))?;
+    let ServiceDefinition { name, host, port, weight, meta: mut metadata, mut service } =
+        definition;
 
     // Carry the check results over from an earlier registration.
     let existing = find(&request, IdKind::Service, &service.id).await?;
-    let replace_checks = match request.question.other("replace-existing-checks") {
-        Some(value) => is_on("replace-existing-checks", value).map_err(ConsulError::bad)?,
+    let replace_checks = match request.options.param("replace-existing-checks") {
+        Some(value) => {
+            parse_bool("replace-existing-checks", value).map_err(ConsulError::bad_request)?
+        }
         None => false,
     };
     let existing_checks = existing.as_ref().map_or(&[][..], |previous| &previous.record.checks[..]);
-    service.keep_results(existing_checks, replace_checks, node.local().cluster_ms());
+    service.inherit_results(existing_checks, replace_checks, node.local().cluster_ms());
     service.store(&mut metadata);
 
     let id = Some(CheckedService::znode_name(&service.id, &service.node));
@@ -118,7 +128,7 @@ pub(super) async fn register(
 
 /// Handles `PUT /v1/agent/service/deregister/{id}`.
 pub(super) async fn deregister(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let registration = need(&request, IdKind::Service, &request.named).await?;
+    let registration = require(&request, IdKind::Service, &request.path_param).await?;
     services::remove(&request.server.node, &request.caller, &[registration.path]).await?;
     Ok(StatusCode::OK)
 }
@@ -126,12 +136,12 @@ pub(super) async fn deregister(request: ConsulRequest) -> Result<StatusCode, Con
 /// Handles `PUT /v1/agent/service/maintenance/{id}`. Maintenance mode is implemented as a status
 /// override.
 pub(super) async fn maintenance(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let enable = request.question.other("enable").filter(|value| !value.is_empty());
-    let enable = enable.ok_or_else(|| ConsulError::bad("Missing value for enable"))?;
-    let enable = is_on("enable", enable).map_err(ConsulError::bad)?;
+    let enable = request.options.param("enable").filter(|value| !value.is_empty());
+    let enable = enable.ok_or_else(|| ConsulError::bad_request("Missing value for enable"))?;
+    let enable = parse_bool("enable", enable).map_err(ConsulError::bad_request)?;
 
-    let registration = need(&request, IdKind::Service, &request.named).await?;
-    let reason = request.question.other("reason").filter(|reason| !reason.is_empty());
+    let registration = require(&request, IdKind::Service, &request.path_param).await?;
+    let reason = request.options.param("reason").filter(|reason| !reason.is_empty());
     let status = enable.then_some((OUT_OF_SERVICE, reason.unwrap_or("maintenance mode")));
     services::set_status(&request.server.node, &request.caller, &registration.path, status).await?;
     Ok(StatusCode::OK)
@@ -140,12 +150,15 @@ pub(super) async fn maintenance(request: ConsulRequest) -> Result<StatusCode, Co
 /// Handles `PUT /v1/agent/check/register`, which adds a check to an existing instance.
 pub(super) async fn register_check(
     request: ConsulRequest,
-    JsonBody { body, _room }: JsonBody,
+    JsonBody { body, _budget: _room }: JsonBody,
 ) -> Result<StatusCode, ConsulError> {
-    let invalid = |reason: String| ConsulError::bad(format!("Invalid check: {reason}"));
-    let id = service_of_check(body.clone()).map_err(invalid)?;
-    let registration = need(&request, IdKind::Service, &id).await?;
-    let check = read(&request, |context| added_check(body, &registration.host, context)).await;
+    let invalid = |reason: String| ConsulError::bad_request(format!("Invalid check: {reason}"));
+    let id = parse_check_service_id(body.clone()).map_err(invalid)?;
+    let registration = require(&request, IdKind::Service, &id).await?;
+    let check = with_check_context(&request, |context| {
+        parse_added_check(body, &registration.host, context)
+    })
+    .await;
     let node = &request.server.node;
     let check = check.map_err(invalid)?;
 
@@ -156,27 +169,27 @@ pub(super) async fn register_check(
 
 /// Handles `PUT /v1/agent/check/deregister/{id}`.
 pub(super) async fn deregister_check(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let registration = need(&request, IdKind::Check, &request.named).await?;
+    let registration = require(&request, IdKind::Check, &request.path_param).await?;
     let remove =
-        |record: &mut CheckedService| record.checks.retain(|check| check.id != request.named);
+        |record: &mut CheckedService| record.checks.retain(|check| check.id != request.path_param);
     services::change_checks(&request.server.node, &request.caller, &registration.path, remove)
         .await?;
     Ok(StatusCode::OK)
 }
 
 /// Handles the `pass`, `warn` and `fail` endpoints of a TTL check. The output is in `?note`.
-pub(super) async fn note(
+pub(super) async fn set_check_status(
     request: ConsulRequest,
     status: CheckStatus,
 ) -> Result<StatusCode, ConsulError> {
-    let output = request.question.other("note").unwrap_or_default();
-    report(&request, status, output).await
+    let output = request.options.param("note").unwrap_or_default();
+    update_ttl(&request, status, output).await
 }
 
 /// Handles `PUT /v1/agent/check/update/{id}`, which has the status and output in its body.
-pub(super) async fn update(
+pub(super) async fn update_check(
     request: ConsulRequest,
-    JsonBody { body, _room }: JsonBody,
+    JsonBody { body, _budget: _room }: JsonBody,
 ) -> Result<StatusCode, ConsulError> {
     let field = |name: &str| {
         let lower = name.to_ascii_lowercase();
@@ -184,26 +197,27 @@ pub(super) async fn update(
     };
 
     let status = CheckStatus::parse(field("Status"));
-    let status = status
-        .ok_or_else(|| ConsulError::bad(format!("Invalid check status: {:?}", field("Status"))))?;
-    report(&request, status, field("Output")).await
+    let status = status.ok_or_else(|| {
+        ConsulError::bad_request(format!("Invalid check status: {:?}", field("Status")))
+    })?;
+    update_ttl(&request, status, field("Output")).await
 }
 
 /// Records a result for the TTL check whose ID is in the URL. Fails if the check has no TTL.
-async fn report(
+async fn update_ttl(
     request: &ConsulRequest,
     status: CheckStatus,
     output: &str,
 ) -> Result<StatusCode, ConsulError> {
     let node = &request.server.node;
-    let id = request.named.as_str();
-    let registration = need(request, IdKind::Check, id).await?;
+    let id = request.path_param.as_str();
+    let registration = require(request, IdKind::Check, id).await?;
     if !registration.record.checks.iter().any(|check| check.id == id && check.ttl_ms.is_some()) {
         let message = format!("CheckID {id:?} does not have associated TTL");
         return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
     }
 
-    let result = (status, HealthCheck::cut(output));
+    let result = (status, HealthCheck::truncate_output(output));
     services::report(node, &request.caller, &registration.path, id, result).await?;
     Ok(StatusCode::OK)
 }

@@ -13,7 +13,7 @@ use rand::Rng;
 use roost_core::types::Zxid;
 
 use super::limits::{DNS_ANSWERS_MAX, DNS_QUERY_BYTES_MAX, DNS_UDP_BYTES_MAX};
-use super::name::{DnsQuestion, ServiceQuery, hex_of};
+use super::name::{DnsQuestion, ServiceQuery, encode_address};
 
 /// The maximum UDP response size for a client without EDNS (RFC 1035).
 const PLAIN_UDP_BYTES_MAX: u16 = 512;
@@ -38,7 +38,7 @@ pub(super) struct Zone {
 }
 
 /// Parses a domain into a lowercase, fully qualified name. Fails if it is invalid or the root.
-pub fn check_domain(text: &str) -> Result<Name, String> {
+pub fn parse_domain(text: &str) -> Result<Name, String> {
     let name = Name::from_ascii(text).ok().filter(|name| !name.is_root());
     let mut name = name.ok_or_else(|| format!("{text:?} is not a domain name, such as consul"))?;
     name.set_fqdn(true);
@@ -63,12 +63,12 @@ pub(super) enum Host {
 
 /// The result of looking up a service name.
 #[derive(Debug)]
-pub(super) enum Sought {
+pub(super) enum Lookup {
     /// The service exists and has these targets.
     Service(Arc<[DnsTarget]>),
     /// An empty non-terminal: no service has this name, but it is a dot-separated suffix of one.
     Parent,
-    Nothing,
+    NotFound,
 }
 
 /// The transport over which a query arrived.
@@ -80,41 +80,41 @@ pub(super) enum Transport {
 
 impl Zone {
     /// Returns the services that `request` may refer to, or none if it is not a service query.
-    pub(super) fn wanted(&self, request: &Message) -> Vec<ServiceQuery> {
+    pub(super) fn service_candidates(&self, request: &Message) -> Vec<ServiceQuery> {
         let query = request.queries.first().filter(|query| self.domain.zone_of(query.name()));
-        match query.map(|query| self.asked(query.name())) {
+        match query.map(|query| self.parse_name(query.name())) {
             Some(DnsQuestion::Service(candidates)) => candidates,
             _ => Vec::new(),
         }
     }
 
     /// Parses a query name, which must be within the zone.
-    fn asked(&self, name: &Name) -> DnsQuestion {
+    fn parse_name(&self, name: &Name) -> DnsQuestion {
         let depth = name.iter().count() - self.domain.iter().count();
         let labels: Result<Vec<_>, _> = name.iter().take(depth).map(std::str::from_utf8).collect();
-        labels.map_or(DnsQuestion::Nothing, |labels| DnsQuestion::of(&labels, &self.datacenter))
+        labels.map_or(DnsQuestion::Invalid, |labels| DnsQuestion::parse(&labels, &self.datacenter))
     }
 
     /// Builds the response to `request`. `lookup` is the result of looking up its service
     /// candidates in the state at `zxid`.
-    pub(super) fn answer(&self, request: &Message, zxid: Zxid, lookup: Sought) -> Message {
+    pub(super) fn respond(&self, request: &Message, zxid: Zxid, lookup: Lookup) -> Message {
         if request.metadata.op_code != OpCode::Query {
-            return refusal(request, ResponseCode::NotImp);
+            return empty_response(request, ResponseCode::NotImp);
         }
         let [query] = &request.queries[..] else {
-            return refusal(request, ResponseCode::FormErr);
+            return empty_response(request, ResponseCode::FormErr);
         };
         if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
-            return refusal(request, ResponseCode::BADVERS);
+            return empty_response(request, ResponseCode::BADVERS);
         }
         let is_internet = matches!(query.query_class(), DNSClass::IN | DNSClass::ANY);
         if !is_internet || !self.domain.zone_of(query.name()) {
-            return refusal(request, ResponseCode::Refused);
+            return empty_response(request, ResponseCode::Refused);
         }
 
-        let mut response = refusal(request, ResponseCode::NoError);
+        let mut response = empty_response(request, ResponseCode::NoError);
         response.metadata.authoritative = true;
-        if !self.fill(&mut response, query, zxid, lookup) {
+        if !self.add_records(&mut response, query, zxid, lookup) {
             response.metadata.response_code = ResponseCode::NXDomain;
         }
 
@@ -127,11 +127,17 @@ impl Zone {
     }
 
     /// Adds the records that `query` asks for. Returns whether the name exists.
-    fn fill(&self, response: &mut Message, query: &Query, zxid: Zxid, lookup: Sought) -> bool {
+    fn add_records(
+        &self,
+        response: &mut Message,
+        query: &Query,
+        zxid: Zxid,
+        lookup: Lookup,
+    ) -> bool {
         let name = query.name();
         let kind = query.query_type();
-        match self.asked(name) {
-            DnsQuestion::Nothing => return false,
+        match self.parse_name(name) {
+            DnsQuestion::Invalid => return false,
             DnsQuestion::Parent => {
                 if *name == self.domain && matches!(kind, RecordType::SOA | RecordType::ANY) {
                     response.add_answer(Record::from_rdata(
@@ -142,23 +148,23 @@ impl Zone {
                 }
             }
             DnsQuestion::Address(address) => {
-                let record = self.address(name, address);
-                if is_of(kind, &record) {
+                let record = self.address_record(name, address);
+                if matches_type(kind, &record) {
                     response.add_answer(record);
                 }
             }
             DnsQuestion::Service(_) => {
                 let targets = match lookup {
-                    Sought::Service(targets) => targets,
-                    Sought::Parent => return true,
-                    Sought::Nothing => return false,
+                    Lookup::Service(targets) => targets,
+                    Lookup::Parent => return true,
+                    Lookup::NotFound => return false,
                 };
 
-                let shuffled = in_random_order(&targets, &mut rand::rng());
+                let shuffled = weighted_shuffle(&targets, &mut rand::rng());
                 if kind == RecordType::SRV {
-                    self.add_places(response, name, &shuffled);
+                    self.add_srv_records(response, name, &shuffled);
                 } else {
-                    self.add_hosts(response, name, kind, &shuffled);
+                    self.add_address_records(response, name, kind, &shuffled);
                 }
             }
         }
@@ -167,7 +173,7 @@ impl Zone {
 
     /// Adds the instances' address records. If no instance has an IP address, adds a CNAME to one
     /// instance's host name for the resolver to follow.
-    fn add_hosts(
+    fn add_address_records(
         &self,
         response: &mut Message,
         name: &Name,
@@ -182,40 +188,41 @@ impl Zone {
         // Deduplicate, because instances on the same host differ only in their port.
         let mut seen = BTreeSet::new();
         let records = addresses.filter(|address| seen.insert(*address));
-        let records = records.map(|address| self.address(name, address));
-        response.add_answers(records.filter(|record| is_of(kind, record)).take(DNS_ANSWERS_MAX));
+        let records = records.map(|address| self.address_record(name, address));
+        response
+            .add_answers(records.filter(|record| matches_type(kind, record)).take(DNS_ANSWERS_MAX));
 
         if seen.is_empty()
-            && let Some(host) = targets.iter().find_map(|target| self.place(target))
+            && let Some(host) = targets.iter().find_map(|target| self.target_name(target))
         {
             let alias = Record::from_rdata(name.clone(), self.ttl_s, RData::CNAME(CNAME(host)));
-            if matches!(kind, RecordType::A | RecordType::AAAA) || is_of(kind, &alias) {
+            if matches!(kind, RecordType::A | RecordType::AAAA) || matches_type(kind, &alias) {
                 response.add_answer(alias);
             }
         }
     }
 
     /// Adds an SRV record per instance, and its target's address to the additional section.
-    fn add_places(&self, response: &mut Message, name: &Name, targets: &[&DnsTarget]) {
+    fn add_srv_records(&self, response: &mut Message, name: &Name, targets: &[&DnsTarget]) {
         let max_weight = targets.iter().map(|target| target.weight).max().unwrap_or_default();
-        let hosts = targets.iter().filter_map(|target| Some((*target, self.place(target)?)));
+        let hosts = targets.iter().filter_map(|target| Some((*target, self.target_name(target)?)));
         for (target, host) in hosts.take(DNS_ANSWERS_MAX) {
-            let weight = scaled(target.weight, max_weight);
+            let weight = scale_weight(target.weight, max_weight);
             let srv = SRV::new(PRIORITY, weight, target.port, host.clone());
             response.add_answer(Record::from_rdata(name.clone(), self.ttl_s, RData::SRV(srv)));
 
             // Repeat the address for instances that share a host, because HAProxy uses each address
             // record for only one instance.
             if let Host::Address(address) = target.host {
-                response.add_additional(self.address(&host, address));
+                response.add_additional(self.address_record(&host, address));
             }
         }
     }
 
     /// Returns the DNS name of an instance's host, or `None` if it is not a valid name.
-    fn place(&self, target: &DnsTarget) -> Option<Name> {
+    fn target_name(&self, target: &DnsTarget) -> Option<Name> {
         match &target.host {
-            Host::Address(address) => self.name_of(*address),
+            Host::Address(address) => self.encoded_address_name(*address),
             Host::Name(host) => {
                 let mut name = Name::from_utf8(host).ok()?;
                 name.set_fqdn(true);
@@ -225,12 +232,12 @@ impl Zone {
     }
 
     /// Returns the `HEX.addr` name that encodes `address`.
-    fn name_of(&self, address: IpAddr) -> Option<Name> {
-        let name = Name::from_ascii(format!("{}.addr", hex_of(address))).ok()?;
+    fn encoded_address_name(&self, address: IpAddr) -> Option<Name> {
+        let name = Name::from_ascii(format!("{}.addr", encode_address(address))).ok()?;
         name.append_domain(&self.domain).ok()
     }
 
-    fn address(&self, name: &Name, address: IpAddr) -> Record {
+    fn address_record(&self, name: &Name, address: IpAddr) -> Record {
         let data = match address {
             IpAddr::V4(address) => RData::A(A(address)),
             IpAddr::V6(address) => RData::AAAA(AAAA(address)),
@@ -251,18 +258,18 @@ impl Zone {
 
 /// Scales a weight for an SRV record, so that `max_weight` maps to 65535. HAProxy divides weights
 /// by 256, so small weights would otherwise all be equal.
-fn scaled(weight: u32, max_weight: u32) -> u16 {
+fn scale_weight(weight: u32, max_weight: u32) -> u16 {
     let scaled = (u64::from(weight) * u64::from(u16::MAX)).div_ceil(u64::from(max_weight.max(1)));
     u16::try_from(scaled).unwrap_or(u16::MAX)
 }
 
 /// Returns whether `record` answers a query of type `kind`.
-fn is_of(kind: RecordType, record: &Record) -> bool {
+fn matches_type(kind: RecordType, record: &Record) -> bool {
     kind == RecordType::ANY || record.record_type() == kind
 }
 
 /// Builds a response to `request` with `code` and no records.
-pub(super) fn refusal(request: &Message, code: ResponseCode) -> Message {
+pub(super) fn empty_response(request: &Message, code: ResponseCode) -> Message {
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.metadata.response_code = code;
@@ -281,7 +288,7 @@ pub(super) fn refusal(request: &Message, code: ResponseCode) -> Message {
 
 /// Builds a FORMERR response that echoes the ID of an unparsable query. Returns `None` if the
 /// message is shorter than a header, or is itself a response.
-pub(super) fn malformed(query: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn format_error_response(query: &[u8]) -> Option<Vec<u8>> {
     const HEADER_BYTES: usize = 12;
     const IS_RESPONSE: u8 = 0x80;
     const FORMAT_ERROR: u8 = 1;
@@ -331,7 +338,7 @@ pub(super) fn encode(
 
 /// Shuffles `targets` so that each comes first with a probability proportional to its weight. See
 /// Efraimidis and Spirakis, "Weighted random sampling with a reservoir".
-fn in_random_order<'a>(targets: &'a [DnsTarget], rng: &mut impl Rng) -> Vec<&'a DnsTarget> {
+fn weighted_shuffle<'a>(targets: &'a [DnsTarget], rng: &mut impl Rng) -> Vec<&'a DnsTarget> {
     let mut keyed: Vec<(f64, &DnsTarget)> = targets
         .iter()
         .map(|target| (-(1.0 - rng.random::<f64>()).ln() / f64::from(target.weight), target))
@@ -353,7 +360,7 @@ mod tests {
     }
 
     fn zone() -> Zone {
-        let domain = check_domain("Consul").unwrap();
+        let domain = parse_domain("Consul").unwrap();
         let datacenter = "dc1".to_owned();
         Zone { domain, datacenter, ttl_s: 5, negative_ttl_s: 7 }
     }
@@ -366,13 +373,14 @@ mod tests {
 
     /// Responds to `request` as if every service had `targets`, except `none`, which does not
     /// exist.
-    fn asked(targets: &[DnsTarget], request: &Message) -> Message {
-        let exists = zone().wanted(request).iter().any(|candidate| candidate.service != "none");
-        let lookup = if exists { Sought::Service(targets.into()) } else { Sought::Nothing };
-        zone().answer(request, Zxid(3), lookup)
+    fn resolve(targets: &[DnsTarget], request: &Message) -> Message {
+        let exists =
+            zone().service_candidates(request).iter().any(|candidate| candidate.service != "none");
+        let lookup = if exists { Lookup::Service(targets.into()) } else { Lookup::NotFound };
+        zone().respond(request, Zxid(3), lookup)
     }
 
-    fn shown(records: &[Record]) -> Vec<String> {
+    fn sorted_rdata(records: &[Record]) -> Vec<String> {
         let mut lines: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
         lines.sort();
         lines
@@ -386,10 +394,10 @@ mod tests {
             target("2001:db8::7", 82, 1),
             target("h.example", 83, 70_000),
         ];
-        let resolve_type = |kind| asked(&targets, &query("web.service.consul.", kind));
+        let resolve_type = |kind| resolve(&targets, &query("web.service.consul.", kind));
 
-        assert_eq!(shown(&resolve_type(RecordType::A).answers), ["10.0.0.5"]);
-        assert_eq!(shown(&resolve_type(RecordType::AAAA).answers), ["2001:db8::7"]);
+        assert_eq!(sorted_rdata(&resolve_type(RecordType::A).answers), ["10.0.0.5"]);
+        assert_eq!(sorted_rdata(&resolve_type(RecordType::AAAA).answers), ["2001:db8::7"]);
 
         let srv = resolve_type(RecordType::SRV);
         let expected = [
@@ -398,8 +406,8 @@ mod tests {
             "1 94 80 0a000005.addr.consul.",
             "1 94 81 0a000005.addr.consul.",
         ];
-        assert_eq!(shown(&srv.answers), expected);
-        assert_eq!(shown(&srv.additionals), ["10.0.0.5", "10.0.0.5", "2001:db8::7"]);
+        assert_eq!(sorted_rdata(&srv.answers), expected);
+        assert_eq!(sorted_rdata(&srv.additionals), ["10.0.0.5", "10.0.0.5", "2001:db8::7"]);
         assert!(srv.answers.iter().all(|record| record.ttl == 5));
     }
 
@@ -407,7 +415,7 @@ mod tests {
     fn canary_keeps_its_share_when_haproxy_divides_weights_by_256() {
         let shares = |weights: &[u32]| -> Vec<u16> {
             let max_weight = *weights.iter().max().unwrap();
-            weights.iter().map(|weight| scaled(*weight, max_weight).div_ceil(256)).collect()
+            weights.iter().map(|weight| scale_weight(*weight, max_weight).div_ceil(256)).collect()
         };
         assert_eq!(shares(&[5, 100]), [13, 256]);
         assert_eq!(shares(&[100, 100]), [256, 256]);
@@ -418,7 +426,7 @@ mod tests {
     fn cname_is_returned_only_if_no_instance_has_an_address() {
         let named = target("h.example", 80, 1);
         let answers_for = |targets: &[DnsTarget], kind| {
-            shown(&asked(targets, &query("web.service.consul.", kind)).answers)
+            sorted_rdata(&resolve(targets, &query("web.service.consul.", kind)).answers)
         };
 
         for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME, RecordType::ANY] {
@@ -440,7 +448,7 @@ mod tests {
             ("none.service.consul.", RecordType::A, ResponseCode::NXDomain),
             ("web.consul.", RecordType::A, ResponseCode::NXDomain),
         ] {
-            let response = asked(&web, &query(name, kind));
+            let response = resolve(&web, &query(name, kind));
             assert_eq!(
                 (response.metadata.response_code, response.answers.len()),
                 (code, 0),
@@ -450,7 +458,7 @@ mod tests {
             assert_eq!((soa.record_type(), soa.ttl), (RecordType::SOA, 7), "{name}");
         }
 
-        let elsewhere = asked(&web, &query("web.example.", RecordType::A));
+        let elsewhere = resolve(&web, &query("web.example.", RecordType::A));
         assert_eq!(elsewhere.metadata.response_code, ResponseCode::Refused);
         assert!(!elsewhere.metadata.authoritative && elsewhere.authorities.is_empty());
     }
@@ -460,7 +468,7 @@ mod tests {
         let many: Vec<DnsTarget> =
             (0..2_000).map(|n| target(&format!("10.1.{}.{}", n / 200, n % 200), 80, 1)).collect();
         let mut request = query("web.service.consul.", RecordType::SRV);
-        let response = asked(&many, &request);
+        let response = resolve(&many, &request);
         assert_eq!(response.answers.len(), DNS_ANSWERS_MAX);
 
         let round_trip = |request: &Message, transport| {
@@ -491,7 +499,7 @@ mod tests {
         request.set_edns(edns);
 
         let (bytes, is_truncated) =
-            encode(&request, &asked(&many, &request), Transport::Udp).unwrap();
+            encode(&request, &resolve(&many, &request), Transport::Udp).unwrap();
         let decoded = Message::from_vec(&bytes).unwrap();
         assert_eq!((decoded.answers.len(), is_truncated), (250, false));
     }
@@ -505,7 +513,7 @@ mod tests {
         edns.set_max_payload(1_232).set_dnssec_ok(true);
         request.set_edns(edns);
 
-        let response = asked(&targets, &request);
+        let response = resolve(&targets, &request);
         let (bytes, _) = encode(&request, &response, Transport::Udp).unwrap();
         let decoded = Message::from_vec(&bytes).unwrap();
         assert_eq!((decoded.answers.len(), decoded.metadata.truncation), (25, false));
@@ -517,7 +525,7 @@ mod tests {
     fn instances_come_first_in_proportion_to_their_weight() {
         let targets = [target("10.0.0.1", 1, 300), target("10.0.0.2", 2, 100)];
         let mut rng = StdRng::seed_from_u64(7);
-        let first = |_| in_random_order(&targets, &mut rng)[0].port == 1;
+        let first = |_| weighted_shuffle(&targets, &mut rng)[0].port == 1;
         let count = (0..4_000).map(first).filter(|is_first| *is_first).count();
         assert!((2_850..3_150).contains(&count), "{count} of 4000");
     }

@@ -15,29 +15,29 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 /// A UDP socket that tracks the destination address of each query.
-pub(super) struct Datagrams(UdpSocket);
+pub(super) struct DnsSocket(UdpSocket);
 
 /// The sender of a query, and the local address that it was sent to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QuerySender {
     pub(super) address: SocketAddr,
-    to: Option<Local>,
+    local: Option<PacketInfo>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Local {
+enum PacketInfo {
     V4(in_pktinfo),
     V6(in6_pktinfo),
 }
 
-impl Datagrams {
+impl DnsSocket {
     /// Enables packet info on `socket`. Fails if the operating system does not support it.
-    pub(super) fn new(socket: UdpSocket) -> io::Result<Datagrams> {
+    pub(super) fn new(socket: UdpSocket) -> io::Result<DnsSocket> {
         match socket.local_addr()? {
             SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
             SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
         }
-        Ok(Datagrams(socket))
+        Ok(DnsSocket(socket))
     }
 
     /// Receives a query into `query`, and returns its length and sender.
@@ -66,24 +66,24 @@ fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<(usize, QuerySend
     // Clear the interface index, so that the kernel routes the response.
     let local = received.cmsgs()?.find_map(|message| match message {
         ControlMessageOwned::Ipv4PacketInfo(local) => {
-            Some(Local::V4(in_pktinfo { ipi_ifindex: 0, ..local }))
+            Some(PacketInfo::V4(in_pktinfo { ipi_ifindex: 0, ..local }))
         }
         ControlMessageOwned::Ipv6PacketInfo(local) => {
-            Some(Local::V6(in6_pktinfo { ipi6_ifindex: 0, ..local }))
+            Some(PacketInfo::V6(in6_pktinfo { ipi6_ifindex: 0, ..local }))
         }
         _ => None,
     });
-    Ok((received.bytes, QuerySender { address, to: local }))
+    Ok((received.bytes, QuerySender { address, local }))
 }
 
 fn send(
     socket: &UdpSocket,
     response: &[u8],
-    QuerySender { address, to: local }: QuerySender,
+    QuerySender { address, local }: QuerySender,
 ) -> io::Result<()> {
     let from = match &local {
-        Some(Local::V4(from)) => vec![ControlMessage::Ipv4PacketInfo(from)],
-        Some(Local::V6(from)) => vec![ControlMessage::Ipv6PacketInfo(from)],
+        Some(PacketInfo::V4(from)) => vec![ControlMessage::Ipv4PacketInfo(from)],
+        Some(PacketInfo::V6(from)) => vec![ControlMessage::Ipv6PacketInfo(from)],
         None => Vec::new(),
     };
     let parts = [IoSlice::new(response)];
@@ -106,7 +106,7 @@ mod tests {
         ] {
             let Ok(socket) = UdpSocket::bind(listen).await else { continue };
             let port = socket.local_addr().unwrap().port();
-            let server = Datagrams::new(socket).unwrap();
+            let server = DnsSocket::new(socket).unwrap();
             let client =
                 UdpSocket::bind(if destination == "::1" { "[::1]:0" } else { "127.0.0.1:0" });
             let Ok(client) = client.await else { continue };

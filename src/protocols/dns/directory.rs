@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use roost_core::registry::{CheckedService, Health, callable};
+use roost_core::registry::{CheckedService, Health, retain_callable};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, bare_host};
 
-use super::answer::{DnsTarget, Host, Sought};
+use super::answer::{DnsTarget, Host, Lookup};
 use super::name::ServiceQuery;
 use crate::services::{Catalogue, Projection, Registered, Selection, ServiceView};
 
@@ -34,7 +34,7 @@ impl Projection for Targets {
         let bare = bare_host(&instance.host);
         let address = bare.parse::<IpAddr>().map(|address| Host::Address(address.to_canonical()));
         let target = DnsTarget {
-            tags: CheckedService::tags_of(instance).into_iter().collect(),
+            tags: CheckedService::instance_tags(instance).into_iter().collect(),
             host: address.unwrap_or_else(|_| Host::Name(instance.host.clone())),
             port: instance.port,
             weight: instance.weight,
@@ -51,7 +51,7 @@ pub(super) async fn find(
     tree: &Tree,
     authority: &[AclId],
     candidates: Vec<ServiceQuery>,
-) -> Sought {
+) -> Lookup {
     for candidate in &candidates {
         let name = &candidate.service;
         if let Some(lookup) = find_exact(catalogue, tree, authority, name, candidate).await {
@@ -62,7 +62,7 @@ pub(super) async fn find(
     // DNS names are case-insensitive, but registry names are not, so try the other spellings.
     for candidate in &candidates {
         // Lowercase names are the most common but sort last, so iterate in reverse.
-        for name in catalogue.spelled_like(authority, &candidate.service).into_iter().rev() {
+        for name in catalogue.find_ignoring_case(authority, &candidate.service).into_iter().rev() {
             if let Some(lookup) = find_exact(catalogue, tree, authority, &name, candidate).await {
                 return lookup;
             }
@@ -70,10 +70,10 @@ pub(super) async fn find(
     }
 
     // Resolvers that use QNAME minimization query a name's suffixes first, and stop at NXDOMAIN.
-    if candidates.first().is_some_and(|first| catalogue.is_end_of_names(&first.service)) {
-        Sought::Parent
+    if candidates.first().is_some_and(|first| catalogue.is_name_suffix(&first.service)) {
+        Lookup::Parent
     } else {
-        Sought::Nothing
+        Lookup::NotFound
     }
 }
 
@@ -85,23 +85,23 @@ async fn find_exact(
     authority: &[AclId],
     name: &str,
     query: &ServiceQuery,
-) -> Option<Sought> {
-    ServiceView::followed(tree, authority, Selection::of("", name)).ok()?;
+) -> Option<Lookup> {
+    ServiceView::for_subscriber(tree, authority, Selection::new("", name)).ok()?;
     let service = catalogue.service(authority, "", name).await.ok()??;
-    let targets = service.answer(targets).await;
-    let Some(tag) = &query.tag else { return Some(Sought::Service(targets)) };
+    let targets = service.response(routable_targets).await;
+    let Some(tag) = &query.tag else { return Some(Lookup::Service(targets)) };
 
     let has_tag =
         |target: &&DnsTarget| target.tags.iter().any(|other| other.eq_ignore_ascii_case(tag));
     let tagged: Arc<[DnsTarget]> = targets.iter().filter(has_tag).cloned().collect();
     // A tag without instances is treated like an unknown service.
-    Some(if tagged.is_empty() { Sought::Nothing } else { Sought::Service(tagged) })
+    Some(if tagged.is_empty() { Lookup::NotFound } else { Lookup::Service(tagged) })
 }
 
 /// Returns the targets of the instances that should receive traffic.
-fn targets(instances: &[Arc<DnsInstance>]) -> Arc<[DnsTarget]> {
+fn routable_targets(instances: &[Arc<DnsInstance>]) -> Arc<[DnsTarget]> {
     let mut routable: Vec<&DnsInstance> = instances.iter().map(|instance| &**instance).collect();
-    callable(&mut routable, |instance| instance.health);
+    retain_callable(&mut routable, |instance| instance.health);
     routable.retain(|instance| instance.wants_traffic);
     routable.into_iter().map(|instance| instance.target.clone()).collect()
 }

@@ -8,11 +8,13 @@ use roost_core::identity::Network;
 use roost_core::values;
 use roost_net::tls::TlsMode;
 
-use super::{DnsServer, check_domain, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
+use super::{DnsServer, parse_domain, serve};
+use crate::interface::{
+    Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, join_addresses, section,
+};
 
 /// Static information about the DNS protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "dns",
     title: "DNS",
     port: 8600,
@@ -20,7 +22,7 @@ pub const ABOUT: About = About {
     sockets: &[Socket::Udp, Socket::Tcp(0)],
     has_tls: false,
     invitation: "DNS queries go to",
-    addresses: |_, nodes| joined(nodes),
+    addresses: |_, nodes| join_addresses(nodes),
 };
 
 section! {
@@ -48,7 +50,7 @@ section! {
 
 /// Deserializes a domain, and rejects an invalid one.
 fn domain<'de, D: Deserializer<'de>>(text: D) -> Result<String, D::Error> {
-    values::one(text, |text| check_domain(text).map(|_| text.to_owned()))
+    values::from_string(text, |text| parse_domain(text).map(|_| text.to_owned()))
 }
 
 impl Interface for Section {
@@ -57,11 +59,11 @@ impl Interface for Section {
             ("domain", self.domain.clone()),
             ("ttl_s", self.ttl_s.to_string()),
             ("negative_ttl_s", self.negative_ttl_s.to_string()),
-            ("networks", values::listed(&self.networks)),
+            ("networks", values::format_networks(&self.networks)),
         ]
     }
 
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let server = DnsServer::new(context.node, self.clone(), context.common.datacenter);
         let udp = context.sockets.next_udp();
         let tcp = context.sockets.next_tcp().socket;

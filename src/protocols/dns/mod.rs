@@ -42,7 +42,7 @@ use answer::Zone;
 use directory::Targets;
 use limits::DNS_CONNECTIONS_MAX;
 
-pub use answer::check_domain;
+pub use answer::parse_domain;
 pub use interface::{ABOUT, Section};
 pub use serve::serve;
 
@@ -54,17 +54,17 @@ pub struct DnsServer {
     /// The networks that may send queries.
     networks: Vec<Network>,
     catalogue: Catalogue<Targets>,
-    meters: DnsMeters,
+    metrics: DnsMetrics,
 
     /// Throttles log messages about refused queries.
-    refused: LogThrottle,
+    refused_log: LogThrottle,
     /// Limits the number of TCP connections.
     connections: FairLimit,
 }
 
 /// Counters since the server started.
 #[derive(Debug, Default)]
-struct DnsMeters {
+struct DnsMetrics {
     queries: AtomicU64,
     refused: AtomicU64,
     failed: AtomicU64,
@@ -75,18 +75,26 @@ impl DnsServer {
     /// Creates a DNS server for `node`. As in Consul, query names may include `datacenter`.
     pub fn new(node: Node, section: Section, datacenter: String) -> Arc<DnsServer> {
         let Section { domain, ttl_s, negative_ttl_s, networks, .. } = section;
-        let domain = check_domain(&domain).expect("it was checked when the section was read");
+        let domain = parse_domain(&domain).expect("it was checked when the section was read");
         let zone = Zone { domain, datacenter, ttl_s, negative_ttl_s };
 
         let catalogue = Catalogue::new(node.clone());
         let connections = FairLimit::new(DNS_CONNECTIONS_MAX);
         let (meters, refused) = Default::default();
-        Arc::new(DnsServer { node, zone, networks, catalogue, meters, refused, connections })
+        Arc::new(DnsServer {
+            node,
+            zone,
+            networks,
+            catalogue,
+            metrics: meters,
+            refused_log: refused,
+            connections,
+        })
     }
 
     /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
-        let DnsMeters { queries, refused, failed, truncated } = &self.meters;
+        let DnsMetrics { queries, refused, failed, truncated } = &self.metrics;
         let value = |counter: &AtomicU64| counter.load(Relaxed) as f64;
         vec![
             ("roost_dns_queries", value(queries)),
@@ -98,3 +106,8 @@ impl DnsServer {
         ]
     }
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::parse_domain as check_domain;

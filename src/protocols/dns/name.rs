@@ -13,7 +13,7 @@ pub(super) enum DnsQuestion {
     /// An IP address, encoded as hex digits.
     Address(IpAddr),
     /// A name that cannot exist.
-    Nothing,
+    Invalid,
 }
 
 /// A service name, and optionally a tag that its instances must have.
@@ -26,57 +26,61 @@ pub(super) struct ServiceQuery {
 impl DnsQuestion {
     /// Parses `labels`, which exclude the domain. A name in a datacenter other than `datacenter` is
     /// invalid.
-    pub(super) fn of(labels: &[&str], datacenter: &str) -> DnsQuestion {
-        match without_datacenter(labels, datacenter) {
-            None => DnsQuestion::Nothing,
+    pub(super) fn parse(labels: &[&str], datacenter: &str) -> DnsQuestion {
+        match strip_datacenter(labels, datacenter) {
+            None => DnsQuestion::Invalid,
             Some([]) => DnsQuestion::Parent,
-            Some([names @ .., kind]) if is(kind, "addr") => match names {
+            Some([names @ .., kind]) if label_eq(kind, "addr") => match names {
                 [] => DnsQuestion::Parent,
-                [digits] => address(digits).map_or(DnsQuestion::Nothing, DnsQuestion::Address),
-                _ => DnsQuestion::Nothing,
+                [digits] => {
+                    decode_address(digits).map_or(DnsQuestion::Invalid, DnsQuestion::Address)
+                }
+                _ => DnsQuestion::Invalid,
             },
-            Some([names @ .., kind]) if is(kind, "service") => match names {
+            Some([names @ .., kind]) if label_eq(kind, "service") => match names {
                 [] => DnsQuestion::Parent,
-                [name @ .., last] if last.starts_with('_') => underscored(name, last),
-                _ => plain(names),
+                [name @ .., last] if last.starts_with('_') => parse_rfc2782(name, last),
+                _ => parse_standard(names),
             },
-            Some([name @ .., last]) if last.starts_with('_') => underscored(name, last),
-            Some(_) => DnsQuestion::Nothing,
+            Some([name @ .., last]) if last.starts_with('_') => parse_rfc2782(name, last),
+            Some(_) => DnsQuestion::Invalid,
         }
     }
 }
 
 /// Strips a trailing datacenter, such as `dc1` or `dc1.dc`, from `labels`. Returns `None` if it is
 /// not the `local` datacenter.
-fn without_datacenter<'a>(labels: &'a [&'a str], local: &str) -> Option<&'a [&'a str]> {
+fn strip_datacenter<'a>(labels: &'a [&'a str], local: &str) -> Option<&'a [&'a str]> {
     let (rest, datacenter) = match labels {
-        [suffix] if is(suffix, "dc") => return Some(&[]),
-        [rest @ .., datacenter, suffix] if is(suffix, "dc") => (rest, datacenter),
-        [.., kind] if is(kind, "service") || is(kind, "addr") || kind.starts_with('_') => {
+        [suffix] if label_eq(suffix, "dc") => return Some(&[]),
+        [rest @ .., datacenter, suffix] if label_eq(suffix, "dc") => (rest, datacenter),
+        [.., kind]
+            if label_eq(kind, "service") || label_eq(kind, "addr") || kind.starts_with('_') =>
+        {
             return Some(labels);
         }
         [rest @ .., datacenter] => (rest, datacenter),
         [] => return Some(labels),
     };
-    is(datacenter, local).then_some(rest)
+    label_eq(datacenter, local).then_some(rest)
 }
 
-fn is(label: &str, word: &str) -> bool {
+fn label_eq(label: &str, word: &str) -> bool {
     label.eq_ignore_ascii_case(word)
 }
 
 /// Parses the RFC 2782 form: `_name`, followed by `_tcp` or `_tag`. A suffix of such a name is an
 /// empty non-terminal.
-fn underscored(name: &[&str], protocol: &str) -> DnsQuestion {
+fn parse_rfc2782(name: &[&str], protocol: &str) -> DnsQuestion {
     let name = name.join(".");
     let Some(service) = name.strip_prefix('_') else { return DnsQuestion::Parent };
-    let tag = Some(protocol[1..].to_owned()).filter(|tag| !is(tag, "tcp"));
+    let tag = Some(protocol[1..].to_owned()).filter(|tag| !label_eq(tag, "tcp"));
     DnsQuestion::Service(vec![ServiceQuery { service: service.to_owned(), tag }])
 }
 
 /// Parses `name` or `tag.name`. A service name may contain dots, so the whole name is the first
 /// candidate.
-fn plain(names: &[&str]) -> DnsQuestion {
+fn parse_standard(names: &[&str]) -> DnsQuestion {
     let mut candidates = vec![ServiceQuery { service: names.join("."), tag: None }];
     if let Some((tag, name)) = names.split_first()
         && !name.is_empty()
@@ -87,14 +91,14 @@ fn plain(names: &[&str]) -> DnsQuestion {
 }
 
 /// Encodes `address` as a label of hex digits.
-pub(super) fn hex_of(address: IpAddr) -> String {
+pub(super) fn encode_address(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{:08x}", address.to_bits()),
         IpAddr::V6(address) => format!("{:032x}", address.to_bits()),
     }
 }
 
-fn address(digits: &str) -> Option<IpAddr> {
+fn decode_address(digits: &str) -> Option<IpAddr> {
     let is_hex = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     match digits.len() {
         8 if is_hex => Some(Ipv4Addr::from_bits(u32::from_str_radix(digits, 16).ok()?).into()),
@@ -107,8 +111,8 @@ fn address(digits: &str) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn asked(name: &str) -> DnsQuestion {
-        DnsQuestion::of(
+    fn parse(name: &str) -> DnsQuestion {
+        DnsQuestion::parse(
             &name.split('.').filter(|label| !label.is_empty()).collect::<Vec<_>>(),
             "dc1",
         )
@@ -126,16 +130,16 @@ mod tests {
     fn parses_every_form_of_consul_service_name() {
         let web = service(&[("web", None)]);
         for name in ["web.service", "web.SERVICE.dc1", "web.service.DC1.dc", "_web._tcp"] {
-            assert_eq!(asked(name), web, "{name}");
+            assert_eq!(parse(name), web, "{name}");
         }
-        assert_eq!(asked("_web._TCP.service.dc1"), web);
+        assert_eq!(parse("_web._TCP.service.dc1"), web);
 
-        assert_eq!(asked("_web._v2"), service(&[("web", Some("v2"))]));
-        assert_eq!(asked("v2.web.service"), service(&[("v2.web", None), ("web", Some("v2"))]));
+        assert_eq!(parse("_web._v2"), service(&[("web", Some("v2"))]));
+        assert_eq!(parse("v2.web.service"), service(&[("v2.web", None), ("web", Some("v2"))]));
 
         let dotted = [("com.shop.Pay", None), ("shop.Pay", Some("com"))];
-        assert_eq!(asked("com.shop.Pay.service"), service(&dotted));
-        assert_eq!(asked("_com.shop.Pay._tcp"), service(&[("com.shop.Pay", None)]));
+        assert_eq!(parse("com.shop.Pay.service"), service(&dotted));
+        assert_eq!(parse("_com.shop.Pay._tcp"), service(&[("com.shop.Pay", None)]));
     }
 
     #[test]
@@ -143,13 +147,13 @@ mod tests {
         for address in ["10.0.0.7", "::1", "2001:db8::a"] {
             let address: IpAddr = address.parse().unwrap();
             assert_eq!(
-                asked(&format!("{}.addr.dc1", hex_of(address))),
+                parse(&format!("{}.addr.dc1", encode_address(address))),
                 DnsQuestion::Address(address)
             );
         }
 
         for bad in ["0a00.addr", "+a000007.addr", "0a00000g.addr"] {
-            assert_eq!(asked(bad), DnsQuestion::Nothing, "{bad}");
+            assert_eq!(parse(bad), DnsQuestion::Invalid, "{bad}");
         }
     }
 
@@ -166,11 +170,11 @@ mod tests {
             "_tcp",
             "pay._tcp.service",
         ] {
-            assert_eq!(asked(parent), DnsQuestion::Parent, "{parent:?}");
+            assert_eq!(parse(parent), DnsQuestion::Parent, "{parent:?}");
         }
 
         for invalid in ["web", "web.service.dc2", "web.query", "h1.node", "web.service.dc2.dc"] {
-            assert_eq!(asked(invalid), DnsQuestion::Nothing, "{invalid:?}");
+            assert_eq!(parse(invalid), DnsQuestion::Invalid, "{invalid:?}");
         }
     }
 }

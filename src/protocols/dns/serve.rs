@@ -16,19 +16,19 @@ use tokio_util::task::TaskTracker;
 
 use roost_cluster::fair_limit::ClientNetwork;
 use roost_cluster::node::{Consistency, View};
-use roost_core::identity::{guest, of_address};
+use roost_core::identity::{address_identity, guest};
 use roost_core::types::Zxid;
 use roost_net::panics::for_one_client;
-use roost_net::process::Holder;
+use roost_net::process::ConnectionClass;
 
 use super::DnsServer;
-use super::answer::{Transport, encode, is_query, malformed, refusal};
-use super::datagram::Datagrams;
+use super::answer::{Transport, empty_response, encode, format_error_response, is_query};
+use super::datagram::DnsSocket;
 use super::directory;
 use super::limits::{DNS_IDLE_MS_MAX, DNS_QUERY_BYTES_MAX};
 
 /// The delay after a socket error, for example when no file descriptors are left.
-const PAUSE: Duration = Duration::from_millis(50);
+const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Serves DNS on `udp` and `tcp` until `shutdown` is cancelled, which also closes open connections.
 pub async fn serve(
@@ -41,12 +41,12 @@ pub async fn serve(
         tracing::info!(%address, domain = %server.zone.domain, "serving DNS");
     }
     let serving =
-        async { tokio::join!(datagrams(&server, udp), connections(&server, tcp, &shutdown)) };
+        async { tokio::join!(serve_udp(&server, udp), serve_tcp(&server, tcp, &shutdown)) };
     shutdown.run_until_cancelled(serving).await;
 }
 
-async fn datagrams(server: &DnsServer, socket: UdpSocket) {
-    let socket = match Datagrams::new(socket) {
+async fn serve_udp(server: &DnsServer, socket: UdpSocket) {
+    let socket = match DnsSocket::new(socket) {
         Ok(socket) => socket,
         Err(error) => {
             tracing::error!(%error, "cannot serve DNS over UDP");
@@ -60,13 +60,13 @@ async fn datagrams(server: &DnsServer, socket: UdpSocket) {
             Ok(received) => received,
             Err(error) => {
                 tracing::debug!(%error, "cannot receive DNS queries");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             }
         };
 
         let client = sender.address.ip();
-        if let Some(response) = server.answer(&query[..length], client, Transport::Udp).await
+        if let Some(response) = server.handle_query(&query[..length], client, Transport::Udp).await
             && let Err(error) = socket.send(&response, sender).await
         {
             tracing::debug!(%error, %client, "cannot send a DNS answer");
@@ -74,17 +74,18 @@ async fn datagrams(server: &DnsServer, socket: UdpSocket) {
     }
 }
 
-async fn connections(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &CancellationToken) {
+async fn serve_tcp(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &CancellationToken) {
     let connections = TaskTracker::new();
     let mut acceptor = server.node.sessions().acceptor(listener);
     loop {
         let (stream, peer) = acceptor.next("DNS").await;
 
         // Over the limit, drop the connection. The client will try another server.
-        let Some(permit) = server.connections.take(ClientNetwork::of(peer.ip()), 1) else {
+        let Some(permit) = server.connections.take(ClientNetwork::from_ip(peer.ip()), 1) else {
             continue;
         };
-        let Some((Holder::Client, descriptor)) = server.node.sessions().admit(peer.ip(), &stream)
+        let Some((ConnectionClass::Client, descriptor)) =
+            server.node.sessions().admit(peer.ip(), &stream)
         else {
             continue;
         };
@@ -92,7 +93,8 @@ async fn connections(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &
         let server = server.clone();
         let shutdown = shutdown.clone();
         connections.spawn(async move {
-            let result = shutdown.run_until_cancelled(connection(&server, stream, peer)).await;
+            let result =
+                shutdown.run_until_cancelled(serve_connection(&server, stream, peer)).await;
             if let Some(Err(error)) = result {
                 tracing::debug!(%error, %peer, "a DNS connection ended");
             }
@@ -103,7 +105,11 @@ async fn connections(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &
 
 /// Serves queries on one TCP connection. Each message is prefixed with its length (RFC 1035,
 /// section 4.2.2).
-async fn connection(server: &DnsServer, mut stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
+async fn serve_connection(
+    server: &DnsServer,
+    mut stream: TcpStream,
+    peer: SocketAddr,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let idle_timeout = Duration::from_millis(DNS_IDLE_MS_MAX);
 
@@ -115,7 +121,7 @@ async fn connection(server: &DnsServer, mut stream: TcpStream, peer: SocketAddr)
         };
         let query = tokio::time::timeout(idle_timeout, read_query).await??;
 
-        let Some(response) = server.answer(&query, peer.ip(), Transport::Tcp).await else {
+        let Some(response) = server.handle_query(&query, peer.ip(), Transport::Tcp).await else {
             return Ok(());
         };
         let length = u16::try_from(response.len()).map_err(io::Error::other)?;
@@ -127,21 +133,26 @@ async fn connection(server: &DnsServer, mut stream: TcpStream, peer: SocketAddr)
 impl DnsServer {
     /// Returns the encoded response to `query`, or `None` if none should be sent. A panic is
     /// contained and also yields `None`.
-    async fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
-        let future = for_one_client(self.answer_checked(query, client, transport));
-        AssertUnwindSafe(future).catch_unwind().await.ok().flatten()
-    }
-
-    async fn answer_checked(
+    async fn handle_query(
         &self,
         query: &[u8],
         client: IpAddr,
         transport: Transport,
     ) -> Option<Vec<u8>> {
-        self.meters.queries.fetch_add(1, Relaxed);
+        let future = for_one_client(self.handle_query_inner(query, client, transport));
+        AssertUnwindSafe(future).catch_unwind().await.ok().flatten()
+    }
+
+    async fn handle_query_inner(
+        &self,
+        query: &[u8],
+        client: IpAddr,
+        transport: Transport,
+    ) -> Option<Vec<u8>> {
+        self.metrics.queries.fetch_add(1, Relaxed);
         let request = match Message::from_vec(query) {
             Ok(request) => request,
-            Err(_) => return malformed(query),
+            Err(_) => return format_error_response(query),
         };
         if !is_query(&request) {
             return None;
@@ -149,30 +160,30 @@ impl DnsServer {
 
         let response = if !self.networks.iter().any(|network| network.contains(client)) {
             self.report_refused(client);
-            refusal(&request, ResponseCode::Refused)
+            empty_response(&request, ResponseCode::Refused)
         } else if let Ok(View { tree, .. }) = self.node.read(Consistency::Stale, Zxid(0)).await {
             // The client may look up any service that the subscription rules allow for its address.
-            let authority = [of_address(client), guest()];
-            let candidates = self.zone.wanted(&request);
+            let authority = [address_identity(client), guest()];
+            let candidates = self.zone.service_candidates(&request);
             let lookup = directory::find(&self.catalogue, &tree, &authority, candidates).await;
-            self.zone.answer(&request, tree.zxid(), lookup)
+            self.zone.respond(&request, tree.zxid(), lookup)
         } else {
-            self.meters.failed.fetch_add(1, Relaxed);
-            refusal(&request, ResponseCode::ServFail)
+            self.metrics.failed.fetch_add(1, Relaxed);
+            empty_response(&request, ResponseCode::ServFail)
         };
 
         let (bytes, is_truncated) = encode(&request, &response, transport)?;
-        self.meters.truncated.fetch_add(u64::from(is_truncated), Relaxed);
+        self.metrics.truncated.fetch_add(u64::from(is_truncated), Relaxed);
         Some(bytes)
     }
 
     /// Counts a query from outside the allowed networks, and logs it at a limited rate.
     fn report_refused(&self, client: IpAddr) {
-        self.meters.refused.fetch_add(1, Relaxed);
-        if let Some(queries) = self.refused.note(self.node.now_micros() / 1_000) {
+        self.metrics.refused.fetch_add(1, Relaxed);
+        if let Some(queries) = self.refused_log.record(self.node.now_micros() / 1_000) {
             // Record the refusal for `roost doctor`.
             let reason = "it sends DNS queries, but its network is not in dns.networks";
-            self.node.access().refuse_login(&client.to_canonical().to_string(), reason);
+            self.node.access().record_login_rejection(&client.to_canonical().to_string(), reason);
             tracing::warn!(
                 %client,
                 queries,

@@ -8,14 +8,14 @@ use hickory_proto::op::Message;
 use roost_core::types::Zxid;
 
 use super::answer::{
-    DnsTarget, Host, Sought, Transport, Zone, check_domain, encode, is_query, malformed,
+    DnsTarget, Host, Lookup, Transport, Zone, encode, format_error_response, is_query, parse_domain,
 };
 use super::limits::DNS_UDP_BYTES_MAX;
 
 /// Checks the invariants of the responses to `query`.
 pub(super) fn check(query: &[u8]) {
     let Ok(request) = Message::from_vec(query) else {
-        let response = malformed(query);
+        let response = format_error_response(query);
         assert!(
             response.is_none_or(|response| response[..2] == query[..2] && response[2] & 0x80 != 0)
         );
@@ -25,7 +25,7 @@ pub(super) fn check(query: &[u8]) {
         return;
     }
 
-    let domain = check_domain("consul").expect("it is a domain");
+    let domain = parse_domain("consul").expect("it is a domain");
     let zone = Zone { domain, datacenter: "dc1".to_owned(), ttl_s: 1, negative_ttl_s: 1 };
     let target = |port: u16| DnsTarget {
         host: match port % 3 {
@@ -38,12 +38,12 @@ pub(super) fn check(query: &[u8]) {
         tags: [format!("v{}", port % 2)].into(),
     };
 
-    let lookup = match zone.wanted(&request).first() {
-        Some(candidate) if candidate.service.len() % 3 == 0 => Sought::Parent,
-        Some(candidate) if candidate.service.len() % 3 == 1 => Sought::Nothing,
-        _ => Sought::Service((1..=200).map(target).collect()),
+    let lookup = match zone.service_candidates(&request).first() {
+        Some(candidate) if candidate.service.len() % 3 == 0 => Lookup::Parent,
+        Some(candidate) if candidate.service.len() % 3 == 1 => Lookup::NotFound,
+        _ => Lookup::Service((1..=200).map(target).collect()),
     };
-    let response = zone.answer(&request, Zxid(7), lookup);
+    let response = zone.respond(&request, Zxid(7), lookup);
 
     for transport in [Transport::Udp, Transport::Tcp] {
         let (bytes, is_truncated) =

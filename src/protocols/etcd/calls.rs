@@ -24,14 +24,14 @@ use roost_cluster::node::Node;
 use roost_core::identity::{Credentials, Peer};
 use roost_core::types::{self, AclId};
 
-use super::error::{Refusal, status};
-use super::gateway::Fields;
+use super::error::{EtcdError, service_error_status};
+use super::gateway::Schema;
 use super::limits::ETCD_BODY_BYTES_MAX;
 use super::messages::{EtcdMessage, TxnRequest};
 use super::tokens::TokenUse;
 use super::{EtcdServer, gateway, size};
 use crate::http_server::grpc::{self, Code, Messages, Status};
-use crate::http_server::{self, Presence, check_client, make_answer, read_body};
+use crate::http_server::{self, Presence, build_response, check_client, read_body};
 use crate::services::{Caller, Login};
 
 /// The metadata with which a client requires a leader, in gRPC and in JSON requests.
@@ -51,21 +51,21 @@ pub(super) struct EtcdClient {
     /// Whether the call must fail on a node without a leader, as with Go's `WithRequireLeader`.
     requires_leader: bool,
     /// Whether the call began before the cluster required authentication.
-    predates_logins: bool,
+    predates_auth: bool,
     /// Tracks the leases that the connection keeps alive.
     pub(super) presence: Presence,
     _token_use: Option<TokenUse>,
-    _place: Permit,
+    _permit: Permit,
 }
 
 /// Whether a method requires authentication.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Open {
+pub(super) enum AuthPolicy {
     /// Callers must authenticate if the cluster requires it.
-    ToClients,
+    Authenticated,
 
     /// Anyone may call the method.
-    ToAnyone,
+    Public,
 }
 
 impl EtcdClient {
@@ -74,12 +74,12 @@ impl EtcdClient {
     fn new(
         server: EtcdServer,
         request: &Request,
-        policy: Open,
+        policy: AuthPolicy,
     ) -> impl Future<Output = Result<EtcdClient, Status>> + Send + use<> {
         let headers = request.headers();
         let peer: Option<Peer> = request.extensions().get().cloned();
         let presence = request.extensions().get::<Presence>().cloned().unwrap_or_default();
-        let credentials = credentials(headers);
+        let credentials = parse_credentials(headers);
 
         let header_str =
             |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
@@ -93,24 +93,26 @@ impl EtcdClient {
 
         async move {
             if requires_leader && server.0.node.cluster().is_isolated() {
-                return Err(Refusal::NoLeader.into());
+                return Err(EtcdError::NoLeader.into());
             }
 
             let predates_auth = !server.0.node.local().access().are_logins_required();
-            let permit = server.0.calls.take(Peer::site_of(peer.as_ref()), 1);
-            let _permit = permit.ok_or(Refusal::NothingDone)?;
+            let permit = server.0.calls.take(Peer::client_network(peer.as_ref()), 1);
+            let _permit = permit.ok_or(EtcdError::NotApplied)?;
 
             let authority = match policy {
-                Open::ToClients => {
+                AuthPolicy::Authenticated => {
                     let authenticate =
-                        Caller::log_in(&server.0.node, peer.as_ref(), credentials.clone());
+                        Caller::authenticate(&server.0.node, peer.as_ref(), credentials.clone());
                     let caller = authenticate.await.map_err(|err| match credentials {
-                        None if err.is(types::Code::AuthFailed) => Refusal::UserEmpty.into(),
-                        _ => status(err),
+                        None if err.has_code(types::Code::AuthFailed) => {
+                            EtcdError::UserEmpty.into()
+                        }
+                        _ => service_error_status(err),
                     });
                     caller?.authority
                 }
-                Open::ToAnyone => peer.iter().flat_map(Peer::identities).collect(),
+                AuthPolicy::Public => peer.iter().flat_map(Peer::identities).collect(),
             };
 
             let _token_use = match &credentials {
@@ -131,8 +133,8 @@ impl EtcdClient {
                 uses_tls,
                 is_go,
                 requires_leader,
-                predates_logins: predates_auth,
-                _place: _permit,
+                predates_auth,
+                _permit,
             })
         }
     }
@@ -144,19 +146,19 @@ impl EtcdClient {
     /// Fails if the cluster has begun to require authentication during this call. The client may
     /// have valid credentials, so the error makes it authenticate and resume on a new stream.
     pub(super) fn check_reauthentication(&self) -> Result<(), Status> {
-        if self.predates_logins && self.node().local().access().are_logins_required() {
-            return Err(Refusal::Stopped.into());
+        if self.predates_auth && self.node().local().access().are_logins_required() {
+            return Err(EtcdError::Stopped.into());
         }
         Ok(())
     }
 
     pub(super) fn caller(&self) -> Caller {
-        Caller::of(self.authority.clone())
+        Caller::new(self.authority.clone())
     }
 }
 
 /// Reads the caller's token from the gRPC metadata or the gateway's headers.
-fn credentials(headers: &HeaderMap) -> Option<Credentials> {
+fn parse_credentials(headers: &HeaderMap) -> Option<Credentials> {
     let names = ["token", "authorization", "grpc-metadata-token"];
     let token = names.into_iter().find_map(|name| headers.get(name))?.to_str().ok()?;
     let token = token.strip_prefix("Bearer ").unwrap_or(token);
@@ -164,21 +166,21 @@ fn credentials(headers: &HeaderMap) -> Option<Credentials> {
 }
 
 /// A stream of encoded messages, in either direction.
-type Encoded = BoxStream<'static, Result<Bytes, Status>>;
+type EncodedStream = BoxStream<'static, Result<Bytes, Status>>;
 /// The decoded requests of a streaming call.
-pub(super) type CallRequests<Q> = BoxStream<'static, Result<Q, Status>>;
+pub(super) type RequestStream<Q> = BoxStream<'static, Result<Q, Status>>;
 
 /// Decodes a request. An oversized transaction is rejected before it is decoded.
 fn decode<Q: EtcdMessage>(message: Bytes) -> Result<Q, Status> {
-    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !size::is_small(&message) {
-        return Err(Refusal::TooManyOps.into());
+    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !size::is_within_limits(&message) {
+        return Err(EtcdError::TooManyOps.into());
     }
     Q::decode(message).map_err(|err| Status::new(Code::InvalidArgument, err.to_string()))
 }
 
 /// Splits the body of a gRPC request into its messages.
-fn messages(request: Request) -> Encoded {
-    let messages = stream::unfold(Messages::of(request), async |mut messages| {
+fn grpc_messages(request: Request) -> EncodedStream {
+    let messages = stream::unfold(Messages::from_request(request), async |mut messages| {
         Some((messages.next().await.transpose()?, messages))
     });
     messages.fuse().boxed()
@@ -189,15 +191,15 @@ fn messages(request: Request) -> Encoded {
 async fn read_json(
     server: &EtcdServer,
     request: Request,
-    fields: Fields,
+    fields: Schema,
 ) -> Result<Vec<Bytes>, Status> {
     let (parts, body) = request.into_parts();
-    check_client(&parts).map_err(status)?;
+    check_client(&parts).map_err(service_error_status)?;
     let request = Request::from_parts(parts, body);
 
     let label = "the body of the request";
     let body = read_body(request, &server.0.bodies, label, ETCD_BODY_BYTES_MAX).await;
-    let messages = gateway::read(fields(), &body.map_err(status)?);
+    let messages = gateway::from_json(fields(), &body.map_err(service_error_status)?);
     let messages = messages.map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
     Ok(messages.into_iter().map(Bytes::from).collect())
 }
@@ -214,38 +216,38 @@ fn routes(grpc: &str, json: &[&str]) -> Vec<(String, bool)> {
 }
 
 /// A response's encoded length, and a closure that encodes it.
-type EncodedLater = (usize, Box<dyn FnOnce() -> Vec<u8> + Send>);
-type Answering = BoxFuture<'static, Result<EncodedLater, Status>>;
+type DeferredResponse = (usize, Box<dyn FnOnce() -> Vec<u8> + Send>);
+type ResponseFuture = BoxFuture<'static, Result<DeferredResponse, Status>>;
 
 /// A type-erased handler that decodes a request and executes it.
-type UnaryCall = dyn Fn(EtcdClient, Bytes) -> Answering + Send + Sync;
+type UnaryCall = dyn Fn(EtcdClient, Bytes) -> ResponseFuture + Send + Sync;
 
 /// A builder for the router that serves all methods.
-pub(super) struct Methods {
+pub(super) struct MethodRouter {
     pub(super) server: EtcdServer,
     pub(super) router: Router,
 }
 
-impl Methods {
+impl MethodRouter {
     /// Adds a unary method at the gRPC path `grpc` and the gateway paths `json`.
     pub(super) fn unary<Q, A, F>(
         self,
-        policy: Open,
+        policy: AuthPolicy,
         grpc: &str,
         json: &[&str],
         method: fn(EtcdClient, Q) -> F,
-    ) -> Methods
+    ) -> MethodRouter
     where
         Q: EtcdMessage,
         A: EtcdMessage,
         F: Future<Output = Result<A, Status>> + Send + 'static,
     {
-        let call = move |client: EtcdClient, message: Bytes| -> Answering {
+        let call = move |client: EtcdClient, message: Bytes| -> ResponseFuture {
             Box::pin(async move {
                 let response = method(client, decode(message)?).await?;
                 let length = response.encoded_len();
                 let encode = move || response.encode_to_vec();
-                Ok::<EncodedLater, Status>((length, Box::new(encode)))
+                Ok::<DeferredResponse, Status>((length, Box::new(encode)))
             })
         };
         self.add_unary(policy, grpc, json, [Q::fields, A::fields], Arc::new(call))
@@ -255,17 +257,17 @@ impl Methods {
     /// once for all methods.
     fn add_unary(
         mut self,
-        policy: Open,
+        policy: AuthPolicy,
         grpc: &str,
         json: &[&str],
-        [request_fields, response_fields]: [Fields; 2],
+        [request_fields, response_fields]: [Schema; 2],
         call: Arc<UnaryCall>,
-    ) -> Methods {
+    ) -> MethodRouter {
         for (path, is_json) in routes(grpc, json) {
             let server = self.server.clone();
             let call = call.clone();
             let handler = async move |request: Request| {
-                let site = Peer::site_of(request.extensions().get());
+                let site = Peer::client_network(request.extensions().get());
                 let execute = async {
                     let client = EtcdClient::new(server.clone(), &request, policy).await?;
                     if is_json {
@@ -276,28 +278,28 @@ impl Methods {
                     }
 
                     // A decompressed message is charged to the client while `messages` lives.
-                    let mut messages = Messages::of(request);
-                    call(client, messages.only().await?).await
+                    let mut messages = Messages::from_request(request);
+                    call(client, messages.single().await?).await
                 };
                 let result = execute.await;
-                server.count(&result);
+                server.record_result(&result);
                 let (length, encode) = match result {
                     Ok(deferred) => deferred,
-                    Err(status) => return refused(status, is_json),
+                    Err(status) => return error_response(status, is_json),
                 };
 
                 let build = || {
                     if is_json {
-                        let json = gateway::json(response_fields(), &encode());
+                        let json = gateway::to_json(response_fields(), &encode());
                         json_response(StatusCode::OK, Body::from(json))
                     } else {
                         grpc::unary(Ok(Bytes::from(encode()).into()))
                     }
                 };
                 // Encoding a large response must not block other tasks.
-                let response = make_answer(&server.0.node, site, length, build).await;
+                let response = build_response(&server.0.node, site, length, build).await;
                 // The request may have written something, so the error must not invite a retry.
-                response.unwrap_or_else(|_| refused(Status::no_room(), is_json))
+                response.unwrap_or_else(|_| error_response(Status::out_of_memory(), is_json))
             };
             self.router = self.router.route(&path, post(handler));
         }
@@ -305,29 +307,31 @@ impl Methods {
     }
 
     /// Adds a bidirectional streaming method.
-    pub(super) fn conversation<T: StreamingCall>(mut self, grpc: &str, json: &str) -> Methods {
+    pub(super) fn streaming<T: StreamingCall>(mut self, grpc: &str, json: &str) -> MethodRouter {
         for (path, is_json) in routes(grpc, &[json]) {
             let server = self.server.clone();
             let handler = async move |request: Request| {
                 let start = async {
-                    let client = EtcdClient::new(server.clone(), &request, Open::ToClients).await?;
+                    let client =
+                        EtcdClient::new(server.clone(), &request, AuthPolicy::Authenticated)
+                            .await?;
                     let requests = if is_json {
                         let requests = read_json(&server, request, T::Request::fields).await?;
                         stream::iter(requests).map(Ok).boxed()
                     } else {
-                        messages(request)
+                        grpc_messages(request)
                     };
-                    Ok::<_, Status>(answers::<T>(client, requests))
+                    Ok::<_, Status>(response_stream::<T>(client, requests))
                 };
 
                 match start.await {
                     Ok(responses) if is_json => {
-                        let to_line = |response| ready(line(response, T::Answer::fields));
+                        let to_line = |response| ready(json_line(response, T::Answer::fields));
                         let lines = responses.filter_map(to_line);
                         json_response(StatusCode::OK, Body::from_stream(lines))
                     }
                     Ok(responses) => grpc::stream(responses),
-                    Err(status) => refused(status, is_json),
+                    Err(status) => error_response(status, is_json),
                 }
             };
             self.router = self.router.route(&path, post(handler));
@@ -337,23 +341,26 @@ impl Methods {
 }
 
 /// Builds the gRPC or JSON response for a failed call.
-pub(super) fn refused(status: Status, is_json: bool) -> Response {
+pub(super) fn error_response(status: Status, is_json: bool) -> Response {
     if is_json {
-        written(http_status(status.code), &failure(&status))
+        json_value_response(http_status(status.code), &error_json(&status))
     } else {
         grpc::unary(Err(status))
     }
 }
 
 /// Formats an item of a response stream as a line of JSON. The final `Ok` status produces no line.
-fn line(response: Result<Bytes, Status>, fields: Fields) -> Option<Result<String, Infallible>> {
+fn json_line(
+    response: Result<Bytes, Status>,
+    fields: Schema,
+) -> Option<Result<String, Infallible>> {
     match response {
         Ok(response) => {
-            let response = gateway::json(fields(), &response);
+            let response = gateway::to_json(fields(), &response);
             Some(Ok(format!("{{\"result\":{response}}}\n")))
         }
         Err(status) if status.code == Code::Ok => None,
-        Err(status) => Some(Ok(format!("{}\n", json!({ "error": failure(&status) })))),
+        Err(status) => Some(Ok(format!("{}\n", json!({ "error": error_json(&status) })))),
     }
 }
 
@@ -362,7 +369,7 @@ pub(super) trait StreamingCall: Send + 'static {
     type Request: EtcdMessage;
     type Answer: EtcdMessage;
 
-    fn new(client: EtcdClient, requests: CallRequests<Self::Request>) -> Self;
+    fn new(client: EtcdClient, requests: RequestStream<Self::Request>) -> Self;
 
     /// Returns the next response. An error is the status that closes the stream, and may be `Ok`.
     fn next(&mut self) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
@@ -370,10 +377,10 @@ pub(super) trait StreamingCall: Send + 'static {
 
 /// Runs a streaming call and returns its encoded responses. The stream also closes when this node
 /// stops serving, or when the client's credentials become invalid.
-fn answers<T: StreamingCall>(client: EtcdClient, requests: Encoded) -> Encoded {
+fn response_stream<T: StreamingCall>(client: EtcdClient, requests: EncodedStream) -> EncodedStream {
     let requests = requests.map(|request| decode(request?)).boxed();
     let login = Login::new(client.node(), &client.authority, client.credentials.as_ref());
-    let stream_guard = client.node().access().note_stream(&client.authority);
+    let stream_guard = client.node().access().track_stream(&client.authority);
     let server = client.server.clone();
     let requires_leader = client.requires_leader;
 
@@ -384,15 +391,15 @@ fn answers<T: StreamingCall>(client: EtcdClient, requests: Encoded) -> Encoded {
         let (call, server, login, _) = &mut *state;
         let result = tokio::select! {
             biased;
-            () = server.0.node.cluster().isolated(), if requires_leader => Err(Refusal::NoLeader.into()),
-            () = http_server::ends(&server.0.node, &server.0.stop) => Err(Refusal::Stopped.into()),
+            () = server.0.node.cluster().wait_until_isolated(), if requires_leader => Err(EtcdError::NoLeader.into()),
+            () = http_server::wait_for_failover(&server.0.node, &server.0.stop) => Err(EtcdError::Stopped.into()),
             result = call.next() => result,
         };
 
         // `Stopped` makes the client authenticate again and resume. `InvalidToken` would cancel its
         // watches for good.
         let result =
-            if login.has_ended(&server.0.node) { Err(Refusal::Stopped.into()) } else { result };
+            if login.has_ended(&server.0.node) { Err(EtcdError::Stopped.into()) } else { result };
 
         let is_open = result.is_ok();
         let encoded = result.map(|response| Bytes::from(response.encode_to_vec()));
@@ -402,7 +409,7 @@ fn answers<T: StreamingCall>(client: EtcdClient, requests: Encoded) -> Encoded {
 }
 
 /// Renders an error as the gRPC gateway does.
-pub(super) fn failure(status: &Status) -> Value {
+pub(super) fn error_json(status: &Status) -> Value {
     json!({ "error": status.message, "code": status.code as u16, "message": status.message })
 }
 
@@ -422,7 +429,7 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-pub(super) fn written(status: StatusCode, value: &Value) -> Response {
+pub(super) fn json_value_response(status: StatusCode, value: &Value) -> Response {
     json_response(status, Body::from(value.to_string()))
 }
 

@@ -46,7 +46,7 @@ impl Gap<'_> {
         }
 
         last_changes.retain(|change| change.zxid <= self.end);
-        let mut changes = self.deletions_of(&deleted_later);
+        let mut changes = self.last_deletions(&deleted_later);
         changes.append(&mut last_changes);
 
         for (key, event) in first_events {
@@ -56,7 +56,7 @@ impl Gap<'_> {
 
             // Hiding does not apply to a single-key range, so this yields the stored key. A key
             // that became hidden during the gap counts as deleted.
-            let Some(stored) = event.key_before(&KeyRange::one(key.clone())) else { continue };
+            let Some(stored) = event.key_before(&KeyRange::single(key.clone())) else { continue };
             let now = event.key_before(self.range);
             let hidden_at = event.key_transition().before.hidden_at.filter(|_| now.is_none());
             let zxid = hidden_at.unwrap_or(stored.modified);
@@ -71,7 +71,7 @@ impl Gap<'_> {
     }
 
     /// Returns the last deletion of each of `keys` within the gap.
-    fn deletions_of(&self, keys: &BTreeSet<Data>) -> Vec<KeyChange> {
+    fn last_deletions(&self, keys: &BTreeSet<Data>) -> Vec<KeyChange> {
         if keys.is_empty() {
             return Vec::new();
         }

@@ -9,9 +9,11 @@ use roost_cluster::node::Consistency;
 use roost_core::types::{Member as ClusterMember, Zxid};
 
 use super::VERSION;
-use super::calls::{EtcdClient, Methods, Open, failure, refused, written};
-use super::error::failed;
-use super::kv::past;
+use super::calls::{
+    AuthPolicy, EtcdClient, MethodRouter, error_json, error_response, json_value_response,
+};
+use super::error::node_error_status;
+use super::kv::requested_zxid;
 use super::messages::{
     Anything, CompactionRequest, Done, Member, MemberListRequest, MemberListResponse,
     StatusResponse,
@@ -20,7 +22,7 @@ use crate::http_server::grpc::{Code, Status};
 
 /// The etcd methods that roost does not implement: the prefix of the gRPC method, the prefix of the
 /// JSON path, and the alternative to suggest.
-const ELSEWHERE: [(&str, &str, &str); 10] = [
+const UNSUPPORTED_METHODS: [(&str, &str, &str); 10] = [
     ("Maintenance/Snapshot", "/maintenance/snapshot", "run `roost backup`"),
     ("Maintenance/MoveLeader", "/maintenance/transfer-leadership", "run `roost transfer`"),
     ("Maintenance/Hash", "/maintenance/hash", "run `roost status`"),
@@ -34,13 +36,14 @@ const ELSEWHERE: [(&str, &str, &str); 10] = [
 ];
 
 /// Handles requests for unknown paths, and suggests an alternative for known etcd methods.
-pub(super) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
+pub(super) async fn fallback(uri: Uri, headers: HeaderMap) -> Response {
     let path = uri.path();
     let grpc = path.strip_prefix("/etcdserverpb.").unwrap_or_default();
     let json =
         path.strip_prefix("/v3beta").or_else(|| path.strip_prefix("/v3")).unwrap_or_default();
-    let unsupported =
-        ELSEWHERE.iter().find(|(name, route, _)| grpc.starts_with(name) || json.starts_with(route));
+    let unsupported = UNSUPPORTED_METHODS
+        .iter()
+        .find(|(name, route, _)| grpc.starts_with(name) || json.starts_with(route));
 
     let remedy = unsupported.map_or_else(String::new, |(.., remedy)| format!(": {remedy}"));
     let status = Status::new(Code::Unimplemented, format!("roost has no {path}{remedy}"));
@@ -49,47 +52,57 @@ pub(super) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc || unsupported.is_some() {
-        refused(status, !is_grpc)
+        error_response(status, !is_grpc)
     } else {
-        written(StatusCode::NOT_FOUND, &failure(&status))
+        json_value_response(StatusCode::NOT_FOUND, &error_json(&status))
     }
 }
 
-pub(super) fn add(methods: Methods) -> Methods {
-    let policy = Open::ToClients;
+pub(super) fn add(methods: MethodRouter) -> MethodRouter {
+    let policy = AuthPolicy::Authenticated;
     methods
-        .unary(policy, "/etcdserverpb.Cluster/MemberList", &["/v3/cluster/member/list"], members)
-        .unary(policy, "/etcdserverpb.Maintenance/Status", &["/v3/maintenance/status"], state)
-        .unary(policy, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], nothing_to_do)
+        .unary(
+            policy,
+            "/etcdserverpb.Cluster/MemberList",
+            &["/v3/cluster/member/list"],
+            member_list,
+        )
+        .unary(
+            policy,
+            "/etcdserverpb.Maintenance/Status",
+            &["/v3/maintenance/status"],
+            maintenance_status,
+        )
+        .unary(policy, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], no_op)
         .unary(
             policy,
             "/etcdserverpb.Maintenance/Defragment",
             &["/v3/maintenance/defragment"],
-            nothing_to_do,
+            no_op,
         )
         .unary(policy, "/etcdserverpb.KV/Compact", &["/v3/kv/compaction"], compact)
 }
 
 /// Succeeds without doing anything, so that existing compaction and defragmentation jobs keep
 /// working. roost bounds its history and files automatically, and raises no alarms.
-async fn nothing_to_do(client: EtcdClient, _: Anything) -> Result<Done, Status> {
+async fn no_op(client: EtcdClient, _: Anything) -> Result<Done, Status> {
     Ok(Done { header: client.server.header(client.node().local().zxid()) })
 }
 
 /// Only validates the revision. A future revision fails, because the client probably meant another
 /// cluster.
 async fn compact(client: EtcdClient, request: CompactionRequest) -> Result<Done, Status> {
-    client.state(Consistency::Stale, past(request.revision)).await?;
-    nothing_to_do(client, Anything {}).await
+    client.read_state(Consistency::Stale, requested_zxid(request.revision)).await?;
+    no_op(client, Anything {}).await
 }
 
-async fn state(client: EtcdClient, _: Anything) -> Result<StatusResponse, Status> {
+async fn maintenance_status(client: EtcdClient, _: Anything) -> Result<StatusResponse, Status> {
     let tree = client.node().local();
     let status = client.node().cluster().local_status();
     let bytes = i64::try_from(tree.data_bytes()).unwrap_or(i64::MAX);
 
     // Monitoring tools look for this message, and for a leader ID of 0.
-    let leader = client.node().cluster().present_leader();
+    let leader = client.node().cluster().reachable_leader();
     let mut errors = Vec::from_iter(status.obstacle);
     if leader.is_none() {
         errors.push("etcdserver: no leader".to_owned());
@@ -110,26 +123,27 @@ async fn state(client: EtcdClient, _: Anything) -> Result<StatusResponse, Status
     })
 }
 
-async fn members(
+async fn member_list(
     client: EtcdClient,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Status> {
     if request.linearizable {
         let result = client.node().read(Consistency::Linearizable, Zxid(0)).await;
-        result.map_err(failed)?;
+        result.map_err(node_error_status)?;
     }
 
     let scheme = if client.uses_tls { "https" } else { "http" };
     let cluster_members = client.node().cluster().local_status().members;
     let this_node = cluster_members.iter().find(|entry| entry.member.node == client.node().id());
-    let http_port =
-        this_node.and_then(|entry| split(&entry.member.http_addr)).map_or(0, |(_, port)| port);
+    let http_port = this_node
+        .and_then(|entry| split_host_port(&entry.member.http_addr))
+        .map_or(0, |(_, port)| port);
 
     // Members do not advertise their etcd port. Assume that it has the same offset from the HTTP
     // port as on this node.
     let port_offset = client.server.0.port.wrapping_sub(http_port);
     let address = |member: &ClusterMember| {
-        let (host, port) = split(&member.http_addr)?;
+        let (host, port) = split_host_port(&member.http_addr)?;
         Some(format!("{host}:{}", port.wrapping_add(port_offset)))
     };
     let addresses: Vec<String> =
@@ -170,13 +184,13 @@ enum ClientRoute<'a> {
 impl<'a> ClientRoute<'a> {
     fn new(authority: Option<&'a str>, members: &[String]) -> ClientRoute<'a> {
         let Some(authority) = authority else { return ClientRoute::Direct };
-        let Some((_, port)) = split(authority) else { return ClientRoute::Direct };
+        let Some((_, port)) = split_host_port(authority) else { return ClientRoute::Direct };
 
         if members.iter().any(|member| member == authority) {
             ClientRoute::Direct
         } else if members
             .iter()
-            .filter_map(|member| split(member))
+            .filter_map(|member| split_host_port(member))
             .any(|(_, member_port)| member_port == port)
         {
             ClientRoute::Alias(authority)
@@ -200,7 +214,7 @@ impl<'a> ClientRoute<'a> {
     }
 }
 
-fn split(address: &str) -> Option<(&str, u16)> {
+fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
 }

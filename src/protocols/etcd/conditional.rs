@@ -4,19 +4,21 @@
 //! leaves the revision alone, and recipes such as the barrier rely on that.
 
 use roost_cluster::node::Consistency;
-use roost_core::types::{KeyRequest, KeyTxn, KeysDone, SessionId, Zxid};
+use roost_core::types::{KeyRequest, KeyTxn, KeyTxnReply, SessionId, Zxid};
 
 use super::calls::EtcdClient;
-use super::error::failed;
+use super::error::node_error_status;
 use crate::http_server::grpc::Status;
 
 impl EtcdClient {
     /// Executes a transaction that contains writes. Returns the result and its revision.
-    pub(super) async fn execute(&self, txn: KeyTxn) -> Result<(KeysDone, Zxid), Status> {
+    pub(super) async fn execute(&self, txn: KeyTxn) -> Result<(KeyTxnReply, Zxid), Status> {
         if let Some((read, expected)) = self.predict_read(&txn) {
             // The client needs the permissions for both branches, whichever is taken.
             let access = self.node().access();
-            access.permit_keys(SessionId::NONE, &self.authority, &txn).map_err(failed)?;
+            access
+                .permit_keys(SessionId::NONE, &self.authority, &txn)
+                .map_err(node_error_status)?;
 
             // The prediction may have used stale state, so the read evaluates the comparisons
             // again.
@@ -33,7 +35,7 @@ impl EtcdClient {
     fn predict_read(&self, txn: &KeyTxn) -> Option<(KeyTxn, bool)> {
         // Range comparisons are too expensive to evaluate twice.
         let compares_ranges = txn.conditions.iter().any(|compare| !compare.range.end.is_empty());
-        let can_only_read = only_reads(&txn.then) || only_reads(&txn.otherwise);
+        let can_only_read = is_read_only(&txn.then) || is_read_only(&txn.otherwise);
         if txn.conditions.is_empty() || compares_ranges || !can_only_read || txn.check().is_err() {
             return None;
         }
@@ -42,12 +44,12 @@ impl EtcdClient {
         let mut read = KeyTxn { conditions, then: Vec::new(), otherwise: Vec::new() };
         let succeeded = self.node().local().read_keys(&read, &self.authority).ok()?.succeeded;
         if succeeded {
-            if !only_reads(&txn.then) {
+            if !is_read_only(&txn.then) {
                 return None;
             }
             read.then.clone_from(&txn.then);
         } else {
-            if !only_reads(&txn.otherwise) {
+            if !is_read_only(&txn.otherwise) {
                 return None;
             }
             read.otherwise.clone_from(&txn.otherwise);
@@ -56,7 +58,7 @@ impl EtcdClient {
     }
 }
 
-fn only_reads(requests: &[KeyRequest]) -> bool {
+fn is_read_only(requests: &[KeyRequest]) -> bool {
     requests.iter().all(|request| match request {
         KeyRequest::Range(_) => true,
         KeyRequest::Txn(nested) => nested.is_read(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prost::Message;
 
 use roost_cluster::blocking::work_on;
-use roost_cluster::node::{Delivery, Node, Subscription, may_follow, reach_of};
+use roost_cluster::node::{Delivery, Node, Subscription, may_subscribe, reach_of};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
     AclId, Data, EventKind, Feature, KeyChange, KeyRange, Perms, SessionId, ZnodePath, Zxid,
@@ -16,8 +16,8 @@ use roost_core::watch::{Message as Delivered, Selection, WatchKind, Watched};
 
 use super::calls::EtcdClient;
 use super::catch_up::Gap;
-use super::error::{failed, status};
-use super::kv::{bytes, key_value};
+use super::error::{node_error_status, service_error_status};
+use super::kv::{into_bytes, key_value};
 use super::limits::ETCD_CATCH_UP_TXNS_MAX;
 use super::messages::{Event, KeyValue, WatchCreateRequest};
 use super::revision;
@@ -28,7 +28,7 @@ pub(super) const PUT: i32 = 0;
 pub(super) const DELETE: i32 = 1;
 
 /// The result of polling a watch.
-pub(super) enum WatchNews {
+pub(super) enum WatchUpdate {
     /// New events. With them, the watch is current up to the zxid.
     Events(Vec<Event>, Zxid),
     /// There were no events up to the zxid.
@@ -46,7 +46,7 @@ pub(super) struct KeyWatch {
     request: WatchCreateRequest,
     range: KeyRange,
     /// The znode whose subtree contains every key of the range.
-    top: ZnodePath,
+    root: ZnodePath,
     subscription: Subscription,
     /// The watch has reported all events up to this zxid.
     upto: Zxid,
@@ -67,26 +67,31 @@ impl KeyWatch {
     ) -> Result<KeyWatch, Status> {
         let node = client.node().clone();
         let authority = client.authority.clone();
-        let root = range.top();
+        let root = range.subtree_root();
         let watched = Watched::keys(&range);
-        let root = root.map_err(|err| status(err.into()))?;
-        let watched = watched.map_err(|err| status(err.into()))?;
+        let root = root.map_err(|err| service_error_status(err.into()))?;
+        let watched = watched.map_err(|err| service_error_status(err.into()))?;
 
         let path = root.as_str();
-        let reach = reach_of(kind(&range));
+        let reach = reach_of(watch_kind(&range));
         let access = node.access();
-        access.permit_following(SessionId::NONE, &authority, path, reach).map_err(failed)?;
-        access.admit_subscription(SessionId::NONE, &authority, path, reach).map_err(failed)?;
+        access
+            .permit_subscription(SessionId::NONE, &authority, path, reach)
+            .map_err(node_error_status)?;
+        access
+            .admit_subscription(SessionId::NONE, &authority, path, reach)
+            .map_err(node_error_status)?;
 
         let subscription = node.subscribe(watched, Some(upto), client.caller().turn());
-        let subscription = subscription.and_then(|sub| sub.of(&authority)).map_err(failed)?;
+        let subscription =
+            subscription.and_then(|sub| sub.with_client(&authority)).map_err(node_error_status)?;
         Ok(KeyWatch {
             node,
             authority,
             request,
             range,
-            top: root,
-            subscription: subscription.of_each_change(),
+            root,
+            subscription: subscription.with_every_change(),
             upto,
             has_started: false,
             unreported_deletion: None,
@@ -94,24 +99,24 @@ impl KeyWatch {
     }
 
     /// Waits for changes. Returns `None` if the node stops. Cancel safe.
-    pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
+    pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchUpdate> {
         let delivery = self.subscription.next(wait).await?;
         let tree = self.node.local();
-        let path = self.top.as_str();
-        if !may_follow(tree.access(), &self.authority, path, reach_of(kind(&self.range))) {
-            return Some(WatchNews::Denied);
+        let path = self.root.as_str();
+        if !may_subscribe(tree.access(), &self.authority, path, reach_of(watch_kind(&self.range))) {
+            return Some(WatchUpdate::Denied);
         }
 
         let update = match delivery {
             Delivery::Messages { messages, upto, .. } => {
-                WatchNews::Events(self.convert(&messages, &tree), upto)
+                WatchUpdate::Events(self.collect_events(&messages, &tree), upto)
             }
-            Delivery::Idle { upto } => WatchNews::Idle(upto),
+            Delivery::Idle { upto } => WatchUpdate::Idle(upto),
             Delivery::Snapshot { tree, .. } => self.catch_up(&tree),
         };
 
         self.has_started = true;
-        if let WatchNews::Events(_, upto) | WatchNews::Idle(upto) = &update {
+        if let WatchUpdate::Events(_, upto) | WatchUpdate::Idle(upto) = &update {
             self.upto = self.upto.max(*upto);
         }
         Some(update)
@@ -119,20 +124,20 @@ impl KeyWatch {
 
     /// Recovers after the subscription has skipped to `tree`, because the client reads too slowly
     /// or resumes from an old revision.
-    fn catch_up(&mut self, tree: &Tree) -> WatchNews {
+    fn catch_up(&mut self, tree: &Tree) -> WatchUpdate {
         if self.subscription.rewind(self.upto) {
-            return WatchNews::Idle(self.upto);
+            return WatchUpdate::Idle(self.upto);
         }
 
         // Most watches that resume from an old revision have simply been idle.
         let last_changes = tree.missed_key_changes(&self.range, self.upto, &self.authority);
         if last_changes.as_ref().is_some_and(Vec::is_empty) {
             self.subscription.rewind(tree.zxid());
-            return WatchNews::Events(Vec::new(), tree.zxid());
+            return WatchUpdate::Events(Vec::new(), tree.zxid());
         }
 
         let (gap_end, retained) = self.node.watching().retained_changes(self.upto, tree.zxid());
-        let Some(last_changes) = last_changes else { return WatchNews::Compacted(gap_end) };
+        let Some(last_changes) = last_changes else { return WatchUpdate::Compacted(gap_end) };
         let gap = Gap {
             tree,
             range: &self.range,
@@ -142,7 +147,7 @@ impl KeyWatch {
         };
         let missed = work_on(retained.len(), || gap.changes(last_changes, &retained));
         if !self.can_resume_with(&gap, &missed) {
-            return WatchNews::Compacted(gap_end);
+            return WatchUpdate::Compacted(gap_end);
         }
 
         // Take some of the retained changes now. The oldest ones are about to be evicted, so a
@@ -159,8 +164,8 @@ impl KeyWatch {
         self.subscription.rewind(upto);
 
         let mut events: Vec<Event> = missed.into_iter().map(change_event).collect();
-        events.extend(self.convert(&messages, tree));
-        WatchNews::Events(events, upto)
+        events.extend(self.collect_events(&messages, tree));
+        WatchUpdate::Events(events, upto)
     }
 
     /// Returns whether the reconstructed `missed` changes are an acceptable substitute for the full
@@ -187,7 +192,7 @@ impl KeyWatch {
     }
 
     /// Converts `messages` to the events that are in the range and that the client may read.
-    fn convert(&mut self, messages: &[Delivered], tree: &Tree) -> Vec<Event> {
+    fn collect_events(&mut self, messages: &[Delivered], tree: &Tree) -> Vec<Event> {
         let mut events = Vec::new();
         for message in messages {
             let zxid = message.change.zxid();
@@ -228,14 +233,14 @@ impl KeyWatch {
 }
 
 /// Returns the kind of subscription that a watch on `range` needs on its root znode.
-fn kind(range: &KeyRange) -> WatchKind {
+fn watch_kind(range: &KeyRange) -> WatchKind {
     if range.end.is_empty() { WatchKind::Data } else { WatchKind::Subtree }
 }
 
 fn change_event(change: KeyChange) -> Event {
     match change.now {
         Some(stored) => Event { r#type: PUT, kv: Some(key_value(stored)), prev_kv: None },
-        None => delete_event(change.zxid, bytes(change.key)),
+        None => delete_event(change.zxid, into_bytes(change.key)),
     }
 }
 

@@ -28,37 +28,40 @@ pub(super) struct MessageField {
     /// The Rust identifier, which may start with `r#`.
     pub(super) name: &'static str,
     pub(super) kind: FieldKind,
-    pub(super) is_list: bool,
+    pub(super) is_repeated: bool,
 }
 
 pub(super) enum FieldKind {
     Bool,
     Int,
     Uint,
-    Text,
+    String,
     Bytes,
     /// An enum, with its value names in numeric order.
-    Choice(&'static [&'static str]),
+    Enum(&'static [&'static str]),
     /// A nested message.
-    Message(Fields),
+    Message(Schema),
 }
 
 /// Returns the fields of a message. This is a function because messages can be recursive.
-pub(super) type Fields = fn() -> &'static [MessageField];
+pub(super) type Schema = fn() -> &'static [MessageField];
 
 /// Converts each JSON object in `body` to a protobuf message with the schema `fields`. A body may
 /// contain several concatenated objects, and an empty body yields one empty message. Fails with a
 /// description of the invalid input.
-pub(super) fn read(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+pub(super) fn from_json(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut messages = Vec::new();
     let mut object_count = 0;
     for value in serde_json::Deserializer::from_slice(body).into_iter::<Value>() {
         let value = value.map_err(|err| err.to_string())?;
-        object_count += objects(&value);
+        object_count += count_objects(&value);
         if object_count > JSON_OBJECTS_MAX {
             return Err(format!("the body has more than {JSON_OBJECTS_MAX} objects"));
         }
-        messages.push(encode(fields, value.as_object().ok_or("the body is not a JSON object")?)?);
+        messages.push(encode_message(
+            fields,
+            value.as_object().ok_or("the body is not a JSON object")?,
+        )?);
     }
 
     if messages.is_empty() {
@@ -69,25 +72,26 @@ pub(super) fn read(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<u8>>,
 
 /// Counts the objects and arrays in `value`. They are limited because, as decoded messages, they
 /// can take a hundred times the memory of their text.
-fn objects(value: &Value) -> usize {
+fn count_objects(value: &Value) -> usize {
     match value {
-        Value::Array(items) => 1 + items.iter().map(objects).sum::<usize>(),
-        Value::Object(fields) => 1 + fields.values().map(objects).sum::<usize>(),
+        Value::Array(items) => 1 + items.iter().map(count_objects).sum::<usize>(),
+        Value::Object(fields) => 1 + fields.values().map(count_objects).sum::<usize>(),
         _ => 0,
     }
 }
 
 /// Encodes a JSON object as a protobuf message. Unknown fields are ignored.
-fn encode(fields: &[MessageField], object: &Map<String, Value>) -> Result<Vec<u8>, String> {
+fn encode_message(fields: &[MessageField], object: &Map<String, Value>) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
     for (name, value) in object {
-        let has_name = |field: &&MessageField| bare(field.name()).eq(bare(name));
+        let has_name =
+            |field: &&MessageField| normalize_name(field.name()).eq(normalize_name(name));
         let Some(field) = fields.iter().find(has_name) else { continue };
 
         let values: &[Value] = match value {
             Value::Null => &[],
-            Value::Array(values) if field.is_list => values,
-            _ if field.is_list => {
+            Value::Array(values) if field.is_repeated => values,
+            _ if field.is_repeated => {
                 return Err(format!("{} is {value}: expected a list", field.name()));
             }
             value => slice::from_ref(value),
@@ -100,7 +104,7 @@ fn encode(fields: &[MessageField], object: &Map<String, Value>) -> Result<Vec<u8
 }
 
 /// Lowercases `name` and drops its underscores, so that all spellings compare equal.
-fn bare(name: &str) -> impl Iterator<Item = u8> {
+fn normalize_name(name: &str) -> impl Iterator<Item = u8> {
     name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
 }
 
@@ -135,18 +139,18 @@ impl MessageField {
                 let parsed = value.as_u64().or_else(|| text?.parse().ok());
                 (parsed.map(varint), &["a whole number"])
             }
-            FieldKind::Text => (text.map(|text| delimited(text.into())), &["a text"]),
+            FieldKind::String => (text.map(|text| delimited(text.into())), &["a text"]),
             FieldKind::Bytes => {
                 (text.and_then(|text| BASE64.decode(text).ok()).map(delimited), &["base64"])
             }
-            FieldKind::Choice(names) => {
+            FieldKind::Enum(names) => {
                 let position = || names.iter().position(|name| value == name);
                 let choice = value.as_i64().or_else(|| i64::try_from(position()?).ok());
                 let choice = choice.and_then(|choice| i32::try_from(choice).ok());
                 (choice.map(|choice| varint(choice as u64)), names)
             }
             FieldKind::Message(fields) => {
-                let message = value.as_object().map(|object| encode(fields(), object));
+                let message = value.as_object().map(|object| encode_message(fields(), object));
                 (message.transpose()?.map(delimited), &["an object"])
             }
         };
@@ -158,13 +162,13 @@ impl MessageField {
 
 /// Converts a protobuf message that this node encoded to JSON. Packed repeated fields are not
 /// supported, because no response has any.
-pub(super) fn json(fields: &[MessageField], message: &[u8]) -> String {
+pub(super) fn to_json(fields: &[MessageField], message: &[u8]) -> String {
     let mut json = String::new();
-    write(fields, message, &mut json);
+    write_message(fields, message, &mut json);
     json
 }
 
-fn write(fields: &[MessageField], mut message: &[u8], json: &mut String) {
+fn write_message(fields: &[MessageField], mut message: &[u8], json: &mut String) {
     const WELL_FORMED: &str = "this node has encoded it";
 
     let mut comma = "";
@@ -179,9 +183,9 @@ fn write(fields: &[MessageField], mut message: &[u8], json: &mut String) {
             json.push(',');
         } else {
             let close = if open_array.is_some() { "]" } else { "" };
-            let open = if field.is_list { "[" } else { "" };
+            let open = if field.is_repeated { "[" } else { "" };
             *json += &format!("{close}{comma}\"{}\":{open}", field.name());
-            open_array = field.is_list.then_some(tag);
+            open_array = field.is_repeated.then_some(tag);
         }
         comma = ",";
 
@@ -197,15 +201,15 @@ fn write(fields: &[MessageField], mut message: &[u8], json: &mut String) {
             FieldKind::Bool => *json += if number > 0 { "true" } else { "false" },
             FieldKind::Int => *json += &format!("\"{}\"", number as i64),
             FieldKind::Uint => *json += &format!("\"{number}\""),
-            FieldKind::Text => {
+            FieldKind::String => {
                 *json += &Value::from(String::from_utf8_lossy(take_payload())).to_string()
             }
             FieldKind::Bytes => *json += &format!("\"{}\"", BASE64.encode(take_payload())),
-            FieldKind::Choice(names) => match names.get(number as usize) {
+            FieldKind::Enum(names) => match names.get(number as usize) {
                 Some(name) => *json += &format!("\"{name}\""),
                 None => *json += &(number as i32).to_string(),
             },
-            FieldKind::Message(fields) => write(fields(), take_payload(), json),
+            FieldKind::Message(fields) => write_message(fields(), take_payload(), json),
         }
     }
 
@@ -221,7 +225,7 @@ mod tests {
     use super::*;
 
     fn read<T: EtcdMessage>(body: &[u8]) -> Result<T, String> {
-        super::read(T::fields(), body).map(|messages| T::decode(&*messages[0]).unwrap())
+        super::from_json(T::fields(), body).map(|messages| T::decode(&*messages[0]).unwrap())
     }
 
     #[test]
@@ -265,7 +269,7 @@ mod tests {
         let events = vec![event, Event::default()];
         let watch = WatchResponse { events, watch_id: -7, cancel_reason, ..Default::default() };
 
-        let json = super::json(WatchResponse::fields(), &prost::Message::encode_to_vec(&watch));
+        let json = super::to_json(WatchResponse::fields(), &prost::Message::encode_to_vec(&watch));
         let expected =
             r#"{"watch_id":"-7","cancel_reason":"\"a\"","events":[{"type":"DELETE"},{}]}"#;
         assert_eq!(json, expected);

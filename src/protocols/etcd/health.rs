@@ -8,7 +8,7 @@ use serde_json::json;
 
 use roost_cluster::node::Node;
 
-use super::calls::{EtcdClient, Methods, Open, written};
+use super::calls::{AuthPolicy, EtcdClient, MethodRouter, json_value_response};
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
 use crate::http_server::grpc::{Code, Status};
 use crate::http_server::parameters;
@@ -29,9 +29,9 @@ const READINESS_CHECKS: &[HealthCheck] = &[
     ("non_learner", check_voter),
 ];
 
-pub(super) fn add(methods: Methods) -> Methods {
+pub(super) fn add(methods: MethodRouter) -> MethodRouter {
     let mut methods =
-        methods.unary(Open::ToAnyone, "/grpc.health.v1.Health/Check", &[], check_grpc);
+        methods.unary(AuthPolicy::Public, "/grpc.health.v1.Health/Check", &[], check_grpc);
 
     let node = methods.server.0.node.clone();
     methods.router =
@@ -74,10 +74,10 @@ fn health(node: &Node, uri: &Uri) -> Response {
     let result = if is_serializable { check_local_reads(node) } else { node.readiness() };
 
     match result {
-        Ok(()) => written(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
+        Ok(()) => json_value_response(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
         Err(reason) => {
             let body = json!({ "health": "false", "reason": reason });
-            written(StatusCode::SERVICE_UNAVAILABLE, &body)
+            json_value_response(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
     }
 }
@@ -117,7 +117,7 @@ fn check_running(node: &Node) -> Result<(), String> {
 /// Fails unless the node can serve serializable reads, which need no quorum.
 fn check_local_reads(node: &Node) -> Result<(), String> {
     check_running(node)?;
-    node.present().map(drop).map_err(|error| error.to_string())
+    node.read_stale().map(drop).map_err(|error| error.to_string())
 }
 
 fn check_voter(node: &Node) -> Result<(), String> {

@@ -6,10 +6,12 @@ use roost_core::values;
 use roost_net::tls::TlsMode;
 
 use super::{EtcdServer, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
+use crate::interface::{
+    Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, join_addresses, section,
+};
 
 /// Static information about the etcd protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "etcd",
     title: "etcd",
     port: 2379,
@@ -17,7 +19,7 @@ pub const ABOUT: About = About {
     sockets: &[Socket::Tcp(0)],
     has_tls: true,
     invitation: "etcd clients connect to",
-    addresses: |_, nodes| joined(nodes),
+    addresses: |_, nodes| join_addresses(nodes),
 };
 
 section! {
@@ -33,7 +35,7 @@ section! {
 }
 
 impl Interface for Section {
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let listener = context.sockets.next_tcp();
         let port = listener.socket.local_addr().map_or(ABOUT.port, |address| address.port());
         let server = EtcdServer::new(context.node, port, context.stop);

@@ -7,16 +7,16 @@ use bytes::Bytes;
 
 use roost_cluster::blocking::work_on;
 use roost_cluster::node::Consistency;
-use roost_core::identity::address_of;
+use roost_core::identity::client_address;
 use roost_core::tree::Tree;
 use roost_core::types::{
-    Code, Data, InvalidKeys, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange,
-    KeyReply, KeyRequest, KeyTxn, KeyValue as StoredKey, KeysDone, Op, Relation, Reply, SessionId,
-    Txn, Wanted, Zxid,
+    Code, CompareTarget, Data, KeyCondition, KeyOrder, KeyPage, KeyProjection, KeyQuery, KeyRange,
+    KeyReply, KeyRequest, KeyTxn, KeyTxnError, KeyTxnReply, KeyValue as StoredKey, Op, Relation,
+    Reply, SessionId, Txn, Zxid,
 };
 
-use super::calls::{EtcdClient, Methods, Open};
-use super::error::{Refusal, failed, status};
+use super::calls::{AuthPolicy, EtcdClient, MethodRouter};
+use super::error::{EtcdError, node_error_status, service_error_status};
 use super::messages::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -25,25 +25,25 @@ use super::{revision, services};
 use crate::http_server::grpc::{Code as GrpcCode, Status};
 use crate::services::ServiceError;
 
-const TOO_LONG: &str =
+const RESPONSE_TOO_LARGE: &str =
     "etcdserver: the keys have more than 128 MiB: read them in pages, with a limit";
 /// The hints for a client that tries to modify a key that exposes a service instance, or to use one
 /// in a transaction.
-const REGISTER: &str = "register with another prefix";
-const READ_ALONE: &str = "read them without a transaction";
-const PAST: &str = "etcdserver: a transaction with a revision can only read, and only at this one: send the range by itself";
+const HINT_REGISTER: &str = "register with another prefix";
+const HINT_READ_ALONE: &str = "read them without a transaction";
+const MIXED_REVISIONS: &str = "etcdserver: a transaction with a revision can only read, and only at this one: send the range by itself";
 /// The values of `RangeRequest.SortTarget`, by number.
-const ORDERS: [KeyOrder; 5] =
+const SORT_TARGETS: [KeyOrder; 5] =
     [KeyOrder::Key, KeyOrder::Version, KeyOrder::Created, KeyOrder::Modified, KeyOrder::Value];
 
 /// The values of `Compare.CompareResult`, by number.
-const RELATIONS: [Relation; 4] =
+const COMPARE_RESULTS: [Relation; 4] =
     [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
 /// The number of keys from which a read counts as expensive. Counting stops there.
-const MANY: usize = 1_000;
+const EXPENSIVE_READ_KEYS: usize = 1_000;
 
-pub(super) fn add(methods: Methods) -> Methods {
-    let policy = Open::ToClients;
+pub(super) fn add(methods: MethodRouter) -> MethodRouter {
+    let policy = AuthPolicy::Authenticated;
     methods
         .unary(policy, "/etcdserverpb.KV/Range", &["/v3/kv/range"], range)
         .unary(policy, "/etcdserverpb.KV/Put", &["/v3/kv/put"], put)
@@ -53,60 +53,63 @@ pub(super) fn add(methods: Methods) -> Methods {
 
 async fn range(client: EtcdClient, request: RangeRequest) -> Result<RangeResponse, Status> {
     let name = || format!("Range {}", String::from_utf8_lossy(&request.key));
-    client.node().monitoring().note_request(address_of(&client.authority), name);
+    client.node().monitoring().record_request(client_address(&client.authority), name);
 
     let consistency =
         if request.serializable { Consistency::Stale } else { Consistency::Linearizable };
 
     // Keys that expose service instances are computed rather than stored.
     let range = key_range(&request.key, &request.range_end);
-    let service = services::wanted(&client.node().local(), &range);
+    let service = services::requested_service(&client.node().local(), &range);
     if let Some(service) = service {
         return services::range(&client, (service, &range), &request, consistency).await;
     }
 
-    let at = past(request.revision);
-    let query = KeyQuery { range: client.readable_range(range), ..query(request)? };
-    let txn = KeyTxn::of(KeyRequest::Range(query));
+    let at = requested_zxid(request.revision);
+    let query = KeyQuery { range: client.readable_range(range), ..parse_range(request)? };
+    let txn = KeyTxn::from_request(KeyRequest::Range(query));
     let result = client.read(&txn, consistency, at).await.map_err(|status| {
-        if status == Status::from(Refusal::RequestTooLarge) {
-            Status::new(GrpcCode::ResourceExhausted, TOO_LONG)
+        if status == Status::from(EtcdError::RequestTooLarge) {
+            Status::new(GrpcCode::ResourceExhausted, RESPONSE_TOO_LARGE)
         } else {
             status
         }
     })?;
-    client.only(result, |op| op.response_range)
+    client.single_response(result, |op| op.response_range)
 }
 
 async fn put(client: EtcdClient, request: PutRequest) -> Result<PutResponse, Status> {
-    let result = client.write(KeyTxn::of(change(request)?)).await?;
-    client.only(result, |op| op.response_put)
+    let result = client.write(KeyTxn::from_request(parse_put(request)?)).await?;
+    client.single_response(result, |op| op.response_put)
 }
 
 async fn delete_range(
     client: EtcdClient,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
-    let result = client.write(KeyTxn::of(deletion(request)?)).await?;
-    client.only(result, |op| op.response_delete_range)
+    let result = client.write(KeyTxn::from_request(parse_delete(request)?)).await?;
+    client.single_response(result, |op| op.response_delete_range)
 }
 
 async fn txn(client: EtcdClient, request: TxnRequest) -> Result<TxnResponse, Status> {
     // The Go client's software transactional memory (STM) reads several keys at one past revision.
     let first = request.success.first().filter(|_| request.compare.is_empty());
-    let at = first.map_or(0, revision_of);
+    let at = first.map_or(0, requested_revision);
     let consistency = txn_consistency(&request);
-    let txn = transaction(request, at)?;
+    let txn = parse_txn(request, at)?;
 
     let (result, zxid) = if txn.is_read() {
-        client.read(&txn, consistency, past(at)).await?
+        client.read(&txn, consistency, requested_zxid(at)).await?
     } else {
         client.execute(txn).await?
     };
 
     // Clients also read the revision from the headers of the nested responses.
     let inner_header = ResponseHeader { revision: revision(zxid), ..ResponseHeader::default() };
-    Ok(TxnResponse { header: client.server.header(zxid), ..response(result, &Some(inner_header)) })
+    Ok(TxnResponse {
+        header: client.server.header(zxid),
+        ..txn_response(result, &Some(inner_header))
+    })
 }
 
 /// A transaction that consists of serializable ranges needs no quorum, as in etcd.
@@ -131,17 +134,17 @@ impl EtcdClient {
         txn: &KeyTxn,
         consistency: Consistency,
         at: Zxid,
-    ) -> Result<(KeysDone, Zxid), Status> {
-        txn.check().map_err(invalid)?;
+    ) -> Result<(KeyTxnReply, Zxid), Status> {
+        txn.check().map_err(invalid_txn_status)?;
         let node = self.node();
         let authority = &self.authority;
-        node.access().permit_keys(SessionId::NONE, authority, txn).map_err(failed)?;
+        node.access().permit_keys(SessionId::NONE, authority, txn).map_err(node_error_status)?;
 
-        let tree = self.state(consistency, at).await?;
+        let tree = self.read_state(consistency, at).await?;
         let is_past = at != Zxid(0) && at != tree.zxid();
         let read = || {
             if is_past {
-                node.watching().past_keys(at, txn, authority).ok_or(Refusal::Compacted)
+                node.watching().past_keys(at, txn, authority).ok_or(EtcdError::Compacted)
             } else {
                 Ok(tree.read_keys(txn, authority))
             }
@@ -149,64 +152,65 @@ impl EtcdClient {
 
         // Estimate the cost, so that an expensive read does not block other tasks.
         let sizes = txn.then.iter().map(|request| match request {
-            KeyRequest::Range(query) => tree.count_keys(&query.range, MANY),
-            _ => MANY,
+            KeyRequest::Range(query) => tree.count_keys(&query.range, EXPENSIVE_READ_KEYS),
+            _ => EXPENSIVE_READ_KEYS,
         });
-        let examined = if is_past { MANY } else { sizes.sum() };
-        Ok((work_on(examined, read)?.map_err(refused)?, tree.zxid()))
+        let examined = if is_past { EXPENSIVE_READ_KEYS } else { sizes.sum() };
+        Ok((work_on(examined, read)?.map_err(rejected_txn_status)?, tree.zxid()))
     }
 
     /// Returns a state whose zxid is at least `at`. Fails if `at` is a future revision.
-    pub(super) async fn state(
+    pub(super) async fn read_state(
         &self,
         consistency: Consistency,
         at: Zxid,
     ) -> Result<Arc<Tree>, Status> {
-        let mut tree = self.node().read(consistency, Zxid(0)).await.map_err(failed)?.tree;
+        let mut tree =
+            self.node().read(consistency, Zxid(0)).await.map_err(node_error_status)?.tree;
         if tree.zxid() < at {
             // This node may lag behind the one that the client used before.
             let latest = self.node().read(Consistency::Linearizable, Zxid(0)).await;
-            tree = latest.map_err(failed)?.tree;
+            tree = latest.map_err(node_error_status)?.tree;
         }
-        if tree.zxid() < at { Err(Refusal::FutureRevision.into()) } else { Ok(tree) }
+        if tree.zxid() < at { Err(EtcdError::FutureRevision.into()) } else { Ok(tree) }
     }
 
     /// Replicates a transaction that may write. Returns its result and zxid.
-    pub(super) async fn write(&self, txn: KeyTxn) -> Result<(KeysDone, Zxid), Status> {
-        txn.check().map_err(invalid)?;
+    pub(super) async fn write(&self, txn: KeyTxn) -> Result<(KeyTxnReply, Zxid), Status> {
+        txn.check().map_err(invalid_txn_status)?;
         match self.submit(Op::Keys(txn)).await? {
             (Ok(Reply::Keys(result)), zxid) => Ok((result, zxid)),
-            (Ok(_), _) => Err(Refusal::TimedOut.into()),
-            (Err(code), _) => Err(refused(code)),
+            (Ok(_), _) => Err(EtcdError::TimedOut.into()),
+            (Err(code), _) => Err(rejected_txn_status(code)),
         }
     }
 
     /// Extracts the response to the only operation of a transaction.
-    fn only<T>(
+    fn single_response<T>(
         &self,
-        (result, zxid): (KeysDone, Zxid),
+        (result, zxid): (KeyTxnReply, Zxid),
         extract: fn(ResponseOp) -> Option<T>,
     ) -> Result<T, Status> {
-        let op = response(result, &self.server.header(zxid)).responses.pop();
-        op.and_then(extract).ok_or_else(|| Refusal::TimedOut.into())
+        let op = txn_response(result, &self.server.header(zxid)).responses.pop();
+        op.and_then(extract).ok_or_else(|| EtcdError::TimedOut.into())
     }
 
     /// Submits `op` to the cluster. Returns its result and zxid.
     pub(super) async fn submit(&self, op: Op) -> Result<(Result<Reply, Code>, Zxid), Status> {
         let request = Txn::new(SessionId::NONE, self.authority.clone(), op);
-        let response = self.node().submit(request).await.map_err(failed)?;
+        let response = self.node().submit(request).await.map_err(node_error_status)?;
         Ok((response.result.map_err(|failure| failure.code), response.zxid))
     }
 }
 
 /// Converts the error for a transaction that is invalid regardless of the state.
-fn invalid(err: InvalidKeys) -> Status {
+fn invalid_txn_status(err: KeyTxnError) -> Status {
     let etcd_error = match err {
-        InvalidKeys::NoKey => Refusal::EmptyKey,
-        InvalidKeys::TooManyRequests => Refusal::TooManyOps,
-        InvalidKeys::DuplicateKey => Refusal::DuplicateKey,
-        InvalidKeys::TooLarge => Refusal::RequestTooLarge,
-        InvalidKeys::Path(reason) => {
+        KeyTxnError::NoKey => EtcdError::EmptyKey,
+        KeyTxnError::TooManyRequests => EtcdError::TooManyOps,
+        KeyTxnError::DuplicateKey => EtcdError::DuplicateKey,
+        KeyTxnError::TooLarge => EtcdError::RequestTooLarge,
+        KeyTxnError::Path(reason) => {
             return Status::new(GrpcCode::InvalidArgument, format!("etcdserver: {reason}"));
         }
     };
@@ -214,11 +218,11 @@ fn invalid(err: InvalidKeys) -> Status {
 }
 
 /// Converts the code with which the tree rejected a transaction.
-fn refused(code: Code) -> Status {
+fn rejected_txn_status(code: Code) -> Status {
     let etcd_error = match code {
-        Code::NoNode => Refusal::KeyNotFound,
-        Code::BadArguments => Refusal::RequestTooLarge,
-        code => return status(ServiceError::code(code)),
+        Code::NoNode => EtcdError::KeyNotFound,
+        Code::BadArguments => EtcdError::RequestTooLarge,
+        code => return service_error_status(ServiceError::from_code(code)),
     };
     etcd_error.into()
 }
@@ -227,24 +231,24 @@ pub(super) fn key_range(key: &[u8], end: &[u8]) -> KeyRange {
     KeyRange { key: Data::new(key), end: Data::new(end) }
 }
 
-pub(super) fn bytes(data: Data) -> Bytes {
+pub(super) fn into_bytes(data: Data) -> Bytes {
     Bytes::from_owner(data)
 }
 
 /// Looks up a protobuf enum value by its `number`.
-fn numbered<T: Copy>(values: &[T], number: i32) -> Option<T> {
+fn enum_value<T: Copy>(values: &[T], number: i32) -> Option<T> {
     values.get(usize::try_from(number).ok()?).copied()
 }
 
-fn query(request: RangeRequest) -> Result<KeyQuery, Status> {
+fn parse_range(request: RangeRequest) -> Result<KeyQuery, Status> {
     let range = key_range(&request.key, &request.range_end);
-    let by = numbered(&ORDERS, request.sort_target);
+    let by = enum_value(&SORT_TARGETS, request.sort_target);
     let by = by.filter(|_| (0..=2).contains(&request.sort_order));
 
     let wanted = match (request.count_only, request.keys_only) {
-        (true, _) => Wanted::Count,
-        (false, true) => Wanted::Keys,
-        (false, false) => Wanted::Values,
+        (true, _) => KeyProjection::Count,
+        (false, true) => KeyProjection::Keys,
+        (false, false) => KeyProjection::Values,
     };
     let created = (request.min_create_revision, request.max_create_revision);
     let modified = (request.min_mod_revision, request.max_mod_revision);
@@ -255,94 +259,92 @@ fn query(request: RangeRequest) -> Result<KeyQuery, Status> {
         wanted,
         created,
         modified,
-        by: by.ok_or(Refusal::InvalidSortOption)?,
+        by: by.ok_or(EtcdError::InvalidSortOption)?,
         descending: request.sort_order == 2,
         sorts_page: request.sort_order == 0 && (created, modified) == Default::default(),
     })
 }
 
-fn change(request: PutRequest) -> Result<KeyRequest, Status> {
+fn parse_put(request: PutRequest) -> Result<KeyRequest, Status> {
     let PutRequest { key, value, lease: id, prev_kv, ignore_value, ignore_lease } = request;
 
     if key.is_empty() {
-        return Err(Refusal::EmptyKey.into());
+        return Err(EtcdError::EmptyKey.into());
     }
-    services::refuse_shown(&key, REGISTER)?;
+    services::reject_service_key(&key, HINT_REGISTER)?;
     if ignore_value && !value.is_empty() {
-        return Err(Refusal::ValueProvided.into());
+        return Err(EtcdError::ValueProvided.into());
     }
     if ignore_lease && id != 0 {
-        return Err(Refusal::LeaseProvided.into());
+        return Err(EtcdError::LeaseProvided.into());
     }
 
     Ok(KeyRequest::Put {
         key: Data::new(&key),
         value: (!ignore_value).then(|| Data::new(&value)),
-        lease: (!ignore_lease).then(|| SessionId::of_lease(id)),
+        lease: (!ignore_lease).then(|| SessionId::from_lease(id)),
         wants_former: prev_kv,
     })
 }
 
-fn deletion(request: DeleteRangeRequest) -> Result<KeyRequest, Status> {
-    services::refuse_shown(&request.key, REGISTER)?;
+fn parse_delete(request: DeleteRangeRequest) -> Result<KeyRequest, Status> {
+    services::reject_service_key(&request.key, HINT_REGISTER)?;
     let range = key_range(&request.key, &request.range_end);
     Ok(KeyRequest::Delete { range, wants_former: request.prev_kv })
 }
 
 /// Converts a requested revision to a zxid. 0 stands for the current state, as do negative
 /// revisions.
-pub(super) fn past(revision: i64) -> Zxid {
+pub(super) fn requested_zxid(revision: i64) -> Zxid {
     Zxid(u64::try_from(revision).unwrap_or_default())
 }
 
-fn revision_of(request: &RequestOp) -> i64 {
+fn requested_revision(request: &RequestOp) -> i64 {
     request.request_range.as_ref().map_or(0, |range| range.revision)
 }
 
 /// Converts a transaction request. Every operation must read at the revision `at`, which is 0 for
 /// the current state.
-fn transaction(request: TxnRequest, at: i64) -> Result<KeyTxn, Status> {
+fn parse_txn(request: TxnRequest, at: i64) -> Result<KeyTxn, Status> {
     let TxnRequest { compare, success, failure } = request;
     Ok(KeyTxn {
-        conditions: compare.into_iter().map(condition).collect::<Result<_, _>>()?,
+        conditions: compare.into_iter().map(parse_compare).collect::<Result<_, _>>()?,
         then: parse_branch(success, at)?,
         otherwise: parse_branch(failure, at)?,
     })
 }
 
 fn parse_branch(ops: Vec<RequestOp>, at: i64) -> Result<Vec<KeyRequest>, Status> {
-    if ops.iter().any(|op| revision_of(op) != at) {
-        return Err(Status::new(GrpcCode::InvalidArgument, PAST));
+    if ops.iter().any(|op| requested_revision(op) != at) {
+        return Err(Status::new(GrpcCode::InvalidArgument, MIXED_REVISIONS));
     }
-    ops.into_iter().map(inner).collect()
+    ops.into_iter().map(parse_op).collect()
 }
 
-fn inner(request: RequestOp) -> Result<KeyRequest, Status> {
+fn parse_op(request: RequestOp) -> Result<KeyRequest, Status> {
     match request {
         RequestOp { request_range: Some(request), .. } => {
-            services::refuse_shown(&request.key, READ_ALONE)?;
-            query(request).map(KeyRequest::Range)
+            services::reject_service_key(&request.key, HINT_READ_ALONE)?;
+            parse_range(request).map(KeyRequest::Range)
         }
-        RequestOp { request_put: Some(request), .. } => change(request),
-        RequestOp { request_delete_range: Some(request), .. } => deletion(request),
-        RequestOp { request_txn: Some(request), .. } => {
-            transaction(request, 0).map(KeyRequest::Txn)
-        }
-        _ => Err(Refusal::KeyNotFound.into()),
+        RequestOp { request_put: Some(request), .. } => parse_put(request),
+        RequestOp { request_delete_range: Some(request), .. } => parse_delete(request),
+        RequestOp { request_txn: Some(request), .. } => parse_txn(request, 0).map(KeyRequest::Txn),
+        _ => Err(EtcdError::KeyNotFound.into()),
     }
 }
 
-fn condition(compare: Compare) -> Result<KeyCondition, Status> {
-    services::refuse_shown(&compare.key, READ_ALONE)?;
+fn parse_compare(compare: Compare) -> Result<KeyCondition, Status> {
+    services::reject_service_key(&compare.key, HINT_READ_ALONE)?;
 
     let unknown = || Status::new(GrpcCode::InvalidArgument, "etcdserver: unknown comparison");
-    let relation = numbered(&RELATIONS, compare.result).ok_or_else(unknown)?;
+    let relation = enum_value(&COMPARE_RESULTS, compare.result).ok_or_else(unknown)?;
     let than = match compare.target {
-        0 => KeyFact::Version(compare.version),
-        1 => KeyFact::Created(compare.create_revision),
-        2 => KeyFact::Modified(compare.mod_revision),
-        3 => KeyFact::Value(Data::new(&compare.value)),
-        4 => KeyFact::Lease(compare.lease),
+        0 => CompareTarget::Version(compare.version),
+        1 => CompareTarget::Created(compare.create_revision),
+        2 => CompareTarget::Modified(compare.mod_revision),
+        3 => CompareTarget::Value(Data::new(&compare.value)),
+        4 => CompareTarget::Lease(compare.lease),
         _ => return Err(unknown()),
     };
 
@@ -353,17 +355,17 @@ fn condition(compare: Compare) -> Result<KeyCondition, Status> {
 pub(super) fn key_value(stored: StoredKey) -> KeyValue {
     let StoredKey { key, value, created, modified, version, lease } = stored;
     KeyValue {
-        key: bytes(key),
+        key: into_bytes(key),
         create_revision: revision(created),
         mod_revision: revision(modified),
         version,
-        value: bytes(value),
+        value: into_bytes(value),
         lease: lease.lease_number(),
     }
 }
 
 /// Builds the response to a transaction. It and all nested responses get `header`.
-fn response(done: KeysDone, header: &Option<ResponseHeader>) -> TxnResponse {
+fn txn_response(done: KeyTxnReply, header: &Option<ResponseHeader>) -> TxnResponse {
     let responses = done.replies.into_iter().map(|reply| op_response(reply, header)).collect();
     TxnResponse { header: header.clone(), succeeded: done.succeeded, responses }
 }
@@ -387,7 +389,7 @@ fn op_response(reply: KeyReply, header: &Option<ResponseHeader>) -> ResponseOp {
             let deletion = DeleteRangeResponse { header, deleted: to_i64(count), prev_kvs };
             op.response_delete_range = Some(deletion);
         }
-        KeyReply::Txn(nested) => op.response_txn = Some(response(nested, &header)),
+        KeyReply::Txn(nested) => op.response_txn = Some(txn_response(nested, &header)),
     }
     op
 }

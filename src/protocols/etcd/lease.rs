@@ -10,16 +10,16 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::types::{Code, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
-use super::calls::{CallRequests, EtcdClient, Methods, Open, StreamingCall};
-use super::error::{Refusal, failed, status};
-use super::kv::bytes;
+use super::calls::{AuthPolicy, EtcdClient, MethodRouter, RequestStream, StreamingCall};
+use super::error::{EtcdError, node_error_status, service_error_status};
+use super::kv::into_bytes;
 use super::limits::ETCD_RENEWALS_MAX;
 use super::messages::{
     Anything, Done, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::http_server::grpc::{Code as GrpcCode, Status};
-use crate::services::{ServiceError, check_endable};
+use crate::services::{ServiceError, check_may_close};
 
 /// The minimum TTL in seconds. Shorter TTLs are raised to it.
 const TTL_S_MIN: i64 = 2;
@@ -28,8 +28,8 @@ const TTL_S_MIN: i64 = 2;
 /// waiting for each response before it sends the next request.
 const ROUTINE_PAUSE_US: u64 = 500_000;
 
-pub(super) fn add(methods: Methods) -> Methods {
-    let policy = Open::ToClients;
+pub(super) fn add(methods: MethodRouter) -> MethodRouter {
+    let policy = AuthPolicy::Authenticated;
     methods
         .unary(policy, "/etcdserverpb.Lease/LeaseGrant", &["/v3/lease/grant"], grant)
         .unary(
@@ -50,61 +50,62 @@ pub(super) fn add(methods: Methods) -> Methods {
             &["/v3/lease/leases", "/v3/kv/lease/leases"],
             leases,
         )
-        .conversation::<KeepAlive>("/etcdserverpb.Lease/LeaseKeepAlive", "/v3/lease/keepalive")
+        .streaming::<KeepAlive>("/etcdserverpb.Lease/LeaseKeepAlive", "/v3/lease/keepalive")
 }
 
 async fn grant(client: EtcdClient, request: LeaseGrantRequest) -> Result<LeaseResponse, Status> {
     let (session, timeout_ms, zxid) =
-        open_lease(&client, SessionId::of_lease(request.ID), request.TTL).await?;
-    client.node().access().note_client(session, &client.authority);
+        grant_lease(&client, SessionId::from_lease(request.ID), request.TTL).await?;
+    client.node().access().record_client(session, &client.authority);
     let header = client.server.header(zxid);
-    Ok(LeaseResponse { header, ID: session.lease_number(), TTL: seconds(timeout_ms) })
+    Ok(LeaseResponse { header, ID: session.lease_number(), TTL: to_seconds(timeout_ms) })
 }
 
 /// Grants a lease with the ID `lease`, or with the next free ID for [`SessionId::NONE`]. Returns
 /// its session, its timeout in milliseconds, and the zxid.
-pub(super) async fn open_lease(
+pub(super) async fn grant_lease(
     client: &EtcdClient,
     lease: SessionId,
     ttl_s: i64,
 ) -> Result<(SessionId, u32, Zxid), Status> {
     let timeout_ms = ttl_s.max(TTL_S_MIN).checked_mul(1_000);
     let timeout_ms = timeout_ms.and_then(|ms| u32::try_from(ms).ok());
-    let timeout_ms = timeout_ms.ok_or(Refusal::TtlTooLarge)?;
+    let timeout_ms = timeout_ms.ok_or(EtcdError::TtlTooLarge)?;
 
     let password = client.node().sessions().new_password();
     let err = match client.submit(Op::Grant { lease, timeout_ms, password }).await? {
         (Ok(Reply::Session { session, timeout_ms }), zxid) => {
             return Ok((session, timeout_ms, zxid));
         }
-        (Ok(_), _) => Refusal::TimedOut,
-        (Err(Code::NodeExists), _) => Refusal::LeaseExists,
+        (Ok(_), _) => EtcdError::TimedOut,
+        (Err(Code::NodeExists), _) => EtcdError::LeaseExists,
         (Err(Code::BadArguments), _) => {
             let message = "etcdserver: the ID of a lease must not be negative";
             return Err(Status::new(GrpcCode::InvalidArgument, message));
         }
         // The quota frees up as other sessions end, so let the client retry.
-        (Err(Code::QuotaExceeded), _) => Refusal::NothingDone,
-        (Err(code), _) => return Err(status(ServiceError::code(code))),
+        (Err(Code::QuotaExceeded), _) => EtcdError::NotApplied,
+        (Err(code), _) => return Err(service_error_status(ServiceError::from_code(code))),
     };
     Err(err.into())
 }
 
 async fn revoke(client: EtcdClient, request: LeaseRequest) -> Result<Done, Status> {
-    let session = SessionId::of_lease(request.ID);
+    let session = SessionId::from_lease(request.ID);
     if !session.is_lease() {
-        return Err(Refusal::LeaseNotFound.into());
+        return Err(EtcdError::LeaseNotFound.into());
     }
 
     // Revoking deletes all attached keys, whoever put them, so check the caller's permissions
     // first.
-    let view = client.node().read(Consistency::Linearizable, Zxid(0)).await.map_err(failed)?;
+    let view =
+        client.node().read(Consistency::Linearizable, Zxid(0)).await.map_err(node_error_status)?;
     let caller = client.caller();
-    check_endable(&view.tree, &caller, session).map_err(status)?;
+    check_may_close(&view.tree, &caller, session).map_err(service_error_status)?;
 
     match client.submit(Op::CloseSession { session, unless_moved_from: None }).await? {
         (Ok(_), zxid) => Ok(Done { header: client.server.header(zxid) }),
-        (Err(code), _) => Err(status(ServiceError::code(code))),
+        (Err(code), _) => Err(service_error_status(ServiceError::from_code(code))),
     }
 }
 
@@ -113,7 +114,7 @@ async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let view = client.node().read(Consistency::Linearizable, Zxid(0)).await;
-    let tree = view.map_err(failed)?.tree;
+    let tree = view.map_err(node_error_status)?.tree;
     let mut response = LeaseTimeToLiveResponse {
         header: client.server.header(tree.zxid()),
         ID: request.ID,
@@ -122,16 +123,18 @@ async fn time_to_live(
         ..LeaseTimeToLiveResponse::default()
     };
 
-    let session = SessionId::of_lease(request.ID);
+    let session = SessionId::from_lease(request.ID);
     if let Some(record) = tree.session(session).filter(|_| session.is_lease()) {
-        let remaining_ms = client.node().sessions().left_ms(session).await.map_err(failed)?;
-        response.grantedTTL = seconds(record.timeout_ms());
+        let remaining_ms =
+            client.node().sessions().remaining_ms(session).await.map_err(node_error_status)?;
+        response.grantedTTL = to_seconds(record.timeout_ms());
         // The leader rounds deadlines up, so cap the remaining time at the granted TTL.
         response.TTL =
             response.grantedTTL.min(i64::try_from(remaining_ms / 1_000).unwrap_or(i64::MAX));
         if request.keys {
-            let visible = record.ephemerals().filter(|path| tree.is_found(path, &client.authority));
-            response.keys = visible.filter_map(|path| path.key()).map(bytes).collect();
+            let visible =
+                record.ephemerals().filter(|path| tree.is_discoverable(path, &client.authority));
+            response.keys = visible.filter_map(|path| path.key()).map(into_bytes).collect();
         }
     }
     Ok(response)
@@ -141,10 +144,10 @@ async fn time_to_live(
 /// caller can see.
 async fn leases(client: EtcdClient, _: Anything) -> Result<LeaseLeasesResponse, Status> {
     let view = client.node().read(Consistency::Linearizable, Zxid(0)).await;
-    let tree = view.map_err(failed)?.tree;
+    let tree = view.map_err(node_error_status)?.tree;
 
     let may_read_all = tree.may(&client.authority, "/", Right::Read);
-    let is_visible = |path: &ZnodePath| tree.is_found(path, &client.authority);
+    let is_visible = |path: &ZnodePath| tree.is_discoverable(path, &client.authority);
     let leases = tree.sessions().filter(|(session, _)| session.is_lease());
     let leases = leases.filter(|(_, lease)| may_read_all || lease.ephemerals().any(is_visible));
 
@@ -154,7 +157,7 @@ async fn leases(client: EtcdClient, _: Anything) -> Result<LeaseLeasesResponse, 
     })
 }
 
-fn seconds(timeout_ms: u32) -> i64 {
+fn to_seconds(timeout_ms: u32) -> i64 {
     i64::from(timeout_ms / 1_000)
 }
 
@@ -170,7 +173,7 @@ impl StreamingCall for KeepAlive {
     type Request = LeaseRequest;
     type Answer = LeaseResponse;
 
-    fn new(client: EtcdClient, requests: CallRequests<LeaseRequest>) -> KeepAlive {
+    fn new(client: EtcdClient, requests: RequestStream<LeaseRequest>) -> KeepAlive {
         let opened_us = client.node().now_micros();
         let client = Arc::new(client);
 
@@ -196,8 +199,8 @@ async fn keep_alive(
 ) -> Result<LeaseResponse, Status> {
     let id = request?.ID;
     let node = client.node();
-    let lease = SessionId::of_lease(id);
-    node.access().note_client(lease, &client.authority);
+    let lease = SessionId::from_lease(id);
+    node.access().record_client(lease, &client.authority);
 
     // Read the revision first. Otherwise a successful renewal could carry a revision at which the
     // lease has already been revoked.
@@ -205,7 +208,7 @@ async fn keep_alive(
     let last_renewal_us = client.presence.last_renewal_us();
     let is_routine =
         last_renewal_us.is_some_and(|last_us| node.now_micros() >= last_us + ROUTINE_PAUSE_US);
-    let renewed = renew(node, id, is_routine).await.map_err(|_| Refusal::Stopped)?;
+    let renewed = renew(node, id, is_routine).await.map_err(|_| EtcdError::Stopped)?;
 
     if renewed.TTL > 0 {
         let exists = |lease| node.local().session(lease).is_some();
@@ -217,13 +220,13 @@ async fn keep_alive(
 /// Renews a lease, and returns the response without its header. The TTL is 0 if the lease no longer
 /// exists.
 async fn renew(node: &Node, id: i64, is_routine: bool) -> Result<LeaseResponse, Error> {
-    let session = SessionId::of_lease(id);
+    let session = SessionId::from_lease(id);
     let expired = LeaseResponse { header: None, ID: id, TTL: 0 };
 
     // A lease from before a restore is revoked. The client may believe that it holds keys, such as
     // a lock, that are missing here, and a keep-alive does not say which revision the client has
     // seen.
-    if !session.is_lease() || node.sessions().end_unless_current(session, None).await? {
+    if !session.is_lease() || node.sessions().close_unless_current(session, None).await? {
         return Ok(expired);
     }
 
@@ -243,5 +246,5 @@ async fn renew(node: &Node, id: i64, is_routine: bool) -> Result<LeaseResponse, 
         node.read(Consistency::Linearizable, Zxid(0)).await?;
     }
     Ok(timeout_ms(session)
-        .map_or(expired.clone(), |ms| LeaseResponse { TTL: seconds(ms), ..expired }))
+        .map_or(expired.clone(), |ms| LeaseResponse { TTL: to_seconds(ms), ..expired }))
 }

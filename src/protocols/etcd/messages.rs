@@ -47,17 +47,17 @@ macro_rules! messages {
         messages!(@ $about $Name $done $known $tag $field (bool) bool, FieldKind::Bool, false; $($rest)*);
     };
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: string, $($rest:tt)*) => {
-        messages!(@ $about $Name $done $known $tag $field (string) String, FieldKind::Text, false; $($rest)*);
+        messages!(@ $about $Name $done $known $tag $field (string) String, FieldKind::String, false; $($rest)*);
     };
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: [string], $($rest:tt)*) => {
-        messages!(@ $about $Name $done $known $tag $field (string, repeated) Vec<String>, FieldKind::Text, true; $($rest)*);
+        messages!(@ $about $Name $done $known $tag $field (string, repeated) Vec<String>, FieldKind::String, true; $($rest)*);
     };
     // An enum, whose value names are listed in `$names`.
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: enum $names:ident, $($rest:tt)*) => {
-        messages!(@ $about $Name $done $known $tag $field (int32) i32, FieldKind::Choice($names), false; $($rest)*);
+        messages!(@ $about $Name $done $known $tag $field (int32) i32, FieldKind::Enum($names), false; $($rest)*);
     };
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: [enum $names:ident], $($rest:tt)*) => {
-        messages!(@ $about $Name $done $known $tag $field (int32, repeated) Vec<i32>, FieldKind::Choice($names), true; $($rest)*);
+        messages!(@ $about $Name $done $known $tag $field (int32, repeated) Vec<i32>, FieldKind::Enum($names), true; $($rest)*);
     };
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: [$Other:ident], $($rest:tt)*) => {
         messages!(@ $about $Name $done $known $tag $field (message, repeated) Vec<$Other>, FieldKind::Message($Other::fields), true; $($rest)*);
@@ -74,7 +74,7 @@ macro_rules! messages {
             #[prost($($proto)*, tag = $tag)]
             pub(super) $field: $Type,
         ] [$($known)*
-            MessageField { number: $tag, name: stringify!($field), kind: $kind, is_list: $is_list },
+            MessageField { number: $tag, name: stringify!($field), kind: $kind, is_repeated: $is_list },
         ] $($rest)*);
     };
 }

@@ -69,13 +69,13 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
 use roost_core::types::Zxid;
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
 use crate::http_server::grpc::{self, Code, Status};
-use crate::http_server::{self, Http2, Served};
+use crate::http_server::{self, Http2, ServerSpec};
 use crate::services::Catalogue;
-use calls::{Methods, written};
+use calls::{MethodRouter, json_value_response};
 use limits::{
     ETCD_BODIES_BYTES_MAX, ETCD_CALLS_MAX, ETCD_CALLS_PER_CONNECTION_MAX, ETCD_CONNECTIONS_MAX,
 };
@@ -104,7 +104,7 @@ struct Inner {
     /// Limits the number of concurrent calls.
     calls: FairLimit,
     /// The number of requests served, and the number that failed with `Unavailable`.
-    answered: [AtomicU64; 2],
+    request_counts: [AtomicU64; 2],
     /// Limits the memory used by JSON request bodies, in bytes.
     bodies: FairLimit,
     services: Catalogue<ServiceKeys>,
@@ -122,15 +122,15 @@ impl EtcdServer {
             stop,
             connections: FairLimit::new(ETCD_CONNECTIONS_MAX),
             calls: FairLimit::new(ETCD_CALLS_MAX),
-            answered: Default::default(),
+            request_counts: Default::default(),
             tokens: ActiveTokens::default(),
-            bodies: FairLimit::new(memory_part(ETCD_BODIES_BYTES_MAX)),
+            bodies: FairLimit::new(memory_budget(ETCD_BODIES_BYTES_MAX)),
         }))
     }
 
     /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
-        let [requests, failed] = &self.0.answered;
+        let [requests, failed] = &self.0.request_counts;
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         vec![
             ("roost_etcd_requests", count(requests)),
@@ -142,8 +142,8 @@ impl EtcdServer {
     }
 
     /// Updates the request counters with the result of a call.
-    fn count<T>(&self, result: &Result<T, Status>) {
-        let [requests, failed] = &self.0.answered;
+    fn record_result<T>(&self, result: &Result<T, Status>) {
+        let [requests, failed] = &self.0.request_counts;
         requests.fetch_add(1, Ordering::Relaxed);
         if result.as_ref().is_err_and(|status| status.code == Code::Unavailable) {
             failed.fetch_add(1, Ordering::Relaxed);
@@ -174,15 +174,15 @@ fn revision(zxid: Zxid) -> i64 {
 /// Fails if the listener's local address cannot be read.
 pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
     let tls_required = "this port requires TLS: use https://";
-    let served = Served {
+    let served = ServerSpec {
         name: ABOUT.title,
         router: router(&server),
         without_tls: Some(Router::new().fallback(async move || {
             grpc::unary(Err(Status::new(Code::Unavailable, tls_required)))
         })),
         connections: server.0.connections.clone(),
-        http2: Some(Http2 { requests_max: ETCD_CALLS_PER_CONNECTION_MAX, is_in_handshake: true }),
-        refuse: http_server::refused,
+        http2: Some(Http2 { requests_max: ETCD_CALLS_PER_CONNECTION_MAX, offers_alpn: true }),
+        reject: http_server::plain_text_error,
     };
 
     let node = server.0.node.clone();
@@ -195,19 +195,23 @@ pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
 }
 
 fn router(server: &EtcdServer) -> Router {
-    let version =
-        || written(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": VERSION }));
+    let version = || {
+        json_value_response(
+            StatusCode::OK,
+            &json!({ "etcdserver": VERSION, "etcdcluster": VERSION }),
+        )
+    };
     let router =
-        Router::new().route("/version", get(async move || version())).fallback(cluster::unknown);
+        Router::new().route("/version", get(async move || version())).fallback(cluster::fallback);
 
-    let mut methods = Methods { server: server.clone(), router };
+    let mut methods = MethodRouter { server: server.clone(), router };
     methods = kv::add(methods);
     methods = lease::add(methods);
     methods = candidates::add(methods);
     methods = cluster::add(methods);
     methods = health::add(methods);
     methods = login::add(methods);
-    let methods = methods.conversation::<WatchStream>("/etcdserverpb.Watch/Watch", "/v3/watch");
+    let methods = methods.streaming::<WatchStream>("/etcdserverpb.Watch/Watch", "/v3/watch");
 
     // Unless a state is set, axum rebuilds a method's service for every request.
     methods.router.with_state(())

@@ -35,14 +35,15 @@ fn narrow(access: &Access, authority: &[AclId], range: &KeyRange) -> Option<KeyR
 
     let first_key = [&prefix, &b"/"[..]].concat();
     let end = Data::new(&[&prefix, &b"0"[..]].concat());
-    let directory = KeyRange { key: Data::new(&first_key), end: end.clone() }.top().ok()?;
+    let directory =
+        KeyRange { key: Data::new(&first_key), end: end.clone() }.subtree_root().ok()?;
     if !access.may_below(authority, directory.as_str(), Right::Read) {
         return None;
     }
 
     let whole = KeyRange { key: Data::new(&prefix), end: range.end.clone() };
-    let path_prefixes = whole.beginnings()?;
-    let mut grants = access.grants_of(authority);
+    let path_prefixes = whole.path_prefixes()?;
+    let mut grants = access.grants_for(authority);
     if access.may_below(authority, directory.parent_str()?, Right::Read)
         || grants.any(|(_, grant)| matches_sibling(grant, directory.as_str(), &path_prefixes))
     {
@@ -57,7 +58,7 @@ fn narrow(access: &Access, authority: &[AclId], range: &KeyRange) -> Option<KeyR
 /// which have the same parent as the directory.
 fn matches_sibling(grant: &Grant, directory: &str, prefixes: &[String; 2]) -> bool {
     let Some((parent, _)) = directory.rsplit_once('/') else { return true };
-    if !grant.pattern.is_below(parent) {
+    if !grant.pattern.can_match_below(parent) {
         return false;
     }
 
@@ -83,11 +84,12 @@ mod tests {
     /// Narrows the range from `key` to `end` for a user who may read `patterns`.
     fn narrowed(patterns: &[&str], key: &str, end: &str) -> Option<[String; 2]> {
         let mut access = Access::default()
-            .with(LOGINS, Some(br#"{"required":true}"#), Zxid(1))
-            .with(&format!("{USERS}/ann"), Some(b"{}"), Zxid(1));
+            .with_change(LOGINS, Some(br#"{"required":true}"#), Zxid(1))
+            .with_change(&format!("{USERS}/ann"), Some(b"{}"), Zxid(1));
         for (index, pattern) in patterns.iter().enumerate() {
             let grant = json!({"may": "read", "pattern": pattern, "to": ["user:ann"]}).to_string();
-            access = access.with(&format!("{GRANTS}/g{index}"), Some(grant.as_bytes()), Zxid(1));
+            access =
+                access.with_change(&format!("{GRANTS}/g{index}"), Some(grant.as_bytes()), Zxid(1));
         }
 
         let range = KeyRange { key: Data::new(key.as_bytes()), end: Data::new(end.as_bytes()) };

@@ -16,13 +16,13 @@ use roost_core::tree::Tree;
 use roost_core::types::{KeyRange, ZnodePath, Zxid};
 
 use super::calls::EtcdClient;
-use super::error::status;
-use super::events::{PUT, WatchNews, delete_event, event_zxid};
+use super::error::service_error_status;
+use super::events::{PUT, WatchUpdate, delete_event, event_zxid};
 use super::messages::{Event, KeyValue, WatchCreateRequest};
-use super::services::{Shown, key_of};
+use super::services::{KeyMap, instance_key};
 use super::{EtcdServer, revision};
 use crate::http_server::grpc::{Code, Status};
-use crate::services::{Caller, Selection, ServiceFollower, ServiceView};
+use crate::services::{Caller, Selection, ServiceSubscriber, ServiceView};
 
 /// Changes within this time are sent in one response.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,11 +33,11 @@ pub(super) struct ServiceWatch {
     selection: Selection,
     range: KeyRange,
     wants_prev_kv: bool,
-    follower: ServiceFollower,
+    subscriber: ServiceSubscriber,
     /// Whether the subscriber has reported a change that has not been read yet.
     has_unread_change: bool,
     /// The keys as the client knows them, or `None` until the service has been read once.
-    known: Option<Shown>,
+    known: Option<KeyMap>,
     /// The watch has reported all events up to this zxid.
     upto: Zxid,
 }
@@ -53,9 +53,10 @@ impl ServiceWatch {
         upto: Zxid,
     ) -> Result<ServiceWatch, Status> {
         let caller = client.caller();
-        let selection = Selection::of("", service);
-        let mut subscriber = ServiceFollower::new(client.node(), caller.again(), BATCH_INTERVAL);
-        subscriber.add(selection.clone()).map_err(status)?;
+        let selection = Selection::new("", service);
+        let mut subscriber =
+            ServiceSubscriber::new(client.node(), caller.for_next_request(), BATCH_INTERVAL);
+        subscriber.add(selection.clone()).map_err(service_error_status)?;
 
         Ok(ServiceWatch {
             server: client.server.clone(),
@@ -63,7 +64,7 @@ impl ServiceWatch {
             selection,
             range,
             wants_prev_kv: request.prev_kv,
-            follower: subscriber,
+            subscriber,
             has_unread_change: false,
             known: None,
             upto,
@@ -73,46 +74,50 @@ impl ServiceWatch {
     /// Reads the state from which the watch starts, unless the client resumes from an earlier one.
     /// A `start_revision` of 0 means the current state. Returns the zxid after which events follow.
     pub(super) async fn start(&mut self, start_revision: i64) -> Result<Zxid, Status> {
-        let keys = self.server.keys_of(&self.caller, &self.selection.service, &self.range).await?;
+        let keys = self
+            .server
+            .read_service_keys(&self.caller, &self.selection.service, &self.range)
+            .await?;
         if start_revision == 0 || revision(keys.zxid) < start_revision {
-            self.known = Some(keys.shown);
+            self.known = Some(keys.kvs);
             self.upto = keys.zxid;
         }
         Ok(self.upto)
     }
 
     /// Waits for changes. Returns `None` if the client must open a new stream. Cancel safe.
-    pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
+    pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchUpdate> {
         if !self.has_unread_change {
-            let update = self.follower.next(wait).await?.ok()?;
+            let update = self.subscriber.next(wait).await?.ok()?;
             if update.topics.is_empty() {
                 self.upto = self.upto.max(update.upto);
-                return Some(WatchNews::Idle(self.upto));
+                return Some(WatchUpdate::Idle(self.upto));
             }
             self.has_unread_change = true;
         }
 
-        let result = self.server.keys_of(&self.caller, &self.selection.service, &self.range).await;
+        let result =
+            self.server.read_service_keys(&self.caller, &self.selection.service, &self.range).await;
         self.has_unread_change = false;
         let keys = match result {
             Ok(keys) => keys,
             Err(status) if status.code == Code::Unavailable => return None,
-            Err(_) => return Some(WatchNews::Denied),
+            Err(_) => return Some(WatchUpdate::Denied),
         };
 
         // A change without a revision of its own gets the service's revision if that is new to the
         // client, and the current zxid otherwise.
         let fallback = if keys.changed > self.upto { keys.changed } else { keys.zxid };
         let events = match &self.known {
-            Some(known) => Some(self.diff(known, &keys.shown, fallback)),
-            None => self.resume(&keys.shown, keys.changed, fallback),
+            Some(known) => Some(self.diff(known, &keys.kvs, fallback)),
+            None => self.resume(&keys.kvs, keys.changed, fallback),
         };
 
-        self.known = Some(keys.shown);
+        self.known = Some(keys.kvs);
         self.upto = self.upto.max(keys.zxid);
         Some(match events {
-            Some(events) => WatchNews::Events(events, self.upto),
-            None => WatchNews::Compacted(self.upto),
+            Some(events) => WatchUpdate::Events(events, self.upto),
+            None => WatchUpdate::Compacted(self.upto),
         })
     }
 
@@ -120,7 +125,7 @@ impl ServiceWatch {
     pub(super) fn refresh_position(&self, position: Zxid) -> Option<Event> {
         let tree = self.server.0.node.local();
         let service = &self.selection.service;
-        let applications = self.selection.clone().resolved(&tree).applications;
+        let applications = self.selection.clone().resolve(&tree).applications;
         let can_resume = [service]
             .into_iter()
             .chain(&applications)
@@ -139,7 +144,7 @@ impl ServiceWatch {
     }
 
     /// Returns the events that turn the `known` keys into the `current` ones.
-    fn diff(&self, known: &Shown, current: &Shown, fallback: Zxid) -> Vec<Event> {
+    fn diff(&self, known: &KeyMap, current: &KeyMap, fallback: Zxid) -> Vec<Event> {
         let deleted = known.keys().filter(|key| !current.contains_key(*key)).cloned();
         let written = current.values().filter(|kv| known.get(&kv.key) != Some(kv));
         let mut events = self.make_events(deleted, written, fallback);
@@ -179,7 +184,7 @@ impl ServiceWatch {
 
     /// Returns the first events of a resumed watch, or `None` if they cannot be determined.
     /// `changed` is the zxid of the latest change to the service's current instance lists.
-    fn resume(&self, current: &Shown, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
+    fn resume(&self, current: &KeyMap, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
         let tree = self.server.0.node.local();
         let (mut paths, is_complete) = self.recorded_removals(&tree);
         if !is_complete {
@@ -203,7 +208,7 @@ impl ServiceWatch {
         let deleted = paths
             .iter()
             .filter(|path| tree.may(&self.caller.authority, path.as_str(), Right::Read))
-            .map(|path| key_of(&self.selection.service, path.as_str()))
+            .map(|path| instance_key(&self.selection.service, path.as_str()))
             .filter(|key| self.range.contains(key) && !current.contains_key(key));
         Some(self.make_events(deleted, current.values(), fallback))
     }
@@ -217,13 +222,13 @@ impl ServiceWatch {
         let mut is_complete = tree.knows_service_removals(service, self.upto);
 
         // A Dubbo interface also includes the instances of the applications that provide it.
-        let applications = self.selection.clone().resolved(tree).applications;
+        let applications = self.selection.clone().resolve(tree).applications;
         for application in applications.iter().chain(&removals.applications) {
             paths.extend(tree.service_removals(application, self.upto).instances);
             is_complete &= tree.knows_service_removals(application, self.upto);
         }
         for application in &removals.applications {
-            paths.extend(self.older_instances(tree, Selection::of("", application)));
+            paths.extend(self.older_instances(tree, Selection::new("", application)));
         }
         (paths, is_complete)
     }
@@ -237,13 +242,17 @@ impl ServiceWatch {
             return None;
         }
 
-        let selection = self.selection.clone().resolved(tree);
+        let selection = self.selection.clone().resolve(tree);
         let mut paths = Vec::new();
         for event in changes.iter().flat_map(|change| change.events()) {
-            if selection.is_moved_by(&event.path) {
+            if selection.membership_depends_on(&event.path) {
                 return None;
             }
-            if tree.layouts().list_of(event).is_some_and(|list| selection.has(&list)) {
+            if tree
+                .layouts()
+                .list_for_event(event)
+                .is_some_and(|list| selection.includes_list(&list))
+            {
                 paths.push(event.path.clone());
             }
         }
@@ -262,7 +271,7 @@ impl ServiceWatch {
 
     /// Returns the current instances of a service that already existed at the client's position.
     fn older_instances(&self, tree: &Tree, selection: Selection) -> Vec<ZnodePath> {
-        let Ok(view) = ServiceView::of(tree, &self.caller.authority, selection) else {
+        let Ok(view) = ServiceView::new(tree, &self.caller.authority, selection) else {
             return Vec::new();
         };
         view.all_entries(Category::is_instances)

@@ -13,13 +13,13 @@ use serde_json::json;
 
 use roost_cluster::node::Consistency;
 use roost_core::access::Right;
-use roost_core::registry::{Health, addr, callable};
+use roost_core::registry::{Health, addr, retain_callable};
 use roost_core::tree::{ServiceRemovals, Tree};
 use roost_core::types::{KeyRange, ZnodePath, Zxid};
 
 use super::calls::EtcdClient;
-use super::error::{Refusal, status};
-use super::kv::past;
+use super::error::{EtcdError, service_error_status};
+use super::kv::requested_zxid;
 use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::{EtcdServer, revision};
 use crate::http_server::grpc::{Code, Status};
@@ -30,7 +30,7 @@ const ROOT: &[u8] = b"roost/";
 
 /// Returns the name of the service that `range` refers to, if it is a service's whole prefix or the
 /// key of a single instance.
-pub(super) fn wanted<'a>(tree: &Tree, range: &'a KeyRange) -> Option<&'a str> {
+pub(super) fn requested_service<'a>(tree: &Tree, range: &'a KeyRange) -> Option<&'a str> {
     let name = str::from_utf8(range.key.strip_prefix(ROOT)?).ok()?;
     if range.end.is_empty() {
         // Both the name and the path can contain slashes, so split at the first slash that starts a
@@ -49,7 +49,7 @@ pub(super) fn wanted<'a>(tree: &Tree, range: &'a KeyRange) -> Option<&'a str> {
 }
 
 /// Fails if `key` is under the reserved service prefix. `hint` tells the client what to do instead.
-pub(super) fn refuse_shown(key: &[u8], hint: &str) -> Result<(), Status> {
+pub(super) fn reject_service_key(key: &[u8], hint: &str) -> Result<(), Status> {
     if !key.starts_with(ROOT) {
         return Ok(());
     }
@@ -57,7 +57,7 @@ pub(super) fn refuse_shown(key: &[u8], hint: &str) -> Result<(), Status> {
     Err(Status::new(Code::InvalidArgument, format!("{message}: {hint}")))
 }
 
-pub(super) fn key_of(service: &str, path: &str) -> Bytes {
+pub(super) fn instance_key(service: &str, path: &str) -> Bytes {
     [ROOT, service.as_bytes(), path.as_bytes()].concat().into()
 }
 
@@ -74,11 +74,11 @@ pub(super) struct InstanceKey {
 }
 
 /// The routable instances of a service, by key.
-pub(super) type Shown = Arc<BTreeMap<Bytes, KeyValue>>;
+pub(super) type KeyMap = Arc<BTreeMap<Bytes, KeyValue>>;
 
 /// A snapshot of a service's keys.
-pub(super) struct ShownKeys {
-    pub(super) shown: Shown,
+pub(super) struct ServiceSnapshot {
+    pub(super) kvs: KeyMap,
     /// The zxid of the state.
     pub(super) zxid: Zxid,
     /// The zxid of the latest change to the service's instance lists, or 0 if it has none.
@@ -87,7 +87,7 @@ pub(super) struct ShownKeys {
 
 impl Projection for ServiceKeys {
     type Instance = InstanceKey;
-    type Answer = Shown;
+    type Answer = KeyMap;
 
     fn instance(service: &str, registered: &Registered<'_>) -> InstanceKey {
         // Kratos registers one port per protocol. Prefer the gRPC one.
@@ -99,7 +99,7 @@ impl Projection for ServiceKeys {
         let value = format!(r#"{{"Op":0,"Addr":{},"Metadata":null}}"#, json!(address));
 
         let kv = KeyValue {
-            key: key_of(service, registered.path.as_str()),
+            key: instance_key(service, registered.path.as_str()),
             create_revision: revision(registered.stat.czxid),
             mod_revision: revision(registered.stat.mzxid.max(registered.health.1)),
             version: i64::from(registered.stat.version.cast_unsigned()) + 1,
@@ -111,9 +111,9 @@ impl Projection for ServiceKeys {
     }
 }
 
-fn shown(instances: &[Arc<InstanceKey>]) -> Shown {
+fn routable_keys(instances: &[Arc<InstanceKey>]) -> KeyMap {
     let mut routable: Vec<&InstanceKey> = instances.iter().map(|instance| &**instance).collect();
-    callable(&mut routable, |instance| instance.health);
+    retain_callable(&mut routable, |instance| instance.health);
     routable.retain(|instance| instance.wants_traffic);
     Arc::new(
         routable
@@ -125,37 +125,41 @@ fn shown(instances: &[Arc<InstanceKey>]) -> Shown {
 
 impl EtcdServer {
     /// Reads the keys of `service` that are in `range` from this node's current state.
-    pub(super) async fn keys_of(
+    pub(super) async fn read_service_keys(
         &self,
         caller: &Caller,
         service: &str,
         range: &KeyRange,
-    ) -> Result<ShownKeys, Status> {
+    ) -> Result<ServiceSnapshot, Status> {
         let (tree, entry) = loop {
             let tree = self.0.node.local();
             let entry = self.0.services.service(&caller.authority, "", service).await;
-            if let Some(entry) = entry.map_err(status)? {
+            if let Some(entry) = entry.map_err(service_error_status)? {
                 break (tree, entry);
             }
 
             // The service may have disappeared after `tree`, whose zxid would then be too low.
-            let lists = Selection::of("", service).resolved(&tree).lists(&tree);
+            let lists = Selection::new("", service).resolve(&tree).lists(&tree);
             if lists.is_empty() || tree.zxid() == self.0.node.local().zxid() {
-                return Ok(ShownKeys {
-                    shown: Shown::default(),
+                return Ok(ServiceSnapshot {
+                    kvs: KeyMap::default(),
                     zxid: tree.zxid(),
                     changed: Zxid(0),
                 });
             }
         };
 
-        let mut keys = entry.answer(shown).await;
+        let mut keys = entry.response(routable_keys).await;
         if range.end.is_empty() {
             let single = keys.get_key_value(&range.key[..]);
             keys =
                 Arc::new(single.map(|(key, kv)| (key.clone(), kv.clone())).into_iter().collect());
         }
-        Ok(ShownKeys { shown: keys, zxid: tree.zxid().max(entry.zxid), changed: entry.revision })
+        Ok(ServiceSnapshot {
+            kvs: keys,
+            zxid: tree.zxid().max(entry.zxid),
+            changed: entry.revision,
+        })
     }
 }
 
@@ -166,19 +170,21 @@ pub(super) async fn range(
     request: &RangeRequest,
     consistency: Consistency,
 ) -> Result<RangeResponse, Status> {
-    let at = past(request.revision);
-    client.state(consistency, at).await?;
+    let at = requested_zxid(request.revision);
+    client.read_state(consistency, at).await?;
     let caller = client.caller();
-    caller.admit(client.node(), ("", service), Right::Read).map_err(status)?;
-    let ShownKeys { shown: keys, zxid, changed } =
-        client.server.keys_of(&caller, service, range).await?;
+    caller
+        .authorize_service(client.node(), ("", service), Right::Read)
+        .map_err(service_error_status)?;
+    let ServiceSnapshot { kvs: keys, zxid, changed } =
+        client.server.read_service_keys(&caller, service, range).await?;
 
     // Only the current keys are known, so a past revision can be read only if they have not changed
     // since.
     if at != Zxid(0) {
         let removals = client.node().local().service_removals(service, at);
         if changed > at || removals != ServiceRemovals::default() {
-            return Err(Refusal::Compacted.into());
+            return Err(EtcdError::Compacted.into());
         }
     }
 

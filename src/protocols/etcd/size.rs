@@ -9,27 +9,27 @@ use roost_core::limits::{KEY_REQUESTS_TOTAL_MAX, KEY_TXN_LEVELS_MAX};
 
 /// Returns whether an encoded transaction is within the limits on comparisons, operations and
 /// nesting.
-pub(super) fn is_small(txn: &[u8]) -> bool {
-    count(txn, KEY_TXN_LEVELS_MAX, KEY_REQUESTS_TOTAL_MAX).is_some()
+pub(super) fn is_within_limits(txn: &[u8]) -> bool {
+    remaining_budget(txn, KEY_TXN_LEVELS_MAX, KEY_REQUESTS_TOTAL_MAX).is_some()
 }
 
 /// Deducts the comparisons and operations of an encoded transaction from `budget`, and returns what
 /// is left. Returns `None` if there are too many, or if transactions are nested more than `levels`
 /// deep.
-fn count(txn: &[u8], levels: usize, mut budget: usize) -> Option<usize> {
+fn remaining_budget(txn: &[u8], levels: usize, mut budget: usize) -> Option<usize> {
     // The field numbers of `TxnRequest.compare` and `RequestOp.request_txn`.
     const COMPARE: u32 = 1;
     const REQUEST_TXN: u32 = 4;
 
-    for (number, element) in parts(txn) {
+    for (number, element) in delimited_fields(txn) {
         budget = budget.checked_sub(1)?;
         if number == COMPARE {
             continue;
         }
 
-        for (op_number, nested) in parts(element) {
+        for (op_number, nested) in delimited_fields(element) {
             if op_number == REQUEST_TXN {
-                budget = count(nested, levels.checked_sub(1)?, budget)?;
+                budget = remaining_budget(nested, levels.checked_sub(1)?, budget)?;
             }
         }
     }
@@ -38,7 +38,7 @@ fn count(txn: &[u8], levels: usize, mut budget: usize) -> Option<usize> {
 
 /// Iterates over the length-delimited fields of an encoded message, with their field numbers. Stops
 /// at malformed input, which decoding will reject anyway.
-fn parts(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     iter::from_fn(move || {
         loop {
             let (number, wire_type) = decode_key(&mut message).ok()?;
@@ -65,7 +65,7 @@ mod tests {
         let requests = |count| vec![RequestOp::default(); count];
         let txn = |success| TxnRequest { success, ..TxnRequest::default() };
         let nested = |txn| RequestOp { request_txn: Some(txn), ..RequestOp::default() };
-        let check = |txn: &TxnRequest| is_small(&txn.encode_to_vec());
+        let check = |txn: &TxnRequest| is_within_limits(&txn.encode_to_vec());
 
         assert!(check(&txn(requests(KEY_REQUESTS_TOTAL_MAX))));
         assert!(!check(&txn(requests(KEY_REQUESTS_TOTAL_MAX + 1))));

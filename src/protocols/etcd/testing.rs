@@ -7,19 +7,19 @@ use super::messages::{EtcdMessage, TxnRequest};
 use super::{gateway, size};
 
 fn read(json: &[u8]) -> Result<TxnRequest, String> {
-    let messages = gateway::read(TxnRequest::fields(), json)?;
+    let messages = gateway::from_json(TxnRequest::fields(), json)?;
     Ok(TxnRequest::decode(&*messages[0]).expect("it was encoded here"))
 }
 
 /// Checks that `request`, whether it is protobuf or JSON, survives a round trip through both
 /// encodings.
 pub(super) fn check(request: &[u8]) {
-    let encoded = Some(request).filter(|request| size::is_small(request));
+    let encoded = Some(request).filter(|request| size::is_within_limits(request));
     let decoded = encoded.and_then(|request| TxnRequest::decode(request).ok());
     for txn in decoded.into_iter().chain(read(request)) {
         let encoded = txn.encode_to_vec();
         assert_eq!(TxnRequest::decode(&*encoded), Ok(txn.clone()));
-        let json = gateway::json(TxnRequest::fields(), &encoded);
+        let json = gateway::to_json(TxnRequest::fields(), &encoded);
         assert_eq!(read(json.as_bytes()), Ok(txn));
     }
 }

@@ -77,7 +77,7 @@ impl ActiveTokens {
         let count = by_id.entry(id.to_owned()).or_default().clone();
         drop(by_id);
 
-        if extension(node, &node.local(), id, node.cluster_ms() + URGENT_BELOW_MS).is_some() {
+        if extend_op(node, &node.local(), id, node.cluster_ms() + URGENT_BELOW_MS).is_some() {
             self.urgent.notify_one();
         }
         Some(TokenUse { _count: count })
@@ -99,7 +99,7 @@ impl ActiveTokens {
 
         let mut extensions = Vec::new();
         self.by_id.lock().retain(|id, count| {
-            let Some(op) = extension(node, &tree, id, horizon_ms) else {
+            let Some(op) = extend_op(node, &tree, id, horizon_ms) else {
                 return Arc::strong_count(count) > 1;
             };
 
@@ -127,7 +127,7 @@ fn is_missing_token(result: &Result<Reply, Failure>) -> bool {
 
 /// Returns the op that extends a token, if it may be extended and would expire before
 /// `horizon_ms` on the cluster clock.
-fn extension(node: &Node, tree: &Tree, id: &str, horizon_ms: u64) -> Option<Op> {
+fn extend_op(node: &Node, tree: &Tree, id: &str, horizon_ms: u64) -> Option<Op> {
     let path = ZnodePath::parse(&format!("{TOKENS}/{id}")).ok()?;
     let znode = tree.get(path.as_str())?;
     let Lifetime::Ttl { ttl_ms, renewed_ms } = znode.lifetime() else { return None };

@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::node::Consistency;
 use roost_core::types::Zxid;
 
-use super::calls::{CallRequests, EtcdClient, StreamingCall};
-use super::error::{Refusal, failed};
-use super::events::{KeyWatch, WatchNews, event_zxid, split_events};
+use super::calls::{EtcdClient, RequestStream, StreamingCall};
+use super::error::{EtcdError, node_error_status};
+use super::events::{KeyWatch, WatchUpdate, event_zxid, split_events};
 use super::kv::key_range;
 use super::limits::ETCD_WATCH_BYTES_MAX;
 use super::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -44,7 +44,7 @@ enum WatchSource {
 }
 
 impl WatchSource {
-    async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
+    async fn next(&mut self, wait: Duration) -> Option<WatchUpdate> {
         match self {
             WatchSource::Keys(watch) => watch.next(wait).await,
             WatchSource::Service(watch) => watch.next(wait).await,
@@ -76,13 +76,13 @@ struct WaitingWatch {
     idle_at: Instant,
     /// The zxid that all watches must reach before a progress request can be answered.
     progress_target: watch::Receiver<Zxid>,
-    end: CancellationToken,
+    cancel: CancellationToken,
 }
 
 impl WaitingWatch {
     /// Waits for changes. The update is `None` if the watch was cancelled or the node is stopping.
-    async fn next(mut self) -> (WaitingWatch, Option<WatchNews>) {
-        let WaitingWatch { source, progress_target, end: cancel, upto, idle_at, .. } = &mut self;
+    async fn next(mut self) -> (WaitingWatch, Option<WatchUpdate>) {
+        let WaitingWatch { source, progress_target, cancel, upto, idle_at, .. } = &mut self;
         let update = async {
             if *progress_target.borrow_and_update() > *upto {
                 return source.next(PROGRESS_POLL_INTERVAL).await;
@@ -107,16 +107,16 @@ struct WatchHandle {
     start_revision: i64,
     /// A copy of [`WaitingWatch::upto`].
     upto: Zxid,
-    end: CancellationToken,
+    cancel: CancellationToken,
 }
 
 /// A client's watch stream, with all the watches that it multiplexes.
 pub(super) struct WatchStream {
     client: EtcdClient,
-    requests: CallRequests<WatchRequest>,
+    requests: RequestStream<WatchRequest>,
     next_id: i64,
     watches: HashMap<i64, WatchHandle>,
-    waiting: FuturesUnordered<BoxFuture<'static, (WaitingWatch, Option<WatchNews>)>>,
+    waiting: FuturesUnordered<BoxFuture<'static, (WaitingWatch, Option<WatchUpdate>)>>,
     responses: VecDeque<WatchResponse>,
     /// The greatest revision in any header on this stream.
     greatest_header: Zxid,
@@ -130,7 +130,7 @@ impl StreamingCall for WatchStream {
     type Request = WatchRequest;
     type Answer = WatchResponse;
 
-    fn new(client: EtcdClient, requests: CallRequests<WatchRequest>) -> WatchStream {
+    fn new(client: EtcdClient, requests: RequestStream<WatchRequest>) -> WatchStream {
         WatchStream {
             client,
             requests,
@@ -156,7 +156,7 @@ impl StreamingCall for WatchStream {
                 biased;
                 // After the last request, the watches continue until the client disconnects.
                 Some(request) = requests.next() => self.handle_request(request?).await?,
-                Some((watch, update)) = waiting.next() => self.handle_news(watch, update)?,
+                Some((watch, update)) = waiting.next() => self.handle_update(watch, update)?,
                 else => return Err(Status::new(Code::Ok, "")),
             }
         }
@@ -215,7 +215,7 @@ impl WatchStream {
     /// Cancels a watch with a final response.
     fn cancel(&mut self, watch_id: i64, zxid: Zxid, response: WatchResponse) {
         if let Some(watch) = self.watches.remove(&watch_id) {
-            watch.end.cancel();
+            watch.cancel.cancel();
         }
         self.respond(zxid, WatchResponse { watch_id, canceled: true, ..response });
 
@@ -226,7 +226,7 @@ impl WatchStream {
     /// Creates a watch and confirms it to the client.
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         if request.start_revision < 0 {
-            return Err(Refusal::Compacted.into());
+            return Err(EtcdError::Compacted.into());
         }
         // An empty key stands for the smallest one.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
@@ -246,11 +246,16 @@ impl WatchStream {
         if start > now.next().0 {
             // This node may lag behind the one that the client used before. Otherwise the watch
             // starts at a future revision, which is allowed.
-            now = node.read(Consistency::Linearizable, Zxid(0)).await.map_err(failed)?.tree.zxid();
+            now = node
+                .read(Consistency::Linearizable, Zxid(0))
+                .await
+                .map_err(node_error_status)?
+                .tree
+                .zxid();
         }
         let mut upto = start.checked_sub(1).map_or(now, Zxid).min(now);
 
-        let source = match services::wanted(&node.local(), &range) {
+        let source = match services::requested_service(&node.local(), &range) {
             Some(service) => {
                 let mut watch =
                     ServiceWatch::new(client, service, request.clone(), range.clone(), upto)?;
@@ -264,7 +269,7 @@ impl WatchStream {
         let id = if request.watch_id == 0 { self.allocate_id() } else { request.watch_id };
         let cancel = CancellationToken::new();
         let handle =
-            WatchHandle { start_revision: request.start_revision, upto, end: cancel.clone() };
+            WatchHandle { start_revision: request.start_revision, upto, cancel: cancel.clone() };
         self.watches.insert(id, handle);
 
         let position = start.checked_sub(1).map_or(now, Zxid);
@@ -282,7 +287,7 @@ impl WatchStream {
             header: now,
             idle_at: Instant::now() + IDLE_INTERVAL,
             progress_target: self.progress_target.subscribe(),
-            end: cancel,
+            cancel,
         };
         self.waiting.push(watch.next().boxed());
         self.respond(now, WatchResponse { watch_id: id, created: true, ..Default::default() });
@@ -299,26 +304,26 @@ impl WatchStream {
 
     /// Sends a watch's update to the client, and polls the watch again. Fails if the stream must
     /// close.
-    fn handle_news(
+    fn handle_update(
         &mut self,
         mut watch: WaitingWatch,
-        update: Option<WatchNews>,
+        update: Option<WatchUpdate>,
     ) -> Result<(), Status> {
-        if watch.end.is_cancelled() {
+        if watch.cancel.is_cancelled() {
             return Ok(());
         }
 
-        let (mut events, upto) = match update.ok_or(Refusal::Stopped)? {
-            WatchNews::Events(events, upto) => (events, upto),
-            WatchNews::Idle(upto) => (Vec::new(), upto),
-            WatchNews::Compacted(upto) => {
+        let (mut events, upto) = match update.ok_or(EtcdError::Stopped)? {
+            WatchUpdate::Events(events, upto) => (events, upto),
+            WatchUpdate::Idle(upto) => (Vec::new(), upto),
+            WatchUpdate::Compacted(upto) => {
                 // The client can watch again from the next revision.
                 let compact_revision = revision(upto.next());
                 let response = WatchResponse { compact_revision, ..Default::default() };
                 self.cancel(watch.id, self.client.node().local().zxid(), response);
                 return Ok(());
             }
-            WatchNews::Denied => return self.revoke(&watch),
+            WatchUpdate::Denied => return self.revoke(&watch),
         };
         watch.upto = watch.upto.max(upto);
 
@@ -347,10 +352,10 @@ impl WatchStream {
         if self.client.is_go {
             // The Go client closes a canceled watch without an error. On a new stream it resumes
             // its other watches, and reports why this one is rejected.
-            return Err(Refusal::Stopped.into());
+            return Err(EtcdError::Stopped.into());
         }
 
-        let cancel_reason = cancel_reason(Refusal::PermissionDenied.into());
+        let cancel_reason = cancel_reason(EtcdError::PermissionDenied.into());
         let response = WatchResponse { cancel_reason, ..Default::default() };
         self.cancel(watch.id, watch.header, response);
         Ok(())

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use roost_core::registry::{EUREKA, Health, LayoutKind, StatusSource};
-use roost_core::types::{ZnodePath, Zxid, map_of, normal_host};
+use roost_core::types::{ZnodePath, Zxid, map_of, normalize_host};
 
-use super::instance::{InstanceFacts, Own, app_of};
+use super::instance::{EurekaMetadata, InstanceFacts, app_name};
 use super::limits::{EUREKA_CHANGES_MAX, EUREKA_DELTA_MS, EUREKA_NEW_MAX, EUREKA_NEW_MS};
 use super::page::{Action, EurekaInstance, ListedApplications};
 use super::request::Query;
@@ -27,19 +27,19 @@ pub(super) struct EurekaRegistration {
     /// The normalized host and port, followed by the provider's other addresses.
     addresses: Vec<(String, u16)>,
     /// The host name that clients call, if the instance was registered through Eureka.
-    name: Option<String>,
+    host_name: Option<String>,
     created: Zxid,
     id: String,
-    shown: Arc<EurekaInstance>,
+    instance: Arc<EurekaInstance>,
     /// The instance with the status `DOWN`, if its probes fail. This is not used when the probes of
     /// all instances fail, because then the registry probably cannot reach them.
-    failing: Option<Arc<EurekaInstance>>,
+    unhealthy_instance: Option<Arc<EurekaInstance>>,
 }
 
 impl EurekaRegistration {
     /// Returns the instance to list, given whether the application has any healthy instance.
-    fn shown(&self, has_healthy: bool) -> &Arc<EurekaInstance> {
-        self.failing.as_ref().filter(|_| has_healthy).unwrap_or(&self.shown)
+    fn listed_instance(&self, has_healthy: bool) -> &Arc<EurekaInstance> {
+        self.unhealthy_instance.as_ref().filter(|_| has_healthy).unwrap_or(&self.instance)
     }
 }
 
@@ -52,11 +52,11 @@ type ChangedMembers = Vec<(Key, Arc<EurekaRegistration>, bool)>;
 #[derive(Default)]
 struct App {
     /// All registrations, indexed by each of their addresses.
-    at: HashMap<(String, u16), Members>,
+    by_address: HashMap<(String, u16), Members>,
     /// The visible registrations by instance ID. If several share an ID, the first one is listed.
     by_id: BTreeMap<String, Members>,
     /// The number of visible registrations whose probes do not fail.
-    working: usize,
+    healthy_count: usize,
 }
 
 /// An instance ID, with the instance as clients see it before and after a change.
@@ -64,23 +64,23 @@ type ChangedInstance = (String, Option<Arc<EurekaInstance>>, Option<Arc<EurekaIn
 
 impl App {
     fn get(&self, id: &str, has_healthy: bool) -> Option<&Arc<EurekaInstance>> {
-        Some(self.by_id.get(id)?.values().next()?.shown(has_healthy))
+        Some(self.by_id.get(id)?.values().next()?.listed_instance(has_healthy))
     }
 
-    fn all(&self) -> impl Iterator<Item = &Arc<EurekaInstance>> {
-        self.by_id.keys().filter_map(|id| self.get(id, self.working > 0))
+    fn instances(&self) -> impl Iterator<Item = &Arc<EurekaInstance>> {
+        self.by_id.keys().filter_map(|id| self.get(id, self.healthy_count > 0))
     }
 
     /// Shows or hides a registration.
-    fn set(&mut self, key: Key, member: &Arc<EurekaRegistration>, is_visible: bool) {
+    fn set_visible(&mut self, key: Key, member: &Arc<EurekaRegistration>, is_visible: bool) {
         let same_id = self.by_id.entry(member.id.clone()).or_default();
-        let healthy = usize::from(member.failing.is_none());
+        let healthy = usize::from(member.unhealthy_instance.is_none());
         if is_visible {
             if same_id.insert(key, member.clone()).is_none() {
-                self.working += healthy;
+                self.healthy_count += healthy;
             }
         } else if same_id.remove(&key).is_some() {
-            self.working -= healthy;
+            self.healthy_count -= healthy;
         }
 
         if same_id.is_empty() {
@@ -90,14 +90,14 @@ impl App {
 
     /// Applies added and removed registrations, and returns the instances that changed for clients.
     /// The cost is linear in the number of registrations at the affected addresses.
-    fn note(&mut self, changed: ChangedMembers) -> Vec<ChangedInstance> {
+    fn apply_changes(&mut self, changed: ChangedMembers) -> Vec<ChangedInstance> {
         let mut visibility = Vec::new();
         let mut addresses = BTreeSet::new();
 
         // Update the address index.
         for (key, member, is_present) in changed {
             for address in &member.addresses {
-                let members = self.at.entry(address.clone()).or_default();
+                let members = self.by_address.entry(address.clone()).or_default();
                 if is_present {
                     members.insert(key.clone(), member.clone());
                 } else {
@@ -112,30 +112,30 @@ impl App {
 
         // Decide again which registrations are visible at each affected address.
         for address in addresses {
-            let members = &self.at[&address];
-            let visible = chosen(members);
+            let members = &self.by_address[&address];
+            let visible = visible_keys(members);
             for (key, member) in members {
                 if member.addresses[0] == address {
                     visibility.push((key.clone(), member.clone(), visible.contains(key)));
                 }
             }
             if members.is_empty() {
-                self.at.remove(&address);
+                self.by_address.remove(&address);
             }
         }
 
         // Remember what clients saw, then apply the new visibility.
-        let had_healthy = self.working > 0;
+        let had_healthy = self.healthy_count > 0;
         let snapshot = |id: &String, app: &App| (id.clone(), app.get(id, had_healthy).cloned());
         let mut before: BTreeMap<String, _> =
             map_of(visibility.iter().map(|(_, registration, _)| snapshot(&registration.id, self)));
         for (key, member, is_visible) in visibility {
-            self.set(key, &member, is_visible);
+            self.set_visible(key, &member, is_visible);
         }
 
         // Gaining the first healthy instance, or losing the last, changes how all unhealthy ones
         // are listed.
-        let has_healthy = self.working > 0;
+        let has_healthy = self.healthy_count > 0;
         if has_healthy != had_healthy {
             let others = self.by_id.keys().filter(|id| !before.contains_key(*id));
             let others: Vec<_> = others.map(|id| snapshot(id, self)).collect();
@@ -151,10 +151,11 @@ impl App {
 }
 
 /// Returns which of the registrations at one address are visible to clients.
-fn chosen(members: &Members) -> BTreeSet<&Key> {
+fn visible_keys(members: &Members) -> BTreeSet<&Key> {
     // If there are Eureka registrations, show only the newest one per address and host name.
-    let native =
-        members.iter().filter_map(|(key, member)| Some((member.name.as_ref()?, (member, key))));
+    let native = members
+        .iter()
+        .filter_map(|(key, member)| Some((member.host_name.as_ref()?, (member, key))));
     let mut newest: HashMap<_, (&Arc<EurekaRegistration>, &Key)> = HashMap::new();
     for (name, (member, key)) in native {
         let latest = newest.entry((&member.addresses[0], name)).or_insert((member, key));
@@ -191,14 +192,14 @@ struct RecentChange {
 pub(super) struct Applications {
     apps: BTreeMap<Arc<str>, App>,
     /// The changes that the next state will apply, by application.
-    changing: BTreeMap<Arc<str>, ChangedMembers>,
+    pending: BTreeMap<Arc<str>, ChangedMembers>,
 
     /// The number of instances per status, from which the hash code is computed.
-    statuses: BTreeMap<&'static str, usize>,
+    status_counts: BTreeMap<&'static str, usize>,
     /// The zxid at which the latest change was observed, or `None` before the first state.
     version: Option<Zxid>,
     /// Incremented whenever responses may change, to invalidate cached ones.
-    pub(super) edition: u64,
+    pub(super) generation: u64,
 
     /// The number of queries served, which tells whether any client has seen a change.
     reads: u64,
@@ -206,7 +207,7 @@ pub(super) struct Applications {
     /// Set after the delta overflowed. Until this time, clients must fetch the full list.
     incomplete_until: Option<Instant>,
     /// When to prune old changes. This is later than necessary, so that they are pruned in batches.
-    due: Option<Instant>,
+    prune_at: Option<Instant>,
 }
 
 impl Projection for Applications {
@@ -240,8 +241,8 @@ impl Projection for Applications {
         let failing = (registered.health.0 == Health::Unhealthy).then(|| render(true));
 
         // Collect every address under which other protocols may have registered the same provider.
-        let eureka = Own::of(&instance.metadata);
-        let name = eureka.as_ref().map(|eureka| normal_host(&eureka.host_name));
+        let eureka = EurekaMetadata::from_metadata(&instance.metadata);
+        let name = eureka.as_ref().map(|eureka| normalize_host(&eureka.host_name));
         let (host, port) = registered.address();
         let mut addresses = vec![(host.clone(), port)];
         if let (Some(eureka), Some(name)) = (&eureka, &name) {
@@ -250,7 +251,14 @@ impl Projection for Applications {
             }
         }
 
-        EurekaRegistration { addresses, name, created: registered.stat.czxid, id, shown, failing }
+        EurekaRegistration {
+            addresses,
+            host_name: name,
+            created: registered.stat.czxid,
+            id,
+            instance: shown,
+            unhealthy_instance: failing,
+        }
     }
 
     fn chosen(mut registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
@@ -259,7 +267,7 @@ impl Projection for Applications {
         if registered.iter().any(is_native) {
             registered.into_iter().filter(is_native).collect()
         } else {
-            Registered::valid(registered, None)
+            Registered::select_visible(registered, None)
         }
     }
 
@@ -270,7 +278,7 @@ impl Projection for Applications {
         registration: Arc<EurekaRegistration>,
         is_present: bool,
     ) {
-        let pending = self.changing.entry(app_of(&key.0).into()).or_default();
+        let pending = self.pending.entry(app_name(&key.0).into()).or_default();
         pending.push((key.clone(), registration, is_present));
     }
 
@@ -278,38 +286,38 @@ impl Projection for Applications {
         let first_ms = self.version.is_none().then_some(wall_ms);
         let mut has_changed = first_ms.is_some();
 
-        for (name, members) in std::mem::take(&mut self.changing) {
+        for (name, members) in std::mem::take(&mut self.pending) {
             let app = self.apps.entry(name.clone()).or_default();
-            let changed = app.note(members);
-            if app.at.is_empty() {
+            let changed = app.apply_changes(members);
+            if app.by_address.is_empty() {
                 self.apps.remove(&name);
             }
             has_changed |= !changed.is_empty();
             for change in changed {
-                self.note_change(&name, change, first_ms);
+                self.record_change(&name, change, first_ms);
             }
         }
 
         if has_changed {
-            (self.version, self.due) = (Some(zxid), Some(Instant::now()));
-            self.edition += 1;
+            (self.version, self.prune_at) = (Some(zxid), Some(Instant::now()));
+            self.generation += 1;
         }
-        self.forget();
+        self.prune_delta();
     }
 }
 
 impl Applications {
     /// Updates the status counts and the delta for a changed instance. `first_ms` is the current
     /// time while the first state is loaded, and `None` afterwards.
-    fn note_change(&mut self, app: &Arc<str>, changed: ChangedInstance, first_ms: Option<u64>) {
+    fn record_change(&mut self, app: &Arc<str>, changed: ChangedInstance, first_ms: Option<u64>) {
         let (id, before, after) = changed;
         if let Some(count) =
-            before.as_ref().and_then(|previous| self.statuses.get_mut(previous.status))
+            before.as_ref().and_then(|previous| self.status_counts.get_mut(previous.status))
         {
             *count -= 1;
         }
         if let Some(after) = &after {
-            *self.statuses.entry(after.status).or_default() += 1;
+            *self.status_counts.entry(after.status).or_default() += 1;
         }
 
         let (mut action, instance) = match (before, after) {
@@ -346,9 +354,9 @@ impl Applications {
     }
 
     /// Drops expired changes from the delta. New instances expire sooner if there are many.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn prune_delta(&mut self) {
         let now = Instant::now();
-        if self.due.is_none_or(|due| now < due) {
+        if self.prune_at.is_none_or(|due| now < due) {
             return;
         }
 
@@ -372,15 +380,15 @@ impl Applications {
         }
 
         let due = self.changes.values().map(|change| change.at + 2 * lifetime(change));
-        self.due = due.chain(self.incomplete_until).min();
-        self.edition += u64::from(is_complete_again || self.changes.len() != old_len);
+        self.prune_at = due.chain(self.incomplete_until).min();
+        self.generation += u64::from(is_complete_again || self.changes.len() != old_len);
     }
 
     /// Returns the zxid of the latest change, and Eureka's `apps__hashcode`: the number of
     /// instances per status, such as `DOWN_1_UP_12_`. A client that computes a different hash code
     /// from its own copy fetches the full list again.
     pub(super) fn version(&self) -> (Zxid, String) {
-        let counts = self.statuses.iter().filter(|(_, count)| **count > 0);
+        let counts = self.status_counts.iter().filter(|(_, count)| **count > 0);
         let hash = counts.map(|(status, count)| format!("{status}_{count}_")).collect();
         (self.version.unwrap_or_default(), hash)
     }
@@ -392,18 +400,20 @@ impl Applications {
 
         let every = |_: &EurekaInstance| true;
         let single = |name: &Arc<str>, app: &App, id: &str| {
-            let instance = app.get(id, app.working > 0)?;
+            let instance = app.get(id, app.healthy_count > 0)?;
             Some(vec![(name.clone(), vec![(instance.clone(), Action::Added)])])
         };
 
         match query {
-            Query::All => Some(self.listed(every)),
-            Query::Vip(vip) => Some(self.listed(|instance| has_vip(&instance.vips[0], vip))),
-            Query::SecureVip(vip) => Some(self.listed(|instance| has_vip(&instance.vips[1], vip))),
+            Query::All => Some(self.list_matching(every)),
+            Query::Vip(vip) => Some(self.list_matching(|instance| has_vip(&instance.vips[0], vip))),
+            Query::SecureVip(vip) => {
+                Some(self.list_matching(|instance| has_vip(&instance.vips[1], vip)))
+            }
             Query::Delta => self.incomplete_until.is_none().then(|| self.delta()),
             Query::App(name) => {
                 let (name, app) = self.apps.get_key_value(&**name)?;
-                let listed = chosen_of(app, every);
+                let listed = matching_instances(app, every);
                 (!listed.is_empty()).then(|| vec![(name.clone(), listed)])
             }
             Query::Instance(Some(name), id) => {
@@ -436,8 +446,9 @@ impl Applications {
         listed
     }
 
-    fn listed(&self, predicate: impl Fn(&EurekaInstance) -> bool) -> ListedApplications {
-        let apps = self.apps.iter().map(|(name, app)| (name.clone(), chosen_of(app, &predicate)));
+    fn list_matching(&self, predicate: impl Fn(&EurekaInstance) -> bool) -> ListedApplications {
+        let apps =
+            self.apps.iter().map(|(name, app)| (name.clone(), matching_instances(app, &predicate)));
         apps.filter(|(_, instances)| !instances.is_empty()).collect()
     }
 }
@@ -448,11 +459,11 @@ fn has_vip(vips: &Option<String>, vip: &str) -> bool {
     entries.any(|entry| entry.trim().eq_ignore_ascii_case(vip))
 }
 
-fn chosen_of(
+fn matching_instances(
     app: &App,
     predicate: impl Fn(&EurekaInstance) -> bool,
 ) -> Vec<(Arc<EurekaInstance>, Action)> {
-    let instances = app.all().filter(|instance| predicate(instance));
+    let instances = app.instances().filter(|instance| predicate(instance));
     instances.map(|instance| (instance.clone(), Action::Added)).collect()
 }
 
@@ -487,10 +498,10 @@ mod tests {
 
     /// Returns the visible instance IDs of `shop`, and checks that the incrementally updated
     /// `index` agrees with one built from scratch.
-    fn ids(index: &mut ServiceIndex<Applications>, tree: &Tree) -> Vec<String> {
+    fn visible_ids(index: &mut ServiceIndex<Applications>, tree: &Tree) -> Vec<String> {
         let ids = |index: &mut ServiceIndex<Applications>| -> Vec<String> {
-            index.follow(tree);
-            index.read_all();
+            index.advance(tree);
+            index.load_all();
             let app = index.projection.apps.get("SHOP");
             app.into_iter().flat_map(|app| app.by_id.keys().cloned()).collect()
         };
@@ -523,12 +534,20 @@ mod tests {
                     } else {
                         register(&mut tree, &other, host, port, "")
                     }
-                    ids(&mut index, &tree);
+                    visible_ids(&mut index, &tree);
                 }
 
-                assert_eq!(ids(&mut index, &tree), ["h1:shop:8080"], "{service} {host}:{port}");
+                assert_eq!(
+                    visible_ids(&mut index, &tree),
+                    ["h1:shop:8080"],
+                    "{service} {host}:{port}"
+                );
                 deregister(&mut tree, eureka);
-                assert_eq!(ids(&mut index, &tree), ["shop-8080@10.0.0.7"], "the other one is left");
+                assert_eq!(
+                    visible_ids(&mut index, &tree),
+                    ["shop-8080@10.0.0.7"],
+                    "the other one is left"
+                );
             }
         }
     }
@@ -539,13 +558,13 @@ mod tests {
         let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
         register(&mut tree, "/services/shop/providers/a", "10.0.0.7", 80, "");
         register(&mut tree, "/services/shop/providers/b", "10.0.0.7", 81, "");
-        assert_eq!(ids(&mut index, &tree), ["a", "b"]);
+        assert_eq!(visible_ids(&mut index, &tree), ["a", "b"]);
 
         register(&mut tree, "/services/Shop/providers/c", "10.0.0.7", 80, "");
-        assert_eq!(ids(&mut index, &tree), ["b", "c"], "a is an earlier c");
+        assert_eq!(visible_ids(&mut index, &tree), ["b", "c"], "a is an earlier c");
 
         deregister(&mut tree, "/services/Shop/providers/c");
-        assert_eq!(ids(&mut index, &tree), ["a", "b"]);
+        assert_eq!(visible_ids(&mut index, &tree), ["a", "b"]);
     }
 
     #[test]
@@ -553,12 +572,12 @@ mod tests {
         let mut tree = Tree::new();
         let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
         register(&mut tree, "/services/shop/providers/a", "10.0.0.7", 80, "");
-        assert_eq!(ids(&mut index, &tree), ["a"]);
+        assert_eq!(visible_ids(&mut index, &tree), ["a"]);
 
         let acl = vec![Acl::everyone(Perms::CREATE)];
         let op = Op::SetAcl { path: path("/services"), acl, aversion: None };
         apply(&mut tree, SessionId::NONE, op);
-        assert_eq!(ids(&mut index, &tree), ["a"]);
+        assert_eq!(visible_ids(&mut index, &tree), ["a"]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -573,9 +592,9 @@ mod tests {
 
         // Returns the hash code and the number of changes in the delta.
         let mut delta = |tree: &Tree| {
-            index.follow(tree);
-            index.read_all();
-            index.projection.forget();
+            index.advance(tree);
+            index.load_all();
+            index.projection.prune_delta();
             let delta = index.projection.find(&Query::Delta).expect("there is a delta");
             (
                 index.projection.version().1,

@@ -23,7 +23,7 @@ pub(super) enum Format {
 impl Format {
     /// Selects the format from an `Accept` header. As in Eureka, it is XML unless the client asks
     /// for JSON.
-    pub(super) fn accepted(accept: &str) -> Format {
+    pub(super) fn from_accept(accept: &str) -> Format {
         if accept.to_ascii_lowercase().contains("json") { Format::Json } else { Format::Xml }
     }
 
@@ -37,7 +37,7 @@ impl Format {
 
 /// Parses the instance in a registration body, in either format. Fails with a description of the
 /// problem.
-pub(super) fn instance_in(body: &[u8]) -> Result<Map<String, Value>, String> {
+pub(super) fn parse_instance(body: &[u8]) -> Result<Map<String, Value>, String> {
     let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8".to_owned())?;
     let text = text.trim_start_matches('\u{feff}').trim();
 
@@ -47,7 +47,7 @@ pub(super) fn instance_in(body: &[u8]) -> Result<Map<String, Value>, String> {
         let root = document.root_element();
         let name = root.tag_name().name();
         ensure!(name == "instance", "the body has the element {name}: expected instance");
-        of_element(root, 0)?
+        element_to_json(root, 0)?
     } else {
         let mut value: Value = serde_json::from_str(text)
             .map_err(|err| format!("the body is neither JSON nor XML: {err}"))?;
@@ -61,7 +61,7 @@ pub(super) fn instance_in(body: &[u8]) -> Result<Map<String, Value>, String> {
 }
 
 /// Converts an XML element to its JSON equivalent. Fails if it is nested too deeply.
-fn of_element(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
+fn element_to_json(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
     ensure!(depth <= DEPTH_MAX, "the body has more than {DEPTH_MAX} levels of elements");
 
     let mut fields = Map::new();
@@ -77,7 +77,7 @@ fn of_element(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
             METADATA => name.replace("__", "_"),
             _ => name.to_owned(),
         };
-        fields.insert(name, of_element(child, depth + 1)?);
+        fields.insert(name, element_to_json(child, depth + 1)?);
     }
 
     let text = element.text().unwrap_or_default().trim();
@@ -105,16 +105,18 @@ pub(super) fn write_xml(out: &mut String, name: &str, value: &Value) {
             out.push_str(name);
             let attribute = |key: &str| key.strip_prefix('@').map(str::to_owned);
             for (key, value) in fields {
-                if let Some(key) = attribute(key).filter(|key| name != METADATA && is_name(key)) {
-                    write!(out, " {key}=\"{}\"", escaped(&text_of(value))).expect("it is memory");
+                if let Some(key) = attribute(key).filter(|key| name != METADATA && is_xml_name(key))
+                {
+                    write!(out, " {key}=\"{}\"", escape_xml(&scalar_text(value)))
+                        .expect("it is memory");
                 }
             }
             out.push('>');
 
             for (key, value) in fields {
                 match &**key {
-                    "$" if name != METADATA => out.push_str(&escaped(&text_of(value))),
-                    key if !is_name(key) => {}
+                    "$" if name != METADATA => out.push_str(&escape_xml(&scalar_text(value))),
+                    key if !is_xml_name(key) => {}
                     // Netflix's server doubles the underscores in metadata keys.
                     key if name == METADATA => write_xml(out, &key.replace('_', "__"), value),
                     // The only name that differs between the formats.
@@ -125,13 +127,14 @@ pub(super) fn write_xml(out: &mut String, name: &str, value: &Value) {
             write!(out, "</{name}>").expect("it is memory");
         }
         scalar => {
-            write!(out, "<{name}>{}</{name}>", escaped(&text_of(scalar))).expect("it is memory");
+            write!(out, "<{name}>{}</{name}>", escape_xml(&scalar_text(scalar)))
+                .expect("it is memory");
         }
     }
 }
 
 /// Formats a scalar as a string. Null becomes the empty string.
-pub(super) fn text_of(value: &Value) -> Cow<'_, str> {
+pub(super) fn scalar_text(value: &Value) -> Cow<'_, str> {
     match value {
         Value::String(text) => Cow::Borrowed(text),
         Value::Null => Cow::Borrowed(""),
@@ -140,14 +143,14 @@ pub(super) fn text_of(value: &Value) -> Cow<'_, str> {
 }
 
 /// Returns whether every XML parser accepts `name` as an element name without a namespace.
-fn is_name(name: &str) -> bool {
+fn is_xml_name(name: &str) -> bool {
     let is_letter = |c: char| matches!(c, 'A'..='Z' | 'a'..='z' | '_' | 'À'..='Ö' | 'Ø'..='ö' | 'ø'..='ı' | '一'..='龥');
     name.starts_with(is_letter)
         && name.chars().all(|c| is_letter(c) || c.is_ascii_digit() || matches!(c, '.' | '-'))
 }
 
 /// Escapes `text` for use in an element or attribute. Characters that XML forbids are dropped.
-pub(super) fn escaped(text: &str) -> Cow<'_, str> {
+pub(super) fn escape_xml(text: &str) -> Cow<'_, str> {
     let is_special = |c: char| {
         matches!(c, '&' | '<' | '>' | '"' | '\r' | '\n' | '\t' | '\u{fffe}' | '\u{ffff}') || c < ' '
     };
@@ -193,7 +196,7 @@ mod tests {
             ("application/json, application/*+json", Format::Json),
             ("Application/JSON", Format::Json),
         ] {
-            assert_eq!(Format::accepted(accept), format, "{accept}");
+            assert_eq!(Format::from_accept(accept), format, "{accept}");
         }
     }
 
@@ -222,7 +225,7 @@ mod tests {
             <metadata><a__b>1</a__b></metadata></instance>";
         let expected = json!({"hostName": "h1", "port": {"$": "8080", "@enabled": "true"}, "metadata": {"a_b": "1"}});
         for body in [&as_json[..], &as_xml[..]] {
-            assert_eq!(Value::Object(instance_in(body).unwrap()), expected);
+            assert_eq!(Value::Object(parse_instance(body).unwrap()), expected);
         }
     }
 
@@ -243,7 +246,7 @@ mod tests {
             (deep.as_bytes(), "8 levels"),
             (entity.as_bytes(), "not valid XML"),
         ] {
-            let err = instance_in(body).unwrap_err();
+            let err = parse_instance(body).unwrap_err();
             assert!(err.contains(expected), "{}: {err}", body.escape_ascii());
         }
     }

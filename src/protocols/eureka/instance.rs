@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use roost_core::api::{Registration, callable_host};
-use roost_core::registry::{EUREKA, Instance, is_of_one_protocol};
+use roost_core::registry::{EUREKA, Instance, is_protocol_specific_key};
 use roost_core::types::{bare_host, ensure, map_of};
 
-use super::format::text_of;
+use super::format::scalar_text;
 
 /// The lease duration for a client that specifies none, in seconds.
 const DURATION_S_DEFAULT: u64 = 90;
@@ -34,7 +34,7 @@ const RENEWAL_S_DEFAULT: u32 = 30;
 /// The `securePort` that Spring clients register when they do not use TLS.
 const SECURE_PORT_DEFAULT: (u16, bool) = (443, false);
 /// The Eureka-specific string fields, which are stored and returned unchanged.
-const TEXTS: [&str; 9] = [
+const STRING_FIELDS: [&str; 9] = [
     "appGroupName",
     "asgName",
     "healthCheckUrl",
@@ -51,7 +51,7 @@ pub(super) type InstanceFields = Map<String, Value>;
 /// The fields of an instance that have no equivalent in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Own {
+pub(super) struct EurekaMetadata {
     pub(super) host_name: String,
     /// The registered `ipAddr`, if the registry normalized it or it is a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,7 +63,7 @@ pub(super) struct Own {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secure_port: Option<(u16, bool)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    status: Option<OwnStatus>,
+    status: Option<EurekaOnlyStatus>,
     data_center: DataCenter,
     /// The `metadata` of `dataCenterInfo`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -86,7 +86,7 @@ pub(super) struct Own {
 /// A Eureka status that the registry cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-enum OwnStatus {
+enum EurekaOnlyStatus {
     Down,
     Unknown,
 }
@@ -99,10 +99,10 @@ enum DataCenter {
     MyOwn,
 }
 
-impl Own {
+impl EurekaMetadata {
     /// Parses the Eureka entry of an instance's `metadata`. Returns `None` if the instance was not
     /// registered through Eureka.
-    pub(super) fn of(metadata: &BTreeMap<String, String>) -> Option<Own> {
+    pub(super) fn from_metadata(metadata: &BTreeMap<String, String>) -> Option<EurekaMetadata> {
         serde_json::from_str(metadata.get(EUREKA)?).ok()
     }
 
@@ -117,7 +117,7 @@ impl Own {
 /// instance was not registered through Eureka.
 ///
 /// Every heartbeat needs this, and it is much faster than `EurekaMetadata::from_metadata`.
-pub(super) fn last_dirty_in(data: &[u8]) -> Option<Option<u64>> {
+pub(super) fn stored_last_dirty(data: &[u8]) -> Option<Option<u64>> {
     #[derive(Deserialize)]
     struct Data<'a> {
         #[serde(borrow)]
@@ -142,21 +142,25 @@ pub(super) fn last_dirty_in(data: &[u8]) -> Option<Option<u64>> {
 }
 
 /// Converts an application name to a service name.
-pub(super) fn service_of(app: &str) -> String {
+pub(super) fn service_name(app: &str) -> String {
     app.to_lowercase()
 }
 
 /// Converts a service name to an application name.
-pub(super) fn app_of(service: &str) -> String {
+pub(super) fn app_name(service: &str) -> String {
     service.to_uppercase()
 }
 
 /// Parses a registration for the application `app`. Returns it with its lease duration in
 /// milliseconds. The error message names the missing or invalid field.
-pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration, u32), String> {
-    let required = |name: &str| text(fields, name).ok_or(format!("the field {name} is missing"));
+pub(super) fn parse_registration(
+    app: &str,
+    fields: &InstanceFields,
+) -> Result<(Registration, u32), String> {
+    let required =
+        |name: &str| string_field(fields, name).ok_or(format!("the field {name} is missing"));
     let body_app = required("app")?;
-    let is_same = service_of(&body_app) == service_of(app);
+    let is_same = service_name(&body_app) == service_name(app);
     ensure!(is_same, "app is {body_app:?}, but the URL names {app:?}");
 
     let host_name = required("hostName")?;
@@ -165,15 +169,15 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
 
     let center = fields.get("dataCenterInfo").and_then(Value::as_object);
     let center = center.ok_or("the field dataCenterInfo is missing")?;
-    let center_name = text(center, "name").unwrap_or_default();
+    let center_name = string_field(center, "name").unwrap_or_default();
     let data_center = serde_json::from_value(center_name.as_str().into()).map_err(|_| {
         format!("dataCenterInfo has the name {center_name:?}: expected MyOwn, Amazon or Netflix")
     })?;
-    let data_center_metadata = texts(center.get("metadata"));
+    let data_center_metadata = string_map(center.get("metadata"));
     let machine_id = data_center_metadata.get("instance-id").cloned();
-    let id = text(fields, "instanceId").or(machine_id).unwrap_or_else(|| host_name.clone());
+    let id = string_field(fields, "instanceId").or(machine_id).unwrap_or_else(|| host_name.clone());
 
-    let (port, secure_port) = (port(fields, "port")?, port(fields, "securePort")?);
+    let (port, secure_port) = (parse_port(fields, "port")?, parse_port(fields, "securePort")?);
     let enabled = [port, secure_port].into_iter().flatten().find(|(_, is_enabled)| *is_enabled);
     let (number, _) = enabled.or(port).unwrap_or_default();
     ensure!(
@@ -181,13 +185,13 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
         "port is 0 or missing: an instance needs an enabled port or securePort, 1 to 65535"
     );
 
-    let status = text(fields, "status").unwrap_or_default();
+    let status = string_field(fields, "status").unwrap_or_default();
     let (status, eureka_status) = match status.to_ascii_uppercase().as_str() {
         "UP" | "" => ("up", None),
         "STARTING" => ("starting", None),
         "OUT_OF_SERVICE" => ("out_of_service", None),
-        "DOWN" => ("out_of_service", Some(OwnStatus::Down)),
-        "UNKNOWN" => ("out_of_service", Some(OwnStatus::Unknown)),
+        "DOWN" => ("out_of_service", Some(EurekaOnlyStatus::Down)),
+        "UNKNOWN" => ("out_of_service", Some(EurekaOnlyStatus::Unknown)),
         _ => {
             let expected = "UP, DOWN, STARTING, OUT_OF_SERVICE or UNKNOWN";
             return Err(format!("status is {status:?}: expected {expected}"));
@@ -195,10 +199,11 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
     };
 
     let lease = fields.get("leaseInfo").and_then(Value::as_object);
-    let lease = |name: &str| text(lease?, name)?.parse::<u64>().ok().filter(|seconds| *seconds > 0);
+    let lease =
+        |name: &str| string_field(lease?, name)?.parse::<u64>().ok().filter(|seconds| *seconds > 0);
     let timeout_ms = lease("durationInSecs").unwrap_or(DURATION_S_DEFAULT).saturating_mul(1_000);
 
-    let eureka = Own {
+    let eureka = EurekaMetadata {
         host_name,
         ip_addr: Some(ip).filter(|ip| *ip != host || ip.parse::<IpAddr>().is_err()),
         // An instance without a `port` has an enabled `securePort`.
@@ -207,24 +212,27 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
         status: eureka_status,
         data_center,
         data_center_metadata,
-        country_id: text(fields, "countryId").and_then(|id| id.parse().ok()),
+        country_id: string_field(fields, "countryId").and_then(|id| id.parse().ok()),
         renewal_interval_in_secs: lease("renewalIntervalInSecs")
             .and_then(|secs| secs.try_into().ok()),
-        last_dirty_timestamp: text(fields, "lastDirtyTimestamp").and_then(|ms| ms.parse().ok()),
-        is_coordinating_discovery_server: text(fields, "isCoordinatingDiscoveryServer")
+        last_dirty_timestamp: string_field(fields, "lastDirtyTimestamp")
+            .and_then(|ms| ms.parse().ok()),
+        is_coordinating_discovery_server: string_field(fields, "isCoordinatingDiscoveryServer")
             .is_some_and(|flag| flag.eq_ignore_ascii_case("true")),
         texts: map_of(
-            TEXTS.iter().filter_map(|name| Some(((*name).to_owned(), text(fields, name)?))),
+            STRING_FIELDS
+                .iter()
+                .filter_map(|name| Some(((*name).to_owned(), string_field(fields, name)?))),
         ),
     };
 
-    let mut metadata = texts(fields.get("metadata"));
+    let mut metadata = string_map(fields.get("metadata"));
     metadata.insert(
         EUREKA.to_owned(),
         serde_json::to_string(&eureka).map_err(|reason| reason.to_string())?,
     );
     let registration = Registration {
-        service: Some(service_of(app)),
+        service: Some(service_name(app)),
         id: Some(id),
         host,
         port: number,
@@ -236,18 +244,18 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
 }
 
 /// Returns a scalar field as a trimmed string, or `None` if it is missing or empty.
-fn text(fields: &InstanceFields, name: &str) -> Option<String> {
+fn string_field(fields: &InstanceFields, name: &str) -> Option<String> {
     let value = fields.get(name).filter(|value| !value.is_object() && !value.is_array())?;
-    Some(text_of(value).trim().to_owned()).filter(|text| !text.is_empty())
+    Some(scalar_text(value).trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 /// Parses a port, given as `{"$": 8080, "@enabled": "true"}` or as a plain number. By default,
 /// `port` is enabled and `securePort` is not.
-fn port(fields: &InstanceFields, name: &str) -> Result<Option<(u16, bool)>, String> {
+fn parse_port(fields: &InstanceFields, name: &str) -> Result<Option<(u16, bool)>, String> {
     let (number, is_enabled) = match fields.get(name) {
         None | Some(Value::Null) => return Ok(None),
-        Some(Value::Object(port)) => (text(port, "$"), text(port, "@enabled")),
-        Some(_) => (text(fields, name), None),
+        Some(Value::Object(port)) => (string_field(port, "$"), string_field(port, "@enabled")),
+        Some(_) => (string_field(fields, name), None),
     };
 
     let is_enabled = is_enabled.map_or(name == "port", |flag| flag.eq_ignore_ascii_case("true"));
@@ -257,11 +265,11 @@ fn port(fields: &InstanceFields, name: &str) -> Result<Option<(u16, bool)>, Stri
 }
 
 /// Converts a metadata object to a map of strings.
-fn texts(metadata: Option<&Value>) -> BTreeMap<String, String> {
+fn string_map(metadata: Option<&Value>) -> BTreeMap<String, String> {
     let fields = metadata.and_then(Value::as_object).into_iter().flatten();
     // Java clients add the map's class name.
     let fields = fields.filter(|(key, value)| *key != "@class" && !value.is_null());
-    map_of(fields.map(|(key, value)| (key.clone(), text_of(value).into_owned())))
+    map_of(fields.map(|(key, value)| (key.clone(), scalar_text(value).into_owned())))
 }
 
 /// The registry's data about an instance, from which its Eureka form is built.
@@ -281,16 +289,16 @@ pub(super) struct InstanceFacts<'a> {
 }
 
 /// Returns an instance's Eureka status and fields. URLs and names that are unknown are omitted.
-pub(super) fn shown(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields) {
+pub(super) fn render_instance(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields) {
     let instance = facts.instance;
-    let eureka = Own::of(&instance.metadata);
+    let eureka = EurekaMetadata::from_metadata(&instance.metadata);
 
     let eureka_status =
         eureka.as_ref().and_then(|eureka| eureka.status).filter(|_| !facts.is_overridden);
     let status = match (&*instance.status, eureka_status) {
         _ if facts.is_unhealthy => "DOWN",
-        ("out_of_service", Some(OwnStatus::Down)) => "DOWN",
-        ("out_of_service", Some(OwnStatus::Unknown)) => "UNKNOWN",
+        ("out_of_service", Some(EurekaOnlyStatus::Down)) => "DOWN",
+        ("out_of_service", Some(EurekaOnlyStatus::Unknown)) => "UNKNOWN",
         ("out_of_service" | "draining", _) => "OUT_OF_SERVICE",
         // Eureka has no weights, but an instance with weight 0 must get no traffic.
         _ if instance.weight == 0 => "OUT_OF_SERVICE",
@@ -299,11 +307,11 @@ pub(super) fn shown(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields)
     };
 
     // Supply defaults for an instance from another protocol.
-    let eureka = eureka.unwrap_or_else(|| Own {
+    let eureka = eureka.unwrap_or_else(|| EurekaMetadata {
         host_name: instance.host.clone(),
         // Java clients look services up by VIP address.
         texts: map_of([("vipAddress".to_owned(), facts.service.to_owned())]),
-        ..Own::default()
+        ..EurekaMetadata::default()
     });
 
     let lease = json!({
@@ -311,7 +319,7 @@ pub(super) fn shown(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields)
         "durationInSecs": facts.timeout_ms.map_or(DURATION_S_DEFAULT, |ms| u64::from(ms / 1_000)),
         "registrationTimestamp": facts.created_ms, "lastRenewalTimestamp": 0, "evictionTimestamp": 0, "serviceUpTimestamp": 0,
     });
-    let metadata = instance.metadata.iter().filter(|(key, _)| !is_of_one_protocol(key));
+    let metadata = instance.metadata.iter().filter(|(key, _)| !is_protocol_specific_key(key));
     let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
     let port = |(number, is_enabled): (u16, bool)| json!({"$": number, "@enabled": is_enabled.to_string()});
 
@@ -325,7 +333,7 @@ pub(super) fn shown(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields)
 
     let fields = [
         ("instanceId", json!(facts.id)),
-        ("app", json!(app_of(facts.service))),
+        ("app", json!(app_name(facts.service))),
         ("hostName", json!(eureka.host_name)),
         ("ipAddr", json!(ip)),
         ("status", json!(status)),
@@ -347,7 +355,7 @@ pub(super) fn shown(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields)
         ),
     ];
 
-    let texts = eureka.texts.into_iter().filter(|(name, _)| TEXTS.contains(&name.as_str()));
+    let texts = eureka.texts.into_iter().filter(|(name, _)| STRING_FIELDS.contains(&name.as_str()));
     let texts = texts.map(|(name, text)| (name, Value::String(text)));
     let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value));
     (status, map_of(texts.chain(fields)))
@@ -403,7 +411,7 @@ mod tests {
             status: status.to_owned(),
             ..Instance::default()
         };
-        shown(&InstanceFacts {
+        render_instance(&InstanceFacts {
             service: registration.service.as_deref().unwrap(),
             id: registration.id.as_deref().unwrap(),
             instance: &instance,
@@ -417,7 +425,7 @@ mod tests {
 
     #[test]
     fn registration_round_trips() {
-        let (registration, timeout_ms) = wanted("SHOP", &fields(spring())).unwrap();
+        let (registration, timeout_ms) = parse_registration("SHOP", &fields(spring())).unwrap();
         assert_eq!(timeout_ms, 90_000);
         assert_eq!(registration.service.as_deref(), Some("shop"));
         assert_eq!(registration.id.as_deref(), Some("h1:shop:8080"));
@@ -427,8 +435,8 @@ mod tests {
         assert_eq!(registration.metadata.len(), 3);
 
         let data = json!({"host": "10.0.0.7", "metadata": registration.metadata}).to_string();
-        assert_eq!(last_dirty_in(data.as_bytes()), Some(Some(1_797_730_000_123)));
-        assert_eq!(last_dirty_in(br#"{"host":"10.0.0.7","metadata":{"zone":"a"}}"#), None);
+        assert_eq!(stored_last_dirty(data.as_bytes()), Some(Some(1_797_730_000_123)));
+        assert_eq!(stored_last_dirty(br#"{"host":"10.0.0.7","metadata":{"zone":"a"}}"#), None);
 
         let (status, rendered) = seen(&registration, "up", false);
         let mut expected = spring();
@@ -440,7 +448,7 @@ mod tests {
         assert_eq!((status, Value::Object(rendered)), ("UP", expected.clone()));
 
         expected["ipAddr"] = "::ffff:10.0.0.7".into();
-        let (registration, _) = wanted("shop", &fields(expected)).unwrap();
+        let (registration, _) = parse_registration("shop", &fields(expected)).unwrap();
         assert_eq!(registration.host, "10.0.0.7", "the registry has the usual form of an address");
     }
 
@@ -455,7 +463,7 @@ mod tests {
         ] {
             let mut instance = spring();
             instance["status"] = registered.into();
-            let (registration, _) = wanted("shop", &fields(instance)).unwrap();
+            let (registration, _) = parse_registration("shop", &fields(instance)).unwrap();
             assert_eq!(registration.status.as_deref(), Some(status), "{registered}");
             assert_eq!(seen(&registration, status, false).0, expected);
 
@@ -480,7 +488,7 @@ mod tests {
         ] {
             let mut instance = spring();
             (instance["port"], instance["securePort"]) = (port.clone(), secure);
-            match (wanted("shop", &fields(instance)), expected) {
+            match (parse_registration("shop", &fields(instance)), expected) {
                 (Ok(parsed), Ok(number)) => assert_eq!(parsed.0.port, number, "{port}"),
                 (Err(err), Err(expected)) => assert!(err.contains(expected), "{err}"),
                 (other, _) => panic!("{port}: {other:?}"),
@@ -494,17 +502,17 @@ mod tests {
             for empty in [json!(null), json!("")] {
                 let mut instance = spring();
                 instance[field] = empty;
-                let err = wanted("shop", &fields(instance)).unwrap_err();
+                let err = parse_registration("shop", &fields(instance)).unwrap_err();
                 assert!(err.contains(field) && err.contains("missing"), "{err}");
             }
         }
 
-        let err = wanted("other", &fields(spring())).unwrap_err();
+        let err = parse_registration("other", &fields(spring())).unwrap_err();
         assert!(err.contains("SHOP") && err.contains("other"), "{err}");
 
         let mut instance = spring();
         instance["ipAddr"] = "0.0.0.0".into();
-        assert!(wanted("shop", &fields(instance)).unwrap_err().contains("ipAddr"));
+        assert!(parse_registration("shop", &fields(instance)).unwrap_err().contains("ipAddr"));
     }
 
     #[test]
@@ -522,7 +530,7 @@ mod tests {
             instance[field] = wrong;
         }
 
-        let (registration, timeout_ms) = wanted("shop", &fields(instance)).unwrap();
+        let (registration, timeout_ms) = parse_registration("shop", &fields(instance)).unwrap();
         assert_eq!(timeout_ms, 90_000);
         let (_, fields) = seen(&registration, "up", false);
         assert_eq!((&fields["countryId"], &fields["homePageUrl"]), (&json!(1), &json!("7")));
@@ -540,14 +548,15 @@ mod tests {
 
         let mut instance = spring();
         instance["dataCenterInfo"] = json!({"name": "Mars"});
-        assert!(wanted("shop", &self::fields(instance)).unwrap_err().contains("Mars"));
+        assert!(parse_registration("shop", &self::fields(instance)).unwrap_err().contains("Mars"));
     }
 
     #[test]
     fn instance_id_defaults_to_the_machine_id() {
         let mut instance = spring();
         instance.as_object_mut().unwrap().remove("instanceId");
-        let id = |instance: &Value| wanted("shop", &fields(instance.clone())).unwrap().0.id;
+        let id =
+            |instance: &Value| parse_registration("shop", &fields(instance.clone())).unwrap().0.id;
         assert_eq!(id(&instance).as_deref(), Some("h1"));
 
         instance["dataCenterInfo"] = json!({"name": "Amazon", "metadata": {"instance-id": "i-1"}});
@@ -567,7 +576,7 @@ mod tests {
             ..Instance::default()
         };
         let render = |instance: &Instance, is_unhealthy| {
-            shown(&InstanceFacts {
+            render_instance(&InstanceFacts {
                 service: "web",
                 id: "10.0.0.5:80",
                 instance,

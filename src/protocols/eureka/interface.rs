@@ -6,10 +6,12 @@ use roost_core::values;
 use roost_net::tls::TlsMode;
 
 use super::{EurekaServer, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section, urls};
+use crate::interface::{
+    Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, join_urls, section,
+};
 
 /// Static information about the Eureka protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "eureka",
     title: "Eureka",
     port: 8761,
@@ -17,7 +19,7 @@ pub const ABOUT: About = About {
     sockets: &[Socket::Tcp(0)],
     has_tls: true,
     invitation: "Eureka clients connect to",
-    addresses: |scheme, nodes| urls(scheme, nodes, "/eureka/", ","),
+    addresses: |scheme, nodes| join_urls(scheme, nodes, "/eureka/", ","),
 };
 
 section! {
@@ -33,7 +35,7 @@ section! {
 }
 
 impl Interface for Section {
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let server = EurekaServer::new(context.node);
         let serving = serve(context.sockets.next_tcp(), server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)

@@ -10,26 +10,26 @@ use roost_core::types::{Code, Zxid, hash};
 use super::format::Format;
 use super::page::{self, ListedApplications};
 use super::request::Query;
-use super::{EurekaServer, count, format_of};
-use crate::http_server::{CachedResponse, Packed, check_readiness, takes_gzip};
+use super::{EurekaServer, accepted_format, increment};
+use crate::http_server::{CachedResponse, EncodedBody, accepts_gzip, check_readiness};
 use crate::services::{Caller, ServiceError};
 
 /// A response that takes longer than this to render, in microseconds, is reused for `REUSE_FACTOR`
 /// times its rendering time. A large list that changes constantly then takes only a small share of
 /// a CPU.
-const WORK_US_MAX: u64 = 1_000;
-const REST: u64 = 20;
+const CHEAP_RENDER_US_MAX: u64 = 1_000;
+const REUSE_FACTOR: u64 = 20;
 /// The estimated time to render 1 KiB, in microseconds. It is not measured, so that small lists
 /// stay current even on a busy machine.
-const KIB_US: u64 = 20;
+const RENDER_US_PER_KIB: u64 = 20;
 
 /// A rendered response in the cache.
 #[derive(Clone)]
 pub(super) struct EurekaPage {
-    pub(super) text: Packed,
+    pub(super) text: EncodedBody,
 
     /// How long the response may be reused even if the registry changes.
-    rest: Duration,
+    reuse_for: Duration,
 }
 
 impl CachedResponse for EurekaPage {
@@ -38,15 +38,18 @@ impl CachedResponse for EurekaPage {
     }
 
     fn rest(&self) -> Duration {
-        self.rest
+        self.reuse_for
     }
 }
 
 impl EurekaPage {
     fn new(text: String, accepts_gzip: bool) -> EurekaPage {
-        let render_us = text.len() as u64 / 1_024 * KIB_US;
-        let reuse_us = if render_us > WORK_US_MAX { render_us * REST } else { 0 };
-        EurekaPage { text: Packed::new(text, accepts_gzip), rest: Duration::from_micros(reuse_us) }
+        let render_us = text.len() as u64 / 1_024 * RENDER_US_PER_KIB;
+        let reuse_us = if render_us > CHEAP_RENDER_US_MAX { render_us * REUSE_FACTOR } else { 0 };
+        EurekaPage {
+            text: EncodedBody::new(text, accepts_gzip),
+            reuse_for: Duration::from_micros(reuse_us),
+        }
     }
 }
 
@@ -60,20 +63,20 @@ pub(super) async fn read(
     query: &Query,
     headers: &HeaderMap,
 ) -> Result<Response, ServiceError> {
-    count(&server.reads);
+    increment(&server.reads);
     check_readiness(&server.node)?;
-    let format = format_of(headers);
-    let takes_gzip = takes_gzip(headers);
+    let format = accepted_format(headers);
+    let takes_gzip = accepts_gzip(headers);
 
     let (key, version, listed) = {
         let mut view = server.catalogue.all(&caller.authority, "").await;
-        view.projection.forget();
+        view.projection.prune_delta();
         let version = view.projection.version();
-        let generation = view.projection.edition;
+        let generation = view.projection.generation;
         let request_hash = hash(&(&view.visibility, query, format, takes_gzip));
         let key = (request_hash, hash(&(generation, version.0)));
-        if let Some(page) = server.answers.get(key) {
-            return Ok(page.text.answer(format.content_type()));
+        if let Some(page) = server.response_cache.get(key) {
+            return Ok(page.text.to_response(format.content_type()));
         }
         (key, version, view.projection.find(query))
     };
@@ -82,26 +85,28 @@ pub(super) async fn read(
     let listed = listed.ok_or_else(|| match query {
         // After a 403, clients fetch the full list instead.
         Query::Delta => {
-            ServiceError::because(Code::NoAuth, "too much has changed: read /eureka/apps")
+            ServiceError::with_message(Code::NoAuth, "too much has changed: read /eureka/apps")
         }
-        _ => ServiceError::because(Code::NoNode, "there is no such application or instance"),
+        _ => ServiceError::with_message(Code::NoNode, "there is no such application or instance"),
     })?;
 
     let instances = listed.iter().map(|(_, instances)| instances.len()).sum();
-    let build = || EurekaPage::new(text(query, format, version, &listed), takes_gzip);
-    let page = server.answers.make(key, instances, build).await;
-    Ok(page.text.answer(format.content_type()))
+    let build = || EurekaPage::new(render_body(query, format, version, &listed), takes_gzip);
+    let page = server.response_cache.build(key, instances, build).await;
+    Ok(page.text.to_response(format.content_type()))
 }
 
-fn text(
+fn render_body(
     query: &Query,
     format: Format,
     (version, hash): (Zxid, String),
     listed: &ListedApplications,
 ) -> String {
     match (query, &listed[..]) {
-        (Query::App(_), [(name, instances)]) => page::application(name, instances, format),
-        (Query::Instance(..), [(_, instances)]) => page::instance(&instances[0].0, format),
-        _ => page::applications(version, &hash, listed, format),
+        (Query::App(_), [(name, instances)]) => page::render_application(name, instances, format),
+        (Query::Instance(..), [(_, instances)]) => {
+            page::render_single_instance(&instances[0].0, format)
+        }
+        _ => page::render_applications(version, &hash, listed, format),
     }
 }

@@ -56,11 +56,12 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
 use roost_core::types::{Code, Error};
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
 use crate::http_server::{
-    self, ResponseCache, Served, authorization, check_client, in_time, parameters, site_of,
+    self, ResponseCache, ServerSpec, authorization, check_client, client_network, parameters,
+    with_limits,
 };
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{Caller, Catalogue, ServiceError};
@@ -68,12 +69,12 @@ use applications::Applications;
 use format::Format;
 use limits::{EUREKA_BODIES_BYTES_MAX, EUREKA_CONNECTIONS_MAX, EUREKA_REQUESTS_MAX};
 use lists::EurekaPage;
-use request::{Unknown, Wish, wish};
+use request::{EurekaOperation, RouteError, route_request};
 
 pub use interface::{ABOUT, Section};
 
 /// The request timeout. Clients wait for 5 to 10 seconds before they try the next node.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The `WWW-Authenticate` challenge for basic authentication (RFC 7617).
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"roost\", charset=\"UTF-8\"");
 /// The header that carries the reason for an error without a body.
@@ -83,7 +84,7 @@ const REASON: HeaderName = HeaderName::from_static("roost-reason");
 pub struct EurekaServer {
     node: Node,
     catalogue: Catalogue<Applications>,
-    answers: ResponseCache<EurekaPage>,
+    response_cache: ResponseCache<EurekaPage>,
     connections: FairLimit,
     requests: FairLimit,
     /// Limits the memory used by registration bodies, in bytes.
@@ -92,11 +93,11 @@ pub struct EurekaServer {
     registrations: AtomicU64,
     heartbeats: AtomicU64,
     /// The number of heartbeats that were rejected with 404, after which the client re-registers.
-    unknown: AtomicU64,
+    unknown_heartbeats: AtomicU64,
     failures: AtomicU64,
 }
 
-fn count(counter: &AtomicU64) {
+fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -106,14 +107,14 @@ impl EurekaServer {
         Arc::new(EurekaServer {
             catalogue: Catalogue::new(node.clone()),
             node,
-            answers: ResponseCache::default(),
+            response_cache: ResponseCache::default(),
             connections: FairLimit::new(EUREKA_CONNECTIONS_MAX),
             requests: FairLimit::new(EUREKA_REQUESTS_MAX),
-            bodies: FairLimit::new(memory_part(EUREKA_BODIES_BYTES_MAX)),
+            bodies: FairLimit::new(memory_budget(EUREKA_BODIES_BYTES_MAX)),
             reads: AtomicU64::default(),
             registrations: AtomicU64::default(),
             heartbeats: AtomicU64::default(),
-            unknown: AtomicU64::default(),
+            unknown_heartbeats: AtomicU64::default(),
             failures: AtomicU64::default(),
         })
     }
@@ -128,7 +129,7 @@ impl EurekaServer {
             ("roost_eureka_reads", value(&self.reads)),
             ("roost_eureka_registrations", value(&self.registrations)),
             ("roost_eureka_heartbeats", value(&self.heartbeats)),
-            ("roost_eureka_heartbeats_unknown", value(&self.unknown)),
+            ("roost_eureka_heartbeats_unknown", value(&self.unknown_heartbeats)),
             ("roost_eureka_failures", value(&self.failures)),
         ]
     }
@@ -150,42 +151,43 @@ pub async fn serve(
     let router = server.router();
     let connections = server.connections.clone();
     let without_tls = Router::new().fallback(async || {
-        text(StatusCode::BAD_REQUEST, "this port requires TLS: use https://".to_owned())
+        text_response(StatusCode::BAD_REQUEST, "this port requires TLS: use https://".to_owned())
     });
 
     let name = ABOUT.title;
     let without_tls = Some(without_tls);
     let http2 = None;
-    let refuse = |err| refusal(err, true);
-    let served = Served { name, router, without_tls, connections, http2, refuse };
+    let refuse = |err| error_response(err, true);
+    let served = ServerSpec { name, router, without_tls, connections, http2, reject: refuse };
     http_server::serve(listener.into(), server.node.clone(), served, shutdown).await
 }
 
-fn text(status: StatusCode, text: String) -> Response {
+fn text_response(status: StatusCode, text: String) -> Response {
     (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
 }
 
 async fn handle(State(server): State<Arc<EurekaServer>>, request: Request) -> Response {
-    let operation = match wish(request.method().as_str(), request.uri().path()) {
+    let operation = match route_request(request.method().as_str(), request.uri().path()) {
         Ok(operation) => operation,
-        Err(Unknown::Path) => {
+        Err(RouteError::Path) => {
             let message = "this server has no such URL: the URLs of Eureka begin with /eureka/apps";
-            return text(StatusCode::NOT_FOUND, message.to_owned());
+            return text_response(StatusCode::NOT_FOUND, message.to_owned());
         }
-        Err(Unknown::Method) => {
+        Err(RouteError::Method) => {
             let message = "this URL does not support this method";
-            return text(StatusCode::METHOD_NOT_ALLOWED, message.to_owned());
+            return text_response(StatusCode::METHOD_NOT_ALLOWED, message.to_owned());
         }
     };
 
-    let omit_error_body = matches!(operation, Wish::Read(_) | Wish::Renew(..));
-    let site = site_of(request.extensions());
-    let format = format_of(request.headers());
-    let execute = server.answer(operation, request);
-    let result = in_time(&server.requests, site, PATIENCE, execute).await;
-    let mut response = result.unwrap_or_else(|err| refusal(err, omit_error_body));
+    let omit_error_body =
+        matches!(operation, EurekaOperation::Read(_) | EurekaOperation::Renew(..));
+    let site = client_network(request.extensions());
+    let format = accepted_format(request.headers());
+    let execute = server.execute(operation, request);
+    let result = with_limits(&server.requests, site, REQUEST_TIMEOUT, execute).await;
+    let mut response = result.unwrap_or_else(|err| error_response(err, omit_error_body));
     if response.status().is_server_error() {
-        count(&server.failures);
+        increment(&server.failures);
     }
 
     // Netflix's server sends a content type even for an empty body, and a Python client fails
@@ -197,8 +199,8 @@ async fn handle(State(server): State<Arc<EurekaServer>>, request: Request) -> Re
 
 /// Builds the response for a failed request. With `omit_body`, the reason goes into a header
 /// instead. Clients try their next server after any status that they do not expect.
-fn refusal(err: ServiceError, omit_body: bool) -> Response {
-    let reason = err.reason();
+fn error_response(err: ServiceError, omit_body: bool) -> Response {
+    let reason = err.details();
     let status = match &reason.cause {
         Rejected(Code::AuthFailed) => StatusCode::UNAUTHORIZED,
         Rejected(Code::NoAuth) => StatusCode::FORBIDDEN,
@@ -216,7 +218,7 @@ fn refusal(err: ServiceError, omit_body: bool) -> Response {
 
     let message = err.into_message();
     let mut response = match HeaderValue::from_str(&message) {
-        _ if !omit_body => text(status, message),
+        _ if !omit_body => text_response(status, message),
         Ok(message) => (status, [(REASON, message)]).into_response(),
         Err(_) => status.into_response(),
     };
@@ -229,45 +231,51 @@ fn refusal(err: ServiceError, omit_body: bool) -> Response {
 
 /// Parses `lastDirtyTimestamp`, the time of the client's last change to its instance, from a
 /// heartbeat's query string.
-fn last_dirty(query: &str) -> Option<u64> {
+fn parse_last_dirty(query: &str) -> Option<u64> {
     query.split('&').find_map(|field| field.strip_prefix("lastDirtyTimestamp="))?.parse().ok()
 }
 
-fn format_of(headers: &HeaderMap) -> Format {
+fn accepted_format(headers: &HeaderMap) -> Format {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    Format::accepted(accept.unwrap_or_default())
+    Format::from_accept(accept.unwrap_or_default())
 }
 
 impl EurekaServer {
     /// Authenticates the caller and executes `operation`.
-    async fn answer(&self, operation: Wish, request: Request) -> Result<Response, ServiceError> {
+    async fn execute(
+        &self,
+        operation: EurekaOperation,
+        request: Request,
+    ) -> Result<Response, ServiceError> {
         let (parts, body) = request.into_parts();
         check_client(&parts)?;
         let credentials = authorization(&parts.headers)?;
         let peer = parts.extensions.get();
-        let caller = Caller::log_in_strictly(&self.node, peer, credentials).await?;
+        let caller = Caller::authenticate_strictly(&self.node, peer, credentials).await?;
 
         // Box the futures of registrations and updates, so that the far more frequent reads and
         // heartbeats use little memory.
         match operation {
-            Wish::Read(query) => return lists::read(self, &caller, &query, &parts.headers).await,
-            Wish::Renew(app, id) => {
-                count(&self.heartbeats);
-                let last_dirty_ms = parts.uri.query().and_then(last_dirty);
+            EurekaOperation::Read(query) => {
+                return lists::read(self, &caller, &query, &parts.headers).await;
+            }
+            EurekaOperation::Renew(app, id) => {
+                increment(&self.heartbeats);
+                let last_dirty_ms = parts.uri.query().and_then(parse_last_dirty);
                 let result = writes::renew(&self.node, &caller, (&app, &id), last_dirty_ms).await;
-                if result.as_ref().is_err_and(|err| err.is(Code::NoNode)) {
-                    count(&self.unknown);
+                if result.as_ref().is_err_and(|err| err.has_code(Code::NoNode)) {
+                    increment(&self.unknown_heartbeats);
                 }
                 result?;
             }
-            Wish::Register(app) => {
+            EurekaOperation::Register(app) => {
                 let request = Request::from_parts(parts, body);
                 Box::pin(writes::register(self, &caller, &app, request)).await?;
                 return Ok(StatusCode::NO_CONTENT.into_response());
             }
             operation => {
                 let params = parameters(&parts.uri);
-                Box::pin(writes::change(&self.node, &caller, &operation, params)).await?;
+                Box::pin(writes::modify(&self.node, &caller, &operation, params)).await?;
             }
         }
         Ok(StatusCode::OK.into_response())

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use roost_core::types::Zxid;
 
-use super::format::{Format, escaped, write_xml};
-use super::instance::{InstanceFacts, shown};
+use super::format::{Format, escape_xml, write_xml};
+use super::instance::{InstanceFacts, render_instance};
 
 /// An instance, pre-rendered for responses.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) type ListedApplications = Vec<(Arc<str>, Vec<(Arc<EurekaInstance>, Ac
 
 impl EurekaInstance {
     pub(super) fn new(facts: &InstanceFacts<'_>) -> EurekaInstance {
-        let (status, fields) = shown(facts);
+        let (status, fields) = render_instance(facts);
         let vip = |name: &str| fields.get(name)?.as_str().map(str::to_owned);
         let vips = [vip("vipAddress"), vip("secureVipAddress")];
 
@@ -59,7 +59,7 @@ impl EurekaInstance {
         let json = &self.json;
         let action = action.name();
         match format {
-            Format::Json => push(out, format_args!(r#"{json},"actionType":"{action}"}}"#)),
+            Format::Json => append(out, format_args!(r#"{json},"actionType":"{action}"}}"#)),
             Format::Xml => {
                 let fields = serde_json::from_str(&format!(r#"{json},"actionType":"{action}"}}"#));
                 let fields: Value = fields.expect("it was written as JSON");
@@ -69,12 +69,12 @@ impl EurekaInstance {
     }
 }
 
-fn push(out: &mut String, text: std::fmt::Arguments<'_>) {
+fn append(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("it is written to memory");
 }
 
 /// Serializes the `applications` document of a full list or a delta.
-pub(super) fn applications(
+pub(super) fn render_applications(
     version: Zxid,
     hash: &str,
     listed: &ListedApplications,
@@ -94,14 +94,14 @@ pub(super) fn applications(
         }
     };
 
-    write_all(&mut out, frame, listed, |out, (name, instances)| {
+    write_joined(&mut out, frame, listed, |out, (name, instances)| {
         write_application(out, name, instances, format);
     });
     out
 }
 
 /// Writes `head`, then `items` joined by `separator`, then `tail`.
-fn write_all<T>(
+fn write_joined<T>(
     out: &mut String,
     (head, separator, tail): (String, &str, &str),
     items: &[T],
@@ -117,26 +117,28 @@ fn write_all<T>(
     out.push_str(tail);
 }
 
-pub(super) fn application(
+pub(super) fn render_application(
     name: &str,
     instances: &[(Arc<EurekaInstance>, Action)],
     format: Format,
 ) -> String {
     let mut out = String::new();
-    wrapped(&mut out, "application", format, |out| write_application(out, name, instances, format));
+    write_wrapped(&mut out, "application", format, |out| {
+        write_application(out, name, instances, format)
+    });
     out
 }
 
-pub(super) fn instance(instance: &EurekaInstance, format: Format) -> String {
+pub(super) fn render_single_instance(instance: &EurekaInstance, format: Format) -> String {
     let mut out = String::new();
-    wrapped(&mut out, "instance", format, |out| instance.write(out, Action::Added, format));
+    write_wrapped(&mut out, "instance", format, |out| instance.write(out, Action::Added, format));
     out
 }
 
 /// Calls `write`. For JSON, wraps its output in an object with the single field `name`.
-fn wrapped(out: &mut String, name: &str, format: Format, write: impl FnOnce(&mut String)) {
+fn write_wrapped(out: &mut String, name: &str, format: Format, write: impl FnOnce(&mut String)) {
     if format == Format::Json {
-        push(out, format_args!(r#"{{"{name}":"#));
+        append(out, format_args!(r#"{{"{name}":"#));
     }
     write(out);
     if format == Format::Json {
@@ -153,10 +155,10 @@ fn write_application(
     let frame = match format {
         Format::Json => (format!(r#"{{"name":{},"instance":["#, Value::from(name)), ",", "]}"),
         Format::Xml => {
-            (format!("<application><name>{}</name>", escaped(name)), "", "</application>")
+            (format!("<application><name>{}</name>", escape_xml(name)), "", "</application>")
         }
     };
-    write_all(out, frame, instances, |out, (instance, action)| {
+    write_joined(out, frame, instances, |out, (instance, action)| {
         instance.write(out, *action, format)
     });
 }
@@ -170,7 +172,7 @@ mod tests {
     fn web(id: &str) -> EurekaInstance {
         let instance = Instance {
             metadata: [("a_b".to_owned(), "\"1\"".to_owned())].into(),
-            ..Instance::at("roost", "10.0.0.5", 80).unwrap()
+            ..Instance::new("roost", "10.0.0.5", 80).unwrap()
         };
         EurekaInstance::new(&InstanceFacts {
             service: "web",
@@ -198,19 +200,19 @@ mod tests {
     #[test]
     fn both_formats_have_the_same_content() {
         let web = Arc::new(web("i"));
-        assert_eq!(instance(&web, Format::Json), format!(r#"{{"instance":{JSON}}}"#));
-        assert_eq!(instance(&web, Format::Xml), XML);
+        assert_eq!(render_single_instance(&web, Format::Json), format!(r#"{{"instance":{JSON}}}"#));
+        assert_eq!(render_single_instance(&web, Format::Xml), XML);
 
         let added = |count| vec![(web.clone(), Action::Added); count];
         let listed = vec![(Arc::from("A&B"), added(1)), (Arc::from("WEB"), added(2))];
         assert_eq!(
-            applications(Zxid(9), "UP_3_", &listed, Format::Json),
+            render_applications(Zxid(9), "UP_3_", &listed, Format::Json),
             format!(
                 r#"{{"applications":{{"versions__delta":"9","apps__hashcode":"UP_3_","application":[{{"name":"A&B","instance":[{JSON}]}},{{"name":"WEB","instance":[{JSON},{JSON}]}}]}}}}"#
             )
         );
         assert_eq!(
-            applications(Zxid(9), "UP_3_", &listed, Format::Xml),
+            render_applications(Zxid(9), "UP_3_", &listed, Format::Xml),
             format!(
                 "<applications><versions__delta>9</versions__delta><apps__hashcode>UP_3_</apps__hashcode><application>\
                  <name>A&amp;B</name>{XML}</application><application><name>WEB</name>{XML}{XML}</application></applications>"
@@ -218,7 +220,7 @@ mod tests {
         );
 
         let deleted = [(web, Action::Deleted)];
-        let json = application("WEB", &deleted, Format::Json);
+        let json = render_application("WEB", &deleted, Format::Json);
         assert!(json.starts_with(r#"{"application":{"name":"WEB","instance":[{"#), "{json}");
         assert!(json.ends_with(r#","actionType":"DELETED"}]}}"#), "{json}");
     }

@@ -22,7 +22,7 @@ pub(super) enum Query {
 /// An operation of the Eureka API. Those on an instance carry the application name and the instance
 /// ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum EurekaOperation {
     Read(Query),
     Register(String),
     Renew(String, String),
@@ -34,44 +34,50 @@ pub(super) enum Wish {
 
 /// Why a request matches no operation: its path is unknown, or does not support its method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unknown {
+pub(super) enum RouteError {
     Path,
     Method,
 }
 
 /// Routes a request. Every path starts with `/eureka/` or `/eureka/v2/`, and may end with a slash.
-pub(super) fn wish(method: &str, path: &str) -> Result<Wish, Unknown> {
+pub(super) fn route_request(method: &str, path: &str) -> Result<EurekaOperation, RouteError> {
     let segments =
         path.trim_matches('/').split('/').map(|segment| percent_decode_str(segment).decode_utf8());
     let segments: Vec<Cow<'_, str>> =
-        segments.collect::<Result<_, _>>().map_err(|_| Unknown::Path)?;
+        segments.collect::<Result<_, _>>().map_err(|_| RouteError::Path)?;
     let segments: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
 
     let segments = match segments.as_slice() {
         ["eureka", "v2", rest @ ..] | ["eureka", rest @ ..] => rest,
-        _ => return Err(Unknown::Path),
+        _ => return Err(RouteError::Path),
     };
     if segments.iter().any(|segment| segment.is_empty()) {
-        return Err(Unknown::Path);
+        return Err(RouteError::Path);
     }
 
     let app = |name: &str| name.to_uppercase();
     let owned = |id: &str| id.to_owned();
     let method = if method == "HEAD" { "GET" } else { method };
     Ok(match (method, segments) {
-        ("GET", ["apps"]) => Wish::Read(Query::All),
-        ("GET", ["apps", "delta"]) => Wish::Read(Query::Delta),
-        ("GET", ["apps", name]) => Wish::Read(Query::App(app(name))),
-        ("GET", ["apps", name, id]) => Wish::Read(Query::Instance(Some(app(name)), owned(id))),
-        ("GET", ["instances", id]) => Wish::Read(Query::Instance(None, owned(id))),
-        ("GET", ["vips", vip]) => Wish::Read(Query::Vip(owned(vip))),
-        ("GET", ["svips", vip]) => Wish::Read(Query::SecureVip(owned(vip))),
-        ("POST", ["apps", name]) => Wish::Register(app(name)),
-        ("PUT", ["apps", name, id]) => Wish::Renew(app(name), owned(id)),
-        ("DELETE", ["apps", name, id]) => Wish::Cancel(app(name), owned(id)),
-        ("PUT", ["apps", name, id, "status"]) => Wish::SetStatus(app(name), owned(id)),
-        ("DELETE", ["apps", name, id, "status"]) => Wish::ClearStatus(app(name), owned(id)),
-        ("PUT", ["apps", name, id, "metadata"]) => Wish::SetMetadata(app(name), owned(id)),
+        ("GET", ["apps"]) => EurekaOperation::Read(Query::All),
+        ("GET", ["apps", "delta"]) => EurekaOperation::Read(Query::Delta),
+        ("GET", ["apps", name]) => EurekaOperation::Read(Query::App(app(name))),
+        ("GET", ["apps", name, id]) => {
+            EurekaOperation::Read(Query::Instance(Some(app(name)), owned(id)))
+        }
+        ("GET", ["instances", id]) => EurekaOperation::Read(Query::Instance(None, owned(id))),
+        ("GET", ["vips", vip]) => EurekaOperation::Read(Query::Vip(owned(vip))),
+        ("GET", ["svips", vip]) => EurekaOperation::Read(Query::SecureVip(owned(vip))),
+        ("POST", ["apps", name]) => EurekaOperation::Register(app(name)),
+        ("PUT", ["apps", name, id]) => EurekaOperation::Renew(app(name), owned(id)),
+        ("DELETE", ["apps", name, id]) => EurekaOperation::Cancel(app(name), owned(id)),
+        ("PUT", ["apps", name, id, "status"]) => EurekaOperation::SetStatus(app(name), owned(id)),
+        ("DELETE", ["apps", name, id, "status"]) => {
+            EurekaOperation::ClearStatus(app(name), owned(id))
+        }
+        ("PUT", ["apps", name, id, "metadata"]) => {
+            EurekaOperation::SetMetadata(app(name), owned(id))
+        }
         (
             _,
             ["apps"]
@@ -79,8 +85,8 @@ pub(super) fn wish(method: &str, path: &str) -> Result<Wish, Unknown> {
             | ["apps", _, _]
             | ["apps", _, _, "status" | "metadata"]
             | ["instances" | "vips" | "svips", _],
-        ) => return Err(Unknown::Method),
-        _ => return Err(Unknown::Path),
+        ) => return Err(RouteError::Method),
+        _ => return Err(RouteError::Path),
     })
 }
 
@@ -91,30 +97,38 @@ mod tests {
     #[test]
     fn routes_the_urls_of_all_clients() {
         let s = str::to_owned;
-        let renew = Wish::Renew(s("SHOP"), s("h1:shop:8080"));
+        let renew = EurekaOperation::Renew(s("SHOP"), s("h1:shop:8080"));
         for (method, path, expected) in [
-            ("GET", "/eureka/apps/", Wish::Read(Query::All)),
-            ("GET", "/eureka/apps", Wish::Read(Query::All)),
-            ("GET", "/eureka/v2/apps/", Wish::Read(Query::All)),
-            ("GET", "/eureka/apps/delta", Wish::Read(Query::Delta)),
-            ("HEAD", "/eureka/apps/shop", Wish::Read(Query::App(s("SHOP")))),
+            ("GET", "/eureka/apps/", EurekaOperation::Read(Query::All)),
+            ("GET", "/eureka/apps", EurekaOperation::Read(Query::All)),
+            ("GET", "/eureka/v2/apps/", EurekaOperation::Read(Query::All)),
+            ("GET", "/eureka/apps/delta", EurekaOperation::Read(Query::Delta)),
+            ("HEAD", "/eureka/apps/shop", EurekaOperation::Read(Query::App(s("SHOP")))),
             (
                 "GET",
                 "/eureka/apps/SHOP/i%201",
-                Wish::Read(Query::Instance(Some(s("SHOP")), s("i 1"))),
+                EurekaOperation::Read(Query::Instance(Some(s("SHOP")), s("i 1"))),
             ),
-            ("GET", "/eureka/instances/i", Wish::Read(Query::Instance(None, s("i")))),
-            ("GET", "/eureka/vips/shop", Wish::Read(Query::Vip(s("shop")))),
-            ("GET", "/eureka/svips/shop", Wish::Read(Query::SecureVip(s("shop")))),
-            ("POST", "/eureka/v2/apps/shop", Wish::Register(s("SHOP"))),
+            ("GET", "/eureka/instances/i", EurekaOperation::Read(Query::Instance(None, s("i")))),
+            ("GET", "/eureka/vips/shop", EurekaOperation::Read(Query::Vip(s("shop")))),
+            ("GET", "/eureka/svips/shop", EurekaOperation::Read(Query::SecureVip(s("shop")))),
+            ("POST", "/eureka/v2/apps/shop", EurekaOperation::Register(s("SHOP"))),
             ("PUT", "/eureka/apps/SHOP/h1:shop:8080", renew.clone()),
             ("PUT", "/eureka/apps/SHOP/h1%3Ashop%3A8080", renew),
-            ("DELETE", "/eureka/apps/SHOP/i", Wish::Cancel(s("SHOP"), s("i"))),
-            ("PUT", "/eureka/apps/SHOP/i/status", Wish::SetStatus(s("SHOP"), s("i"))),
-            ("DELETE", "/eureka/apps/SHOP/i/status", Wish::ClearStatus(s("SHOP"), s("i"))),
-            ("PUT", "/eureka/apps/SHOP/i/metadata", Wish::SetMetadata(s("SHOP"), s("i"))),
+            ("DELETE", "/eureka/apps/SHOP/i", EurekaOperation::Cancel(s("SHOP"), s("i"))),
+            ("PUT", "/eureka/apps/SHOP/i/status", EurekaOperation::SetStatus(s("SHOP"), s("i"))),
+            (
+                "DELETE",
+                "/eureka/apps/SHOP/i/status",
+                EurekaOperation::ClearStatus(s("SHOP"), s("i")),
+            ),
+            (
+                "PUT",
+                "/eureka/apps/SHOP/i/metadata",
+                EurekaOperation::SetMetadata(s("SHOP"), s("i")),
+            ),
         ] {
-            assert_eq!(wish(method, path), Ok(expected), "{method} {path}");
+            assert_eq!(route_request(method, path), Ok(expected), "{method} {path}");
         }
     }
 
@@ -131,7 +145,7 @@ mod tests {
             "/eureka/peerreplication/batch",
             "/eureka/apps/a/b/c",
         ] {
-            assert_eq!(wish("GET", path), Err(Unknown::Path), "{path}");
+            assert_eq!(route_request("GET", path), Err(RouteError::Path), "{path}");
         }
 
         for (method, path) in [
@@ -139,7 +153,7 @@ mod tests {
             ("PATCH", "/eureka/apps/a/b"),
             ("GET", "/eureka/apps/a/b/status"),
         ] {
-            assert_eq!(wish(method, path), Err(Unknown::Method), "{path}");
+            assert_eq!(route_request(method, path), Err(RouteError::Method), "{path}");
         }
     }
 }

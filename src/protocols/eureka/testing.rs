@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use roost_core::registry::Instance;
 
-use super::format::{Format, instance_in, text_of};
-use super::instance::{InstanceFacts, wanted};
+use super::format::{Format, parse_instance, scalar_text};
+use super::instance::{InstanceFacts, parse_registration};
 use super::page::{self, Action, EurekaInstance};
-use super::request::wish;
+use super::request::route_request;
 
 /// Checks one request, given as the URL, a newline, and the body.
 pub(super) fn check(request: &[u8]) {
@@ -18,32 +18,38 @@ pub(super) fn check(request: &[u8]) {
         let path = url.split('?').next().unwrap_or_default();
         for method in ["GET", "PUT"] {
             // This only checks that parsing does not panic.
-            drop(wish(method, path));
+            drop(route_request(method, path));
         }
     }
 
     let Some(listed) = registered(body) else { return };
-    let [json, xml] = [Format::Json, Format::Xml].map(|format| page::instance(&listed, format));
+    let [json, xml] =
+        [Format::Json, Format::Xml].map(|format| page::render_single_instance(&listed, format));
     // A single malformed instance would make the whole response unreadable for every client.
-    instance_in(xml.as_bytes()).unwrap_or_else(|err| panic!("{err}: {xml}"));
+    parse_instance(xml.as_bytes()).unwrap_or_else(|err| panic!("{err}: {xml}"));
     let reparsed = registered(json.as_bytes()).unwrap_or_else(|| panic!("it is refused: {json}"));
-    assert_eq!(page::instance(&reparsed, Format::Json), json, "a copy differs from its original");
+    assert_eq!(
+        page::render_single_instance(&reparsed, Format::Json),
+        json,
+        "a copy differs from its original"
+    );
 
-    let deleted = page::application("A", &[(Arc::new(listed), Action::Deleted)], Format::Xml);
+    let deleted =
+        page::render_application("A", &[(Arc::new(listed), Action::Deleted)], Format::Xml);
     assert!(deleted.contains("<actionType>DELETED</actionType>"), "{deleted}");
 }
 
 /// Returns the instance that other clients would see after the registration in `body`, or `None` if
 /// it is invalid.
 fn registered(body: &[u8]) -> Option<EurekaInstance> {
-    let fields = instance_in(body).ok()?;
-    let app = text_of(fields.get("app")?).into_owned();
-    let (registration, timeout_ms) = wanted(app.trim(), &fields).ok()?;
+    let fields = parse_instance(body).ok()?;
+    let app = scalar_text(fields.get("app")?).into_owned();
+    let (registration, timeout_ms) = parse_registration(app.trim(), &fields).ok()?;
 
     let instance = Instance {
         status: registration.status?,
         metadata: registration.metadata,
-        ..Instance::at("roost", &registration.host, registration.port).ok()?
+        ..Instance::new("roost", &registration.host, registration.port).ok()?
     };
     Some(EurekaInstance::new(&InstanceFacts {
         service: &registration.service?,

@@ -17,39 +17,39 @@ use roost_core::tree::Tree;
 use super::{EurekaServer, testing};
 use crate::http;
 use crate::http_server::testing::permissions::check_permissions;
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 
 const JSON: (&str, &str) = ("accept", "application/json, application/*+json");
 
 /// A node with both the Eureka API and the HTTP API.
-struct Bed {
+struct Fixture {
     node: Node,
     eureka: Router,
     http: Router,
 }
 
-async fn ask(
+async fn call(
     router: &Router,
     request_line: &str,
     headers: &[(&str, &str)],
     body: impl Into<Body>,
-) -> Got {
-    Got::whole(send(router, "127.0.0.1", request_line, headers, body).await).await
+) -> TestResponse {
+    TestResponse::read(send(router, "127.0.0.1", request_line, headers, body).await).await
 }
 
-impl Bed {
-    async fn new() -> Bed {
-        Bed::over(Node::in_memory().await)
+impl Fixture {
+    async fn new() -> Fixture {
+        Fixture::with_node(Node::in_memory().await)
     }
 
-    fn over(node: Node) -> Bed {
+    fn with_node(node: Node) -> Fixture {
         let stop = CancellationToken::new();
         let http = http::router(http::HttpServer::new(node.clone(), Arc::default(), stop));
-        Bed { eureka: EurekaServer::new(node.clone()).router(), http, node }
+        Fixture { eureka: EurekaServer::new(node.clone()).router(), http, node }
     }
 
-    async fn send(&self, request_line: &str, body: impl Into<Body>) -> Got {
-        ask(&self.eureka, request_line, &[JSON], body).await
+    async fn send(&self, request_line: &str, body: impl Into<Body>) -> TestResponse {
+        call(&self.eureka, request_line, &[JSON], body).await
     }
 
     async fn status(&self, request_line: &str) -> u16 {
@@ -63,14 +63,14 @@ impl Bed {
 
     async fn http(&self, request_line: &str, body: Value) -> Value {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let response = ask(&self.http, request_line, &[], body).await;
+        let response = call(&self.http, request_line, &[], body).await;
         assert!(response.status < 300, "{request_line}: {}", response.text());
         response.json()
     }
 
     /// Returns the hash code of the list at `url`, and its instances formatted as
     /// `id action status`.
-    async fn listed(&self, url: &str) -> (String, Vec<String>) {
+    async fn list(&self, url: &str) -> (String, Vec<String>) {
         let list = self.send(&format!("GET {url}"), "").await.json()["applications"].take();
         let apps = list["application"].as_array().unwrap().iter();
         let instances = apps.flat_map(|app| app["instance"].as_array().unwrap());
@@ -84,7 +84,7 @@ impl Bed {
 }
 
 /// Returns an instance as Spring's client registers it.
-fn spring(id: &str, port: u16, status: &str, dirty: u64) -> Value {
+fn spring_instance(id: &str, port: u16, status: &str, dirty: u64) -> Value {
     json!({
         "instanceId": id, "app": "SHOP", "appGroupName": null, "ipAddr": "10.0.0.7", "sid": "na",
         "homePageUrl": format!("http://h1:{port}/"), "statusPageUrl": format!("http://h1:{port}/actuator/info"),
@@ -102,10 +102,10 @@ fn spring(id: &str, port: u16, status: &str, dirty: u64) -> Value {
 
 #[tokio::test]
 async fn after_a_restart_a_heartbeat_identifies_an_unauthenticated_client() {
-    let before = Bed::new().await;
-    assert_eq!(before.register(&spring("a", 8080, "UP", 1_000)).await, 204);
+    let before = Fixture::new().await;
+    assert_eq!(before.register(&spring_instance("a", 8080, "UP", 1_000)).await, 204);
 
-    let fixture = Bed::over(Node::holding(Tree::clone(&before.node.local())).await);
+    let fixture = Fixture::with_node(Node::with_tree(Tree::clone(&before.node.local())).await);
     let clients =
         async || fixture.http("GET /v1/access/clients", Value::Null).await["clients"].clone();
     assert_eq!(clients().await, json!([]));
@@ -117,9 +117,12 @@ async fn after_a_restart_a_heartbeat_identifies_an_unauthenticated_client() {
 
 #[tokio::test]
 async fn a_java_client_registers_renews_reads_and_deregisters() {
-    let fixture = Bed::new().await;
-    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "STARTING", 1_000)).await, 204);
-    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "UP", 2_000)).await, 204);
+    let fixture = Fixture::new().await;
+    assert_eq!(
+        fixture.register(&spring_instance("h1:shop:8080", 8080, "STARTING", 1_000)).await,
+        204
+    );
+    assert_eq!(fixture.register(&spring_instance("h1:shop:8080", 8080, "UP", 2_000)).await, 204);
 
     let url = "/eureka/apps/SHOP/h1:shop:8080";
     assert_eq!(fixture.status(&format!("PUT {url}?status=UP&lastDirtyTimestamp=2000")).await, 200);
@@ -136,7 +139,7 @@ async fn a_java_client_registers_renews_reads_and_deregisters() {
         "/eureka/apps/delta",
         "/eureka/vips/SHOP",
     ] {
-        assert_eq!(fixture.listed(list).await, up, "{list}");
+        assert_eq!(fixture.list(list).await, up, "{list}");
     }
 
     let instance = fixture.send(&format!("GET {url}"), "").await.json();
@@ -155,11 +158,11 @@ async fn a_java_client_registers_renews_reads_and_deregisters() {
     );
     assert_eq!(provider["metadata"]["management.port"], "8080");
 
-    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "DOWN", 3_000)).await, 204);
-    assert_eq!(fixture.listed("/eureka/apps/").await.0, "DOWN_1_");
+    assert_eq!(fixture.register(&spring_instance("h1:shop:8080", 8080, "DOWN", 3_000)).await, 204);
+    assert_eq!(fixture.list("/eureka/apps/").await.0, "DOWN_1_");
     assert_eq!(fixture.status(&format!("DELETE {url}")).await, 200);
-    assert_eq!(fixture.listed("/eureka/apps/").await, (String::new(), Vec::new()));
-    assert_eq!(fixture.listed("/eureka/apps/delta").await.1, ["h1:shop:8080 DELETED DOWN"]);
+    assert_eq!(fixture.list("/eureka/apps/").await, (String::new(), Vec::new()));
+    assert_eq!(fixture.list("/eureka/apps/delta").await.1, ["h1:shop:8080 DELETED DOWN"]);
     for method in ["DELETE", "PUT", "GET"] {
         assert_eq!(fixture.status(&format!("{method} {url}")).await, 404, "{method}");
     }
@@ -170,7 +173,7 @@ async fn a_java_client_registers_renews_reads_and_deregisters() {
 /// fields.
 #[tokio::test]
 async fn the_netflix_client_registers_and_changes_its_instance() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     let amazon = json!({
         "instanceId": "i-7", "hostName": "ec2-1.example", "app": "BILLING", "ipAddr": "10.0.0.8", "status": "UP",
         "overriddenStatus": "UNKNOWN", "port": {"$": 7001, "@enabled": "true"}, "securePort": {"$": 7002, "@enabled": "false"},
@@ -203,13 +206,13 @@ async fn the_netflix_client_registers_and_changes_its_instance() {
             assert_eq!(&instance[name], value, "{name}");
         }
     }
-    assert_eq!(fixture.listed("/eureka/v2/vips/billing").await.1, ["i-7 ADDED UP"]);
+    assert_eq!(fixture.list("/eureka/v2/vips/billing").await.1, ["i-7 ADDED UP"]);
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_404_has_no_body_so_that_java_clients_see_its_status() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     for request_line in [
         "PUT /eureka/apps/SHOP/i",
         "GET /eureka/apps/SHOP/i",
@@ -232,8 +235,8 @@ async fn a_404_has_no_body_so_that_java_clients_see_its_status() {
 
 #[tokio::test]
 async fn an_empty_response_has_the_content_type_that_the_client_accepts() {
-    let fixture = Bed::new().await;
-    let body = json!({ "instance": spring("i", 8080, "UP", 1) }).to_string();
+    let fixture = Fixture::new().await;
+    let body = json!({ "instance": spring_instance("i", 8080, "UP", 1) }).to_string();
 
     for (headers, content_type) in [(&[JSON][..], "application/json"), (&[], "application/xml")] {
         for (request_line, status) in [
@@ -243,7 +246,7 @@ async fn an_empty_response_has_the_content_type_that_the_client_accepts() {
             ("DELETE /eureka/apps/SHOP/i", 200),
             ("PUT /eureka/apps/SHOP/i", 404),
         ] {
-            let response = ask(&fixture.eureka, request_line, headers, body.clone()).await;
+            let response = call(&fixture.eureka, request_line, headers, body.clone()).await;
             assert_eq!((response.status, response.text()), (status, ""), "{request_line}");
             assert_eq!(response.headers["content-type"], content_type, "{request_line}");
         }
@@ -253,9 +256,9 @@ async fn an_empty_response_has_the_content_type_that_the_client_accepts() {
 
 #[tokio::test]
 async fn deleted_instances_come_last_in_a_delta() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     let instance_of = |app: &str, id: &str, port| {
-        let mut instance = spring(id, port, "UP", 1);
+        let mut instance = spring_instance(id, port, "UP", 1);
         instance["app"] = app.into();
         instance
     };
@@ -267,30 +270,31 @@ async fn deleted_instances_come_last_in_a_delta() {
     ] {
         assert_eq!(fixture.register(&instance).await, 204);
     }
-    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_4_");
+    assert_eq!(fixture.list("/eureka/apps").await.0, "UP_4_");
 
     for url in ["A/a1", "B/b1"] {
         assert_eq!(fixture.status(&format!("DELETE /eureka/apps/{url}")).await, 200);
     }
 
     let expected = ["b2 ADDED UP", "b1 DELETED UP", "c1 ADDED UP", "a1 DELETED UP"];
-    let (hash, delta) = fixture.listed("/eureka/apps/delta").await;
+    let (hash, delta) = fixture.list("/eureka/apps/delta").await;
     assert_eq!((hash.as_str(), delta), ("UP_2_", expected.map(str::to_owned).to_vec()));
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn instances_of_all_protocols_are_in_one_list() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     let session = fixture.http("POST /v1/sessions", json!({"timeout_ms": 30_000})).await;
     let token = session["token"].as_str().unwrap();
     let provider = json!({"host": "10.0.0.5", "port": 80, "metadata": {"zone": "a"}}).to_string();
     let headers = [("roost-session", token)];
-    let response = ask(&fixture.http, "POST /v1/services/Shop/providers", &headers, provider).await;
+    let response =
+        call(&fixture.http, "POST /v1/services/Shop/providers", &headers, provider).await;
     assert!(response.status < 300, "{}", response.text());
-    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "UP", 1)).await, 204);
+    assert_eq!(fixture.register(&spring_instance("h1:shop:8080", 8080, "UP", 1)).await, 204);
 
-    let (hash, instances) = fixture.listed("/eureka/apps").await;
+    let (hash, instances) = fixture.list("/eureka/apps").await;
     assert_eq!((hash.as_str(), instances.len()), ("UP_2_", 2));
     let instance = fixture.send("GET /eureka/apps/SHOP/10.0.0.5:80", "").await.json();
     assert_eq!(
@@ -303,7 +307,7 @@ async fn instances_of_all_protocols_are_in_one_list() {
         assert_eq!(fixture.status(&format!("{method} /eureka/apps/SHOP/10.0.0.5:80")).await, 404);
     }
 
-    let xml = ask(&fixture.eureka, "GET /eureka/apps/SHOP/10.0.0.5:80", &[], "").await;
+    let xml = call(&fixture.eureka, "GET /eureka/apps/SHOP/10.0.0.5:80", &[], "").await;
     assert!(xml.text().starts_with("<instance>"), "{}", xml.text());
     assert_eq!(xml.headers["content-type"], "application/xml");
     fixture.node.stop().await;
@@ -311,22 +315,22 @@ async fn instances_of_all_protocols_are_in_one_list() {
 
 #[tokio::test]
 async fn containers_with_the_same_ip_address_are_told_apart_by_their_host_names() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     for (id, host) in [("a", "h1"), ("b", "h2"), ("c", "h2")] {
-        let mut instance = spring(id, 8080, "UP", 1);
+        let mut instance = spring_instance(id, 8080, "UP", 1);
         instance["hostName"] = host.into();
         assert_eq!(fixture.register(&instance).await, 204);
     }
 
     // `b` has the same host name as `c`, so it counts as an earlier run of it.
-    assert_eq!(fixture.listed("/eureka/apps").await.1, ["a ADDED UP", "c ADDED UP"]);
+    assert_eq!(fixture.list("/eureka/apps").await.1, ["a ADDED UP", "c ADDED UP"]);
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_status_that_a_client_sets_is_an_override() {
-    let fixture = Bed::new().await;
-    let instance = spring("i", 8080, "UP", 1);
+    let fixture = Fixture::new().await;
+    let instance = spring_instance("i", 8080, "UP", 1);
     assert_eq!(fixture.register(&instance).await, 204);
 
     let url = "/eureka/apps/SHOP/i/status";
@@ -345,13 +349,13 @@ async fn a_status_that_a_client_sets_is_an_override() {
     );
 
     assert_eq!(fixture.status(&format!("DELETE {url}?lastDirtyTimestamp=1")).await, 200);
-    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_1_");
+    assert_eq!(fixture.list("/eureka/apps").await.0, "UP_1_");
 
     // The override ends with the registration.
     assert_eq!(fixture.status(&format!("PUT {url}?value=DOWN")).await, 200);
     assert_eq!(fixture.status("DELETE /eureka/apps/SHOP/i").await, 200);
     assert_eq!(fixture.register(&instance).await, 204);
-    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_1_");
+    assert_eq!(fixture.list("/eureka/apps").await.0, "UP_1_");
 
     assert_eq!(fixture.status(&format!("PUT {url}?value=x")).await, 400);
     assert_eq!(fixture.status("PUT /eureka/apps/SHOP/other/status?value=DOWN").await, 404);
@@ -360,13 +364,13 @@ async fn a_status_that_a_client_sets_is_an_override() {
 
 #[tokio::test]
 async fn a_restarting_client_does_not_clear_an_operators_status_override() {
-    let fixture = Bed::new().await;
-    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.register(&spring_instance("i", 8080, "UP", 1)).await, 204);
     let url = "/eureka/apps/SHOP/i/status";
     assert_eq!(fixture.status(&format!("PUT {url}?value=OUT_OF_SERVICE")).await, 200);
 
     for (dirty, own) in [(2, "STARTING"), (3, "UP")] {
-        assert_eq!(fixture.register(&spring("i", 8080, own, dirty)).await, 204);
+        assert_eq!(fixture.register(&spring_instance("i", 8080, own, dirty)).await, 204);
         let instance = fixture.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
         // The override applies immediately, without waiting for the leader to correct the status.
         assert_eq!(instance["status"], "OUT_OF_SERVICE", "the program says {own}");
@@ -374,14 +378,14 @@ async fn a_restarting_client_does_not_clear_an_operators_status_override() {
     }
 
     assert_eq!(fixture.status(&format!("DELETE {url}")).await, 200);
-    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_1_");
+    assert_eq!(fixture.list("/eureka/apps").await.0, "UP_1_");
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_changed_registration_keeps_its_session() {
-    let fixture = Bed::new().await;
-    let mut instance = spring("i", 8080, "UP", 1);
+    let fixture = Fixture::new().await;
+    let mut instance = spring_instance("i", 8080, "UP", 1);
     assert_eq!(fixture.register(&instance).await, 204);
 
     let owner_and_zxid = || {
@@ -411,8 +415,8 @@ async fn a_changed_registration_keeps_its_session() {
 
 #[tokio::test]
 async fn a_stopped_node_responds_with_503_instead_of_404() {
-    let fixture = Bed::new().await;
-    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.register(&spring_instance("i", 8080, "UP", 1)).await, 204);
     fixture.node.stop().await;
     for request_line in ["PUT /eureka/apps/SHOP/other", "DELETE /eureka/apps/SHOP/other"] {
         assert_eq!(fixture.status(request_line).await, 503, "{request_line}");
@@ -421,9 +425,9 @@ async fn a_stopped_node_responds_with_503_instead_of_404() {
 
 #[tokio::test]
 async fn an_unchanged_list_is_rendered_once_and_compressed_on_request() {
-    let fixture = Bed::new().await;
-    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
-    assert_eq!(fixture.register(&spring("j", 8081, "UP", 1)).await, 204);
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.register(&spring_instance("i", 8080, "UP", 1)).await, 204);
+    assert_eq!(fixture.register(&spring_instance("j", 8081, "UP", 1)).await, 204);
 
     let plain = fixture.send("GET /eureka/apps", "").await;
     assert_eq!(plain.headers.get("content-encoding"), None);
@@ -431,7 +435,7 @@ async fn an_unchanged_list_is_rendered_once_and_compressed_on_request() {
     // An unrelated write does not change the list.
     fixture.http("POST /v1/znodes/config", json!({"data": "x"})).await;
     let headers = [JSON, ("accept-encoding", "gzip, deflate")];
-    let compressed = ask(&fixture.eureka, "GET /eureka/apps", &headers, "").await;
+    let compressed = call(&fixture.eureka, "GET /eureka/apps", &headers, "").await;
     assert_eq!(compressed.headers["content-encoding"], "gzip");
 
     let mut decompressed = Vec::new();
@@ -442,7 +446,7 @@ async fn an_unchanged_list_is_rendered_once_and_compressed_on_request() {
 
 #[tokio::test]
 async fn clients_need_credentials_when_authentication_is_required() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     for (user, may) in [("admin", "administer"), ("shop", "register"), ("reader", "read")] {
         fixture
             .http(&format!("PUT /v1/access/users/{user}"), json!({"password": "a long password"}))
@@ -459,14 +463,14 @@ async fn clients_need_credentials_when_authentication_is_required() {
     let admin = basic_auth("admin");
     let headers = [("authorization", admin.as_str())];
     let response =
-        ask(&fixture.http, "PUT /v1/access/logins", &headers, r#"{"required": true}"#).await;
+        call(&fixture.http, "PUT /v1/access/logins", &headers, r#"{"required": true}"#).await;
     assert_eq!(response.status, 200, "{}", response.text());
 
     let response = fixture.send("GET /eureka/apps", "").await;
     assert_eq!(response.status, 401);
     assert!(response.headers["www-authenticate"].to_str().unwrap().starts_with("Basic"));
 
-    let body = json!({"instance": spring("i", 8080, "UP", 1)}).to_string();
+    let body = json!({"instance": spring_instance("i", 8080, "UP", 1)}).to_string();
     for (user, request_line, status) in [
         ("reader", "POST /eureka/apps/SHOP", 403),
         ("shop", "POST /eureka/apps/SHOP", 204),
@@ -480,7 +484,7 @@ async fn clients_need_credentials_when_authentication_is_required() {
     ] {
         let basic_auth = basic_auth(user);
         let headers = [("authorization", basic_auth.as_str()), JSON];
-        let response = ask(&fixture.eureka, request_line, &headers, body.clone()).await;
+        let response = call(&fixture.eureka, request_line, &headers, body.clone()).await;
         assert_eq!(response.status, status, "{user}: {request_line}: {}", response.text());
     }
     fixture.node.stop().await;
@@ -488,7 +492,7 @@ async fn clients_need_credentials_when_authentication_is_required() {
 
 #[tokio::test]
 async fn cancelling_an_instance_does_not_close_a_session_that_holds_more() {
-    let fixture = Bed::new().await;
+    let fixture = Fixture::new().await;
     let session = fixture.http("POST /v1/sessions", json!({"timeout_ms": 30_000})).await;
     let headers = [("roost-session", session["token"].as_str().unwrap())];
 
@@ -500,7 +504,7 @@ async fn cancelling_an_instance_does_not_close_a_session_that_holds_more() {
     {
         let provider = json!({"id": "i", "host": "10.0.0.5", "port": 80, "metadata": metadata});
         let request_line = format!("POST /v1/services/{service}/providers");
-        let response = ask(&fixture.http, &request_line, &headers, provider.to_string()).await;
+        let response = call(&fixture.http, &request_line, &headers, provider.to_string()).await;
         assert!(response.status < 300, "{}", response.text());
     }
 
@@ -511,8 +515,8 @@ async fn cancelling_an_instance_does_not_close_a_session_that_holds_more() {
 
 #[tokio::test]
 async fn an_instance_is_cancelled_only_if_its_access_control_list_permits_it() {
-    let fixture = Bed::new().await;
-    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.register(&spring_instance("i", 8080, "UP", 1)).await, 204);
 
     let acl = |perms: &str| json!({"acl": [{"perms": perms, "scheme": "world", "id": "anyone"}]});
     for (perms, status, remaining) in [("cra", 403, 1), ("cdrwa", 200, 0)] {
@@ -525,12 +529,12 @@ async fn an_instance_is_cancelled_only_if_its_access_control_list_permits_it() {
 
 #[tokio::test]
 async fn a_web_page_cannot_change_the_registry() {
-    let fixture = Bed::new().await;
-    let body = json!({ "instance": spring("i", 8080, "UP", 1) }).to_string();
+    let fixture = Fixture::new().await;
+    let body = json!({ "instance": spring_instance("i", 8080, "UP", 1) }).to_string();
 
     // Browsers send this kind of request without a CORS preflight.
     let page = [("origin", "http://elsewhere.example"), ("content-type", "text/plain")];
-    let response = ask(&fixture.eureka, "POST /eureka/apps/SHOP", &page, body).await;
+    let response = call(&fixture.eureka, "POST /eureka/apps/SHOP", &page, body).await;
     assert_eq!(response.status, 403, "{}", response.text());
     assert_eq!(fixture.status("GET /eureka/apps/SHOP/i").await, 404);
     fixture.node.stop().await;
@@ -571,14 +575,14 @@ proptest! {
         changes in prop::collection::vec((0_usize..40, any_json()), 0..4),
         url in "/eureka/(v2/)?(apps|vips)[ -~]{0,12}",
     ) {
-        let body = json!({ "instance": changed(changes) });
+        let body = json!({ "instance": mutated_instance(changes) });
         testing::check(format!("{url}\n{body}").as_bytes());
     }
 }
 
 /// Returns a Spring instance in which `changes` replace some fields, selected by index.
-fn changed(changes: Vec<(usize, Value)>) -> Value {
-    let mut instance = spring("i", 8080, "UP", 1);
+fn mutated_instance(changes: Vec<(usize, Value)>) -> Value {
+    let mut instance = spring_instance("i", 8080, "UP", 1);
     let names: Vec<String> = instance.as_object().unwrap().keys().cloned().collect();
     for (index, value) in changes {
         instance[&names[index % names.len()]] = value;
@@ -599,8 +603,8 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let fixture = Bed::new().await;
-            let body = json!({ "instance": changed(changes) }).to_string();
+            let fixture = Fixture::new().await;
+            let body = json!({ "instance": mutated_instance(changes) }).to_string();
             let id: String = id.into_iter().collect();
             let id = percent_encoding::utf8_percent_encode(&id, percent_encoding::NON_ALPHANUMERIC).to_string();
 
@@ -617,8 +621,8 @@ proptest! {
                 assert!(response.status < 500, "{request_line}: {} {}", response.status, response.text());
             }
 
-            fixture.listed("/eureka/apps").await;
-            let xml = ask(&fixture.eureka, "GET /eureka/apps", &[], "").await;
+            fixture.list("/eureka/apps").await;
+            let xml = call(&fixture.eureka, "GET /eureka/apps", &[], "").await;
             roxmltree::Document::parse(xml.text()).unwrap_or_else(|err| panic!("{err}: {}", xml.text()));
             fixture.node.stop().await;
         });
@@ -627,7 +631,7 @@ proptest! {
 
 #[tokio::test]
 async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
-    let operations = include_str!("request.rs").matches(" => Wish::").count();
+    let operations = include_str!("request.rs").matches(" => EurekaOperation::").count();
     let router = |node: &Node| EurekaServer::new(node.clone()).router();
     check_permissions("eureka", operations, router).await;
 }

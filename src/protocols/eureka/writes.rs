@@ -3,15 +3,15 @@
 use axum::extract::Request;
 
 use roost_cluster::node::Node;
-use roost_core::registry::own_path_of;
+use roost_core::registry::to_native_path;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, SessionId, ZnodePath};
 
-use super::format::instance_in;
-use super::instance::{last_dirty_in, service_of, wanted};
+use super::format::parse_instance;
+use super::instance::{parse_registration, service_name, stored_last_dirty};
 use super::limits::EUREKA_BODY_BYTES_MAX;
-use super::request::Wish;
-use super::{EurekaServer, count};
+use super::request::EurekaOperation;
+use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
 use crate::services::{self, Caller, ServiceError};
 
@@ -28,15 +28,16 @@ async fn find(
     sets_status: Option<bool>,
 ) -> Result<ZnodePath, ServiceError> {
     let is_match = |data: &[u8]| is_current(data, dirty);
-    let result = services::find(node, caller, (&service_of(app), id), sets_status, is_match).await;
+    let result =
+        services::find(node, caller, (&service_name(app), id), sets_status, is_match).await;
     let message = || format!("the instance {id} of {app} is not registered: register it");
-    result.map_err(|err| err.explained(Code::NoNode, message))
+    result.map_err(|err| err.with_message_for(Code::NoNode, message))
 }
 
 /// Returns whether `data` is a Eureka registration that is at least as recent as the client's
 /// `dirty` timestamp.
 fn is_current(data: &[u8], dirty: Option<u64>) -> bool {
-    last_dirty_in(data).is_some_and(|stored| dirty <= stored || stored.is_none())
+    stored_last_dirty(data).is_some_and(|stored| dirty <= stored || stored.is_none())
 }
 
 pub(super) async fn register(
@@ -46,13 +47,14 @@ pub(super) async fn register(
     mut request: Request,
 ) -> Result<(), ServiceError> {
     // Keep the body's memory reserved until the instance is registered.
-    let budget = BodyBudget::of(request.extensions().get());
+    let budget = BodyBudget::new(request.extensions().get());
     request.extensions_mut().insert(budget.clone());
     let label = "the registration, in bytes,";
     let body = read_body(request, &server.bodies, label, EUREKA_BODY_BYTES_MAX).await?;
 
-    let fields = instance_in(&body).map_err(ServiceError::bad_request)?;
-    let (registration, timeout_ms) = wanted(app, &fields).map_err(ServiceError::bad_arguments)?;
+    let fields = parse_instance(&body).map_err(ServiceError::bad_request)?;
+    let (registration, timeout_ms) =
+        parse_registration(app, &fields).map_err(ServiceError::bad_arguments)?;
 
     // The catalog only knows the changes since it was built. Build it before many instances
     // register, or their clients would have to fetch full lists.
@@ -61,19 +63,19 @@ pub(super) async fn register(
     }
 
     services::register(&server.node, caller, registration, timeout_ms).await?;
-    count(&server.registrations);
+    increment(&server.registrations);
     Ok(())
 }
 
 /// Returns the instance's session if the caller may renew it. This is the fast path that nearly all
 /// heartbeats take.
-fn renewable(
+fn renewable_session(
     tree: &Tree,
     caller: &Caller,
     (app, id): (&str, &str),
     dirty: Option<u64>,
 ) -> Option<SessionId> {
-    let (_, path) = own_path_of(&format!("/services/{}/{id}", service_of(app)))?;
+    let (_, path) = to_native_path(&format!("/services/{}/{id}", service_name(app)))?;
     let is_current = is_current(tree.get(&path)?.data()?, dirty);
     services::renewable(tree, caller, &path).filter(|_| is_current)
 }
@@ -88,7 +90,7 @@ pub(super) async fn renew(
     instance: (&str, &str),
     dirty: Option<u64>,
 ) -> Result<(), ServiceError> {
-    if let Some(session) = renewable(&node.local(), caller, instance, dirty)
+    if let Some(session) = renewable_session(&node.local(), caller, instance, dirty)
         && node.readiness().is_ok()
     {
         node.sessions().touch_soon(session, &caller.authority);
@@ -101,28 +103,28 @@ pub(super) async fn renew(
     if Box::pin(services::renew(node, caller, &path)).await? {
         Ok(())
     } else {
-        Err(ServiceError::because(Code::NoNode, "the instance has left: register it"))
+        Err(ServiceError::with_message(Code::NoNode, "the instance has left: register it"))
     }
 }
 
 /// Cancels an instance, or overrides its status or metadata. `params` are the query parameters.
-pub(super) async fn change(
+pub(super) async fn modify(
     node: &Node,
     caller: &Caller,
-    operation: &Wish,
+    operation: &EurekaOperation,
     params: Vec<(String, String)>,
 ) -> Result<(), ServiceError> {
-    let (Wish::Cancel(app, id)
-    | Wish::SetStatus(app, id)
-    | Wish::ClearStatus(app, id)
-    | Wish::SetMetadata(app, id)) = operation
+    let (EurekaOperation::Cancel(app, id)
+    | EurekaOperation::SetStatus(app, id)
+    | EurekaOperation::ClearStatus(app, id)
+    | EurekaOperation::SetMetadata(app, id)) = operation
     else {
         return Ok(());
     };
 
     let sets_status = match operation {
-        Wish::SetStatus(..) => Some(true),
-        Wish::ClearStatus(..) => Some(false),
+        EurekaOperation::SetStatus(..) => Some(true),
+        EurekaOperation::ClearStatus(..) => Some(false),
         _ => None,
     };
     let path = find(node, caller, (app, id), None, sets_status).await?;
@@ -130,12 +132,12 @@ pub(super) async fn change(
     let value =
         params.iter().find(|(key, _)| key == "value").map_or("", |(_, value)| value.as_str());
     let status = match (operation, value.to_ascii_uppercase().as_str()) {
-        (Wish::Cancel(..), _) => return services::remove(node, caller, &[path]).await,
-        (Wish::SetMetadata(..), _) => {
+        (EurekaOperation::Cancel(..), _) => return services::remove(node, caller, &[path]).await,
+        (EurekaOperation::SetMetadata(..), _) => {
             let metadata = params.into_iter().collect();
             return services::set_values(node, caller, &path, None, metadata).await;
         }
-        (Wish::ClearStatus(..), _) | (_, "UNKNOWN") => None,
+        (EurekaOperation::ClearStatus(..), _) | (_, "UNKNOWN") => None,
         (_, "UP") => Some("up"),
         (_, "STARTING") => Some("starting"),
         (_, "OUT_OF_SERVICE" | "DOWN") => Some("out_of_service"),
@@ -166,9 +168,9 @@ mod tests {
         let data = format!(r#"{{"host":"10.0.0.7","port":80,"metadata":{metadata}}}"#);
         testing::put(&mut tree, session, "/services/shop/providers/i", &data);
 
-        let caller = Caller::of(Vec::new());
+        let caller = Caller::new(Vec::new());
         let renew = |app, id, dirty| {
-            looked_up::during(|| renewable(&tree, &caller, (app, id), Some(dirty)))
+            looked_up::during(|| renewable_session(&tree, &caller, (app, id), Some(dirty)))
         };
         assert_eq!(renew("SHOP", "i", 5), (Some(session), 2));
 

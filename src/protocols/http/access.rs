@@ -5,14 +5,14 @@ use utoipa::IntoParams;
 
 use roost_cluster::node::{AccessChange, AllAnonymousClients, new_secret, on_behalf, sasl_hash};
 use roost_core::access::{
-    self, Grant, Right, StoredPassword, USER_SCHEME, Who, check_name, check_token_id,
+    self, Grant, Grantee, Right, StoredPassword, USER_SCHEME, check_name, is_valid_token_id,
 };
 use roost_core::api::{
     Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,
     CreateToken, Done, PermittedPattern, SetGrant, SetLogins, SetUser, TestAccess, TokenCreated,
     UserSet, WhoAmI,
 };
-use roost_core::identity::{called, is_super};
+use roost_core::identity::{client_display_name, is_super};
 use roost_core::limits::{
     FORMER_PASSWORDS_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, TTL_MS_MAX,
 };
@@ -22,20 +22,22 @@ use roost_core::types::{
 };
 
 use super::{
-    Asked, Caller, HttpResult, HttpServer, Read, ReadParams, RemoveParams, Sent, ServiceError, Url,
-    answer, in_range, read,
+    BodyRequest, Caller, HttpResult, HttpServer, PathParam, QueryRequest, ReadParams, ReadRequest,
+    RemoveParams, ServiceError, answer, in_range, read,
 };
 use crate::services::write;
 
 /// The error for an idempotency key on a request that generates a secret.
-const ONCE: &str = "this request does not support Idempotency-Key, because its answer has a secret that is shown only once: repeat it without the key, which creates another secret";
+const SECRET_NOT_IDEMPOTENT: &str = "this request does not support Idempotency-Key, because its answer has a secret that is shown only once: repeat it without the key, which creates another secret";
 /// The default lifetime of a token in seconds (90 days).
-const TOKEN_TTL_S: u64 = 90 * 86_400;
+const DEFAULT_TOKEN_TTL_S: u64 = 90 * 86_400;
 
 /// Lists all users, tokens and grants.
 #[utoipa::path(get, path = "/v1/access", tag = "access", params(ReadParams),
     responses((status = 200, description = "Users, tokens and permissions", body = Access)))]
-pub(crate) async fn get_access(Read { server, fresh, .. }: Read) -> HttpResult {
+pub(crate) async fn get_access(
+    ReadRequest { server, consistency: fresh, .. }: ReadRequest,
+) -> HttpResult {
     let view = fresh.view(&server).await?;
     let access = view.tree.access();
 
@@ -53,7 +55,7 @@ pub(crate) async fn get_access(Read { server, fresh, .. }: Read) -> HttpResult {
         name: name.to_owned(),
         may: grant.right.name().to_owned(),
         pattern: grant.pattern.to_string(),
-        to: grant.to.iter().map(Who::to_string).collect(),
+        to: grant.to.iter().map(Grantee::to_string).collect(),
     });
 
     let zxid = view.tree.zxid();
@@ -64,7 +66,7 @@ pub(crate) async fn get_access(Read { server, fresh, .. }: Read) -> HttpResult {
         grants: grants.collect(),
         zxid: zxid.0,
     };
-    read::answer(&view, &body)
+    read::respond(&view, &body)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -84,9 +86,11 @@ pub(crate) struct ClientsParams {
 /// registered.
 #[utoipa::path(get, path = "/v1/access/clients", tag = "access", params(ClientsParams),
     responses((status = 200, description = "The clients", body = AccessClients)))]
-pub(crate) async fn get_clients(Asked { server, params, .. }: Asked<ClientsParams>) -> HttpResult {
+pub(crate) async fn get_clients(
+    QueryRequest { server, params, .. }: QueryRequest<ClientsParams>,
+) -> HttpResult {
     let tree = server.node().local();
-    let change = params.without.map(|without| change_of(&tree, &without, params.instead));
+    let change = params.without.map(|without| parse_access_change(&tree, &without, params.instead));
     let change = change.transpose()?;
 
     let AllAnonymousClients { all, more, mut unknown } =
@@ -112,7 +116,7 @@ pub(crate) async fn get_clients(Asked { server, params, .. }: Asked<ClientsParam
 
 /// Builds the hypothetical change described by the `without` and `instead` parameters. A new
 /// password invalidates the old credentials, so it is treated like removing the user.
-fn change_of(
+fn parse_access_change(
     tree: &Tree,
     without: &str,
     instead: Option<String>,
@@ -144,13 +148,13 @@ fn check_lockout(
     path: &ZnodePath,
     data: Option<&[u8]>,
 ) -> Result<(), ServiceError> {
-    let after = tree.access().with(path.as_str(), data, tree.zxid());
+    let after = tree.access().with_change(path.as_str(), data, tree.zxid());
 
     // Ignore the `on_behalf` identity, which the caller holds only for this request.
     let own_identities: Vec<AclId> =
         caller.authority.iter().filter(|id| **id != on_behalf()).cloned().collect();
-    let can_undo =
-        is_super(&own_identities) || after.rule(&own_identities, "/", Right::Administer).is_some();
+    let can_undo = is_super(&own_identities)
+        || after.find_grant(&own_identities, "/", Right::Administer).is_some();
     if can_undo || !after.are_logins_required() {
         return Ok(());
     }
@@ -161,7 +165,7 @@ fn check_lockout(
 
 /// Creates or replaces an access record on behalf of the caller, and returns the zxid of the write.
 /// `build_fields` computes the record's fields from the current tree.
-async fn put(
+async fn put_record(
     server: &HttpServer,
     mut caller: Caller,
     path: &str,
@@ -169,7 +173,7 @@ async fn put(
     build_fields: impl Fn(&Tree) -> Result<Value, ServiceError>,
 ) -> Result<Zxid, ServiceError> {
     let path = ZnodePath::parse(path)?;
-    let set_by = called(&caller.authority);
+    let set_by = client_display_name(&caller.authority);
     caller.authority.push(on_behalf());
     let wall_ms = server.node().wall_ms();
 
@@ -194,12 +198,12 @@ async fn put(
 
 /// Deletes the record `name` from `folder` on behalf of the caller. `kind` names the type of record
 /// in error messages.
-async fn remove(
-    Asked { server, caller, params }: Asked<RemoveParams>,
+async fn remove_record(
+    QueryRequest { server, caller, params }: QueryRequest<RemoveParams>,
     (folder, kind): (&str, &str),
     name: &str,
 ) -> HttpResult {
-    let mut caller = caller.saying(params.reason.as_deref())?;
+    let mut caller = caller.with_reason(params.reason.as_deref())?;
     caller.authority.push(on_behalf());
     let path = ZnodePath::parse(&format!("{folder}/{name}"))?;
 
@@ -207,25 +211,25 @@ async fn remove(
         check_lockout(tree, &caller, &path, None)?;
         let mut ops = vec![Op::Delete { path: path.clone(), version: None }];
         if folder == access::USERS {
-            ops.extend(ungranted(tree, &format!("user:{name}")));
+            ops.extend(revoke_grants_ops(tree, &format!("user:{name}")));
         }
-        Ok(write::together(ops))
+        Ok(write::combine_ops(ops))
     };
 
     let settle = |failure: &Failure, _: &Tree| match (failure.code, failure.multi_index) {
         // The first op deletes the record itself.
         (Code::NoNode, None | Some(0)) => {
-            Some(ServiceError::because(Code::NoNode, format!("there is no {kind} {name}")))
+            Some(ServiceError::with_message(Code::NoNode, format!("there is no {kind} {name}")))
         }
         (Code::NoNode | Code::BadVersion, _) => None,
-        (code, _) => Some(ServiceError::code(code)),
+        (code, _) => Some(ServiceError::from_code(code)),
     };
 
     let (_, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
     answer::done(zxid)
 }
 
-fn named(name: &str, kind: &str) -> Result<(), ServiceError> {
+fn validate_name(name: &str, kind: &str) -> Result<(), ServiceError> {
     check_name(name)
         .map_err(|reason| ServiceError::bad_arguments(format!("the name of the {kind}: {reason}")))
 }
@@ -234,11 +238,11 @@ fn named(name: &str, kind: &str) -> Result<(), ServiceError> {
 #[utoipa::path(put, path = "/v1/access/users/{name}", tag = "access", request_body = SetUser,
     responses((status = 200, description = "The user is set", body = UserSet)))]
 pub(crate) async fn set_user(
-    Url(name): Url<String>,
-    Sent { server, caller, body }: Sent<SetUser>,
+    PathParam(name): PathParam<String>,
+    BodyRequest { server, caller, body }: BodyRequest<SetUser>,
 ) -> HttpResult {
-    named(&name, "user")?;
-    let caller = caller.saying(body.reason.as_deref())?;
+    validate_name(&name, "user")?;
+    let caller = caller.with_reason(body.reason.as_deref())?;
 
     if body.new_password && body.password.is_some() {
         return Err(ServiceError::bad_arguments("write either password or new_password"));
@@ -269,7 +273,7 @@ pub(crate) async fn set_user(
     let is_new = view.tree.access().user(&name).is_none();
     let is_random = body.password.is_none() && (is_new || body.new_password);
     if is_random && caller.idempotency_key.is_some() {
-        return Err(ServiceError::bad_arguments(ONCE));
+        return Err(ServiceError::bad_arguments(SECRET_NOT_IDEMPOTENT));
     }
     let generated = is_random.then(new_secret);
     let secret = match body.password.as_ref().or(generated.as_ref()) {
@@ -281,7 +285,7 @@ pub(crate) async fn set_user(
     };
 
     let path = format!("{}/{name}", access::USERS);
-    let zxid = put(&server, caller, &path, CreateMode::Persistent, |tree| {
+    let zxid = put_record(&server, caller, &path, CreateMode::Persistent, |tree| {
         // Fields that the request omits keep their current values.
         let before = tree.access().user(&name);
         let groups = body.groups.clone();
@@ -321,16 +325,16 @@ pub(crate) async fn set_user(
 #[utoipa::path(delete, path = "/v1/access/users/{name}", tag = "access", params(RemoveParams),
     responses((status = 200, description = "The user is removed", body = Done)))]
 pub(crate) async fn remove_user(
-    Url(name): Url<String>,
-    request: Asked<RemoveParams>,
+    PathParam(name): PathParam<String>,
+    request: QueryRequest<RemoveParams>,
 ) -> HttpResult {
-    named(&name, "user")?;
-    remove(request, (access::USERS, "user"), &name).await
+    validate_name(&name, "user")?;
+    remove_record(request, (access::USERS, "user"), &name).await
 }
 
 /// Returns the ops that remove `user` from all grants, so that a future user with the same name
 /// does not inherit them.
-fn ungranted(tree: &Tree, user: &str) -> Vec<Op> {
+fn revoke_grants_ops(tree: &Tree, user: &str) -> Vec<Op> {
     let grants = tree.get(access::GRANTS).into_iter().flat_map(|folder| folder.children());
     grants.filter_map(|path| remove_grantee_op(tree, path, user)).collect()
 }
@@ -360,20 +364,23 @@ fn remove_grantee_op(tree: &Tree, path: &ZnodePath, user: &str) -> Option<Op> {
 /// Creates a token that lets a machine authenticate as a user.
 #[utoipa::path(post, path = "/v1/access/tokens", tag = "access", request_body = CreateToken,
     responses((status = 201, description = "The token, which is shown only once", body = TokenCreated)))]
-pub(crate) async fn create_token(Sent { server, caller, body }: Sent<CreateToken>) -> HttpResult {
-    let caller = caller.saying(body.reason.as_deref())?;
+pub(crate) async fn create_token(
+    BodyRequest { server, caller, body }: BodyRequest<CreateToken>,
+) -> HttpResult {
+    let caller = caller.with_reason(body.reason.as_deref())?;
     if caller.idempotency_key.is_some() {
-        return Err(ServiceError::bad_arguments(ONCE));
+        return Err(ServiceError::bad_arguments(SECRET_NOT_IDEMPOTENT));
     }
-    let ttl_s = in_range("ttl_s", body.ttl_s.unwrap_or(TOKEN_TTL_S), 1..=TTL_MS_MAX / 1_000)?;
+    let ttl_s =
+        in_range("ttl_s", body.ttl_s.unwrap_or(DEFAULT_TOKEN_TTL_S), 1..=TTL_MS_MAX / 1_000)?;
 
     let new_token = server.node().access().new_token();
     let expires_at_ms = server.node().wall_ms().saturating_add(ttl_s * 1_000);
     let path = format!("{}/{}", access::TOKENS, new_token.id);
-    let zxid = put(&server, caller, &path, CreateMode::Ttl(ttl_s * 1_000), |tree| {
+    let zxid = put_record(&server, caller, &path, CreateMode::Ttl(ttl_s * 1_000), |tree| {
         if tree.access().user(&body.user).is_none() {
             let message = format!("there is no user {:?}: create it first", body.user);
-            return Err(ServiceError::because(Code::NoNode, message).at(tree.zxid()));
+            return Err(ServiceError::with_message(Code::NoNode, message).with_zxid(tree.zxid()));
         }
         Ok(json!({ "user": body.user, "hash": new_token.hash, "expires_at_ms": expires_at_ms }))
     })
@@ -387,24 +394,27 @@ pub(crate) async fn create_token(Sent { server, caller, body }: Sent<CreateToken
 /// Revokes a token.
 #[utoipa::path(delete, path = "/v1/access/tokens/{id}", tag = "access", params(RemoveParams),
     responses((status = 200, description = "The token is no longer valid", body = Done)))]
-pub(crate) async fn revoke_token(Url(id): Url<String>, request: Asked<RemoveParams>) -> HttpResult {
-    if !check_token_id(&id) {
+pub(crate) async fn revoke_token(
+    PathParam(id): PathParam<String>,
+    request: QueryRequest<RemoveParams>,
+) -> HttpResult {
+    if !is_valid_token_id(&id) {
         return Err(ServiceError::bad_arguments(
             "this is not the id of a token: `roost access show` lists all ids, which have 16 hex digits",
         ));
     }
-    remove(request, (access::TOKENS, "token"), &id).await
+    remove_record(request, (access::TOKENS, "token"), &id).await
 }
 
 /// Creates or updates a grant.
 #[utoipa::path(put, path = "/v1/access/grants/{name}", tag = "access", request_body = SetGrant,
     responses((status = 200, description = "The permission is granted", body = Done)))]
 pub(crate) async fn set_grant(
-    Url(name): Url<String>,
-    Sent { server, caller, body }: Sent<SetGrant>,
+    PathParam(name): PathParam<String>,
+    BodyRequest { server, caller, body }: BodyRequest<SetGrant>,
 ) -> HttpResult {
-    named(&name, "grant")?;
-    let caller = caller.saying(body.reason.as_deref())?;
+    validate_name(&name, "grant")?;
+    let caller = caller.with_reason(body.reason.as_deref())?;
 
     let SetGrant { may, pattern, to, .. } = body;
     let fields = json!({ "may": may, "pattern": pattern, "to": to });
@@ -414,14 +424,15 @@ pub(crate) async fn set_grant(
     }
 
     if grant.right == Right::Steer
-        && !server.node().cluster().comes_into_force(Feature::RightToSteer).await
+        && !server.node().cluster().wait_for_feature(Feature::RightToSteer).await
     {
         let reason = "some members run a version that does not know the permission steer: upgrade them first (`roost status`)";
         return Err(Error::Refused(reason.to_owned()).into());
     }
 
     let path = format!("{}/{name}", access::GRANTS);
-    let zxid = put(&server, caller, &path, CreateMode::Persistent, |_| Ok(fields.clone())).await?;
+    let zxid =
+        put_record(&server, caller, &path, CreateMode::Persistent, |_| Ok(fields.clone())).await?;
     answer::done(zxid)
 }
 
@@ -429,43 +440,47 @@ pub(crate) async fn set_grant(
 #[utoipa::path(delete, path = "/v1/access/grants/{name}", tag = "access", params(RemoveParams),
     responses((status = 200, description = "The permission is revoked", body = Done)))]
 pub(crate) async fn remove_grant(
-    Url(name): Url<String>,
-    request: Asked<RemoveParams>,
+    PathParam(name): PathParam<String>,
+    request: QueryRequest<RemoveParams>,
 ) -> HttpResult {
-    named(&name, "grant")?;
-    remove(request, (access::GRANTS, "grant"), &name).await
+    validate_name(&name, "grant")?;
+    remove_record(request, (access::GRANTS, "grant"), &name).await
 }
 
 /// Turns mandatory authentication on or off. While it is off, the cluster is open to all clients.
 #[utoipa::path(put, path = "/v1/access/logins", tag = "access", request_body = SetLogins,
     responses((status = 200, description = "The switch is set", body = Done)))]
-pub(crate) async fn set_logins(Sent { server, caller, body }: Sent<SetLogins>) -> HttpResult {
-    let caller = caller.saying(body.reason.as_deref())?;
-    if body.required && !server.node().cluster().comes_into_force(Feature::Users).await {
+pub(crate) async fn set_logins(
+    BodyRequest { server, caller, body }: BodyRequest<SetLogins>,
+) -> HttpResult {
+    let caller = caller.with_reason(body.reason.as_deref())?;
+    if body.required && !server.node().cluster().wait_for_feature(Feature::Users).await {
         let message = "some members run a version that does not know logins: upgrade them first (`roost status`)";
         return Err(Error::Refused(message.to_owned()).into());
     }
 
     let fields = json!({ "required": body.required });
     let mode = CreateMode::Persistent;
-    let zxid = put(&server, caller, access::LOGINS, mode, |_| Ok(fields.clone())).await?;
+    let zxid = put_record(&server, caller, access::LOGINS, mode, |_| Ok(fields.clone())).await?;
     answer::done(zxid)
 }
 
 /// Tests whether a client has a permission on a path, and reports the grant that allows it.
 #[utoipa::path(post, path = "/v1/access/test", tag = "access", request_body = TestAccess,
     responses((status = 200, description = "The answer", body = AccessTested)))]
-pub(crate) async fn test_access(Sent { server, body, .. }: Sent<TestAccess>) -> HttpResult {
+pub(crate) async fn test_access(
+    BodyRequest { server, body, .. }: BodyRequest<TestAccess>,
+) -> HttpResult {
     let invalid =
         |field: &str, reason: String| ServiceError::bad_arguments(format!("{field}: {reason}"));
-    let who = Who::parse(&body.who).and_then(|who| who.check().map(|()| who));
+    let who = Grantee::parse(&body.who).and_then(|who| who.check().map(|()| who));
     let who = who.map_err(|reason| invalid("who", reason))?;
     let right = Right::parse(&body.may).map_err(|reason| invalid("may", reason))?;
     let path = ZnodePath::parse(&body.path)?;
 
     let view = server.latest().await?;
     let access = view.tree.access();
-    let grant = access.rule_for(&who, path.as_str(), right).map(str::to_owned);
+    let grant = access.find_grant_for(&who, path.as_str(), right).map(str::to_owned);
     let logins_required = access.are_logins_required();
     answer::ok(view.tree.zxid(), &AccessTested { allowed: grant.is_some(), grant, logins_required })
 }
@@ -480,7 +495,9 @@ pub(crate) struct WhoParams {
 /// Returns the caller's identity and permissions.
 #[utoipa::path(get, path = "/v1/whoami", tag = "access", params(WhoParams),
     responses((status = 200, description = "The caller and its permissions", body = WhoAmI)))]
-pub(crate) async fn who_am_i(Asked { server, caller, params }: Asked<WhoParams>) -> HttpResult {
+pub(crate) async fn who_am_i(
+    QueryRequest { server, caller, params }: QueryRequest<WhoParams>,
+) -> HttpResult {
     let tree = server.node().local();
     let path = ZnodePath::parse(params.path.as_deref().unwrap_or("/"))?;
     let user = caller.authority.iter().find(|id| id.scheme == USER_SCHEME).map(|id| id.id.clone());
@@ -500,12 +517,12 @@ pub(crate) async fn who_am_i(Asked { server, caller, params }: Asked<WhoParams>)
     let patterns = if superuser || !access.are_logins_required() {
         vec![permitted("/**", Right::Administer)]
     } else {
-        let grants = access.grants_of(&caller.authority);
+        let grants = access.grants_for(&caller.authority);
         grants.map(|(_, grant)| permitted(grant.pattern.as_str(), grant.right)).collect()
     };
 
     let body = WhoAmI {
-        name: called(&caller.authority),
+        name: client_display_name(&caller.authority),
         user,
         groups: user_record.map(|user| user.groups.iter().cloned().collect()).unwrap_or_default(),
         superuser,

@@ -19,19 +19,19 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
     // Large enough for most responses, which contain a single stat.
     let mut bytes = Vec::with_capacity(384);
     serde_json::to_writer(&mut bytes, value).expect("answers can always be encoded");
-    (status, with_type(JSON, bytes)).into_response()
+    (status, with_content_type(JSON, bytes)).into_response()
 }
 
 /// Builds a JSON response with the `Roost-Zxid` header.
 pub(crate) fn json_at<T: Serialize>(status: StatusCode, zxid: Zxid, value: &T) -> Response {
-    at(zxid, json(status, value))
+    with_zxid(zxid, json(status, value))
 }
 
 pub(crate) fn bytes_at(content_type: HeaderValue, zxid: Zxid, body: impl IntoResponse) -> Response {
-    at(zxid, with_type(content_type, body))
+    with_zxid(zxid, with_content_type(content_type, body))
 }
 
-fn at(zxid: Zxid, mut response: Response) -> Response {
+fn with_zxid(zxid: Zxid, mut response: Response) -> Response {
     response.headers_mut().insert(ZXID, HeaderValue::from(zxid.0));
     response
 }
@@ -46,10 +46,10 @@ pub(crate) fn done(zxid: Zxid) -> HttpResult {
 }
 
 pub(crate) fn empty_at(status: StatusCode, zxid: Zxid) -> Response {
-    at(zxid, status.into_response())
+    with_zxid(zxid, status.into_response())
 }
 
-pub(crate) fn with_type(content_type: HeaderValue, body: impl IntoResponse) -> Response {
+pub(crate) fn with_content_type(content_type: HeaderValue, body: impl IntoResponse) -> Response {
     ([(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn file(
 
 /// Builds a temporary redirect. `to` should be relative, because a proxy may add a prefix to the
 /// path.
-pub(crate) fn moved(to: &'static str) -> Response {
+pub(crate) fn redirect(to: &'static str) -> Response {
     let headers = [(header::LOCATION, to), (header::VARY, "accept")];
     (StatusCode::TEMPORARY_REDIRECT, headers).into_response()
 }
@@ -100,7 +100,7 @@ pub(crate) fn etag(version: i32) -> String {
     format!("\"{version}\"")
 }
 
-pub(crate) fn tagged(mut response: Response, tag: &str) -> Response {
+pub(crate) fn with_etag(mut response: Response, tag: &str) -> Response {
     let tag = HeaderValue::from_str(tag).expect("digits and quotes are a header value");
     response.headers_mut().insert(header::ETAG, tag);
     response

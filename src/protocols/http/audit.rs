@@ -3,13 +3,13 @@ use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::node::AuditLine;
-use roost_core::access::{Right, TOKENS, is_own};
+use roost_core::access::{Right, TOKENS, is_access_path};
 use roost_core::identity::permits;
-use roost_core::traffic::is_note;
+use roost_core::traffic::is_automatic_record;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Perms, ZnodePath};
 
-use super::{Asked, HttpResult, ServiceError, answer, read};
+use super::{HttpResult, QueryRequest, ServiceError, answer, read};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -104,7 +104,9 @@ pub(crate) struct LineBody {
 /// denied requests.
 #[utoipa::path(get, path = "/v1/audit", tag = "policies", params(AuditParams),
     responses((status = 200, description = "One page of the audit", body = Audit)))]
-pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParams>) -> HttpResult {
+pub(crate) async fn get_audit(
+    QueryRequest { server, caller, params }: QueryRequest<AuditParams>,
+) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let tree = server.node().local();
     if params.before.is_some() && !params.latest {
@@ -130,12 +132,12 @@ pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParam
         (!params.people || is_by_people(line)) && (!params.done || line.result == "ok")
     };
     if is_filtered {
-        found.retain(|line| is_wanted(line) && contains(line, &words) && is_shown(line));
+        found.retain(|line| is_wanted(line) && contains_all_words(line, &words) && is_shown(line));
     }
 
-    let (lines, _) = read::page(found.iter(), limit, |line| {
+    let (lines, _) = read::collect_page(found.iter(), limit, |line| {
         next = line.seq;
-        let body = is_shown(line).then(|| body(line));
+        let body = is_shown(line).then(|| to_line_body(line));
         (body, line.path.len())
     });
     let lines = lines.into_iter().flatten().collect();
@@ -147,21 +149,21 @@ pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParam
 pub(super) fn is_by_people(line: &AuditLine) -> bool {
     // A drain also writes an effect record on behalf of the client. Such system znodes do not
     // count.
-    !is_note(&line.path)
-        && !line.is_of_program()
-        && !is_of_login(line)
+    !is_automatic_record(&line.path)
+        && !line.is_provider_action()
+        && !is_login_token(line)
         && (line.op == "expire" || line.who.iter().any(|who| who != "super"))
 }
 
 /// Returns whether an entry concerns a token that an etcd or Nacos client received in exchange for
 /// its password. Only tokens created by people have an author.
-fn is_of_login(line: &AuditLine) -> bool {
+fn is_login_token(line: &AuditLine) -> bool {
     let is_token = line.path.starts_with(TOKENS) && line.policy.is_some();
     is_token && line.set_by.is_none() && line.op != "delete"
 }
 
 /// Returns whether the entry contains all `words`, which must be lowercase.
-fn contains(line: &AuditLine, words: &[&str]) -> bool {
+fn contains_all_words(line: &AuditLine, words: &[&str]) -> bool {
     let optional = [&line.session, &line.set_by, &line.reason, &line.rule, &line.why];
     let mut text = format!("{} {} {} {}", line.path, line.op, line.result, line.who.join(" "));
     for part in optional.into_iter().flatten() {
@@ -188,7 +190,7 @@ pub(super) fn may_read(tree: &Tree, authority: &[AclId], path: &str) -> bool {
 
     // No client can read the access records, but an operator who may change them may know their
     // names.
-    if is_own(path.as_str()) {
+    if is_access_path(path.as_str()) {
         return true;
     }
 
@@ -196,7 +198,7 @@ pub(super) fn may_read(tree: &Tree, authority: &[AclId], path: &str) -> bool {
     nearest.is_some_and(|znode| permits(znode.acl(), authority, Perms::READ))
 }
 
-fn body(line: &AuditLine) -> LineBody {
+fn to_line_body(line: &AuditLine) -> LineBody {
     let line = line.clone();
     LineBody {
         seq: line.seq,

@@ -11,26 +11,27 @@ use utoipa::IntoParams;
 use roost_cluster::backup::{Head, Restorer, Writer};
 use roost_cluster::node::on_behalf;
 use roost_core::api::{Done, RecordBackup};
-use roost_core::identity::{is_overseer, is_super};
+use roost_core::identity::{is_read_only_superuser, is_super};
 use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
 use roost_core::traffic::{BACKUP, LastBackup};
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, Code, Data, Error, Member, Op, Perms, ZnodePath, Zxid};
 
-use super::cluster::{ClusterInitialized, founders, initialized};
+use super::cluster::{ClusterInitialized, initialized_response, validate_founders};
 use super::read::Freshness;
 use super::{
-    Asked, Caller, HttpResult, HttpServer, ReadParams, Sent, ServiceError, answer, fields, read,
+    BodyRequest, Caller, HttpResult, HttpServer, QueryRequest, ReadParams, ServiceError, answer,
+    fields, read,
 };
 use crate::http_server::OwnTimeLimit;
 use crate::services::write;
 
 /// The pause after each chunk. Chunks are at most 64 KiB, so a backup reads at most 64 MiB of state
 /// per second and does not slow down clients.
-const PIECE_REST: Duration = Duration::from_millis(1);
+const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 const RETRY_AFTER_MS: u64 = 1_000;
 /// How long a restore waits for running backups and restores to finish.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESTORE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -52,13 +53,13 @@ pub(crate) struct BackupParams {
 #[utoipa::path(get, path = "/v1/cluster/backup", tag = "cluster", params(BackupParams),
     responses((status = 200, description = "The backup file", body = Vec<u8>, content_type = "application/octet-stream")))]
 pub(crate) async fn get_backup(
-    Asked { server, caller, params }: Asked<BackupParams>,
+    QueryRequest { server, caller, params }: QueryRequest<BackupParams>,
 ) -> HttpResult {
     check_permission(&server, &caller)?;
-    if !params.plain && is_overseer(&caller.authority) {
+    if !params.plain && is_read_only_superuser(&caller.authority) {
         let message = "a backup contains secrets, which this credential does not permit to read: use the file backup-credential from the data \
                    directory of a node, or make a backup without secrets (--plain)";
-        return Err(ServiceError::because(Code::NoAuth, message));
+        return Err(ServiceError::with_message(Code::NoAuth, message));
     }
 
     let permit = server.0.backups.clone().try_acquire_owned().map_err(|_| {
@@ -79,16 +80,16 @@ pub(crate) async fn get_backup(
 
     let members = server.node().cluster().local_status().members.into_iter();
     let voters = members.filter(|status| status.voter).map(|status| status.member).collect();
-    let head = Head { plain, voters, ..Head::of(&tree, server.node().cluster_id(), None) };
+    let head = Head { plain, voters, ..Head::from_tree(&tree, server.node().cluster_id(), None) };
 
     // Stream the backup from its own task, which holds the permit until it is done.
     tracing::info!(%zxid, "sending a backup");
     let writer = Writer::new(tree, head);
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(send(writer, zxid, sender, server.stop().clone(), permit).boxed());
-    let mut response = answer::bytes_at(answer::OCTETS, zxid, body(receiver));
+    tokio::spawn(send_chunks(writer, zxid, sender, server.stop().clone(), permit).boxed());
+    let mut response = answer::bytes_at(answer::OCTETS, zxid, chunked_body(receiver));
     response.extensions_mut().insert(OwnTimeLimit);
-    Ok(read::aged(&view, response))
+    Ok(read::with_age(&view, response))
 }
 
 fn check_permission(server: &HttpServer, caller: &Caller) -> Result<(), ServiceError> {
@@ -100,7 +101,7 @@ fn check_permission(server: &HttpServer, caller: &Caller) -> Result<(), ServiceE
 
     let message = "a backup contains secrets, so only the superuser, administrators and users with access to the data directory of a node can make one: run the command \
                on the machine of a node, as root or as the user of the node, or log in as the superuser (ROOST_AUTH or --auth-file)";
-    Err(ServiceError::because(Code::NoAuth, message))
+    Err(ServiceError::with_message(Code::NoAuth, message))
 }
 
 /// Records that a backup has been completed and stored, so that the cluster can report the time of
@@ -108,7 +109,7 @@ fn check_permission(server: &HttpServer, caller: &Caller) -> Result<(), ServiceE
 #[utoipa::path(post, path = "/v1/cluster/backup", tag = "cluster", request_body = RecordBackup,
     responses((status = 200, description = "The backup is recorded", body = Done)))]
 pub(crate) async fn record_backup(
-    Sent { server, mut caller, body }: Sent<RecordBackup>,
+    BodyRequest { server, mut caller, body }: BodyRequest<RecordBackup>,
 ) -> HttpResult {
     let RecordBackup { zxid, plain } = body;
     check_permission(&server, &caller)?;
@@ -120,7 +121,7 @@ pub(crate) async fn record_backup(
         return Err(ServiceError::bad_arguments(format!(
             "zxid is {zxid}, but this cluster has only reached {now}: send the Roost-Zxid of the answer that contained the backup"
         ))
-        .at(now));
+        .with_zxid(now));
     }
     if view.tree.last_backup().is_some_and(|last| last.zxid > zxid) {
         // A newer backup finished first. Keep its record.
@@ -146,7 +147,7 @@ pub(crate) async fn record_backup(
 
 /// Sends the chunks of a backup, followed by `None`. Aborts if the client stops reading, because
 /// the writer keeps its version of the tree in memory.
-async fn send(
+async fn send_chunks(
     mut writer: Writer,
     zxid: Zxid,
     sender: mpsc::Sender<Option<Bytes>>,
@@ -155,7 +156,7 @@ async fn send(
 ) {
     let timeout_per_chunk = Duration::from_millis(BACKUP_PIECE_SENT_MS_MAX);
     loop {
-        let chunk = writer.next_piece().map(Bytes::from);
+        let chunk = writer.next_chunk().map(Bytes::from);
         let is_last = chunk.is_none();
         let sent = tokio::select! {
             biased;
@@ -165,7 +166,7 @@ async fn send(
 
         match sent {
             Ok(Ok(())) if is_last => return,
-            Ok(Ok(())) => tokio::time::sleep(PIECE_REST).await,
+            Ok(Ok(())) => tokio::time::sleep(CHUNK_PAUSE).await,
             // The client has closed the connection.
             Ok(Err(_)) => return,
             Err(_) => {
@@ -178,7 +179,7 @@ async fn send(
 
 /// Turns the chunks into a response body. If the channel closes before the final `None`, the body
 /// fails and the connection is aborted, so the client can tell that the backup is incomplete.
-fn body(receiver: mpsc::Receiver<Option<Bytes>>) -> Body {
+fn chunked_body(receiver: mpsc::Receiver<Option<Bytes>>) -> Body {
     Body::from_stream(stream::unfold(Some(receiver), |receiver| async move {
         let mut receiver = receiver?;
         match receiver.recv().await {
@@ -205,13 +206,13 @@ pub(crate) struct RestoreParams {
     request_body(content = Vec<u8>, content_type = "application/octet-stream", description = "The backup file"),
     responses((status = 200, description = "The cluster is initialised", body = ClusterInitialized)))]
 pub(crate) async fn restore_cluster(
-    Asked { server, params, .. }: Asked<RestoreParams>,
+    QueryRequest { server, params, .. }: QueryRequest<RestoreParams>,
     body: Body,
 ) -> HttpResult {
     // Take all permits: a restore needs a lot of memory, and only one can succeed. Wait for them,
     // because the node may still be processing the upload of a client that has disconnected.
     let all_permits = server.0.backups.clone().acquire_many_owned(BACKUPS_AT_ONCE_MAX as u32);
-    let _permits = tokio::time::timeout(PATIENCE, all_permits).await.map_err(|_| {
+    let _permits = tokio::time::timeout(RESTORE_WAIT_TIMEOUT, all_permits).await.map_err(|_| {
         ServiceError::busy("this node is restoring or making another backup: retry", RETRY_AFTER_MS)
     })?;
 
@@ -221,24 +222,24 @@ pub(crate) async fn restore_cluster(
         )));
     }
 
-    let requested_voters = params.members.as_deref().map(members).transpose()?;
-    let (head, tree) = receive(body).await?;
+    let requested_voters = params.members.as_deref().map(parse_members).transpose()?;
+    let (head, tree) = receive_backup(body).await?;
     let old_cluster_id =
         head.cluster_id.as_deref().and_then(|id| u128::from_str_radix(id, 16).ok());
-    let members = founders(&server, requested_voters.unwrap_or(head.voters))?;
+    let members = validate_founders(&server, requested_voters.unwrap_or(head.voters))?;
     let id = server.node().cluster().restore(tree, old_cluster_id, members).await?;
-    initialized(&server, id)
+    initialized_response(&server, id)
 }
 
-fn members(text: &str) -> Result<Vec<Member>, ServiceError> {
+fn parse_members(text: &str) -> Result<Vec<Member>, ServiceError> {
     let invalid = |reason: String| ServiceError::bad_request(format!("in members: {reason}"));
     let value = serde_json::from_str(text).map_err(|err| invalid(err.to_string()))?;
-    fields::read(value).map_err(|err| invalid(err.to_string()))
+    fields::from_value(value).map_err(|err| invalid(err.to_string()))
 }
 
 /// Rebuilds the tree while the backup is being uploaded. An invalid backup is still read to the
 /// end, so that the client gets to see the error response.
-async fn receive(body: Body) -> Result<(Head, Tree), ServiceError> {
+async fn receive_backup(body: Body) -> Result<(Head, Tree), ServiceError> {
     let mut restorer = Ok(Restorer::default());
     let mut chunks = body.into_data_stream();
     let chunk_timeout = Duration::from_millis(BACKUP_PIECE_SENT_MS_MAX);

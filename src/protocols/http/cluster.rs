@@ -5,15 +5,15 @@ use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::node::Addresses;
 use roost_core::api::{Checkup, Cluster, Member, MemberStatus, NewAddresses};
-use roost_core::identity::address_of;
+use roost_core::identity::client_address;
 use roost_core::limits::NODE_ID_MAX;
 use roost_core::types::{ClusterId, NodeId, Zxid};
 
-use super::{Asked, Caller, HttpResult, HttpServer, Json, ServiceError, answer, in_range};
-use crate::services::admin::restart::{Voter, remaining};
+use super::{Caller, HttpResult, HttpServer, Json, QueryRequest, ServiceError, answer, in_range};
+use crate::services::admin::restart::{Voter, check_restart};
 
-fn check(member: &Member) -> Result<(), ServiceError> {
-    check_node(member.node)?;
+fn validate_member(member: &Member) -> Result<(), ServiceError> {
+    validate_node_id(member.node)?;
 
     let required = [("peer_addr", &member.peer_addr), ("http_addr", &member.http_addr)];
     let zk = member.zk_addr.iter().map(|addr| ("zk_addr", addr));
@@ -28,7 +28,7 @@ fn check(member: &Member) -> Result<(), ServiceError> {
     Ok(())
 }
 
-fn check_node(node: NodeId) -> Result<NodeId, ServiceError> {
+fn validate_node_id(node: NodeId) -> Result<NodeId, ServiceError> {
     in_range("node", node, 1..=NODE_ID_MAX)
 }
 
@@ -43,7 +43,9 @@ pub(crate) struct ClusterParams {
 /// Returns the cluster's status, as seen by this node and its leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", params(ClusterParams),
     responses((status = 200, description = "The cluster", body = Cluster)))]
-pub(crate) async fn get_cluster(Asked { server, params, .. }: Asked<ClusterParams>) -> HttpResult {
+pub(crate) async fn get_cluster(
+    QueryRequest { server, params, .. }: QueryRequest<ClusterParams>,
+) -> HttpResult {
     let cluster = server.node().cluster();
     let status = if params.known { cluster.known_status() } else { cluster.status().await? };
 
@@ -61,7 +63,7 @@ pub(crate) async fn get_cluster(Asked { server, params, .. }: Asked<ClusterParam
     });
 
     let body = Cluster {
-        cluster_id: status.cluster_id.map(cluster_id),
+        cluster_id: status.cluster_id.map(format_cluster_id),
         node: status.node,
         leader: status.leader,
         term: status.term,
@@ -83,7 +85,7 @@ pub(crate) async fn get_cluster(Asked { server, params, .. }: Asked<ClusterParam
     answer::ok(status.zxid, &body)
 }
 
-pub(super) fn cluster_id(id: u128) -> String {
+pub(super) fn format_cluster_id(id: u128) -> String {
     format!("{id:032x}")
 }
 
@@ -105,20 +107,20 @@ pub(super) struct ClusterInitialized {
 #[utoipa::path(post, path = "/v1/cluster/init", tag = "cluster", request_body = InitCluster,
     responses((status = 200, description = "The cluster is initialised", body = ClusterInitialized)))]
 pub(crate) async fn init_cluster(server: HttpServer, Json(body): Json<InitCluster>) -> HttpResult {
-    let members = founders(&server, body.members)?;
+    let members = validate_founders(&server, body.members)?;
     let id = server.node().cluster().init(members).await?;
-    server.node().access().begun().await?;
-    initialized(&server, id)
+    server.node().access().wait_for_bootstrap().await?;
+    initialized_response(&server, id)
 }
 
 /// Validates the initial voters of a new cluster and sorts them by node ID. This node must be one
 /// of them.
-pub(super) fn founders(
+pub(super) fn validate_founders(
     server: &HttpServer,
     mut members: Vec<Member>,
 ) -> Result<Vec<Member>, ServiceError> {
     for (index, member) in members.iter().enumerate() {
-        check(member).map_err(|err| err.in_item(index))?;
+        validate_member(member).map_err(|err| err.with_index(index))?;
     }
 
     let id = server.node().id();
@@ -135,9 +137,9 @@ pub(super) fn founders(
     Ok(members)
 }
 
-pub(super) fn initialized(server: &HttpServer, id: ClusterId) -> HttpResult {
+pub(super) fn initialized_response(server: &HttpServer, id: ClusterId) -> HttpResult {
     let zxid = server.node().local().zxid();
-    answer::ok(zxid, &ClusterInitialized { cluster_id: cluster_id(id), zxid: zxid.0 })
+    answer::ok(zxid, &ClusterInitialized { cluster_id: format_cluster_id(id), zxid: zxid.0 })
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -153,7 +155,7 @@ pub(crate) struct MemberDone {
     zxid: u64,
 }
 
-fn member_done(server: &HttpServer, node: NodeId) -> HttpResult {
+fn member_response(server: &HttpServer, node: NodeId) -> HttpResult {
     let zxid: Zxid = server.node().local().zxid();
     answer::ok(zxid, &MemberDone { node, zxid: zxid.0 })
 }
@@ -166,10 +168,10 @@ pub(crate) async fn add_learner(
     caller: Caller,
     Json(member): Json<Member>,
 ) -> HttpResult {
-    check(&member)?;
+    validate_member(&member)?;
     let node = member.node;
-    server.node().cluster().add_learner_for(address_of(&caller.authority), member).await?;
-    member_done(&server, node)
+    server.node().cluster().add_learner_for(client_address(&caller.authority), member).await?;
+    member_response(&server, node)
 }
 
 /// Changes a member's addresses. The member must be reachable at the new addresses.
@@ -180,28 +182,28 @@ pub(crate) async fn set_addresses(
     Json(body): Json<NewAddresses>,
 ) -> HttpResult {
     let NewAddresses { node, peer_addr, http_addr, zk_addr } = body;
-    let node = check_node(node)?;
+    let node = validate_node_id(node)?;
     let addresses = Addresses { node, peer_addr, http_addr, zk_addr };
     server.node().cluster().set_addresses(addresses).await?;
-    member_done(&server, node)
+    member_response(&server, node)
 }
 
 /// Promotes a learner to voter once it has caught up.
 #[utoipa::path(post, path = "/v1/cluster/promote", tag = "cluster", request_body = NodeName,
     responses((status = 200, description = "The node is a voter", body = MemberDone)))]
 pub(crate) async fn promote_node(server: HttpServer, Json(body): Json<NodeName>) -> HttpResult {
-    let node = check_node(body.node)?;
+    let node = validate_node_id(body.node)?;
     server.node().cluster().promote(node).await?;
-    member_done(&server, node)
+    member_response(&server, node)
 }
 
 /// Removes a member from the cluster.
 #[utoipa::path(post, path = "/v1/cluster/remove", tag = "cluster", request_body = NodeName,
     responses((status = 200, description = "The node is no longer a member", body = MemberDone)))]
 pub(crate) async fn remove_node(server: HttpServer, Json(body): Json<NodeName>) -> HttpResult {
-    let node = check_node(body.node)?;
+    let node = validate_node_id(body.node)?;
     server.node().cluster().remove(node).await?;
-    member_done(&server, node)
+    member_response(&server, node)
 }
 
 /// Transfers leadership to a node.
@@ -211,9 +213,9 @@ pub(crate) async fn transfer_leadership(
     server: HttpServer,
     Json(body): Json<NodeName>,
 ) -> HttpResult {
-    let node = check_node(body.node)?;
+    let node = validate_node_id(body.node)?;
     server.node().cluster().transfer(node).await?;
-    member_done(&server, node)
+    member_response(&server, node)
 }
 
 /// Runs diagnostics on all nodes, and lists the cluster's problems and how to fix them.
@@ -221,7 +223,7 @@ pub(crate) async fn transfer_leadership(
     responses((status = 200, description = "The problems, the most urgent first", body = Checkup)))]
 pub(crate) async fn get_checkup(server: HttpServer, caller: Caller) -> HttpResult {
     let checkup = server.node().monitoring().checkup(caller.authority.clone()).await?;
-    let body = server.explained(caller, checkup).await?;
+    let body = server.with_incidents(caller, checkup).await?;
     answer::ok(Zxid(body.zxid), &body)
 }
 
@@ -262,7 +264,7 @@ pub(crate) struct NodeRestart {
     clients: Option<u64>,
 }
 
-fn counts_clients(metric: &str) -> bool {
+fn is_connection_gauge(metric: &str) -> bool {
     // `roost_lines` counts the connections of ZooKeeper clients.
     metric == "roost_lines" || metric.starts_with("roost_") && metric.ends_with("_connections")
 }
@@ -282,13 +284,13 @@ pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
     let voters: Vec<Voter> = voters
         .map(|member| {
             let node = member.member.node;
-            Voter { node, lag: member.lag, answers: is_responsive(node) }
+            Voter { node, lag: member.lag, is_reachable: is_responsive(node) }
         })
         .collect();
 
     let zxid = server.node().local().zxid();
     let nodes = facts.into_iter().map(|(node, answer)| {
-        let restart = match remaining(node, &voters, status.obstacle.as_deref()) {
+        let restart = match check_restart(node, &voters, status.obstacle.as_deref()) {
             Ok(why) => NodeRestart { safe: true, why, clients: None },
             Err(why) => NodeRestart { safe: false, why, clients: None },
         };
@@ -297,7 +299,7 @@ pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
         match answer {
             Err(reason) => body.problem = Some(reason),
             Ok((facts, ahead_ms)) => {
-                let counts = facts.gauges.iter().filter(|(name, _)| counts_clients(name));
+                let counts = facts.gauges.iter().filter(|(name, _)| is_connection_gauge(name));
                 body.restart.clients = Some(counts.map(|(_, count)| count).sum::<f64>() as u64);
                 body.version = Some(facts.version);
                 body.clock_ahead_ms = Some(ahead_ms);
@@ -317,7 +319,12 @@ mod tests {
     #[test]
     fn a_member_needs_an_id_in_range_and_addresses_with_ports() {
         let validate = |node, peer: &str, http: &str| {
-            check(&Member { node, peer_addr: peer.into(), http_addr: http.into(), zk_addr: None })
+            validate_member(&Member {
+                node,
+                peer_addr: peer.into(),
+                http_addr: http.into(),
+                zk_addr: None,
+            })
         };
         assert!(validate(255, "a:1", "[::1]:65535").is_ok());
 

@@ -18,14 +18,14 @@ use super::{ServiceError, in_range};
 /// Znode data as it appears in a JSON response: a plain string if it is valid UTF-8, otherwise
 /// base64. Null data has no encoding.
 #[derive(Debug, Serialize)]
-pub(crate) struct Text<'a> {
+pub(crate) struct EncodedData<'a> {
     pub(crate) data: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) encoding: Option<Encoding>,
 }
 
-impl<'a> Text<'a> {
-    pub(crate) fn of(data: Option<&'a Data>) -> Text<'a> {
+impl<'a> EncodedData<'a> {
+    pub(crate) fn new(data: Option<&'a Data>) -> EncodedData<'a> {
         let (data, encoding) = match data.map(|data| (data, std::str::from_utf8(data))) {
             None => (None, None),
             Some((_, Ok(text))) => (Some(Cow::Borrowed(text)), Some(Encoding::Utf8)),
@@ -33,12 +33,12 @@ impl<'a> Text<'a> {
                 (Some(Cow::Owned(BASE64_STANDARD.encode(&data[..]))), Some(Encoding::Base64))
             }
         };
-        Text { data, encoding }
+        EncodedData { data, encoding }
     }
 }
 
 /// Decodes the data in a request, and checks its size.
-pub(crate) fn data_in(
+pub(crate) fn decode_data(
     data: Option<String>,
     encoding: Encoding,
 ) -> Result<Option<Data>, ServiceError> {
@@ -64,23 +64,23 @@ pub(crate) fn data_in(
 
 /// The options of a create request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Creation {
+pub(crate) struct CreateOptions {
     pub(crate) mode: Mode,
     pub(crate) sequential: bool,
     pub(crate) ttl_ms: Option<u64>,
     /// Whether the request has a session.
-    pub(crate) session: bool,
+    pub(crate) has_session: bool,
 }
 
-impl Creation {
+impl CreateOptions {
     /// Validates the options and maps them to the tree's create mode.
-    fn mode(self) -> Result<CreateMode, ServiceError> {
+    fn create_mode(self) -> Result<CreateMode, ServiceError> {
         let reject = |message: String| Err(ServiceError::bad_arguments(message));
         if self.ttl_ms.is_some() != (self.mode == Mode::Ttl) {
             return reject("the mode ttl needs ttl_ms, and no other mode takes it".to_owned());
         }
         let ttl_ms = in_range("ttl_ms", self.ttl_ms.unwrap_or(TTL_MS_MAX), 1..=TTL_MS_MAX)?;
-        if self.mode == Mode::Ephemeral && !self.session {
+        if self.mode == Mode::Ephemeral && !self.has_session {
             return reject(
                 "an ephemeral znode needs a session: open one with POST /v1/sessions, and send its token as Roost-Session".to_owned(),
             );
@@ -101,19 +101,19 @@ impl Creation {
     }
 
     /// Builds the op that creates the znode at `path`.
-    pub(crate) fn op(
+    pub(crate) fn into_op(
         self,
         path: &str,
         data: Option<Data>,
         acl: Vec<Acl>,
     ) -> Result<Op, ServiceError> {
-        let mode = self.mode()?;
+        let mode = self.create_mode()?;
         let (parent, name) = if self.sequential {
             ZnodePath::parse_sequential(path)?
         } else {
             let path = ZnodePath::parse(path)?;
             let Some(parent) = path.parent() else {
-                return Err(ServiceError::because(Code::NodeExists, "the root always exists"));
+                return Err(ServiceError::with_message(Code::NodeExists, "the root always exists"));
             };
             (parent, path.name().to_owned())
         };
@@ -136,19 +136,19 @@ pub fn acl_out(acl: &[Acl]) -> Vec<AclRule> {
 }
 
 /// Converts an ACL from its JSON form, and validates it.
-pub(crate) fn acl_in(rules: Vec<AclRule>) -> Result<Vec<Acl>, ServiceError> {
+pub(crate) fn acl_from_rules(rules: Vec<AclRule>) -> Result<Vec<Acl>, ServiceError> {
     let rule = |AclRule { perms, scheme, id }| {
         let perms = Perms::parse(&perms).map_err(|letter| {
             format!("perms contains {letter:?}: expected letters of cdrwa (create, delete, read, write, admin)")
         })?;
         Ok(Acl { perms, id: AclId { scheme, id } })
     };
-    checked_acl(rules.into_iter().map(rule).collect())
+    validate_acl(rules.into_iter().map(rule).collect())
 }
 
 /// Parses and validates an ACL in zkCli's format, as used in query parameters.
 pub(crate) fn acl_from_text(text: &str) -> Result<Vec<Acl>, ServiceError> {
-    checked_acl(parse_acl(text))
+    validate_acl(parse_acl(text))
 }
 
 /// Validates a parsed ACL, and maps any error to `InvalidAcl`.
@@ -156,8 +156,8 @@ pub(crate) fn acl_from_text(text: &str) -> Result<Vec<Acl>, ServiceError> {
 /// An empty list is rejected: a user might expect it to deny everything, but the tree treats it as
 /// open to everyone. Rules with an impossible certificate subject are rejected too, because they
 /// would never match.
-fn checked_acl(acl: Result<Vec<Acl>, String>) -> Result<Vec<Acl>, ServiceError> {
-    let invalid = |reason: String| ServiceError::because(Code::InvalidAcl, reason);
+fn validate_acl(acl: Result<Vec<Acl>, String>) -> Result<Vec<Acl>, ServiceError> {
+    let invalid = |reason: String| ServiceError::with_message(Code::InvalidAcl, reason);
     let acl = acl.map_err(invalid)?;
 
     let count = acl.len();
@@ -186,22 +186,23 @@ mod tests {
             (None, None, None),
         ] {
             let data_in_tree = bytes.map(Data::new);
-            let Text { data: text, encoding: text_encoding } = Text::of(data_in_tree.as_ref());
+            let EncodedData { data: text, encoding: text_encoding } =
+                EncodedData::new(data_in_tree.as_ref());
             assert_eq!((text.as_deref(), text_encoding), (data, encoding));
 
             let decoded =
-                data_in(text.map(Cow::into_owned), text_encoding.unwrap_or_default()).unwrap();
+                decode_data(text.map(Cow::into_owned), text_encoding.unwrap_or_default()).unwrap();
             assert_eq!(decoded, data_in_tree, "what is read can be written back");
         }
     }
 
     #[test]
     fn data_that_is_not_base64_or_too_large_is_rejected() {
-        let err = data_in(Some("a".to_owned()), Encoding::Base64).unwrap_err();
+        let err = decode_data(Some("a".to_owned()), Encoding::Base64).unwrap_err();
         assert_eq!(err.parts().1.code, "bad_arguments");
-        let err = data_in(Some("x".repeat(DATA_BYTES_MAX + 1)), Encoding::Utf8).unwrap_err();
+        let err = decode_data(Some("x".repeat(DATA_BYTES_MAX + 1)), Encoding::Utf8).unwrap_err();
         assert_eq!(err.parts().0, 413);
-        assert!(data_in(Some("x".repeat(DATA_BYTES_MAX)), Encoding::Utf8).is_ok());
+        assert!(decode_data(Some("x".repeat(DATA_BYTES_MAX)), Encoding::Utf8).is_ok());
     }
 
     #[test]
@@ -210,7 +211,7 @@ mod tests {
             AclRule { perms: "cdrwa".into(), scheme: "world".into(), id: "anyone".into() },
             AclRule { perms: "rw".into(), scheme: "ip".into(), id: "10.0.0.0/8".into() },
         ];
-        assert_eq!(acl_out(&acl_in(rules.clone()).unwrap()), rules);
+        assert_eq!(acl_out(&acl_from_rules(rules.clone()).unwrap()), rules);
         assert_eq!(acl_out(&[]), rules[..1]);
 
         let unknown = AclRule { perms: "rx".into(), scheme: "world".into(), id: "anyone".into() };
@@ -218,36 +219,36 @@ mod tests {
         assert!(acl_from_text("x509:ann:r").is_err() && acl_from_text("x509:CN=ann:r").is_ok());
         for bad in [vec![], vec![unknown], vec![nobody], vec![rules[0].clone(); ACL_RULES_MAX + 1]]
         {
-            assert_eq!(acl_in(bad).unwrap_err().parts().1.code, "invalid_acl");
+            assert_eq!(acl_from_rules(bad).unwrap_err().parts().1.code, "invalid_acl");
         }
     }
 
     #[test]
     fn create_options_map_to_ops() {
-        let op = |creation: Creation, path| match creation.op(path, None, Vec::new()) {
+        let op = |creation: CreateOptions, path| match creation.into_op(path, None, Vec::new()) {
             Ok(Op::Create { parent, name, mode, .. }) => Ok((parent.to_string(), name, mode)),
             Ok(_) => unreachable!("a creation makes a create"),
             Err(err) => Err(err.parts().1.code),
         };
-        let plain = Creation::default();
-        let session = Creation { mode: Mode::Ephemeral, session: true, ..plain };
-        let ttl = Creation { mode: Mode::Ttl, ttl_ms: Some(5), ..plain };
+        let plain = CreateOptions::default();
+        let session = CreateOptions { mode: Mode::Ephemeral, has_session: true, ..plain };
+        let ttl = CreateOptions { mode: Mode::Ttl, ttl_ms: Some(5), ..plain };
         let created =
             |parent: &str, name: &str, mode| Ok((parent.to_owned(), name.to_owned(), mode));
 
         assert_eq!(op(plain, "/a/b"), created("/a", "b", CreateMode::Persistent));
         assert_eq!(op(session, "/a"), created("/", "a", CreateMode::Ephemeral));
-        let sequential = Creation { sequential: true, ..ttl };
+        let sequential = CreateOptions { sequential: true, ..ttl };
         assert_eq!(op(sequential, "/q/"), created("/q", "", CreateMode::TtlSequential(5)));
         assert_eq!(op(plain, "/"), Err("node_exists"));
 
         for bad in [
-            Creation { session: false, ..session },
-            Creation { ttl_ms: None, ..ttl },
-            Creation { ttl_ms: Some(0), ..ttl },
-            Creation { ttl_ms: Some(TTL_MS_MAX + 1), ..ttl },
-            Creation { ttl_ms: Some(5), ..plain },
-            Creation { mode: Mode::Container, sequential: true, ..plain },
+            CreateOptions { has_session: false, ..session },
+            CreateOptions { ttl_ms: None, ..ttl },
+            CreateOptions { ttl_ms: Some(0), ..ttl },
+            CreateOptions { ttl_ms: Some(TTL_MS_MAX + 1), ..ttl },
+            CreateOptions { ttl_ms: Some(5), ..plain },
+            CreateOptions { mode: Mode::Container, sequential: true, ..plain },
         ] {
             assert_eq!(op(bad, "/a"), Err("bad_arguments"), "{bad:?}");
         }

@@ -41,20 +41,21 @@ pub(crate) struct ErrorBody {
 }
 
 /// The `WWW-Authenticate` challenge for Basic authentication (RFC 7617).
-const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"roost\", charset=\"UTF-8\"");
+const BASIC_CHALLENGE: HeaderValue =
+    HeaderValue::from_static("Basic realm=\"roost\", charset=\"UTF-8\"");
 
 const TOKEN_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"roost\"");
-const WRONG_TOKEN: HeaderValue =
+const INVALID_TOKEN_CHALLENGE: HeaderValue =
     HeaderValue::from_static("Bearer realm=\"roost\", error=\"invalid_token\"");
 
 /// A response extension that marks a denial which other credentials could overcome.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Unpermitted;
+pub(crate) struct PermissionDenied;
 
 /// Returns the Bearer challenge if it should be the only one offered. That applies to a client that
 /// sent a token, and to a script in a web page that prompts for credentials itself: a `Basic`
 /// challenge would make the browser open its own dialog.
-pub(crate) fn only_challenge(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn bearer_only_challenge(headers: &HeaderMap) -> Option<HeaderValue> {
     let scheme = headers.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().get(..7));
     let has_token = scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "));
     let is_script = headers.contains_key("x-requested-with");
@@ -62,7 +63,7 @@ pub(crate) fn only_challenge(headers: &HeaderMap) -> Option<HeaderValue> {
     if is_script {
         Some(TOKEN_CHALLENGE)
     } else if has_token {
-        Some(WRONG_TOKEN)
+        Some(INVALID_TOKEN_CHALLENGE)
     } else {
         None
     }
@@ -88,15 +89,15 @@ pub(crate) fn method_not_allowed() -> Response {
 impl ServiceError {
     /// Converts `NodeExists` into the failed precondition of a create-only write
     /// (`If-None-Match: *`). Other errors are returned unchanged.
-    pub(crate) fn unless_new(self, path: &ZnodePath) -> ServiceError {
-        if !self.is(Code::NodeExists) {
+    pub(crate) fn for_create_only(self, path: &ZnodePath) -> ServiceError {
+        if !self.has_code(Code::NodeExists) {
             return self;
         }
 
         let message = format!("{path} exists, and If-None-Match: * allows only to create it");
-        let err = ServiceError::because(Code::BadVersion, message);
-        match self.reason().zxid {
-            Some(zxid) => err.at(zxid),
+        let err = ServiceError::with_message(Code::BadVersion, message);
+        match self.details().zxid {
+            Some(zxid) => err.with_zxid(zxid),
             None => err,
         }
     }
@@ -111,7 +112,7 @@ pub(crate) fn settle(
 ) -> impl Fn(&Failure, &Tree) -> Option<ServiceError> + '_ {
     move |failure, tree| match failure.code {
         Code::NodeExists if create_only && tree.get(path.as_str()).is_some() => {
-            Some(ServiceError::code(Code::NodeExists).unless_new(path))
+            Some(ServiceError::from_code(Code::NodeExists).for_create_only(path))
         }
         _ => write::settle_put(failure, tree),
     }
@@ -130,7 +131,7 @@ impl ErrorBody {
     }
 }
 
-fn status_of(code: Code) -> StatusCode {
+fn status_for_code(code: Code) -> StatusCode {
     match code {
         Code::RuntimeInconsistency
         | Code::MarshallingError
@@ -148,7 +149,7 @@ fn status_of(code: Code) -> StatusCode {
     }
 }
 
-fn status_of_error(error: &Error) -> StatusCode {
+fn status_for_error(error: &Error) -> StatusCode {
     match error {
         Error::Busy { .. } => StatusCode::TOO_MANY_REQUESTS,
         Error::NoLeader | Error::Timeout(_) | Error::NotInitialized | Error::Stopping => {
@@ -168,7 +169,7 @@ fn status_of_error(error: &Error) -> StatusCode {
 pub fn codes() -> Vec<ErrorCode> {
     let entry = |status, name, number, meaning| ErrorCode { status, name, number, meaning };
     let tree_codes = Code::ALL.map(|code| {
-        entry(status_of(code).as_u16(), code.name(), Some(code.number()), code.to_string())
+        entry(status_for_code(code).as_u16(), code.name(), Some(code.number()), code.to_string())
     });
 
     let busy_meaning = "a limit of the node is reached, and nothing was done: the message names it";
@@ -184,7 +185,7 @@ pub fn codes() -> Vec<ErrorCode> {
         (Error::Io(String::new()), "the store of the node failed: see its log".to_owned()),
     ];
     let node_codes = node_codes.map(|(error, meaning)| {
-        entry(status_of_error(&error).as_u16(), error.name(), None, meaning)
+        entry(status_for_error(&error).as_u16(), error.name(), None, meaning)
     });
 
     let http_codes = [
@@ -199,14 +200,14 @@ pub fn codes() -> Vec<ErrorCode> {
     tree_codes.into_iter().chain(node_codes).chain(http_codes).collect()
 }
 
-fn answer_to(err: ServiceError) -> (StatusCode, ErrorBody) {
+fn status_and_body(err: ServiceError) -> (StatusCode, ErrorBody) {
     let ErrorDetails { cause, name: code, message, rule, multi_index, retry_after_ms, .. } =
-        err.into_reason();
+        err.into_details();
     let status = match &cause {
         // Most quotas also reject a retry, but this one frees up as sessions end.
         Rejected(Code::QuotaExceeded) if retry_after_ms.is_some() => StatusCode::TOO_MANY_REQUESTS,
-        Rejected(tree_code) => status_of(*tree_code),
-        Failed(error) => status_of_error(error),
+        Rejected(tree_code) => status_for_code(*tree_code),
+        Failed(error) => status_for_error(error),
     };
 
     // A malformed request has its own error name, and no ZooKeeper code.
@@ -223,8 +224,8 @@ fn answer_to(err: ServiceError) -> (StatusCode, ErrorBody) {
 
 impl IntoResponse for ServiceError {
     fn into_response(self) -> Response {
-        let zxid = self.reason().zxid;
-        let (status, body) = answer_to(self);
+        let zxid = self.details().zxid;
+        let (status, body) = status_and_body(self);
         let mut response = answer::json(status, &body);
 
         if let Some(ms) = body.retry_after_ms {
@@ -234,11 +235,11 @@ impl IntoResponse for ServiceError {
                 .insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000)));
         }
         if status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, CHALLENGE);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, BASIC_CHALLENGE);
             response.headers_mut().append(header::WWW_AUTHENTICATE, TOKEN_CHALLENGE);
         }
         if body.code == Code::NoAuth.name() && body.rule.is_none() {
-            response.extensions_mut().insert(Unpermitted);
+            response.extensions_mut().insert(PermissionDenied);
         }
         if let Some(zxid) = zxid {
             response.headers_mut().insert(ZXID, HeaderValue::from(zxid.0));
@@ -251,7 +252,7 @@ impl IntoResponse for ServiceError {
 #[cfg(test)]
 impl ServiceError {
     pub(crate) fn parts(&self) -> (u16, ErrorBody) {
-        let (status, body) = answer_to(self.clone());
+        let (status, body) = status_and_body(self.clone());
         (status.as_u16(), body)
     }
 }
@@ -287,7 +288,7 @@ mod tests {
         ] {
             for code in codes {
                 assert!(super::codes().iter().any(|known| known.name == code.name()), "{code:?}");
-                let err = ServiceError::code(*code);
+                let err = ServiceError::from_code(*code);
                 let (actual_status, body) = err.parts();
                 assert_eq!(
                     (actual_status, body.code, body.zk_code),
@@ -341,27 +342,27 @@ mod tests {
             assert_eq!(header, seconds);
         }
 
-        let quota = ServiceError::code(Code::QuotaExceeded);
+        let quota = ServiceError::from_code(Code::QuotaExceeded);
         assert!(!quota.clone().into_response().headers().contains_key("retry-after"));
-        let full = quota.full().into_response();
+        let full = quota.into_session_limit().into_response();
         assert!(full.status() == 429 && full.headers().contains_key("retry-after"));
     }
 
     #[test]
     fn only_authentication_failures_carry_challenges() {
-        let response = ServiceError::code(Code::AuthFailed).into_response();
+        let response = ServiceError::from_code(Code::AuthFailed).into_response();
         let schemes = response.headers().get_all("www-authenticate").into_iter();
         let schemes = schemes.map(|value| value.to_str().unwrap().split(' ').next().unwrap());
         assert_eq!(schemes.collect::<Vec<_>>(), ["Basic", "Bearer"]);
 
-        let response = ServiceError::code(Code::NoAuth).into_response();
+        let response = ServiceError::from_code(Code::NoAuth).into_response();
         assert!(!response.headers().contains_key("www-authenticate"));
     }
 
     #[test]
     fn a_rejected_multi_reports_the_op_and_the_zxid() {
         let failure = Failure { code: Code::NoNode, multi_index: Some(2) };
-        let err = ServiceError::refused(&failure, Zxid(9));
+        let err = ServiceError::from_failure(&failure, Zxid(9));
         assert_eq!(
             serde_json::to_string(&err.parts().1).unwrap(),
             r#"{"code":"no_node","message":"no such znode","zk_code":-101,"multi_index":2}"#

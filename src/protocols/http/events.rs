@@ -22,32 +22,32 @@ use super::answer;
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 /// An empty SSE comment, sent as a keep-alive while there are no events. Clients ignore it.
-const COMMENT: &[u8] = b":\n\n";
+const KEEP_ALIVE: &[u8] = b":\n\n";
 /// How long a client should wait before reconnecting, in ms.
 const RETRY_MS: u64 = 500;
 
-pub(crate) fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
+pub(crate) fn append_fmt(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("a vector takes everything");
 }
 
-pub(crate) fn json<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
+pub(crate) fn append_json<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     serde_json::to_writer(out, value).expect("answers can always be encoded");
 }
 
 pub(crate) fn write_event(out: &mut Vec<u8>, name: &str, data: &impl Serialize) {
-    put(out, format_args!("event: {name}\ndata: "));
-    json(out, data);
+    append_fmt(out, format_args!("event: {name}\ndata: "));
+    append_json(out, data);
     out.extend_from_slice(b"\n\n");
 }
 
 /// Returns the `retry` field, which sets the client's reconnection delay.
-pub(crate) fn retry() -> Vec<u8> {
+pub(crate) fn retry_field() -> Vec<u8> {
     format!("retry: {RETRY_MS}\n\n").into_bytes()
 }
 
 /// Writes a `progress` event, whose ID lets the client resume after `upto`.
 pub(crate) fn write_progress(out: &mut Vec<u8>, upto: Zxid) {
-    put(out, format_args!("id: {upto}\nevent: progress\ndata: {{\"zxid\":{upto}}}\n\n"));
+    append_fmt(out, format_args!("id: {upto}\nevent: progress\ndata: {{\"zxid\":{upto}}}\n\n"));
 }
 
 /// Writes a `reset` event: changes were skipped, and a snapshot follows. The event has no ID,
@@ -58,7 +58,10 @@ pub(crate) fn write_reset(out: &mut Vec<u8>, zxid: Zxid, reason: ResetReason) {
         ResetReason::NotReached => "not_reached",
         ResetReason::Skipped => "skipped",
     };
-    put(out, format_args!("event: reset\ndata: {{\"zxid\":{zxid},\"reason\":\"{reason}\"}}\n\n"));
+    append_fmt(
+        out,
+        format_args!("event: reset\ndata: {{\"zxid\":{zxid},\"reason\":\"{reason}\"}}\n\n"),
+    );
 }
 
 pub(crate) trait EventSource: Send + 'static {
@@ -70,7 +73,7 @@ pub(crate) trait EventSource: Send + 'static {
 /// Builds a response that streams `preamble`, then the events of `source`. The source is polled
 /// only after the client has read the previous chunk. When `stop` is cancelled, the stream ends at
 /// the next event boundary.
-pub(crate) fn events_of(
+pub(crate) fn stream_events(
     preamble: Vec<u8>,
     source: impl EventSource,
     stop: CancellationToken,
@@ -102,7 +105,7 @@ fn event_stream(
                 biased;
                 () = stop.cancelled(), if at_boundary => return None,
                 chunk = chunks.next() => chunk?,
-                () = &mut idle_timer, if at_boundary => COMMENT.to_vec(),
+                () = &mut idle_timer, if at_boundary => KEEP_ALIVE.to_vec(),
             };
         }
 
@@ -110,7 +113,7 @@ fn event_stream(
         Some((Ok::<_, Infallible>(Bytes::from(out)), (Vec::new(), chunks, stop, at_boundary)))
     });
 
-    let mut response = answer::with_type(EVENT_STREAM, Body::from_stream(chunks));
+    let mut response = answer::with_content_type(EVENT_STREAM, Body::from_stream(chunks));
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // Stop proxies such as nginx from buffering the events.
@@ -133,7 +136,7 @@ pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
 /// Turns a transient error response into an event stream that ends immediately. An `EventSource`
 /// gives up permanently on any status other than 200, but it reconnects when a stream ends. Other
 /// responses are returned unchanged.
-pub(crate) async fn postponed(response: Response) -> Response {
+pub(crate) async fn retry_as_event(response: Response) -> Response {
     let status = response.status();
     if status != StatusCode::TOO_MANY_REQUESTS && !status.is_server_error() {
         return response;
@@ -146,7 +149,7 @@ pub(crate) async fn postponed(response: Response) -> Response {
     let error_json = to_bytes(response.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
 
     let mut text = Vec::new();
-    put(&mut text, format_args!("retry: {}\nevent: problem\ndata: ", retry_after_s * 1_000));
+    append_fmt(&mut text, format_args!("retry: {}\nevent: problem\ndata: ", retry_after_s * 1_000));
     text.extend_from_slice(&error_json);
     text.extend_from_slice(b"\n\n");
     event_stream(text, stream::empty().boxed(), CancellationToken::new())
@@ -176,7 +179,7 @@ mod tests {
     #[tokio::test]
     async fn browsers_retry_only_transient_errors() {
         let busy = Error::Busy { what: "the node", retry_after_ms: 2_500 };
-        let response = postponed(ServiceError::from(busy).into_response()).await;
+        let response = retry_as_event(ServiceError::from(busy).into_response()).await;
         assert_eq!(
             (response.status(), &response.headers()["content-type"]),
             (StatusCode::OK, &EVENT_STREAM)
@@ -188,7 +191,7 @@ mod tests {
             "{body}"
         );
 
-        let denied = postponed(ServiceError::code(Code::NoAuth).into_response()).await;
+        let denied = retry_as_event(ServiceError::from_code(Code::NoAuth).into_response()).await;
         assert_eq!(denied.status(), StatusCode::FORBIDDEN);
     }
 

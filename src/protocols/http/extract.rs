@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use utoipa::IntoParams;
 
-use roost_cluster::node::PRINT_MARK;
+use roost_cluster::node::FINGERPRINT_SEPARATOR;
 use roost_core::limits::{BODY_BYTES_MAX, DATA_BYTES_MAX};
 use roost_core::types::{Data, SessionId, ZnodePath};
 use roost_net::text;
@@ -24,7 +24,7 @@ use super::error::ServiceError;
 use super::fields::FieldError;
 use super::{HttpServer, fields, syntax};
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
-use crate::services::auth::{Identified, checked_key, prove};
+use crate::services::auth::{Identified, authenticate_session, validate_idempotency_key};
 
 pub(crate) use crate::services::Caller;
 
@@ -35,18 +35,18 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Extracts the znode path that follows `/v1/<collection>` in the URL.
 #[derive(Debug)]
-pub(crate) struct At(pub(crate) ZnodePath);
+pub(crate) struct ZnodeParam(pub(crate) ZnodePath);
 
-impl<S: Sync> FromRequestParts<S> for At {
+impl<S: Sync> FromRequestParts<S> for ZnodeParam {
     type Rejection = ServiceError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<At, ServiceError> {
-        Ok(At(ZnodePath::parse(&rest_of(&parts.uri)?)?))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<ZnodeParam, ServiceError> {
+        Ok(ZnodeParam(ZnodePath::parse(&path_after_collection(&parts.uri)?)?))
     }
 }
 
 /// Returns the part of a URL after `/v1/<collection>`, percent-decoded and with its leading slash.
-pub(crate) fn rest_of(uri: &Uri) -> Result<Cow<'_, str>, ServiceError> {
+pub(crate) fn path_after_collection(uri: &Uri) -> Result<Cow<'_, str>, ServiceError> {
     let url = uri.path();
     let start = url.match_indices('/').nth(2).map_or(url.len(), |(index, _)| index);
     let decoded = percent_decode_str(&url[start..]).decode_utf8();
@@ -55,17 +55,17 @@ pub(crate) fn rest_of(uri: &Uri) -> Result<Cow<'_, str>, ServiceError> {
 
 /// Extracts a route's path parameters. Like axum's `Path`, but fails with a `ServiceError`.
 #[derive(Debug)]
-pub(crate) struct Url<T>(pub(crate) T);
+pub(crate) struct PathParam<T>(pub(crate) T);
 
-impl<T: DeserializeOwned + Send> FromRequestParts<HttpServer> for Url<T> {
+impl<T: DeserializeOwned + Send> FromRequestParts<HttpServer> for PathParam<T> {
     type Rejection = ServiceError;
 
     async fn from_request_parts(
         parts: &mut Parts,
         server: &HttpServer,
-    ) -> Result<Url<T>, ServiceError> {
+    ) -> Result<PathParam<T>, ServiceError> {
         match Path::from_request_parts(parts, server).await {
-            Ok(Path(value)) => Ok(Url(value)),
+            Ok(Path(value)) => Ok(PathParam(value)),
             Err(rejection) => Err(ServiceError::bad_arguments(rejection.body_text())),
         }
     }
@@ -83,7 +83,7 @@ impl FromRequestParts<HttpServer> for HttpServer {
 }
 
 /// Parses the query string with `parse`, which rejects parameters that the operation does not have.
-pub(crate) fn query<T>(
+pub(crate) fn parse_query<T>(
     uri: &Uri,
     parse: impl FnOnce(Vec<(String, String)>) -> Result<T, FieldError>,
 ) -> Result<T, ServiceError> {
@@ -92,47 +92,53 @@ pub(crate) fn query<T>(
 
 /// Extracts the caller and the query parameters. For operations without parameters, `front` rejects
 /// any query string.
-pub(crate) struct Asked<P> {
+pub(crate) struct QueryRequest<P> {
     pub(crate) server: HttpServer,
     pub(crate) caller: Caller,
     pub(crate) params: P,
 }
 
-impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for Asked<P> {
+impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for QueryRequest<P> {
     type Rejection = ServiceError;
 
     async fn from_request_parts(
         parts: &mut Parts,
         server: &HttpServer,
-    ) -> Result<Asked<P>, ServiceError> {
-        let params = query(&parts.uri, fields::of_query)?;
+    ) -> Result<QueryRequest<P>, ServiceError> {
+        let params = parse_query(&parts.uri, fields::from_query)?;
         let caller = Caller::from_request_parts(parts, server).await?;
-        Ok(Asked { server: server.clone(), caller, params })
+        Ok(QueryRequest { server: server.clone(), caller, params })
     }
 }
 
 /// Extracts the caller and the request body.
-pub(crate) struct Sent<B> {
+pub(crate) struct BodyRequest<B> {
     pub(crate) server: HttpServer,
     pub(crate) caller: Caller,
     pub(crate) body: B,
 }
 
-impl<B: DeserializeOwned> FromRequest<HttpServer> for Sent<B> {
+impl<B: DeserializeOwned> FromRequest<HttpServer> for BodyRequest<B> {
     type Rejection = ServiceError;
 
-    async fn from_request(request: Request, server: &HttpServer) -> Result<Sent<B>, ServiceError> {
-        let (caller, body) = sent(request, server).await?;
-        Ok(Sent { server: server.clone(), caller, body: read(body)? })
+    async fn from_request(
+        request: Request,
+        server: &HttpServer,
+    ) -> Result<BodyRequest<B>, ServiceError> {
+        let (caller, body) = extract_caller_and_body(request, server).await?;
+        Ok(BodyRequest { server: server.clone(), caller, body: deserialize_body(body)? })
     }
 }
 
 /// Extracts the caller and the body as JSON. This part does not depend on the body's type, so it is
 /// kept out of the generic extractor and compiled only once.
-async fn sent(request: Request, server: &HttpServer) -> Result<(Caller, Value), ServiceError> {
+async fn extract_caller_and_body(
+    request: Request,
+    server: &HttpServer,
+) -> Result<(Caller, Value), ServiceError> {
     let (mut parts, body) = request.into_parts();
     let caller = Caller::from_request_parts(&mut parts, server).await?;
-    Ok((caller, body_of(Request::from_parts(parts, body), server).await?))
+    Ok((caller, read_json_body(Request::from_parts(parts, body), server).await?))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -174,7 +180,7 @@ impl IfMatch {
     /// Fails if the request has an `If-Match` version. Used by writes that cannot honour the
     /// precondition, and would otherwise overwrite data that the client meant to protect. `hint`
     /// tells the client what to do instead.
-    pub(crate) fn refuse(&self, hint: &str) -> Result<(), ServiceError> {
+    pub(crate) fn ensure_absent(&self, hint: &str) -> Result<(), ServiceError> {
         if self.0.is_none() {
             return Ok(());
         }
@@ -190,19 +196,19 @@ pub(crate) struct IfNoneMatch(Option<String>);
 impl IfNoneMatch {
     /// Returns whether the client already has the response with `tag`. Uses weak comparison (RFC
     /// 9110, 13.1.2), because a compressing proxy makes ETags weak.
-    pub(crate) fn has(&self, tag: &str) -> bool {
+    pub(crate) fn matches(&self, tag: &str) -> bool {
         let tags = self.0.as_deref().unwrap_or_default().split(',').map(str::trim);
         let mut tags = tags.map(|tag| tag.strip_prefix("W/").unwrap_or(tag));
         tags.any(|known| known == tag || known == "*")
     }
 
-    pub(crate) fn is_sent(&self) -> bool {
+    pub(crate) fn is_present(&self) -> bool {
         self.0.is_some()
     }
 
     /// Returns whether the write is create-only (`If-None-Match: *`). Fails if the header lists
     /// specific tags, which writes do not support.
-    pub(crate) fn is_for_new(&self) -> Result<bool, ServiceError> {
+    pub(crate) fn is_create_only(&self) -> Result<bool, ServiceError> {
         match self.0.as_deref().map(str::trim) {
             None => Ok(false),
             Some("*") => Ok(true),
@@ -282,24 +288,24 @@ impl FromRequestParts<HttpServer> for Caller {
 
         // Bind the idempotency key to this particular request.
         let key = header(&parts.headers, &IDEMPOTENCY_KEY)?;
-        let key = key.map(|key| checked_key(key, "Idempotency-Key")).transpose()?;
+        let key = key.map(|key| validate_idempotency_key(key, "Idempotency-Key")).transpose()?;
         let idempotency_key = key.map(|key| match parts.extensions.get() {
-            Some(Print(fingerprint)) => format!("{key}{PRINT_MARK}{fingerprint}"),
+            Some(Fingerprint(fingerprint)) => format!("{key}{FINGERPRINT_SEPARATOR}{fingerprint}"),
             None => key,
         });
 
         let session = match header(&parts.headers, &SESSION)? {
             None => SessionId::NONE,
-            Some(text) => prove(server.node(), text, "Roost-Session").await?,
+            Some(text) => authenticate_session(server.node(), text, "Roost-Session").await?,
         };
         if !session.is_none() {
-            server.node().access().note_client(session, &authority);
+            server.node().access().record_client(session, &authority);
             if let Some(presence) = parts.extensions.get::<Presence>() {
-                presence.speaks_for(session, server.node().now_micros());
+                presence.record_request(session, server.node().now_micros());
             }
         }
 
-        Ok(Caller { session, idempotency_key, ..Caller::of(authority) })
+        Ok(Caller { session, idempotency_key, ..Caller::new(authority) })
     }
 }
 
@@ -325,13 +331,13 @@ impl<T: DeserializeOwned> FromRequest<HttpServer> for Json<T> {
     type Rejection = ServiceError;
 
     async fn from_request(request: Request, server: &HttpServer) -> Result<Json<T>, ServiceError> {
-        read(body_of(request, server).await?).map(Json)
+        deserialize_body(read_json_body(request, server).await?).map(Json)
     }
 }
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
-async fn body_of(request: Request, server: &HttpServer) -> Result<Value, ServiceError> {
+async fn read_json_body(request: Request, server: &HttpServer) -> Result<Value, ServiceError> {
     let content_type = request
         .headers()
         .get(header::CONTENT_TYPE)
@@ -339,17 +345,17 @@ async fn body_of(request: Request, server: &HttpServer) -> Result<Value, Service
     let is_form = content_type
         .is_some_and(|content_type| content_type.trim().to_ascii_lowercase().starts_with(FORM));
     let bytes = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX).await?;
-    json_of(&bytes, is_form)
+    parse_body(&bytes, is_form)
 }
 
-pub(crate) fn read<T: DeserializeOwned>(body: Value) -> Result<T, ServiceError> {
-    fields::read(body).map_err(|err| ServiceError::bad_request(err.to_string()))
+pub(crate) fn deserialize_body<T: DeserializeOwned>(body: Value) -> Result<T, ServiceError> {
+    fields::from_value(body).map_err(|err| ServiceError::bad_request(err.to_string()))
 }
 
 /// Parses a request body into a JSON value. curl labels JSON as a form by default, so a form that
 /// looks like JSON is parsed as JSON.
-pub(crate) fn json_of(bytes: &[u8], is_form: bool) -> Result<Value, ServiceError> {
-    let text = text::without_mark(bytes)
+pub(crate) fn parse_body(bytes: &[u8], is_form: bool) -> Result<Value, ServiceError> {
+    let text = text::strip_bom(bytes)
         .ok_or_else(|| ServiceError::bad_request("the body is neither UTF-8 nor UTF-16"))?;
     let text = text.trim_ascii();
 
@@ -366,9 +372,9 @@ pub(crate) fn json_of(bytes: &[u8], is_form: bool) -> Result<Value, ServiceError
         ))
     } else if is_form && !b"{[\"".contains(&text[0]) {
         let text = std::str::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned());
-        text.and_then(syntax::of_form)
+        text.and_then(syntax::parse_form)
     } else {
-        syntax::of_json(text)
+        syntax::parse_json(text)
     };
 
     value.map_err(|reason| ServiceError::bad_request(format!("in the body: {reason}")))
@@ -376,11 +382,11 @@ pub(crate) fn json_of(bytes: &[u8], is_form: bool) -> Result<Value, ServiceError
 
 /// Distinguishes requests that a client sends with the same idempotency key.
 #[derive(Clone, Debug)]
-pub(crate) struct Print(pub(crate) String);
+pub(crate) struct Fingerprint(pub(crate) String);
 
 /// If the request has an idempotency key, attaches its `Fingerprint`: a hash of the method, path,
 /// query and body.
-pub(crate) async fn printed(
+pub(crate) async fn with_fingerprint(
     request: Request,
     server: &HttpServer,
 ) -> Result<Request, ServiceError> {
@@ -391,7 +397,7 @@ pub(crate) async fn printed(
     let (mut parts, body) = request.into_parts();
     // The handler charges the memory budget when it reads the body again.
     let mut request = Request::new(body);
-    request.extensions_mut().insert(BodyBudget::of(parts.extensions.get()));
+    request.extensions_mut().insert(BodyBudget::new(parts.extensions.get()));
     let bytes = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX).await?;
 
     let mut hash = Sha256::new();
@@ -401,7 +407,7 @@ pub(crate) async fn printed(
     hash.update(&bytes);
     let fingerprint = hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
 
-    parts.extensions.insert(Print(fingerprint));
+    parts.extensions.insert(Fingerprint(fingerprint));
     Ok(Request::from_parts(parts, Body::from(bytes)))
 }
 
@@ -410,7 +416,7 @@ mod tests {
     use super::*;
 
     fn parse<T: DeserializeOwned>(bytes: &[u8], is_form: bool) -> Result<T, ServiceError> {
-        read(json_of(bytes, is_form)?)
+        deserialize_body(parse_body(bytes, is_form)?)
     }
 
     async fn extract<T: FromRequestParts<(), Rejection = ServiceError>>(
@@ -432,7 +438,7 @@ mod tests {
             ("/v1/children/a%20b/%C3%A9", "/a b/é"),
             ("/v1/acl/a%2Fb", "/a/b"),
         ] {
-            assert_eq!(extract::<At>(get(uri)).await.unwrap().0.as_str(), path);
+            assert_eq!(extract::<ZnodeParam>(get(uri)).await.unwrap().0.as_str(), path);
         }
 
         for uri in [
@@ -442,11 +448,14 @@ mod tests {
             "/v1/znodes/%FF",
             "/v1/znodes/%00",
         ] {
-            let err = extract::<At>(get(uri)).await.unwrap_err();
+            let err = extract::<ZnodeParam>(get(uri)).await.unwrap_err();
             assert_eq!((err.parts().0, err.parts().1.code), (400, "bad_arguments"), "{uri}");
         }
 
-        assert_eq!(rest_of(&Uri::from_static("/v1/znodes/tasks/")).unwrap(), "/tasks/");
+        assert_eq!(
+            path_after_collection(&Uri::from_static("/v1/znodes/tasks/")).unwrap(),
+            "/tasks/"
+        );
     }
 
     #[test]
@@ -456,7 +465,7 @@ mod tests {
         struct Wanted {
             limit: Option<usize>,
         }
-        let read = |uri: &str| query(&uri.parse().unwrap(), fields::of_query::<Wanted>);
+        let read = |uri: &str| parse_query(&uri.parse().unwrap(), fields::from_query::<Wanted>);
         assert_eq!(read("/x?limit=3").unwrap().limit, Some(3));
 
         for (uri, word) in
@@ -502,18 +511,18 @@ mod tests {
             ("a", false),
         ] {
             let tags = extract::<IfNoneMatch>(header(value)).await.unwrap();
-            assert_eq!(tags.has(r#""a""#), expected, "{value}");
+            assert_eq!(tags.matches(r#""a""#), expected, "{value}");
         }
 
         let two = header(r#""b""#).header("if-none-match", r#""a""#);
-        assert!(extract::<IfNoneMatch>(two).await.unwrap().has(r#""a""#));
+        assert!(extract::<IfNoneMatch>(two).await.unwrap().matches(r#""a""#));
 
         let none = extract::<IfNoneMatch>(get("/x")).await.unwrap();
-        assert!(!none.has(r#""a""#) && !none.is_for_new().unwrap());
+        assert!(!none.matches(r#""a""#) && !none.is_create_only().unwrap());
 
-        assert!(extract::<IfNoneMatch>(header("*")).await.unwrap().is_for_new().unwrap());
+        assert!(extract::<IfNoneMatch>(header("*")).await.unwrap().is_create_only().unwrap());
         let tag = extract::<IfNoneMatch>(header(r#""7""#)).await.unwrap();
-        assert_eq!(tag.is_for_new().unwrap_err().parts().1.code, "bad_arguments");
+        assert_eq!(tag.is_create_only().unwrap_err().parts().1.code, "bad_arguments");
     }
 
     #[test]

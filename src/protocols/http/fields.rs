@@ -20,7 +20,7 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
-use super::syntax::{add, push};
+use super::syntax::{insert_field, insert_nested};
 
 /// The name of the field that collects unknown fields, in types that have one.
 const MORE: &str = "more";
@@ -28,52 +28,54 @@ const MORE: &str = "more";
 const SHOWN_CHARS_MAX: usize = 60;
 
 /// Deserializes a `T` from the JSON of a request. Errors are worded for the request's author.
-pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, FieldError> {
+pub(crate) fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, FieldError> {
     T::deserialize(Field(value))
 }
 
 /// Deserializes a `T` from query parameters.
-pub(crate) fn of_query<T: DeserializeOwned>(query: Vec<(String, String)>) -> Result<T, FieldError> {
+pub(crate) fn from_query<T: DeserializeOwned>(
+    query: Vec<(String, String)>,
+) -> Result<T, FieldError> {
     let mut fields = Map::new();
     for (name, value) in query {
-        push(&mut fields, &name, value);
+        insert_field(&mut fields, &name, value);
     }
-    read(Value::Object(fields))
+    from_value(Value::Object(fields))
 }
 
 /// Deserializes two types from a single query string. The types must have no field names in common.
-pub(crate) fn of_shared_query<A, B>(query: Vec<(String, String)>) -> Result<(A, B), FieldError>
+pub(crate) fn from_shared_query<A, B>(query: Vec<(String, String)>) -> Result<(A, B), FieldError>
 where
     A: DeserializeOwned,
     B: DeserializeOwned,
 {
-    let first = names::<A>();
-    let second = names::<B>();
+    let first = field_names::<A>();
+    let second = field_names::<B>();
     let known = [first, second].concat();
     if let Some((name, _)) = query.iter().find(|(name, _)| !known.contains(&name.as_str())) {
-        return Err(FieldError::no_field(name, &known));
+        return Err(FieldError::no_such_field(name, &known));
     }
 
     let (query, rest) = query.into_iter().partition(|(name, _)| first.contains(&name.as_str()));
-    Ok((of_query(query)?, of_query(rest)?))
+    Ok((from_query(query)?, from_query(rest)?))
 }
 
 /// Returns the error for a field that `T` does not have.
-pub(crate) fn unknown<T: DeserializeOwned>(field: &str) -> FieldError {
-    FieldError::no_field(field, names::<T>())
+pub(crate) fn unknown_field_error<T: DeserializeOwned>(field: &str) -> FieldError {
+    FieldError::no_such_field(field, field_names::<T>())
 }
 
-fn names<T: DeserializeOwned>() -> &'static [&'static str] {
+fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut names: &'static [&'static str] = &[];
     // This deserializer never produces a value, so the error is expected.
-    let _ = T::deserialize(Names(&mut names));
+    let _ = T::deserialize(FieldNameCollector(&mut names));
     names
 }
 
 /// A deserializer that only captures the field names of a struct.
-struct Names<'a>(&'a mut &'static [&'static str]);
+struct FieldNameCollector<'a>(&'a mut &'static [&'static str]);
 
-impl<'de> Deserializer<'de> for Names<'_> {
+impl<'de> Deserializer<'de> for FieldNameCollector<'_> {
     type Error = FieldError;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, FieldError> {
@@ -101,23 +103,23 @@ pub(crate) fn take<T: DeserializeOwned>(
     fields: &mut Map<String, Value>,
     name: &str,
 ) -> Result<T, FieldError> {
-    read(fields.remove(name).unwrap_or_default()).map_err(|err| err.within(name))
+    from_value(fields.remove(name).unwrap_or_default()).map_err(|err| err.within(name))
 }
 
 /// Merges the fields in the query string with those in the body. Fails, with a message for the
 /// request's author, if a field appears in both.
-pub(crate) fn of_request(
+pub(crate) fn merge_query_and_body(
     query: Vec<(String, String)>,
     body: Value,
 ) -> Result<Map<String, Value>, String> {
     let mut fields = match body {
         Value::Object(fields) => fields,
-        other => return Err(Field(other).wrong("an object").to_string()),
+        other => return Err(Field(other).type_error("an object").to_string()),
     };
 
     let mut query_fields = Map::new();
     for (name, value) in query {
-        add(&mut query_fields, &name, value)?;
+        insert_nested(&mut query_fields, &name, value)?;
     }
 
     for (name, value) in query_fields {
@@ -141,18 +143,18 @@ pub(crate) fn of_request(
 pub(crate) struct FieldError {
     /// The path of the field, such as `providers[2].port`. Empty if the error concerns the whole
     /// body.
-    at: String,
-    why: String,
+    path: String,
+    reason: String,
 }
 
 impl FieldError {
     /// Returns whether the error concerns the value of a specific field. Otherwise, a top-level
     /// field is missing or unknown, or the body is not an object.
-    pub(crate) fn is_of_value(&self) -> bool {
-        !self.at.is_empty()
+    pub(crate) fn is_invalid_value(&self) -> bool {
+        !self.path.is_empty()
     }
 
-    fn no_field(field: &str, expected: &[&str]) -> FieldError {
+    fn no_such_field(field: &str, expected: &[&str]) -> FieldError {
         let expected: Vec<&str> = expected.iter().copied().filter(|name| *name != MORE).collect();
         let expected = if expected.is_empty() { "none".to_owned() } else { expected.join(", ") };
         de::Error::custom(format_args!("there is no field {}: expected {expected}", quoted(field)))
@@ -160,17 +162,17 @@ impl FieldError {
 
     /// Prefixes the error's path with the enclosing field or index.
     fn within(mut self, outer: &str) -> FieldError {
-        let separator = if self.at.is_empty() || self.at.starts_with('[') { "" } else { "." };
-        self.at = format!("{outer}{separator}{}", self.at);
+        let separator = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
+        self.path = format!("{outer}{separator}{}", self.path);
         self
     }
 }
 
 impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.at.as_str() {
-            "" => f.write_str(&self.why),
-            path => write!(f, "{path}: {}", self.why),
+        match self.path.as_str() {
+            "" => f.write_str(&self.reason),
+            path => write!(f, "{path}: {}", self.reason),
         }
     }
 }
@@ -179,7 +181,7 @@ impl std::error::Error for FieldError {}
 
 impl de::Error for FieldError {
     fn custom<T: fmt::Display>(message: T) -> FieldError {
-        FieldError { at: String::new(), why: message.to_string() }
+        FieldError { path: String::new(), reason: message.to_string() }
     }
 
     fn missing_field(field: &'static str) -> FieldError {
@@ -187,7 +189,7 @@ impl de::Error for FieldError {
     }
 
     fn unknown_field(field: &str, expected: &'static [&'static str]) -> FieldError {
-        FieldError::no_field(field, expected)
+        FieldError::no_such_field(field, expected)
     }
 
     fn unknown_variant(variant: &str, expected: &'static [&'static str]) -> FieldError {
@@ -211,7 +213,7 @@ pub(super) fn quoted(text: &str) -> String {
 struct Field(Value);
 
 impl Field {
-    fn wrong(&self, expected: impl fmt::Display) -> FieldError {
+    fn type_error(&self, expected: impl fmt::Display) -> FieldError {
         let actual = match &self.0 {
             Value::Null => "null".to_owned(),
             Value::Bool(value) => value.to_string(),
@@ -224,7 +226,7 @@ impl Field {
     }
 
     /// Returns the value as an integer, whether it is written as an integer, a float or a string.
-    fn integer(&self) -> Option<i128> {
+    fn as_integer(&self) -> Option<i128> {
         let from_float = |number: f64| {
             // Above 2^53, an `f64` cannot represent every integer.
             let is_exact = number.fract() == 0.0 && number.abs() <= 9_007_199_254_740_992.0;
@@ -246,8 +248,11 @@ impl Field {
 
     /// Returns the fields to pass to a struct whose field names are `known`. Kept out of
     /// `deserialize_struct`, which is monomorphized for every type.
-    fn fields(self, known: &'static [&'static str]) -> Result<RemainingFields, FieldError> {
-        let Value::Object(fields) = self.0 else { return Err(self.wrong("an object")) };
+    fn into_struct_fields(
+        self,
+        known: &'static [&'static str],
+    ) -> Result<RemainingFields, FieldError> {
+        let Value::Object(fields) = self.0 else { return Err(self.type_error("an object")) };
 
         let is_known = |name: &str| name != MORE && known.contains(&name);
         let (mut own, mut more): (Map<_, _>, Map<_, _>) =
@@ -268,7 +273,7 @@ impl Field {
     }
 }
 
-fn whole_number(min: i128, max: i128) -> String {
+fn describe_integer_range(min: i128, max: i128) -> String {
     match (min, max) {
         (0, max) if max > u32::MAX.into() => "a whole number from 0".to_owned(),
         (_, max) if max > u32::MAX.into() => "a whole number".to_owned(),
@@ -279,10 +284,10 @@ fn whole_number(min: i128, max: i128) -> String {
 macro_rules! integers {
     ($($method:ident $visit:ident $kind:ty,)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldError> {
-            let value = self.integer().and_then(|value| <$kind>::try_from(value).ok());
+            let value = self.as_integer().and_then(|value| <$kind>::try_from(value).ok());
             match value {
                 Some(value) => visitor.$visit(value),
-                None => Err(self.wrong(whole_number(<$kind>::MIN.into(), <$kind>::MAX.into()))),
+                None => Err(self.type_error(describe_integer_range(<$kind>::MIN.into(), <$kind>::MAX.into()))),
             }
         })*
     };
@@ -313,7 +318,7 @@ impl<'de> Deserializer<'de> for Field {
             Value::Bool(value) => visitor.visit_bool(*value),
             Value::String(text) if is(text, "true") || is(text, "1") => visitor.visit_bool(true),
             Value::String(text) if is(text, "false") || is(text, "0") => visitor.visit_bool(false),
-            _ => Err(self.wrong("true or false")),
+            _ => Err(self.type_error("true or false")),
         }
     }
 
@@ -323,8 +328,8 @@ impl<'de> Deserializer<'de> for Field {
             Value::Bool(value) => visitor.visit_string(value.to_string()),
             // A float may have lost digits: 1.10 parses as 1.1, which is a different string.
             Value::Number(value) if !value.is_f64() => visitor.visit_string(value.to_string()),
-            Value::Number(_) => Err(self.wrong("a text in quotes")),
-            _ => Err(self.wrong("a text")),
+            Value::Number(_) => Err(self.type_error("a text in quotes")),
+            _ => Err(self.type_error("a text")),
         }
     }
 
@@ -352,7 +357,7 @@ impl<'de> Deserializer<'de> for Field {
             Value::Array(items) => items,
             // A form cannot distinguish a one-element list from a single value.
             Value::String(_) => vec![self.0],
-            _ => return Err(self.wrong("a list")),
+            _ => return Err(self.type_error("a list")),
         };
         visitor.visit_seq(Items(items.into_iter().enumerate()))
     }
@@ -360,7 +365,7 @@ impl<'de> Deserializer<'de> for Field {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldError> {
         match self.0 {
             Value::Object(fields) => visitor.visit_map(RemainingFields::new(fields)),
-            _ => Err(self.wrong("an object")),
+            _ => Err(self.type_error("an object")),
         }
     }
 
@@ -370,7 +375,7 @@ impl<'de> Deserializer<'de> for Field {
         known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, FieldError> {
-        visitor.visit_map(self.fields(known)?)
+        visitor.visit_map(self.into_struct_fields(known)?)
     }
 
     /// Matches variant names case-insensitively.
@@ -381,7 +386,7 @@ impl<'de> Deserializer<'de> for Field {
         visitor: V,
     ) -> Result<V::Value, FieldError> {
         let Value::String(text) = &self.0 else {
-            return Err(self.wrong(variants.join(", ")));
+            return Err(self.type_error(variants.join(", ")));
         };
         let known = variants.iter().find(|name| name.eq_ignore_ascii_case(text.trim()));
         visitor.visit_enum(known.copied().unwrap_or(text.as_str()).into_deserializer())
@@ -454,7 +459,7 @@ mod tests {
     use roost_core::limits::JSON_OBJECTS_MAX;
 
     use super::*;
-    use crate::http::syntax::{of_form, of_json};
+    use crate::http::syntax::{parse_form, parse_json};
 
     #[derive(Debug, Default, PartialEq, Deserialize)]
     #[serde(default)]
@@ -479,7 +484,7 @@ mod tests {
     }
 
     fn sample(value: Value) -> Result<Sample, String> {
-        read(value).map_err(|err| err.to_string())
+        from_value(value).map_err(|err| err.to_string())
     }
 
     #[test]
@@ -548,10 +553,10 @@ mod tests {
         let form = "host=db+1&port=80&metadata[zone]=a%26b&metadata%5Brack%5D=7&services[]=x&services=y&group=&flag";
         let fields = json!({"host": "db 1", "port": "80", "metadata": {"zone": "a&b", "rack": "7"}, "services": ["x", "y"],
             "group": "", "flag": ""});
-        assert_eq!(of_form(form), Ok(fields));
-        assert_eq!(of_form(""), Ok(json!({})));
-        assert!(of_form("a=%ff").unwrap_err().contains("UTF-8"));
-        assert!(of_form("a=1&a[b]=2").is_err());
+        assert_eq!(parse_form(form), Ok(fields));
+        assert_eq!(parse_form(""), Ok(json!({})));
+        assert!(parse_form("a=%ff").unwrap_err().contains("UTF-8"));
+        assert!(parse_form("a=1&a[b]=2").is_err());
     }
 
     #[test]
@@ -567,7 +572,7 @@ mod tests {
         let query = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
-        let read = |pairs| of_query::<Sample>(query(pairs)).map_err(|err| err.to_string());
+        let read = |pairs| from_query::<Sample>(query(pairs)).map_err(|err| err.to_string());
 
         let expected =
             Sample { port: 80, force: true, kind: Some(Kind::AllOfIt), ..Sample::default() };
@@ -586,21 +591,21 @@ mod tests {
     #[test]
     fn json_rejects_duplicate_fields_and_too_many_objects() {
         let text = r#"{"a":[1,-2,0.5,"x",null,true,{"b":{}}],"c":{"b":18446744073709551615}}"#;
-        assert_eq!(of_json(text.as_bytes()), Ok(serde_json::from_str(text).unwrap()));
+        assert_eq!(parse_json(text.as_bytes()), Ok(serde_json::from_str(text).unwrap()));
 
-        let twice = of_json(br#"{"a":{"zone":"x","zone":"y"}}"#).unwrap_err();
+        let twice = parse_json(br#"{"a":{"zone":"x","zone":"y"}}"#).unwrap_err();
         assert!(twice.contains("two fields \"zone\" at line 1"), "{twice}");
-        assert!(of_json(b"{} {}").is_err());
+        assert!(parse_json(b"{} {}").is_err());
 
         let objects = |count| format!("[{}]", vec!["{}"; count].join(","));
-        assert!(of_json(objects(JSON_OBJECTS_MAX).as_bytes()).is_ok());
-        let many = of_json(objects(JSON_OBJECTS_MAX + 1).as_bytes()).unwrap_err();
+        assert!(parse_json(objects(JSON_OBJECTS_MAX).as_bytes()).is_ok());
+        let many = parse_json(objects(JSON_OBJECTS_MAX + 1).as_bytes()).unwrap_err();
         assert!(many.contains("several requests"), "{many}");
     }
 
-    fn asked(query: &[(&str, &str)], body: Value) -> Result<Value, String> {
+    fn merged(query: &[(&str, &str)], body: Value) -> Result<Value, String> {
         let query = query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        of_request(query.collect(), body).map(Value::Object)
+        merge_query_and_body(query.collect(), body).map(Value::Object)
     }
 
     #[test]
@@ -613,11 +618,11 @@ mod tests {
             (&query[..2], "metadata%5Brack%5D=7"),
             (&query[1..], "port=%39001&"),
         ] {
-            assert_eq!(asked(query, of_form(body).unwrap()), Ok(expected.clone()), "{body}");
+            assert_eq!(merged(query, parse_form(body).unwrap()), Ok(expected.clone()), "{body}");
         }
 
         let null = json!({"port": null, "metadata": {}});
-        assert_eq!(asked(&query, null), Ok(expected));
+        assert_eq!(merged(&query, null), Ok(expected));
     }
 
     #[test]
@@ -628,10 +633,10 @@ mod tests {
             ("metadata.zone", json!({"metadata": "a"})),
             ("metadata", json!({"metadata": {"zone": "a"}})),
         ] {
-            let err = asked(&[(name, "1")], body).unwrap_err();
+            let err = merged(&[(name, "1")], body).unwrap_err();
             assert!(err.contains("both in the query and in the body"), "{err}");
         }
-        assert_eq!(asked(&[], json!([1])).unwrap_err(), "expected an object, got a list");
+        assert_eq!(merged(&[], json!([1])).unwrap_err(), "expected an object, got a list");
     }
 
     #[test]
@@ -642,11 +647,11 @@ mod tests {
             #[serde(default)]
             more: Map<String, Value>,
         }
-        let open: Open = read(json!({"prio": 7, "port": "80", "zone": null})).unwrap();
+        let open: Open = from_value(json!({"prio": 7, "port": "80", "zone": null})).unwrap();
         assert_eq!((open.port, Value::Object(open.more)), (80, json!({"prio": 7})));
-        assert!(read::<Open>(json!({"port": 80})).unwrap().more.is_empty());
+        assert!(from_value::<Open>(json!({"port": 80})).unwrap().more.is_empty());
         assert_eq!(
-            unknown::<Open>("prio").to_string(),
+            unknown_field_error::<Open>("prio").to_string(),
             r#"there is no field "prio": expected port"#
         );
     }

@@ -10,32 +10,34 @@ use tokio::time::{Instant, timeout};
 
 use roost_cluster::node::{Node, Purpose};
 use roost_core::access::{Access, Right};
-use roost_core::identity::{Credentials, Peer, overseer, superuser};
+use roost_core::identity::{Credentials, Peer, read_only_superuser, superuser};
 use roost_core::types::{AclId, Code};
-use roost_net::process::Holder;
+use roost_net::process::ConnectionClass;
 
 use super::answer::{NODE, ZXID};
-use super::error::{self, Unpermitted};
-use super::extract::{SESSION, printed, query};
-use super::fields::of_query;
+use super::error::{self, PermissionDenied};
+use super::extract::{SESSION, parse_query, with_fingerprint};
+use super::fields::from_query;
 use super::metrics::RouteMeter;
 use super::read::NoParams;
 use super::{HttpServer, ServiceError, console, events, login_expiry, origin};
 use crate::http_server::{BodyBudget, authorization};
-use crate::services::auth::{Identified, check_login, identify, no_login};
+use crate::services::auth::{
+    Identified, authentication_required_error, check_authenticated, identify,
+};
 
 /// The state of the middleware that runs around the handlers of one route.
 #[derive(Clone)]
-pub(crate) struct Front {
+pub(crate) struct RouteState {
     pub(crate) server: HttpServer,
     pub(crate) meter: Arc<RouteMeter>,
     /// Whether requests count towards [`HTTP_REQUESTS_MAX`](roost_core::limits::HTTP_REQUESTS_MAX).
     /// Streams and long polls do not, because they only wait and have their own limit. Neither do
     /// operators' requests about the node, which must succeed even under load.
-    pub(crate) bounded: bool,
+    pub(crate) is_limited: bool,
     /// Whether the route is for operators, and therefore stays available when the node accepts no
     /// more clients.
-    pub(crate) operates: bool,
+    pub(crate) is_operator_route: bool,
     /// Who may use the route when authentication is required.
     pub(crate) gate: Gate,
     /// The methods of this route that take no query parameters.
@@ -60,7 +62,9 @@ impl Gate {
     pub(crate) fn admits(self, access: &Access, authority: &[AclId]) -> bool {
         match self {
             Gate::Open => true,
-            Gate::Clients => access.knows(authority) || access.may_anywhere(authority, Right::Read),
+            Gate::Clients => {
+                access.is_authenticated(authority) || access.may_anywhere(authority, Right::Read)
+            }
             Gate::Cluster(right) => access.may(authority, "/", right),
         }
     }
@@ -69,22 +73,22 @@ impl Gate {
 /// The header that carries a credential from a node's data directory. It may be repeated.
 const OWNER: HeaderName = HeaderName::from_static("roost-owner");
 /// The routes for downloading, recording and restoring backups.
-const BACKUPS: [&str; 2] = ["/v1/cluster/backup", "/v1/cluster/restore"];
+const BACKUP_PATHS: [&str; 2] = ["/v1/cluster/backup", "/v1/cluster/restore"];
 /// The route that nodes and CLI commands use to identify the node at an address, before they
 /// authenticate.
-const CLUSTER: &str = "/v1/cluster";
-const METRICS: &str = "/metrics";
-const SESSIONS: &str = "/v1/sessions/";
+const CLUSTER_PATH: &str = "/v1/cluster";
+const METRICS_PATH: &str = "/metrics";
+const SESSIONS_PREFIX: &str = "/v1/sessions/";
 /// How long a session heartbeat waits for its credentials to be verified.
-const LOGIN_PATIENCE: Duration = Duration::from_millis(100);
+const HEARTBEAT_AUTH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns whether a credential issued for `purpose` covers this request.
-fn serves(purpose: Purpose, parts: &Parts) -> bool {
+fn purpose_allows(purpose: Purpose, parts: &Parts) -> bool {
     let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
     match purpose {
         Purpose::Read => is_read,
-        Purpose::Backup => BACKUPS.contains(&parts.uri.path()),
-        Purpose::Metrics => is_read && parts.uri.path() == METRICS,
+        Purpose::Backup => BACKUP_PATHS.contains(&parts.uri.path()),
+        Purpose::Metrics => is_read && parts.uri.path() == METRICS_PATH,
     }
 }
 
@@ -93,7 +97,7 @@ fn serves(purpose: Purpose, parts: &Parts) -> bool {
 ///
 /// Returns `None` if no such credential applies. Fails if the bearer token is such a credential,
 /// but does not cover the request.
-fn owner(
+fn authenticate_owner(
     node: &Node,
     parts: &Parts,
     credentials: Option<&Credentials>,
@@ -104,7 +108,8 @@ fn owner(
     };
     let headers = parts.headers.get_all(OWNER).iter().filter_map(|value| value.to_str().ok());
     let header_purposes = headers.filter_map(|credential| node.access().purpose_of(credential));
-    let applicable = header_purposes.chain(token_purpose).filter(|purpose| serves(*purpose, parts));
+    let applicable =
+        header_purposes.chain(token_purpose).filter(|purpose| purpose_allows(*purpose, parts));
 
     // Prefer the backup credential, the only one that may read secrets.
     let Some(purpose) = applicable.max_by_key(|purpose| *purpose == Purpose::Backup) else {
@@ -116,10 +121,10 @@ fn owner(
             Purpose::Backup => "this credential permits only to make and restore backups",
             Purpose::Metrics => "this credential permits only to read /metrics",
         };
-        return Err(ServiceError::because(Code::NoAuth, message));
+        return Err(ServiceError::with_message(Code::NoAuth, message));
     };
 
-    let identity = if purpose == Purpose::Backup { superuser() } else { overseer() };
+    let identity = if purpose == Purpose::Backup { superuser() } else { read_only_superuser() };
     let address = parts.extensions.get::<Peer>().into_iter().flat_map(Peer::identities);
     Ok(Some(Identified(Ok(address.chain([identity]).collect()))))
 }
@@ -127,15 +132,15 @@ fn owner(
 /// Returns whether a client is renewing or closing a session whose token it holds. As in ZooKeeper,
 /// that needs no credentials, so a provider stays registered while its password is rotated, and can
 /// always deregister.
-fn keeps_session(parts: &Parts) -> bool {
+fn is_session_upkeep(parts: &Parts) -> bool {
     [Method::PUT, Method::DELETE].contains(&parts.method)
-        && parts.uri.path().starts_with(SESSIONS)
+        && parts.uri.path().starts_with(SESSIONS_PREFIX)
         && parts.headers.contains_key(SESSION)
 }
 
 /// Authenticates the client and stores its identity in the request's extensions. Fails if the
 /// client may not use this route.
-async fn admit(front: &Front, request: Request) -> Result<Request, ServiceError> {
+async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceError> {
     if front.gate == Gate::Open {
         return Ok(request);
     }
@@ -145,17 +150,20 @@ async fn admit(front: &Front, request: Request) -> Result<Request, ServiceError>
     let peer = parts.extensions.get::<Peer>();
     let credentials = authorization(&parts.headers);
     let parsed = credentials.as_ref().ok().and_then(Option::as_ref);
-    let keeps_session = keeps_session(&parts);
+    let keeps_session = is_session_upkeep(&parts);
     let is_anonymous_probe =
-        parsed.is_none() && parts.method == Method::GET && parts.uri.path() == CLUSTER;
+        parsed.is_none() && parts.method == Method::GET && parts.uri.path() == CLUSTER_PATH;
 
-    let mut identified = match (owner(node, &parts, parsed)?, credentials) {
+    let mut identified = match (authenticate_owner(node, &parts, parsed)?, credentials) {
         (Some(owner), _) => owner,
         // A heartbeat must be answered quickly. If the check is slow, the next heartbeat picks up
         // its result.
         (None, Ok(credentials)) if keeps_session => {
-            let check_credentials = timeout(LOGIN_PATIENCE, identify(node, peer, credentials));
-            check_credentials.await.unwrap_or_else(|_| Identified(Err(no_login())))
+            let check_credentials =
+                timeout(HEARTBEAT_AUTH_TIMEOUT, identify(node, peer, credentials));
+            check_credentials
+                .await
+                .unwrap_or_else(|_| Identified(Err(authentication_required_error())))
         }
         (None, Ok(credentials)) => identify(node, peer, credentials).await,
         (None, Err(malformed)) => Identified(Err(malformed)),
@@ -165,12 +173,12 @@ async fn admit(front: &Front, request: Request) -> Result<Request, ServiceError>
     let is_shut_out = |authority: &[AclId]| {
         let access = tree.access();
         access.are_logins_required()
-            && !access.knows(authority)
+            && !access.is_authenticated(authority)
             && !access.may_anywhere(authority, Right::Read)
     };
     if is_anonymous_probe && identified.authority().is_ok_and(is_shut_out) {
         // The probe is expected to fail, so do not report it as a rejected client.
-        return Err(no_login());
+        return Err(authentication_required_error());
     }
 
     let required_right = match front.gate {
@@ -178,7 +186,7 @@ async fn admit(front: &Front, request: Request) -> Result<Request, ServiceError>
         _ => None,
     };
     if !keeps_session {
-        check_login(node, peer, &identified, required_right)?;
+        check_authenticated(node, peer, &identified, required_right)?;
     } else if identified.0.is_err() {
         identified = Identified(Ok(peer.into_iter().flat_map(Peer::identities).collect()));
     }
@@ -190,31 +198,31 @@ async fn admit(front: &Front, request: Request) -> Result<Request, ServiceError>
 /// Returns whether a client that lacks a permission should get a 401 challenge instead of a 403.
 /// Clients that register or subscribe should not: they interpret 401 as the loss of their session,
 /// whereas after a 403 they continue with their other services.
-fn can_be_asked(front: &Front, request: &Request) -> bool {
-    let is_post_stream = !front.bounded && request.method() == Method::POST;
+fn can_challenge(front: &RouteState, request: &Request) -> bool {
+    let is_post_stream = !front.is_limited && request.method() == Method::POST;
     !is_post_stream && !request.headers().contains_key(SESSION)
 }
 
 /// Handles an admitted request. If an anonymous client lacks a permission, and authenticating could
 /// help, the denial is turned into a challenge.
-async fn answer(front: &Front, request: Request, next: Next) -> Response {
+async fn handle(front: &RouteState, request: Request, next: Next) -> Response {
     let tree = front.server.node().local();
     let identified = request.extensions().get::<Identified>();
     let authority = identified.and_then(|identified| identified.authority().ok());
-    let should_challenge = can_be_asked(front, &request)
+    let should_challenge = can_challenge(front, &request)
         && tree.access().are_logins_required()
-        && authority.is_some_and(|authority_ids| !tree.access().knows(authority_ids));
+        && authority.is_some_and(|authority_ids| !tree.access().is_authenticated(authority_ids));
     // Do not pin this version of the tree: a stream may last for days.
     drop(tree);
 
     let query_check = if front.without_query.contains(request.method()) {
-        query(request.uri(), of_query::<NoParams>).map(|_| ())
+        parse_query(request.uri(), from_query::<NoParams>).map(|_| ())
     } else {
         Ok(())
     };
     let checked = match query_check {
         Err(err) => Err(err),
-        Ok(()) if front.bounded => printed(request, &front.server).await,
+        Ok(()) if front.is_limited => with_fingerprint(request, &front.server).await,
         // No fingerprint for streams: the idempotency key of a live registration covers whatever
         // the client registers.
         Ok(()) => Ok(request),
@@ -225,8 +233,12 @@ async fn answer(front: &Front, request: Request, next: Next) -> Response {
         Err(err) => err.into_response(),
     };
 
-    let is_denied = response.extensions().get::<Unpermitted>().is_some();
-    if should_challenge && is_denied { no_login().into_response() } else { response }
+    let is_denied = response.extensions().get::<PermissionDenied>().is_some();
+    if should_challenge && is_denied {
+        authentication_required_error().into_response()
+    } else {
+        response
+    }
 }
 
 /// The retry delay in ms for a request that exceeds
@@ -236,7 +248,7 @@ const RETRY_AFTER_MS: u64 = 100;
 /// The middleware of every route: applies CORS, limits and authentication, records metrics, and
 /// adds the headers that all responses have.
 pub(crate) async fn front(
-    State(front): State<Front>,
+    State(front): State<RouteState>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -249,27 +261,28 @@ pub(crate) async fn front(
         members.into_iter().map(|status| status.member.http_addr).collect()
     };
     let origins = &front.server.0.extras.origins;
-    let page_origin = origin::known_page(request.method(), request.headers(), origins, members);
+    let page_origin = origin::trusted_origin(request.method(), request.headers(), origins, members);
     let (page_origin, cors_error) =
         page_origin.map_or_else(|err| (None, Some(err)), |page_origin| (page_origin, None));
-    let preflight =
-        page_origin.as_ref().and_then(|_| origin::permission(request.method(), request.headers()));
+    let preflight = page_origin
+        .as_ref()
+        .and_then(|_| origin::preflight_response(request.method(), request.headers()));
 
     // Read what is needed later, because the handler consumes the request.
     let is_event_source = events::is_event_source(request.method(), request.headers());
-    let challenge = error::only_challenge(request.headers());
-    let is_reserved_connection = request.extensions().get() == Some(&Holder::Operator);
+    let challenge = error::bearer_only_challenge(request.headers());
+    let is_reserved_connection = request.extensions().get() == Some(&ConnectionClass::Operator);
     let peer = request.extensions().get::<Peer>();
-    let budget = BodyBudget::of(peer);
-    let site = Peer::site_of(peer);
+    let budget = BodyBudget::new(peer);
+    let site = Peer::client_network(peer);
 
     // The permit is held until the handler returns.
-    let permit = front.bounded.then(|| front.server.0.meters.requests().take(site, 1));
+    let permit = front.is_limited.then(|| front.server.0.meters.requests().take(site, 1));
     let busy = |message| ServiceError::busy(message, RETRY_AFTER_MS).into_response();
     let mut response = match (permit, preflight, cors_error) {
         (_, _, Some(err)) => err.into_response(),
         (_, Some(preflight), _) => preflight,
-        _ if is_reserved_connection && !front.operates => {
+        _ if is_reserved_connection && !front.is_operator_route => {
             busy("this node has no room for further clients: use another node, or retry")
         }
         (Some(None), ..) => {
@@ -278,7 +291,7 @@ pub(crate) async fn front(
         _ => {
             request.extensions_mut().insert(budget.clone());
             let response = match admit(&front, request).await {
-                Ok(request) => answer(&front, request, next).await,
+                Ok(request) => handle(&front, request, next).await,
                 Err(err) => err.into_response(),
             };
             // The body counts against the memory budget until the handler returns.
@@ -297,29 +310,29 @@ pub(crate) async fn front(
         response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     }
     if is_event_source {
-        response = events::postponed(response).await;
+        response = events::retry_as_event(response).await;
     }
 
-    sign(&front.server, &mut response);
+    add_node_headers(&front.server, &mut response);
     if let Some(page_origin) = page_origin {
-        origin::share(&mut response, page_origin);
+        origin::add_cors_headers(&mut response, page_origin);
     }
-    meter.note(status, started.elapsed());
+    meter.record(status, started.elapsed());
     response
 }
 
 /// The fallback handler for requests that match no API route. Serves the console's pages, and 404
 /// for anything else.
-pub(crate) async fn nowhere(server: HttpServer, request: Request) -> Response {
+pub(crate) async fn fallback(server: HttpServer, request: Request) -> Response {
     let path = request.uri().path();
-    let page = console::page(request.method(), path, request.headers());
+    let page = console::serve(request.method(), path, request.headers());
     let mut response = page.unwrap_or_else(|| error::not_found(path));
-    sign(&server, &mut response);
+    add_node_headers(&server, &mut response);
     response
 }
 
 /// Adds `Roost-Node`, and `Roost-Zxid` unless the handler has set it.
-fn sign(server: &HttpServer, response: &mut Response) {
+fn add_node_headers(server: &HttpServer, response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(NODE, HeaderValue::from(server.node().id()));
     if !headers.contains_key(ZXID) {

@@ -4,16 +4,16 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::blocking::work_on;
-use roost_cluster::node::{Departure, Happened, Happening, SAMPLE_INTERVAL_MS, SAMPLED};
+use roost_cluster::node::{Departure, Happened, HistoryEntry, SAMPLE_INTERVAL_MS, SAMPLED};
 use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::registry::{self, List};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Perms, ZnodePath, map_of};
 
-use super::search::{Words, text_of};
-use super::{Asked, HttpResult, HttpServer, answer, in_range, read};
-use crate::services::discovery::view::is_admitted;
+use super::search::{SearchTerms, searchable_text};
+use super::{HttpResult, HttpServer, QueryRequest, answer, in_range, read};
+use crate::services::discovery::view::may_subscribe_to_list;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -111,7 +111,7 @@ pub(crate) struct HistoryChange {
 #[utoipa::path(get, path = "/v1/history", tag = "services", params(HistoryParams),
     responses((status = 200, description = "The changes that this node remembers", body = History)))]
 pub(crate) async fn get_history(
-    Asked { server, caller, params }: Asked<HistoryParams>,
+    QueryRequest { server, caller, params }: QueryRequest<HistoryParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let minutes_each = in_range("minutes_each", params.minutes_each.unwrap_or(1), 1..=1_440)?;
@@ -140,7 +140,8 @@ pub(crate) async fn get_history(
         let mut visible_list = |path| {
             let list = lists.entry(path).or_insert_with(|| {
                 let list = tree.layouts().list_at(path.as_str())?;
-                let is_visible = is_of(&list, filter) && is_shown(&tree, &caller.authority, path);
+                let is_visible = matches_filter(&list, filter)
+                    && may_see_history(&tree, &caller.authority, path);
                 is_visible.then_some(list)
             });
             list.clone()
@@ -169,7 +170,7 @@ pub(crate) async fn get_history(
                 sum.count += happening.count;
             } else if changes.len() < limit {
                 change_index.insert(key, changes.len());
-                changes.push(change(list, happening));
+                changes.push(to_history_change(list, happening));
             }
         }
 
@@ -188,8 +189,8 @@ pub(crate) async fn get_history(
                     *minutes.entry(bucket).or_default().entry(kind.name()).or_default() += count;
                 }
                 if is_in_changes && changes.len() < limit {
-                    let sum = Happening::summed(*at_ms, path, (kind, count), total.left);
-                    changes.push(change(list.clone(), &sum));
+                    let sum = HistoryEntry::from_totals(*at_ms, path, (kind, count), total.left);
+                    changes.push(to_history_change(list.clone(), &sum));
                 }
             }
         }
@@ -205,21 +206,26 @@ pub(crate) async fn get_history(
 
 /// Returns whether `list` belongs to `service` and `namespace`. `None` matches everything, except
 /// that a service without a namespace means the default namespace.
-pub(super) fn is_of(list: &List<'_>, (service, namespace): (Option<&str>, Option<&str>)) -> bool {
+pub(super) fn matches_filter(
+    list: &List<'_>,
+    (service, namespace): (Option<&str>, Option<&str>),
+) -> bool {
     let namespace = namespace.or(service.map(|_| ""));
     service.is_none_or(|name| name == list.service)
         && namespace.is_none_or(|name| name == list.namespace)
 }
 
 /// Returns whether a client may see the history of `list`, which may have been deleted.
-pub(super) fn is_shown(tree: &Tree, authority: &[AclId], list: &ZnodePath) -> bool {
+pub(super) fn may_see_history(tree: &Tree, authority: &[AclId], list: &ZnodePath) -> bool {
     // A deleted list no longer has an ACL, so only `NoAuth` hides it.
     let is_denied = || tree.readable(list.as_str(), authority).err() == Some(Code::NoAuth);
-    tree.is_found(list, authority) && !is_denied() && is_admitted(tree, authority, list)
+    tree.is_discoverable(list, authority)
+        && !is_denied()
+        && may_subscribe_to_list(tree, authority, list)
 }
 
-fn change(list: List<'_>, happening: &Happening) -> HistoryChange {
-    let Happening { zxid, at_ms, list: path, what, count, ids, left, by, reason } =
+fn to_history_change(list: List<'_>, happening: &HistoryEntry) -> HistoryChange {
+    let HistoryEntry { zxid, at_ms, list: path, what, count, ids, left, by, reason } =
         happening.clone();
     HistoryChange {
         at_ms,
@@ -330,11 +336,11 @@ pub(crate) struct DepartureBody {
 #[utoipa::path(get, path = "/v1/departures", tag = "services", params(DeparturesParams),
     responses((status = 200, description = "The instances", body = Departures)))]
 pub(crate) async fn get_departures(
-    Asked { server, caller, params }: Asked<DeparturesParams>,
+    QueryRequest { server, caller, params }: QueryRequest<DeparturesParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let filter = (params.service.as_deref(), params.namespace.as_deref());
-    let words = params.text.as_deref().map(Words::new).transpose()?;
+    let words = params.text.as_deref().map(SearchTerms::new).transpose()?;
 
     // Read the tree last, so that it is at least as new as the departures.
     let departures = server.node().monitoring().departures();
@@ -342,14 +348,14 @@ pub(crate) async fn get_departures(
 
     let shown = departures.iter().filter_map(|departure| {
         let list = departure.path.parent()?;
-        let is_visible = is_of(&tree.layouts().list_at(list.as_str())?, filter)
+        let is_visible = matches_filter(&tree.layouts().list_at(list.as_str())?, filter)
             && permits(&departure.acl, &caller.authority, Perms::READ)
             && tree.may(&caller.authority, departure.path.as_str(), Right::Read)
-            && is_shown(&tree, &caller.authority, &list);
+            && may_see_history(&tree, &caller.authority, &list);
         if !is_visible {
             return None;
         }
-        body(&tree, departure, words.as_ref())
+        to_departure_body(&tree, departure, words.as_ref())
     });
 
     let body = Departures { departures: shown.take(limit).collect(), zxid: tree.zxid().0 };
@@ -357,15 +363,19 @@ pub(crate) async fn get_departures(
 }
 
 /// Converts a departure to its JSON form. Returns `None` if it does not match all `words`.
-fn body(tree: &Tree, departure: &Departure, words: Option<&Words>) -> Option<DepartureBody> {
+fn to_departure_body(
+    tree: &Tree,
+    departure: &Departure,
+    words: Option<&SearchTerms>,
+) -> Option<DepartureBody> {
     let Departure { at_ms, path, what, session, data, by, reason, has_died, .. } = departure;
     let what = if *has_died { Happened::Died } else { *what };
     let (list, _) = tree.layouts().entry_at(path)?;
-    let instance = registry::instance(&list, path.name(), data.as_deref()).ok();
+    let instance = registry::parse_instance(&list, path.name(), data.as_deref()).ok();
 
     if let Some(words) = words {
-        let text = text_of(&list.service, path.name(), *session, instance.as_ref()?);
-        if !words.are_in(&text) {
+        let text = searchable_text(&list.service, path.name(), *session, instance.as_ref()?);
+        if !words.matches(&text) {
             return None;
         }
     }

@@ -12,19 +12,22 @@ use roost_core::traffic::{Drain, Remark};
 use roost_core::types::{NodeId, ZnodePath, parse_address};
 
 use super::audit::{is_by_people, may_read};
-use super::long_reads::compute;
+use super::long_reads::run_blocking;
 use super::overview::ServiceTotals;
-use super::{Caller, HttpResult, HttpServer, Read, ReadParams, ServiceError, answer, long_read};
+use super::{
+    Caller, HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, answer, long_read,
+};
 use crate::services::incidents::{self, Fleet, Incident, Outages, ServiceCondition};
 
 /// The maximum number of services, hosts or networks listed in an incident.
-const NAMED_MAX: usize = 500;
+const LISTED_MAX: usize = 500;
 
 /// The maximum number of services named in a checkup finding.
 const SERVICES_MAX: usize = 100;
 
 /// The codes of the checkup findings that an incident can replace.
-const OF_SERVICES: [&str; 4] = ["no_providers", "lost_providers", "suspects", "unhealthy"];
+const SERVICE_FINDING_CODES: [&str; 4] =
+    ["no_providers", "lost_providers", "suspects", "unhealthy"];
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Incidents<'a> {
@@ -127,7 +130,7 @@ pub(crate) struct CountedPlace<'a> {
 impl<'a> IncidentBody<'a> {
     /// Converts `incidents` to their JSON form. `unresponsive` lists the cluster members that do
     /// not respond.
-    pub(super) fn all(
+    pub(super) fn from_incidents(
         node: &Node,
         fleet: &'a Fleet<'_>,
         incidents: &'a [Incident],
@@ -158,7 +161,7 @@ impl<'a> IncidentBody<'a> {
                 by: set_by.clone(),
                 note: reason.clone(),
             });
-        let services = incident.services.iter().take(NAMED_MAX).map(|&(index, instances)| {
+        let services = incident.services.iter().take(LISTED_MAX).map(|&(index, instances)| {
             let ServiceCondition { namespace, name, condition, providers, .. } =
                 &fleet.services[index];
             ConcernedService {
@@ -172,7 +175,7 @@ impl<'a> IncidentBody<'a> {
 
         IncidentBody {
             id: &incident.id,
-            message: fleet.sentence(incident),
+            message: fleet.summary(incident),
             advice: fleet.advice(node, incident, lost),
             actions,
             change,
@@ -197,7 +200,7 @@ impl<'a> IncidentBody<'a> {
     }
 
     /// Returns the summary, followed by the change that preceded the incident, if any.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let Some(PriorChange { by, what, reason, .. }) = &self.change else {
             return self.message.clone();
         };
@@ -207,7 +210,7 @@ impl<'a> IncidentBody<'a> {
 
     /// Converts the incident into a finding for `roost doctor`. `services` are the names of the
     /// affected services.
-    fn finding(&self, now_ms: u64, services: Vec<String>) -> Finding {
+    fn to_finding(&self, now_ms: u64, services: Vec<String>) -> Finding {
         let urgency = match self.down {
             _ if self.acknowledged.is_some() => Urgency::Notice,
             0 => Urgency::Warning,
@@ -222,7 +225,7 @@ impl<'a> IncidentBody<'a> {
         };
 
         let minutes = now_ms.saturating_sub(self.from_ms) / 60_000;
-        let message = format!("{}. It began {minutes} min ago", self.text());
+        let message = format!("{}. It began {minutes} min ago", self.summary());
         let mut remedy = self.advice.clone();
         for action in &self.actions {
             remedy += &format!(". {}: `{}`", action.about, action.command);
@@ -232,7 +235,7 @@ impl<'a> IncidentBody<'a> {
 }
 
 fn counted_places(places: &[(String, u64)]) -> Vec<CountedPlace<'_>> {
-    let listed = places.iter().take(NAMED_MAX);
+    let listed = places.iter().take(LISTED_MAX);
     listed.map(|(address, count)| CountedPlace { address, instances: *count }).collect()
 }
 
@@ -242,7 +245,7 @@ fn counted_places(places: &[(String, u64)]) -> Vec<CountedPlace<'_>> {
 /// Findings that only other nodes know about are kept, as are those for services that the caller
 /// may not see. While clients are being rejected, incidents about dead or unresponsive providers
 /// are left out, so that nobody is advised to close their sessions.
-fn explain(
+fn merge_incidents(
     checkup: &mut Checkup,
     outages: &mut Outages,
     node: &Node,
@@ -263,14 +266,14 @@ fn explain(
     };
     let covered: BTreeSet<String> = incidents.iter().flat_map(service_names).collect();
     checkup.findings.retain(|finding| {
-        !OF_SERVICES.contains(&&*finding.code)
+        !SERVICE_FINDING_CODES.contains(&&*finding.code)
             || !finding.services.iter().all(|name| covered.contains(name))
     });
     outages.retain(|(service, _), _| !covered.contains(service));
 
-    let bodies = IncidentBody::all(node, fleet, &incidents, unresponsive);
+    let bodies = IncidentBody::from_incidents(node, fleet, &incidents, unresponsive);
     let explained = bodies.iter().zip(&incidents).map(|(body, incident)| {
-        body.finding(
+        body.to_finding(
             node.wall_ms(),
             service_names(incident).into_iter().take(SERVICES_MAX).collect(),
         )
@@ -285,53 +288,69 @@ impl HttpServer {
         let server = self.clone();
         let authority = caller.authority.clone();
         let find_outages = move || {
-            incidents::outages(server.node(), &server.node().local(), &authority, &server.0.glances)
+            incidents::find_outages(
+                server.node(),
+                &server.node().local(),
+                &authority,
+                &server.0.overviews,
+            )
         };
-        compute(self.node(), caller.site(), 0, find_outages).await.unwrap_or_default()
+        run_blocking(self.node(), caller.client_network(), 0, find_outages)
+            .await
+            .unwrap_or_default()
     }
 
     /// Adds the incidents and outages that `caller` may see to `checkup`, and sorts the findings by
     /// urgency.
-    pub(super) async fn explained(
+    pub(super) async fn with_incidents(
         &self,
         caller: Caller,
         mut checkup: Checkup,
     ) -> Result<Checkup, ServiceError> {
         let server = self.clone();
-        let site = caller.site();
-        let unresponsive = self.node().cluster().silent_members().await;
+        let site = caller.client_network();
+        let unresponsive = self.node().cluster().unresponsive_members().await;
 
         let merge = move || {
             let node = server.node();
-            let overviews = &server.0.glances;
+            let overviews = &server.0.overviews;
             let authority = &caller.authority;
             let tree = node.local();
-            let mut outages = incidents::outages(node, &tree, authority, overviews);
-            let fleet = Fleet::of(node, &tree, authority, overviews);
+            let mut outages = incidents::find_outages(node, &tree, authority, overviews);
+            let fleet = Fleet::new(node, &tree, authority, overviews);
 
-            explain(&mut checkup, &mut outages, node, &fleet, &unresponsive);
-            checkup.findings.extend(incidents::finding(outages));
+            merge_incidents(&mut checkup, &mut outages, node, &fleet, &unresponsive);
+            checkup.findings.extend(incidents::outage_finding(outages));
             checkup.findings.sort_by_key(|finding| finding.urgency);
             checkup
         };
 
-        compute(self.node(), site, 0, merge).await
+        run_blocking(self.node(), site, 0, merge).await
     }
 }
 
 /// Lists ongoing incidents: the current problems of all services, grouped by probable cause.
 #[utoipa::path(get, path = "/v1/incidents", tag = "services", params(ReadParams),
     responses((status = 200, description = "The incidents", body = Incidents)))]
-pub(crate) async fn get_incidents(Read { server, caller, fresh, .. }: Read) -> HttpResult {
+pub(crate) async fn get_incidents(
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
+) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let unresponsive = server.node().cluster().silent_members().await;
+    let unresponsive = server.node().cluster().unresponsive_members().await;
 
-    long_read(server.node().clone(), caller.site(), view, None, move |tree| {
-        let fleet = Fleet::of(server.node(), tree, &caller.authority, &server.0.glances);
+    long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
+        let fleet = Fleet::new(server.node(), tree, &caller.authority, &server.0.overviews);
         let incidents = fleet.incidents();
         let body = Incidents {
-            incidents: IncidentBody::all(server.node(), &fleet, &incidents, &unresponsive),
-            totals: ServiceTotals::of(fleet.services.iter().filter(|service| service.is_used())),
+            incidents: IncidentBody::from_incidents(
+                server.node(),
+                &fleet,
+                &incidents,
+                &unresponsive,
+            ),
+            totals: ServiceTotals::from_services(
+                fleet.services.iter().filter(|service| service.is_used()),
+            ),
             zxid: tree.zxid().0,
         };
         answer::ok(tree.zxid(), &body)
@@ -340,10 +359,10 @@ pub(crate) async fn get_incidents(Read { server, caller, fresh, .. }: Read) -> H
 }
 
 /// How far before an incident to look for a change that may have caused it, in ms.
-const BEFORE_MS: u64 = 1_800_000;
+const LOOKBACK_MS: u64 = 1_800_000;
 
 /// The maximum number of an incident's instances that are compared with a change.
-const COMPARED_MAX: usize = 100;
+const SAMPLE_SIZE_MAX: usize = 100;
 
 /// A change that a person made shortly before an incident.
 #[derive(Debug, Serialize, ToSchema)]
@@ -368,7 +387,7 @@ fn changes_before(node: &Node, fleet: &Fleet<'_>, incidents: &[Incident]) -> Vec
 
     let mut lines = node.access().audit_after(0, usize::MAX);
     lines.retain(|line| {
-        line.at_ms.saturating_add(BEFORE_MS) >= first_ms
+        line.at_ms.saturating_add(LOOKBACK_MS) >= first_ms
             && line.result == "ok"
             && is_by_people(line)
             && may_read(fleet.tree, fleet.authority, &line.path)
@@ -389,9 +408,10 @@ fn prior_change(
         return None;
     }
 
-    let times_ms = incident.from_ms.saturating_sub(BEFORE_MS)..=incident.from_ms;
-    let line =
-        changes.iter().find(|line| times_ms.contains(&line.at_ms) && concerns(line, incident))?;
+    let times_ms = incident.from_ms.saturating_sub(LOOKBACK_MS)..=incident.from_ms;
+    let line = changes
+        .iter()
+        .find(|line| times_ms.contains(&line.at_ms) && affects_incident(line, incident))?;
 
     // Prefer the author's name to an IP address.
     let is_name = |who: &&String| !who.starts_with("ip:");
@@ -399,11 +419,12 @@ fn prior_change(
     let change = PriorChange {
         at_ms: line.at_ms,
         by: by.or(line.who.first()).cloned().unwrap_or_else(|| "the registry".to_owned()),
-        what: deed(line),
+        what: describe_change(line),
         reason: line.reason.clone(),
     };
 
-    let action = policy::at(&line.path).and_then(|(kind, name)| fleet.end_policy(kind, name));
+    let action = policy::parse_path(&line.path)
+        .and_then(|(kind, name)| fleet.remove_policy_action(kind, name));
     Some((change, action))
 }
 
@@ -413,10 +434,10 @@ fn is_unexplained(incident: &Incident) -> bool {
 }
 
 /// Returns whether a change affects at least half of an incident's instances.
-fn concerns(line: &AuditLine, incident: &Incident) -> bool {
+fn affects_incident(line: &AuditLine, incident: &Incident) -> bool {
     let instances = &incident.instances;
     // There may be thousands of instances, so check an evenly spaced sample.
-    let sample = instances.iter().step_by(instances.len().div_ceil(COMPARED_MAX).max(1));
+    let sample = instances.iter().step_by(instances.len().div_ceil(SAMPLE_SIZE_MAX).max(1));
     let holds_for_most = |is_affected: &dyn Fn(&str) -> bool| {
         2 * sample.clone().filter(|path| is_affected(path.as_str())).count() >= sample.len()
     };
@@ -441,12 +462,12 @@ fn concerns(line: &AuditLine, incident: &Incident) -> bool {
     }
 
     let Ok(path) = ZnodePath::parse(&line.path) else { return false };
-    let target = Drain::target_of(&path).unwrap_or(path);
+    let target = Drain::target_path(&path).unwrap_or(path);
     holds_for_most(&|path| target.contains(path))
 }
 
 /// Describes a change as a verb phrase, to follow its author's name.
-fn deed(line: &AuditLine) -> String {
+fn describe_change(line: &AuditLine) -> String {
     let verb = match line.op {
         "create" => "set",
         "set" | "set_acl" => "changed",
@@ -454,8 +475,8 @@ fn deed(line: &AuditLine) -> String {
         _ => "removed",
     };
 
-    let drained = ZnodePath::parse(&line.path).ok().and_then(|path| Drain::target_of(&path));
-    match (policy::at(&line.path), drained) {
+    let drained = ZnodePath::parse(&line.path).ok().and_then(|path| Drain::target_path(&path));
+    match (policy::parse_path(&line.path), drained) {
         (Some((Kind::Overrides, name)), _) => format!("{verb} the override {name}"),
         (Some((kind, name)), _) => format!("{verb} the {} policy {name}", kind.name()),
         (None, Some(target)) => format!("{verb} the drain of {target}"),

@@ -21,25 +21,25 @@ use roost_cluster::node::{ClientStream, Node};
 use roost_core::types::{AclId, Code, Error};
 
 use super::ServiceError;
-use super::front::{Front, Gate};
+use super::front::{Gate, RouteState};
 use crate::http_server::authorization;
 use crate::services::auth::{Identified, Login};
 
 /// Runs the handler, and cuts its response short if the node becomes isolated or the client's
 /// credentials become invalid.
-pub(crate) async fn run(front: &Front, request: Request, next: Next) -> Response {
-    if front.operates {
-        return while_logged_in(front, request, next).await;
+pub(crate) async fn run(front: &RouteState, request: Request, next: Next) -> Response {
+    if front.is_operator_route {
+        return run_while_authenticated(front, request, next).await;
     }
 
     let node = front.server.node().clone();
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     let response = tokio::select! {
         biased;
-        response = while_logged_in(front, request, next) => response,
+        response = run_while_authenticated(front, request, next) => response,
 
         // A write that is aborted may still be applied.
-        () = node.cluster().better_elsewhere() => {
+        () = node.cluster().wait_for_failover() => {
             let error = if is_read { Error::NoLeader } else { Error::OutcomeUnknown };
             return ServiceError::from(error).into_response();
         }
@@ -49,7 +49,7 @@ pub(crate) async fn run(front: &Front, request: Request, next: Next) -> Response
     if content_type.is_none_or(|content_type| content_type != "text/event-stream") {
         return response;
     }
-    let isolated = Box::pin(async move { node.cluster().better_elsewhere().await });
+    let isolated = Box::pin(async move { node.cluster().wait_for_failover().await });
     response.map(|body| Body::from_stream(body.into_data_stream().take_until(isolated)))
 }
 
@@ -62,21 +62,21 @@ struct LoginExpiry {
     /// keeps a registration alive may continue regardless.
     gate: Option<Gate>,
     /// Counts the client as an open stream, if the response is one.
-    _reading: Option<ClientStream>,
+    _stream_guard: Option<ClientStream>,
 }
 
 impl LoginExpiry {
-    fn of(front: &Front, request: &Request) -> Option<LoginExpiry> {
+    fn from_request(front: &RouteState, request: &Request) -> Option<LoginExpiry> {
         let node = front.server.node().clone();
         let identified: &Identified = request.extensions().get()?;
         let authority = identified.0.clone().ok()?;
         let credentials = authorization(request.headers()).ok().flatten();
         let login = Login::new(&node, &authority, credentials.as_ref());
         let gate = (request.method() == Method::GET).then_some(front.gate);
-        Some(LoginExpiry { node, authority, login, gate, _reading: None })
+        Some(LoginExpiry { node, authority, login, gate, _stream_guard: None })
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_expired(&self) -> bool {
         let is_admitted = |gate: Gate| gate.admits(self.node.local().access(), &self.authority);
         self.login.has_ended(&self.node) || !self.gate.is_none_or(is_admitted)
     }
@@ -85,28 +85,28 @@ impl LoginExpiry {
 /// Runs the handler, and checks that the client's credentials stay valid. A stream ends before the
 /// first chunk after they expire, and the client learns the reason when it reconnects. A long poll
 /// returns the error directly.
-async fn while_logged_in(front: &Front, request: Request, next: Next) -> Response {
-    let expiry = LoginExpiry::of(front, &request);
+async fn run_while_authenticated(front: &RouteState, request: Request, next: Next) -> Response {
+    let expiry = LoginExpiry::from_request(front, &request);
     let response = next.run(request).await;
     let Some(mut expiry) = expiry else { return response };
 
-    if expiry.gate.is_some() && expiry.has_ended() {
+    if expiry.gate.is_some() && expiry.has_expired() {
         let message = "the login has ended while the request was waiting";
-        return ServiceError::because(Code::AuthFailed, message).into_response();
+        return ServiceError::with_message(Code::AuthFailed, message).into_response();
     }
 
     // A body of known size is not a stream.
     if response.body().size_hint().exact().is_some() {
         // A client that has finished a long poll will send another one.
-        if !front.bounded && !front.operates {
-            expiry.node.access().note_poll(&expiry.authority);
+        if !front.is_limited && !front.is_operator_route {
+            expiry.node.access().record_poll(&expiry.authority);
         }
         return response;
     }
 
     response.map(|body| {
-        expiry._reading = Some(expiry.node.access().note_stream(&expiry.authority));
+        expiry._stream_guard = Some(expiry.node.access().track_stream(&expiry.authority));
         let chunks = body.into_data_stream();
-        Body::from_stream(chunks.take_while(move |_| ready(!expiry.has_ended())))
+        Body::from_stream(chunks.take_while(move |_| ready(!expiry.has_expired())))
     })
 }

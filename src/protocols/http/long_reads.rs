@@ -16,7 +16,7 @@ use roost_core::tree::Tree;
 use roost_core::types::Error;
 
 use super::{HttpResult, ServiceError, read};
-use crate::http_server::answer_memory;
+use crate::http_server::reserve_response_memory;
 
 /// Builds a response from `view` with `build`, for a client in the network `site`. `bytes` is the
 /// estimated response size: `Some(0)` if it is small enough to build inline, and `None` for a full
@@ -30,22 +30,22 @@ pub(crate) async fn long_read(
 ) -> HttpResult {
     // Box the closure, so that the task machinery is not monomorphized for every caller.
     let respond: Box<dyn FnOnce() -> HttpResult + Send> =
-        Box::new(move || build(&view.tree).map(|response| read::aged(&view, response)));
+        Box::new(move || build(&view.tree).map(|response| read::with_age(&view, response)));
     match bytes.unwrap_or(PAGE_BYTES_MAX) {
         0 => respond(),
-        bytes => compute(&node, site, bytes, respond).await?,
+        bytes => run_blocking(&node, site, bytes, respond).await?,
     }
 }
 
 /// Reserves `bytes` of response memory, then runs `work` on a blocking thread. A reservation of 0
 /// bytes is never rejected.
-pub(crate) async fn compute<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     node: &Node,
     site: ClientNetwork,
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ServiceError> {
-    let memory = answer_memory(node, site, bytes).await?;
+    let memory = reserve_response_memory(node, site, bytes).await?;
     // The thread holds the reservation until it finishes, even if the client disconnects first.
     let task = tokio::task::spawn_blocking(move || (work(), memory));
     let (output, _memory) = task.await.map_err(|err| Error::Io(err.to_string()))?;
@@ -54,7 +54,7 @@ pub(crate) async fn compute<T: Send + 'static>(
 
 /// The unsent part of a response, which pins a version of the tree in memory. It is dropped after
 /// [`SNAPSHOT_SENT_MS_MAX`], even if the client has stopped reading.
-pub(crate) struct UnreadAnswer<T> {
+pub(crate) struct PendingResponse<T> {
     rest: Arc<Mutex<Option<T>>>,
     _timer: AbortOnDropHandle<()>,
 }
@@ -63,8 +63,8 @@ pub(crate) struct UnreadAnswer<T> {
 #[derive(Debug)]
 pub(crate) struct TooSlow;
 
-impl<T: Send + 'static> UnreadAnswer<T> {
-    pub(crate) fn new(rest: T) -> UnreadAnswer<T> {
+impl<T: Send + 'static> PendingResponse<T> {
+    pub(crate) fn new(rest: T) -> PendingResponse<T> {
         let rest = Arc::new(Mutex::new(Some(rest)));
         let timer_rest = rest.clone();
         // This needs its own task, because `write` is never called while the client is not reading.
@@ -72,7 +72,7 @@ impl<T: Send + 'static> UnreadAnswer<T> {
             tokio::time::sleep(Duration::from_millis(SNAPSHOT_SENT_MS_MAX)).await;
             drop(timer_rest.lock().take());
         };
-        UnreadAnswer { rest, _timer: AbortOnDropHandle::new(tokio::spawn(timer.boxed())) }
+        PendingResponse { rest, _timer: AbortOnDropHandle::new(tokio::spawn(timer.boxed())) }
     }
 
     /// Calls `write` to encode the next chunk, and returns its result: whether more chunks follow.
@@ -88,12 +88,12 @@ mod tests {
     #[tokio::test]
     async fn memory_stays_reserved_after_the_client_disconnects() {
         let node = Node::in_memory().await;
-        let site = ClientNetwork::named("10.0.0.1");
-        let reserve_all = || answer_memory(&node, site, usize::MAX).now_or_never();
+        let site = ClientNetwork::parse_lossy("10.0.0.1");
+        let reserve_all = || reserve_response_memory(&node, site, usize::MAX).now_or_never();
 
         // Dropping the future simulates a disconnect, while the thread is still blocked.
         let (finish, finished) = std::sync::mpsc::channel::<()>();
-        let task = compute(&node, site, 1, move || finished.recv());
+        let task = run_blocking(&node, site, 1, move || finished.recv());
         assert!(task.now_or_never().is_none());
         assert!(reserve_all().is_none());
 

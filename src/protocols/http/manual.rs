@@ -18,18 +18,19 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 );
 
 pub(super) fn routes(extras: Arc<HttpExtras>) -> Router {
-    let index =
-        |extras: State<Arc<HttpExtras>>, uri: Uri| file(extras, Path("index".to_owned()), uri);
+    let index = |extras: State<Arc<HttpExtras>>, uri: Uri| {
+        serve_file(extras, Path("index".to_owned()), uri)
+    };
     Router::new()
-        .route("/docs", get(async || answer::moved("docs/")))
+        .route("/docs", get(async || answer::redirect("docs/")))
         .route("/docs/", get(index))
-        .route("/docs/{name}", get(file))
+        .route("/docs/{name}", get(serve_file))
         .with_state(extras)
 }
 
 /// Serves a file of the manual. Error messages refer to pages as `docs/NAME.md`, so that name works
 /// too.
-async fn file(
+async fn serve_file(
     State(extras): State<Arc<HttpExtras>>,
     Path(name): Path<String>,
     uri: Uri,
@@ -52,7 +53,7 @@ mod tests {
 
     use super::*;
     use crate::http::{document, error_codes};
-    use crate::http_server::testing::{Got, send};
+    use crate::http_server::testing::{TestResponse, send};
     use crate::manual::Sources;
 
     #[tokio::test]
@@ -62,7 +63,7 @@ mod tests {
         let router = routes(Arc::new(HttpExtras { manual, ..HttpExtras::default() }));
         let get = async |uri: &str| {
             let response = send(&router, "127.0.0.1", &format!("GET {uri}"), &[], "").await;
-            let received = Got::whole(response).await;
+            let received = TestResponse::read(response).await;
             (received.status, received.headers.clone(), received.text().to_owned())
         };
 

@@ -11,10 +11,10 @@ use axum::http::{Method, StatusCode};
 use parking_lot::Mutex;
 
 use roost_cluster::fair_limit::FairLimit;
-use roost_cluster::node::{Gauge, Losing};
+use roost_cluster::node::{Gauge, ServiceLoss};
 use roost_core::limits::HTTP_REQUESTS_MAX;
 
-use crate::metrics::meaning;
+use crate::metrics::description;
 use crate::services::incidents::Outages;
 
 /// The upper bound of the first latency bucket, in µs. Each following bound is twice the previous
@@ -39,7 +39,7 @@ impl Default for Meters {
 }
 
 impl Meters {
-    pub(crate) fn route(&self, template: &str) -> Arc<RouteMeter> {
+    pub(crate) fn register_route(&self, template: &str) -> Arc<RouteMeter> {
         let meter =
             Arc::new(RouteMeter { template: template.to_owned(), methods: Default::default() });
         self.routes.lock().push(meter.clone());
@@ -60,46 +60,50 @@ impl Meters {
     /// Besides the request counters, the page has `gauges`, the services that have lost providers
     /// (`losing`) or receive no traffic (`outages`), and the `problems` that have no metric of
     /// their own. `cluster` is the cluster ID and whether this node is a voter.
-    pub(crate) fn page(
+    pub(crate) fn render(
         &self,
         gauges: Vec<Gauge>,
-        (losing, outages): (&[Losing], &Outages),
+        (losing, outages): (&[ServiceLoss], &Outages),
         problems: &BTreeMap<&'static str, u64>,
         cluster: Option<(&str, bool)>,
     ) -> String {
         let mut page = Page::default();
-        page.begin("roost_http_requests_under_way", "gauge");
-        page.write("roost_http_requests_under_way", &[], self.requests.taken());
+        page.write_header("roost_http_requests_under_way", "gauge");
+        page.write_sample("roost_http_requests_under_way", &[], self.requests.taken());
         for (name, value) in gauges {
-            page.begin(name, "gauge");
-            page.write(name, &[], value);
+            page.write_header(name, "gauge");
+            page.write_sample(name, &[], value);
         }
 
         for (name, is_lost) in
             [("roost_service_providers_lost", true), ("roost_service_providers_left", false)]
         {
-            page.begin(name, "gauge");
-            for Losing { service, lost, left } in losing {
+            page.write_header(name, "gauge");
+            for ServiceLoss { service, lost, left } in losing {
                 let count = if is_lost { lost } else { left };
-                page.write(name, &[("service", service)], *count as f64);
+                page.write_sample(name, &[("service", service)], *count as f64);
             }
         }
 
-        page.begin("roost_service_unserved", "gauge");
+        page.write_header("roost_service_unserved", "gauge");
         for ((service, set_by), instances) in outages {
             let labels = [("service", service.as_str()), ("set_by", set_by.as_str())];
-            page.write("roost_service_unserved", &labels, *instances as f64);
+            page.write_sample("roost_service_unserved", &labels, *instances as f64);
         }
 
-        page.begin("roost_problems", "gauge");
+        page.write_header("roost_problems", "gauge");
         for (problem, count) in problems {
-            page.write("roost_problems", &[("problem", problem)], *count as f64);
+            page.write_sample("roost_problems", &[("problem", problem)], *count as f64);
         }
 
         if let Some((cluster_id, is_voter)) = cluster {
             let role = if is_voter { "voter" } else { "learner" };
-            page.begin("roost_cluster_info", "gauge");
-            page.write("roost_cluster_info", &[("cluster_id", cluster_id), ("role", role)], 1.0);
+            page.write_header("roost_cluster_info", "gauge");
+            page.write_sample(
+                "roost_cluster_info",
+                &[("cluster_id", cluster_id), ("role", role)],
+                1.0,
+            );
         }
 
         self.write_requests(&mut page);
@@ -112,39 +116,39 @@ impl Meters {
             let labels = move |method| [("route", route.template.as_str()), ("method", method)];
             METHODS.into_iter().map(labels).zip(&route.methods)
         });
-        let is_used = |meter: &MethodMeter| meter.classes.iter().any(|count| count_of(count) > 0);
+        let is_used = |meter: &MethodMeter| meter.classes.iter().any(|count| load(count) > 0);
         let used: Vec<_> = methods.filter(|(_, meter)| is_used(meter)).collect();
 
-        page.begin("roost_http_requests", "counter");
+        page.write_header("roost_http_requests", "counter");
         for ([route, method], meter) in &used {
             for (class, count) in CLASSES.iter().zip(&meter.classes) {
-                if count_of(count) > 0 {
+                if load(count) > 0 {
                     let labels = [*route, *method, ("status", class)];
-                    page.write("roost_http_requests_total", &labels, count_of(count));
+                    page.write_sample("roost_http_requests_total", &labels, load(count));
                 }
             }
         }
 
-        page.begin("roost_http_request_duration_seconds", "histogram");
+        page.write_header("roost_http_request_duration_seconds", "histogram");
         for (labels, meter) in &used {
             // Derive the count from the buckets, so that the two always agree.
             let mut total = 0;
             for (index, count) in meter.buckets.iter().enumerate() {
                 let bound_s = (FIRST_BUCKET_US << index) as f64 / 1e6;
                 let bound = if index < BUCKETS { bound_s.to_string() } else { "+Inf".to_owned() };
-                total += count_of(count);
+                total += load(count);
                 let labels = [("le", bound.as_str()), labels[0], labels[1]];
-                page.write("roost_http_request_duration_seconds_bucket", &labels, total);
+                page.write_sample("roost_http_request_duration_seconds_bucket", &labels, total);
             }
 
-            let sum_s = count_of(&meter.sum_us) as f64 / 1e6;
-            page.write("roost_http_request_duration_seconds_sum", labels, sum_s);
-            page.write("roost_http_request_duration_seconds_count", labels, total);
+            let sum_s = load(&meter.sum_us) as f64 / 1e6;
+            page.write_sample("roost_http_request_duration_seconds_sum", labels, sum_s);
+            page.write_sample("roost_http_request_duration_seconds_count", labels, total);
         }
     }
 }
 
-fn count_of(counter: &AtomicU64) -> u64 {
+fn load(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
@@ -153,11 +157,11 @@ fn count_of(counter: &AtomicU64) -> u64 {
 struct Page(String);
 
 impl Page {
-    fn begin(&mut self, name: &str, kind: &str) {
-        self.0 += &format!("# HELP {name} {}.\n# TYPE {name} {kind}\n", meaning(name));
+    fn write_header(&mut self, name: &str, kind: &str) {
+        self.0 += &format!("# HELP {name} {}.\n# TYPE {name} {kind}\n", description(name));
     }
 
-    fn write(&mut self, name: &str, labels: &[(&str, &str)], value: impl fmt::Debug) {
+    fn write_sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl fmt::Debug) {
         self.0 += name;
         for (index, (label, text)) in labels.iter().enumerate() {
             let text = text.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
@@ -188,16 +192,16 @@ pub(crate) struct MethodMeter {
 }
 
 impl MethodMeter {
-    pub(crate) fn note(&self, status: StatusCode, duration: Duration) {
+    pub(crate) fn record(&self, status: StatusCode, duration: Duration) {
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
         let duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.classes[class].fetch_add(1, Ordering::Relaxed);
-        self.buckets[bucket_of(duration_us)].fetch_add(1, Ordering::Relaxed);
+        self.buckets[bucket_index(duration_us)].fetch_add(1, Ordering::Relaxed);
         self.sum_us.fetch_add(duration_us, Ordering::Relaxed);
     }
 }
 
-fn bucket_of(duration_us: u64) -> usize {
+fn bucket_index(duration_us: u64) -> usize {
     let doublings = u64::BITS - (duration_us.saturating_sub(1) / FIRST_BUCKET_US).leading_zeros();
     (doublings as usize).min(BUCKETS)
 }
@@ -219,23 +223,23 @@ mod tests {
             ((128 << 15) + 1, 16),
             (u64::MAX, 16),
         ] {
-            assert_eq!(bucket_of(duration_us), bucket, "{duration_us}");
+            assert_eq!(bucket_index(duration_us), bucket, "{duration_us}");
         }
     }
 
     #[test]
     fn the_page_shows_what_was_counted_and_nothing_else() {
         let meters = Meters::default();
-        let route = meters.route("/v1/znodes/{path}");
-        meters.route("/healthz");
-        route.method(&Method::PUT).note(StatusCode::OK, Duration::from_micros(200));
-        route.method(&Method::PUT).note(StatusCode::CONFLICT, Duration::from_secs(100));
+        let route = meters.register_route("/v1/znodes/{path}");
+        meters.register_route("/healthz");
+        route.method(&Method::PUT).record(StatusCode::OK, Duration::from_micros(200));
+        route.method(&Method::PUT).record(StatusCode::CONFLICT, Duration::from_secs(100));
 
         let page = {
-            let losing = [Losing { service: "a\"b\\\n".to_owned(), lost: 3, left: 1 }];
+            let losing = [ServiceLoss { service: "a\"b\\\n".to_owned(), lost: 3, left: 1 }];
             let gauges = vec![("roost_zxid", 7.0)];
             let problems = [("clocks", 1)].into();
-            meters.page(gauges, (&losing, &Outages::new()), &problems, Some(("c0ffee", true)))
+            meters.render(gauges, (&losing, &Outages::new()), &problems, Some(("c0ffee", true)))
         };
 
         let labels = r#"route="/v1/znodes/{path}",method="PUT""#;

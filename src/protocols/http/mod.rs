@@ -83,26 +83,26 @@ use roost_core::limits::{
     BACKUPS_AT_ONCE_MAX, HTTP_BODIES_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_MAX,
     HTTP2_REQUESTS_MAX,
 };
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
-use crate::http_server::{self, Http2, ResponseCache, Served};
+use crate::http_server::{self, Http2, ResponseCache, ServerSpec};
 use crate::interface::{Commands, Gauges};
 use crate::manual::Manual;
 use crate::services::incidents::OverviewCache;
 use error::ServiceError;
 use extract::{
-    Accept, Asked, At, Caller, IfMatch, IfNoneMatch, Json, LastEventId, RawData, RemoveParams,
-    Sent, Url,
+    Accept, BodyRequest, Caller, IfMatch, IfNoneMatch, Json, LastEventId, PathParam, QueryRequest,
+    RawData, RemoveParams, ZnodeParam,
 };
 use long_reads::long_read;
 use metrics::Meters;
-use read::{PageParams, Read, ReadParams, in_range};
+use read::{PageParams, ReadParams, ReadRequest, in_range};
 
 pub use dto::acl_out;
 pub use error::codes as error_codes;
 pub use origin::WebOrigin;
-pub use report::Messenger;
+pub use report::WebhookSender;
 pub use routes::{document, router};
 
 /// Settings and data that the rest of the server supplies to the HTTP API, which does not depend on
@@ -153,7 +153,7 @@ struct Inner {
     connections: FairLimit,
     /// One permit per concurrent backup, up to [`BACKUPS_AT_ONCE_MAX`].
     backups: Arc<Semaphore>,
-    glances: OverviewCache,
+    overviews: OverviewCache,
     /// Encoded instance lists, shared by the streams that send them.
     lists: ResponseCache<Bytes>,
 }
@@ -168,10 +168,10 @@ impl HttpServer {
             stop,
             extras,
             document: OnceLock::new(),
-            bodies: FairLimit::new(memory_part(HTTP_BODIES_BYTES_MAX)),
+            bodies: FairLimit::new(memory_budget(HTTP_BODIES_BYTES_MAX)),
             connections: FairLimit::new(HTTP_CONNECTIONS_MAX),
             backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE_MAX)),
-            glances: OverviewCache::default(),
+            overviews: OverviewCache::default(),
             lists: ResponseCache::default(),
         }))
     }
@@ -183,13 +183,13 @@ impl HttpServer {
         let manual_routes = manual::routes(self.0.extras.clone());
         let connections = self.0.connections.clone();
 
-        let served = Served {
+        let served = ServerSpec {
             name: "HTTP",
             router: router(self).merge(manual_routes),
             without_tls: None,
             connections,
-            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: false }),
-            refuse: IntoResponse::into_response,
+            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: false }),
+            reject: IntoResponse::into_response,
         };
         http_server::serve(listener.into(), node, served, shutdown).await
     }
@@ -220,3 +220,8 @@ impl HttpServer {
         &self.0.stop
     }
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::WebhookSender as Messenger;

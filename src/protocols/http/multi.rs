@@ -5,8 +5,8 @@ use roost_core::api::{AclRule, Encoding, Mode, MultiDone, MultiResult};
 use roost_core::limits::MULTI_OPS_MAX;
 use roost_core::types::{Op, Reply, ZnodePath};
 
-use super::dto::{Creation, acl_in, data_in};
-use super::{HttpResult, Sent, ServiceError, answer, in_range};
+use super::dto::{CreateOptions, acl_from_rules, decode_data};
+use super::{BodyRequest, HttpResult, ServiceError, answer, in_range};
 use crate::services::write;
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -132,16 +132,16 @@ impl TryFrom<AnyOp> for OpBody {
 }
 
 impl OpBody {
-    fn op(self, has_session: bool) -> Result<Op, ServiceError> {
+    fn into_op(self, has_session: bool) -> Result<Op, ServiceError> {
         Ok(match self {
             OpBody::Create { path, data, encoding, mode, sequential, ttl_ms, acl } => {
-                let acl = acl.map(acl_in).transpose()?.unwrap_or_default();
-                let options = Creation { mode, sequential, ttl_ms, session: has_session };
-                options.op(&path, data_in(data, encoding)?, acl)?
+                let acl = acl.map(acl_from_rules).transpose()?.unwrap_or_default();
+                let options = CreateOptions { mode, sequential, ttl_ms, has_session };
+                options.into_op(&path, decode_data(data, encoding)?, acl)?
             }
             OpBody::Set { path, data, encoding, version } => Op::SetData {
                 path: ZnodePath::parse(&path)?,
-                data: data_in(data, encoding)?,
+                data: decode_data(data, encoding)?,
                 version,
             },
             OpBody::Delete { path, version } => {
@@ -154,7 +154,7 @@ impl OpBody {
     }
 }
 
-fn result_of(reply: &Reply) -> MultiResult {
+fn to_multi_result(reply: &Reply) -> MultiResult {
     match reply {
         Reply::Created { path, stat } => {
             MultiResult { path: Some(path.to_string()), stat: Some(stat.into()) }
@@ -169,20 +169,22 @@ fn result_of(reply: &Reply) -> MultiResult {
 /// Applies several ops atomically: either all succeed, or none does.
 #[utoipa::path(post, path = "/v1/multi", tag = "znodes", request_body = MultiBody,
     responses((status = 200, description = "All ops succeeded", body = MultiDone)))]
-pub(crate) async fn multi(Sent { server, caller, body }: Sent<MultiBody>) -> HttpResult {
+pub(crate) async fn multi(
+    BodyRequest { server, caller, body }: BodyRequest<MultiBody>,
+) -> HttpResult {
     in_range("the number of ops", body.ops.len(), 0..=MULTI_OPS_MAX)?;
 
     let has_session = !caller.session.is_none();
     let ops = body.ops.into_iter().enumerate();
-    let ops = ops.map(|(index, op)| op.op(has_session).map_err(|err| err.in_item(index)));
+    let ops = ops.map(|(index, op)| op.into_op(has_session).map_err(|err| err.with_index(index)));
     let op = Op::Multi(ops.collect::<Result<_, _>>()?);
 
     match write::submit(server.node(), caller, op).await? {
         (Reply::Multi(replies), zxid) => {
-            let results = replies.iter().map(result_of).collect();
+            let results = replies.iter().map(to_multi_result).collect();
             answer::ok(zxid, &MultiDone { results, zxid: zxid.0 })
         }
-        (_, zxid) => Err(write::other_kind(zxid)),
+        (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
     }
 }
 
@@ -191,11 +193,11 @@ mod tests {
     use roost_core::types::{CreateMode, Data};
 
     use super::*;
-    use crate::http::extract::{json_of, read};
+    use crate::http::extract::{deserialize_body, parse_body};
 
     fn ops(json: &str) -> Result<Vec<Op>, ServiceError> {
-        let body: MultiBody = read(json_of(json.as_bytes(), false)?)?;
-        body.ops.into_iter().map(|op| op.op(false)).collect()
+        let body: MultiBody = deserialize_body(parse_body(json.as_bytes(), false)?)?;
+        body.ops.into_iter().map(|op| op.into_op(false)).collect()
     }
 
     #[test]

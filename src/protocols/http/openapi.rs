@@ -36,12 +36,12 @@ const SEGMENTS: [(&str, &str); 11] = [
 ];
 
 /// Converts a route template to OpenAPI syntax, which has no wildcards.
-pub(crate) fn plain(template: &str) -> String {
+pub(crate) fn to_openapi_path(template: &str) -> String {
     template.replace(WILDCARD, "{path}")
 }
 
 /// Returns a document that has only the `info` section.
-pub(crate) fn head() -> OpenApi {
+pub(crate) fn base_document() -> OpenApi {
     let info = InfoBuilder::new()
         .title("roost")
         .version(env!("CARGO_PKG_VERSION"))
@@ -72,7 +72,7 @@ pub(crate) fn complete(mut api: OpenApi) -> OpenApi {
         for (is_write, operation) in operations(&mut item) {
             complete_operation(&template, is_write, operation);
         }
-        api.paths.paths.insert(plain(&template), item);
+        api.paths.paths.insert(to_openapi_path(&template), item);
     }
     api
 }
@@ -94,7 +94,7 @@ pub(crate) fn in_namespace(mut paths: Paths) -> Paths {
 }
 
 /// Returns the methods of a path that take no query parameters. HEAD falls back to GET.
-pub(crate) fn without_query(item: &PathItem) -> Vec<Method> {
+pub(crate) fn methods_without_query(item: &PathItem) -> Vec<Method> {
     let PathItem { get, head, post, put, delete, .. } = item;
     let methods = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE];
     let operations = [get, if head.is_some() { head } else { get }, post, put, delete];
@@ -127,7 +127,7 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
         let is_same =
             |known: &Parameter| known.name == name && known.parameter_in == ParameterIn::Path;
         if !parameters.iter().any(is_same) {
-            parameters.insert(0, text_parameter(ParameterIn::Path, name, description));
+            parameters.insert(0, string_parameter(ParameterIn::Path, name, description));
         }
     }
 
@@ -137,7 +137,7 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
         && template != "/v1/digest";
     let mut add_header = |name: &str, description: &str| {
         if !parameters.iter().any(|parameter| parameter.name.eq_ignore_ascii_case(name)) {
-            parameters.push(text_parameter(ParameterIn::Header, name, description));
+            parameters.push(string_parameter(ParameterIn::Header, name, description));
         }
     };
 
@@ -163,19 +163,19 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
     // Document the response headers and the error response.
     for response in operation.responses.responses.values_mut() {
         if let RefOr::T(response) = response {
-            answer_headers(response, allows_stale);
+            add_response_headers(response, allows_stale);
         }
     }
 
     let mut error = Response::new("The request failed. `code` and `message` contain the reason");
     let schema = Ref::from_schema_name(ErrorBody::name());
     error.content.insert("application/json".to_owned(), Content::new(Some(RefOr::Ref(schema))));
-    answer_headers(&mut error, false);
+    add_response_headers(&mut error, false);
     operation.responses.responses.insert("default".to_owned(), RefOr::T(error));
 }
 
 /// Builds an optional string parameter. utoipa makes it required if it is part of the path.
-fn text_parameter(location: ParameterIn, name: &str, description: &str) -> Parameter {
+fn string_parameter(location: ParameterIn, name: &str, description: &str) -> Parameter {
     ParameterBuilder::new()
         .name(name)
         .parameter_in(location)
@@ -185,7 +185,7 @@ fn text_parameter(location: ParameterIn, name: &str, description: &str) -> Param
         .build()
 }
 
-fn answer_headers(response: &mut Response, allows_stale: bool) {
+fn add_response_headers(response: &mut Response, allows_stale: bool) {
     let age =
         "Only for stale reads: the time since the node was last known to be up to date, in ms";
     let common = [

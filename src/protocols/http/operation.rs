@@ -7,9 +7,9 @@ use roost_core::access::Right;
 use roost_core::api::{DigestAnswer, NodeStatus};
 use roost_core::types::{AclId, Error, map_of};
 
-use super::cluster::cluster_id;
+use super::cluster::format_cluster_id;
 use super::console::is_browser;
-use super::{Asked, Caller, HttpResult, HttpServer, ServiceError, Url, answer};
+use super::{Caller, HttpResult, HttpServer, PathParam, QueryRequest, ServiceError, answer};
 
 /// Returns the digest of this node's state.
 #[utoipa::path(get, path = "/v1/digest", tag = "cluster",
@@ -38,7 +38,7 @@ pub(crate) struct Health {
     zxid: u64,
 }
 
-fn ok(server: &HttpServer) -> HttpResult {
+fn healthy_response(server: &HttpServer) -> HttpResult {
     let zxid = server.node().local().zxid();
     answer::ok(zxid, &Health { status: "ok", zxid: zxid.0 })
 }
@@ -47,7 +47,7 @@ fn ok(server: &HttpServer) -> HttpResult {
 #[utoipa::path(get, path = "/healthz", tag = "operation",
     responses((status = 200, description = "The process works", body = Health)))]
 pub(crate) async fn healthz(server: HttpServer) -> HttpResult {
-    ok(&server)
+    healthy_response(&server)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -62,15 +62,17 @@ pub(crate) struct ReadyParams {
 /// Readiness check: succeeds if the node knows a leader and has caught up.
 #[utoipa::path(get, path = "/readyz", tag = "operation", params(ReadyParams),
     responses((status = 200, description = "The node is ready", body = Health)))]
-pub(crate) async fn readyz(Asked { server, params, .. }: Asked<ReadyParams>) -> HttpResult {
+pub(crate) async fn readyz(
+    QueryRequest { server, params, .. }: QueryRequest<ReadyParams>,
+) -> HttpResult {
     if server.stop().is_cancelled() {
         return Err(Error::Stopping.into());
     }
 
     let node = server.node();
-    let readiness = if params.stale { node.readiness_to_show() } else { node.readiness() };
+    let readiness = if params.stale { node.stale_read_readiness() } else { node.readiness() };
     readiness.map_err(ServiceError::not_ready)?;
-    ok(&server)
+    healthy_response(&server)
 }
 
 /// Returns this node's metrics for Prometheus.
@@ -80,19 +82,19 @@ pub(crate) async fn readyz(Asked { server, params, .. }: Asked<ReadyParams>) -> 
 pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
     let node = server.node();
     // Prometheus polls, so it counts as a client that mandatory authentication would cut off.
-    node.access().note_poll(&caller.authority);
+    node.access().record_poll(&caller.authority);
 
     let losing = node.monitoring().losing_services(&caller.authority);
     let outages = server.outages(&caller).await;
-    let cluster = node.cluster_id().map(cluster_id);
+    let cluster = node.cluster_id().map(format_cluster_id);
     let cluster = cluster.as_deref().zip(node.cluster().is_voter());
     let gauges = node.monitoring().gauges().into_iter().chain(server.gauges()).collect();
 
     let services = (&losing[..], &outages);
     let problems = node.monitoring().problems();
-    let page = server.0.meters.page(gauges, services, &problems, cluster);
+    let page = server.0.meters.render(gauges, services, &problems, cluster);
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    Ok(answer::with_type(HeaderValue::from_static(content_type), page))
+    Ok(answer::with_content_type(HeaderValue::from_static(content_type), page))
 }
 
 /// Lists the supported ZooKeeper AdminServer commands. As with ZooKeeper, browsers get a page of
@@ -106,10 +108,10 @@ pub(crate) async fn commands(server: HttpServer, headers: HeaderMap) -> HttpResu
             .flat_map(|admin| admin.commands().into_iter().filter(|name| !admin.is_change(name)));
         let links = names.map(|name| format!("<a href=\"/commands/{name}\">{name}</a>\n<br/>\n"));
         let content_type = HeaderValue::from_static("text/html; charset=utf-8");
-        return Ok(answer::with_type(content_type, links.collect::<String>()));
+        return Ok(answer::with_content_type(content_type, links.collect::<String>()));
     }
 
-    commanded(&server, "", &[])
+    command_response(&server, "", &[])
 }
 
 /// Runs a read-only ZooKeeper AdminServer command.
@@ -118,7 +120,7 @@ pub(crate) async fn commands(server: HttpServer, headers: HeaderMap) -> HttpResu
     responses((status = 200, description = "The answer of the command", body = serde_json::Value)))]
 pub(crate) async fn command(
     server: HttpServer,
-    Url(name): Url<String>,
+    PathParam(name): PathParam<String>,
     caller: Caller,
 ) -> HttpResult {
     if server.0.extras.commands.as_ref().is_some_and(|admin| admin.is_change(&name)) {
@@ -127,7 +129,7 @@ pub(crate) async fn command(
     }
 
     server.node().access().permit_at(caller.session, &caller.authority, "/", Right::Read)?;
-    commanded(&server, &name, &caller.authority)
+    command_response(&server, &name, &caller.authority)
 }
 
 /// Runs a ZooKeeper AdminServer command that changes state, such as `stat_reset`.
@@ -136,15 +138,15 @@ pub(crate) async fn command(
     responses((status = 200, description = "The answer of the command", body = serde_json::Value)))]
 pub(crate) async fn run_command(
     server: HttpServer,
-    Url(name): Url<String>,
+    PathParam(name): PathParam<String>,
     caller: Caller,
 ) -> HttpResult {
     server.node().access().permit_at(caller.session, &caller.authority, "/", Right::Operate)?;
-    commanded(&server, &name, &caller.authority)
+    command_response(&server, &name, &caller.authority)
 }
 
 /// Runs an AdminServer command and returns its output. An empty `name` lists all commands.
-fn commanded(server: &HttpServer, name: &str, authority: &[AclId]) -> HttpResult {
+fn command_response(server: &HttpServer, name: &str, authority: &[AclId]) -> HttpResult {
     let zxid = server.node().local().zxid();
     let output = match &server.0.extras.commands {
         Some(commands) => commands.command(name, authority),
@@ -161,5 +163,5 @@ fn commanded(server: &HttpServer, name: &str, authority: &[AclId]) -> HttpResult
     responses((status = 200, description = "The document, in OpenAPI 3.1", body = serde_json::Value)))]
 pub(crate) async fn openapi_json(server: HttpServer) -> HttpResult {
     let text = server.0.document.get().cloned().unwrap_or_default();
-    Ok(answer::with_type(answer::JSON, text))
+    Ok(answer::with_content_type(answer::JSON, text))
 }

@@ -67,7 +67,7 @@ impl WebOrigin {
     }
 
     /// Returns whether the origin's host and port equal `addr` (`host:port`).
-    fn is_at(&self, addr: &str) -> bool {
+    fn matches_addr(&self, addr: &str) -> bool {
         addr.rsplit_once(':').is_some_and(|(host, port)| {
             host.eq_ignore_ascii_case(&self.host) && port.parse() == Ok(self.port)
         })
@@ -76,7 +76,7 @@ impl WebOrigin {
 
 /// Returns whether the origin `text` is trusted: it is on the local machine, is the HTTP address of
 /// a member, is listed in the configuration, or is the IP address that the request was sent to.
-fn is_known(
+fn is_trusted(
     text: &str,
     headers: &HeaderMap,
     configured: &[WebOrigin],
@@ -94,27 +94,27 @@ fn is_known(
     origin.is_local()
         || is_same_ip
         || configured.contains(&origin)
-        || members().iter().any(|addr| origin.is_at(addr))
+        || members().iter().any(|addr| origin.matches_addr(addr))
 }
 
-const EXPOSED: HeaderValue = HeaderValue::from_static(
+const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
     "etag, retry-after, roost-age-ms, roost-node, roost-zxid, www-authenticate",
 );
-const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE");
+const ALLOWED_METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE");
 /// How long a browser may cache a preflight response, in seconds.
-const REMEMBERED_S: HeaderValue = HeaderValue::from_static("600");
+const PREFLIGHT_MAX_AGE_S: HeaderValue = HeaderValue::from_static("600");
 
 /// Adds the CORS headers that let a page from `origin` read the response.
-pub(super) fn share(response: &mut Response, origin: HeaderValue) {
+pub(super) fn add_cors_headers(response: &mut Response, origin: HeaderValue) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
 }
 
 /// Returns the response to a CORS preflight request from a trusted origin, or `None` if the request
 /// is not a preflight.
-pub(super) fn permission(method: &Method, headers: &HeaderMap) -> Option<Response> {
+pub(super) fn preflight_response(method: &Method, headers: &HeaderMap) -> Option<Response> {
     if *method != Method::OPTIONS || !headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
     }
@@ -122,8 +122,8 @@ pub(super) fn permission(method: &Method, headers: &HeaderMap) -> Option<Respons
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let response_headers = response.headers_mut();
-    response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-    response_headers.insert(header::ACCESS_CONTROL_MAX_AGE, REMEMBERED_S);
+    response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, ALLOWED_METHODS);
+    response_headers.insert(header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE_S);
     if let Some(requested) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.clone());
     }
@@ -132,7 +132,7 @@ pub(super) fn permission(method: &Method, headers: &HeaderMap) -> Option<Respons
 
 /// Returns the request's `Origin` if it is trusted. Returns `None` if there is no `Origin`, or for
 /// a read from an untrusted one. Fails for any other request from an untrusted origin.
-pub(super) fn known_page(
+pub(super) fn trusted_origin(
     method: &Method,
     headers: &HeaderMap,
     configured: &[WebOrigin],
@@ -140,14 +140,14 @@ pub(super) fn known_page(
 ) -> Result<Option<HeaderValue>, ServiceError> {
     let origins = headers.get_all(header::ORIGIN).iter();
     let mut origins = origins.map(|origin| origin.to_str().unwrap_or_default());
-    match origins.find(|text| !is_known(text, headers, configured, &members)) {
+    match origins.find(|text| !is_trusted(text, headers, configured, &members)) {
         None => Ok(headers.get(header::ORIGIN).cloned()),
         Some(_) if [Method::GET, Method::HEAD].contains(method) => Ok(None),
         Some(text) => {
             let message = format!(
                 "web pages from {text:?} may not change this cluster: to allow it, add the origin to http.origins in the configuration"
             );
-            Err(ServiceError::because(Code::NoAuth, message))
+            Err(ServiceError::with_message(Code::NoAuth, message))
         }
     }
 }
@@ -156,7 +156,7 @@ pub(super) fn known_page(
 mod tests {
     use axum::http::{HeaderMap, Method};
 
-    use super::{WebOrigin, known_page};
+    use super::{WebOrigin, trusted_origin};
 
     fn is_allowed(method: Method, origins: &[&str]) -> bool {
         let mut headers = HeaderMap::new();
@@ -165,7 +165,7 @@ mod tests {
         }
         let listed = [WebOrigin::parse("https://UI.example.com/").unwrap()];
         let members = || vec!["roost-1:8081".to_owned(), "[fd00::1]:80".to_owned()];
-        known_page(&method, &headers, &listed, members).is_ok()
+        trusted_origin(&method, &headers, &listed, members).is_ok()
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.append("host", host.parse().unwrap());
             headers.append("origin", origin.parse().unwrap());
-            known_page(&Method::POST, &headers, &[], Vec::new).is_ok()
+            trusted_origin(&Method::POST, &headers, &[], Vec::new).is_ok()
         };
 
         assert!(is_allowed("10.0.0.7:8081", "http://10.0.0.7:8081"));

@@ -10,7 +10,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{Data, Op, SessionId, Txn, ZnodePath};
 
 use super::ServiceError;
-use super::policy_trial::{CONCERNED_MAX, ReadableTree, with_policy};
+use super::policy_trial::{PREVIEW_ITEMS_MAX, ReadableTree, with_policy};
 
 /// A change that an override would make to a znode.
 #[derive(Debug, Serialize, ToSchema)]
@@ -27,7 +27,7 @@ pub(crate) struct OverrideChange {
 
 /// Returns the changes that the override `name` would make, limited to those that the client may
 /// see.
-pub(super) fn changes(
+pub(super) fn preview_override(
     readable: &ReadableTree<'_>,
     name: &str,
     draft: (&Policy, &Data),
@@ -39,7 +39,7 @@ pub(super) fn changes(
     let already_planned = planned_ops(tree);
     let ops = planned_ops(&simulated).into_iter().filter(|op| !already_planned.contains(op));
     let changes = ops.filter_map(|op| describe_op(readable, &simulated, op));
-    Ok(changes.take(CONCERNED_MAX).collect())
+    Ok(changes.take(PREVIEW_ITEMS_MAX).collect())
 }
 
 /// Returns the ops that would bring `tree` in line with its overrides, with multis flattened.
@@ -68,8 +68,11 @@ fn describe_op(readable: &ReadableTree<'_>, simulated: &Tree, op: Op) -> Option<
     if path.as_str().starts_with("/roost/") {
         return None;
     }
-    let is_visible =
-        if op == "create" { readable.of_created(&path) } else { readable.of_data(path.as_str()) };
+    let is_visible = if op == "create" {
+        readable.may_see_created(&path)
+    } else {
+        readable.may_read(path.as_str())
+    };
     if !is_visible {
         return None;
     }

@@ -8,10 +8,10 @@ use roost_core::api::EffectReason;
 use roost_core::registry::{self, Category, DubboRules, Instance};
 use roost_core::traffic::{EFFECTS, Effect, Patched};
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, ZnodePath, map_of, normal_host};
+use roost_core::types::{AclId, ZnodePath, map_of, normalize_host};
 
-use super::{HttpResult, Read, ReadParams, read};
-use crate::services::incidents::reason_of;
+use super::{HttpResult, ReadParams, ReadRequest, read};
+use crate::services::incidents::effect_reason;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -55,19 +55,20 @@ pub(crate) struct EffectBody {
 #[utoipa::path(get, path = "/v1/overrides", tag = "services", params(EffectsParams, ReadParams),
     responses((status = 200, description = "One page of the effects", body = Effects)))]
 pub(crate) async fn list_effects(
-    Read { server, caller, params, fresh }: Read<EffectsParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<EffectsParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let below = ZnodePath::parse(params.below.as_deref().unwrap_or("/"))?;
     let after = params.after.as_deref().map(ZnodePath::parse).transpose()?;
-    let after = after.map(|after| Effect::note_of(&after)).transpose()?;
+    let after = after.map(|after| Effect::record_path(&after)).transpose()?;
     let after = after.map_or(EFFECTS.to_owned(), |record| record.to_string());
 
     let view = fresh.view(&server).await?;
     let records =
         view.tree.get(EFFECTS).into_iter().flat_map(|folder| folder.children_after(&after));
     let found = records.filter_map(|record| {
-        let target = Effect::target_of(record).filter(|target| below.contains(target.as_str()))?;
+        let target =
+            Effect::target_path(record).filter(|target| below.contains(target.as_str()))?;
         // Omit instances that the caller may not read.
         view.tree.readable(target.as_str(), &caller.authority).ok()?;
         if !view.tree.discloses(&target, &caller.authority) {
@@ -76,20 +77,21 @@ pub(crate) async fn list_effects(
         Some((target, Effect::read(view.tree.get(record.as_str())?.data()?)?))
     });
 
-    let mut providers = Providers::default();
-    let (effects, more) = read::page(found, limit, |(target, effect)| {
+    let mut providers = ProviderCache::default();
+    let (effects, more) = read::collect_page(found, limit, |(target, effect)| {
         let path = target.to_string();
         let (before, after, by) = match effect {
             Effect::Patched(Patched { shown, before, by }) => (before, shown, by),
             Effect::Made { policy, .. } => {
-                let (before, after) = providers.changed_by(&view.tree, &caller.authority, &target);
+                let (before, after) =
+                    providers.before_and_after(&view.tree, &caller.authority, &target);
                 let by = map_of(after.keys().map(|pointer| (pointer.clone(), policy.clone())));
                 (before, after, by)
             }
         };
 
         let reason_for = |(pointer, name): (&String, &String)| {
-            Some((pointer.clone(), reason_of(&view.tree, &target, name)?))
+            Some((pointer.clone(), effect_reason(&view.tree, &target, name)?))
         };
         let reasons = map_of(by.iter().filter_map(reason_for));
         (EffectBody { path, before, after, made_by: by.into_values().collect(), reasons }, 0)
@@ -97,7 +99,7 @@ pub(crate) async fn list_effects(
 
     let zxid = view.tree.zxid();
     let next = effects.last().filter(|_| more).map(|last| last.path.clone());
-    read::answer(&view, &Effects { effects, next, zxid: zxid.0 })
+    read::respond(&view, &Effects { effects, next, zxid: zxid.0 })
 }
 
 type Values = BTreeMap<String, Value>;
@@ -107,13 +109,13 @@ type ByAddress = HashMap<(String, u16), Vec<(ZnodePath, Instance)>>;
 /// A cache of the providers of Dubbo interfaces, keyed by list path, so that each list is parsed
 /// only once.
 #[derive(Default)]
-struct Providers(HashMap<String, ByAddress>);
+struct ProviderCache(HashMap<String, ByAddress>);
 
-impl Providers {
+impl ProviderCache {
     /// Returns the values of the provider that the Dubbo rule at `configurator` applies to, before
     /// and after applying the rule. Both are empty if there is no such provider, or if the caller
     /// may not read it.
-    fn changed_by(
+    fn before_and_after(
         &mut self,
         tree: &Tree,
         authority: &[AclId],
@@ -122,14 +124,15 @@ impl Providers {
         let empty = || (Values::new(), Values::new());
         let interface = configurator.parent().and_then(|list| list.parent());
         let list = interface.and_then(|interface| interface.child("providers").ok());
-        let (Some(list), Ok(rule)) = (list, registry::rule(configurator.name())) else {
+        let (Some(list), Ok(rule)) = (list, registry::parse_rule(configurator.name())) else {
             return empty();
         };
 
         // Find the provider at the rule's address.
         let address = tree.layouts().read_claim(configurator.as_str(), None).addresses.into_iter();
         let address = address.filter_map(|(host, port)| Some((host, port?))).next();
-        let providers = self.0.entry(list.to_string()).or_insert_with(|| by_address(tree, &list));
+        let providers =
+            self.0.entry(list.to_string()).or_insert_with(|| providers_by_address(tree, &list));
         let candidates = address.and_then(|address| providers.get(&address)).into_iter().flatten();
         let selected = candidates.filter(|(path, _)| rule.selects(path.name()));
         let mut selected = selected.filter(|(path, _)| {
@@ -139,12 +142,12 @@ impl Providers {
 
         let mut overridden = registered.clone();
         DubboRules::new([rule]).apply(&mut overridden);
-        (registered.hidden_by(&overridden), overridden.hidden_by(registered))
+        (registered.original_values(&overridden), overridden.original_values(registered))
     }
 }
 
 /// Parses the providers in `list`, and groups them by address.
-fn by_address(tree: &Tree, list: &ZnodePath) -> ByAddress {
+fn providers_by_address(tree: &Tree, list: &ZnodePath) -> ByAddress {
     let mut by_address = ByAddress::new();
     let parsed_list = tree.layouts().list_at(list.as_str());
     let Some(parsed_list) = parsed_list.filter(|list| list.category == Category::Provider) else {
@@ -152,8 +155,8 @@ fn by_address(tree: &Tree, list: &ZnodePath) -> ByAddress {
     };
 
     for path in tree.get(list.as_str()).into_iter().flat_map(|znode| znode.children()) {
-        if let Ok(instance) = registry::instance(&parsed_list, path.name(), None) {
-            let address = (normal_host(&instance.host), instance.port);
+        if let Ok(instance) = registry::parse_instance(&parsed_list, path.name(), None) {
+            let address = (normalize_host(&instance.host), instance.port);
             by_address.entry(address).or_default().push((path.clone(), instance));
         }
     }

@@ -9,7 +9,9 @@ use roost_core::api::{Condition, LabelShare, ServiceInstances};
 use roost_core::tree::Tree;
 use roost_core::types::hash;
 
-use super::{HttpResult, IfNoneMatch, Read, ReadParams, ServiceError, answer, long_read, read};
+use super::{
+    HttpResult, IfNoneMatch, ReadParams, ReadRequest, ServiceError, answer, long_read, read,
+};
 use crate::services::incidents::{Fleet, LABELS, ServiceCondition};
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -58,7 +60,7 @@ pub(crate) struct Overview<'a> {
 impl Overview<'_> {
     /// Returns the ETag. It excludes the zxid, which also advances with writes that affect no
     /// service.
-    fn tag(&self) -> String {
+    fn etag(&self) -> String {
         format!("\"{:x}\"", hash(&(&self.services, self.matched, &self.totals)))
     }
 }
@@ -117,7 +119,7 @@ pub(crate) struct ServiceTotals {
 }
 
 impl ServiceTotals {
-    pub(super) fn of<'a>(
+    pub(super) fn from_services<'a>(
         services: impl Iterator<Item = &'a ServiceCondition<'a>>,
     ) -> ServiceTotals {
         let mut totals = ServiceTotals::default();
@@ -139,7 +141,7 @@ impl ServiceTotals {
     responses((status = 200, description = "The services", body = Overview),
         (status = 304, description = "Nothing has changed since the earlier answer")))]
 pub(crate) async fn get_overview(
-    Read { server, caller, params, fresh }: Read<OverviewParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<OverviewParams>,
     if_none_match: IfNoneMatch,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
@@ -152,22 +154,22 @@ pub(crate) async fn get_overview(
     }
 
     let view = fresh.view(&server).await?;
-    long_read(server.node().clone(), caller.site(), view, None, move |tree| {
-        let fleet = Fleet::of(server.node(), tree, &caller.authority, &server.0.glances);
-        let body = overview(&fleet, &params, limit, tree);
+    long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
+        let fleet = Fleet::new(server.node(), tree, &caller.authority, &server.0.overviews);
+        let body = build_overview(&fleet, &params, limit, tree);
 
-        let tag = body.tag();
-        let response = if if_none_match.has(&tag) {
+        let tag = body.etag();
+        let response = if if_none_match.matches(&tag) {
             answer::empty_at(StatusCode::NOT_MODIFIED, tree.zxid())
         } else {
             answer::json_at(StatusCode::OK, tree.zxid(), &body)
         };
-        Ok(answer::tagged(response, &tag))
+        Ok(answer::with_etag(response, &tag))
     })
     .await
 }
 
-fn overview<'a>(
+fn build_overview<'a>(
     fleet: &'a Fleet<'_>,
     params: &OverviewParams,
     limit: usize,
@@ -191,7 +193,9 @@ fn overview<'a>(
     let matched = services.len();
     match &params.after {
         // The sort is stable, so services with equal problems stay in name order.
-        None => services.sort_by_key(|service| (service.condition, Reverse(service.problems()))),
+        None => {
+            services.sort_by_key(|service| (service.condition, Reverse(service.problem_count())))
+        }
         Some(after) => {
             services.retain(|service| *service.name > **after);
             services.sort_by(|a, b| a.name.cmp(&b.name));
@@ -208,13 +212,13 @@ fn overview<'a>(
         consumers: service.consumers,
         suspect: service.suspect,
         unhealthy: service.unhealthy,
-        failed: service.failed(),
+        failed: service.failed_count(),
         lost: service.lost,
         lost_at_ms: service.lost_at_ms,
         removed: service.removed,
         since_ms: service.since_ms,
         layouts: &service.layouts,
-        instances: service.glance.as_ref().map(|glance| &glance.instances),
+        instances: service.overview.as_ref().map(|glance| &glance.instances),
         labels: params.by.as_deref().map(|by| fleet.by_label(service, by)),
     };
 
@@ -223,7 +227,7 @@ fn overview<'a>(
         next: last.map(|last| &*last.name),
         services: page.into_iter().map(standing).collect(),
         matched,
-        totals: ServiceTotals::of(fleet.services.iter().filter(is_used)),
+        totals: ServiceTotals::from_services(fleet.services.iter().filter(is_used)),
         zxid: tree.zxid().0,
     }
 }

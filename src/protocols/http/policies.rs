@@ -7,9 +7,9 @@ use utoipa::{IntoParams, ToSchema};
 use roost_cluster::blocking::work_on;
 use roost_core::access::Right;
 use roost_core::api::{Done, HarmedService, PolicySet};
-use roost_core::identity::{called, of_address, superuser};
+use roost_core::identity::{address_identity, client_display_name, superuser};
 use roost_core::limits::{POLICY_TEST_ZNODES_MAX, TTL_MS_MAX};
-use roost_core::policy::{self, FieldError, Kind, Mode, Policy, Proposed, Terms};
+use roost_core::policy::{self, FieldError, Kind, Mode, Policy, PolicySpec, WriteRequest};
 use roost_core::registry;
 use roost_core::tree::{Lifetime, Tree, Znode};
 use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
@@ -17,10 +17,10 @@ use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
 use super::policy_trial::{PolicyTested, ReadableTree};
 use super::service_override::{expand, find_additional_parts};
 use super::{
-    Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Read, ReadParams, RemoveParams,
-    Sent, ServiceError, Url, answer, error, fields, read,
+    BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, PathParam, QueryRequest,
+    ReadParams, ReadRequest, RemoveParams, ServiceError, answer, error, fields, read,
 };
-use crate::services::admin::{no_traffic, shown_harm, unserved};
+use crate::services::admin::{no_traffic_warning, unserved_services, visible_impact};
 use crate::services::write;
 
 impl From<FieldError> for ServiceError {
@@ -67,12 +67,12 @@ pub(crate) struct PolicyBody {
 }
 
 /// Returns the JSON form of a policy, or `None` if it does not exist or the caller may not read it.
-fn entry(tree: &Tree, authority: &[AclId], kind: Kind, name: &str) -> Option<PolicyEntry> {
+fn policy_entry(tree: &Tree, authority: &[AclId], kind: Kind, name: &str) -> Option<PolicyEntry> {
     let stored = tree.policies().get(kind, name)?;
     let data = if stored.is_built_in {
         policy::built_in_data(kind, name)?.into_bytes()
     } else {
-        tree.readable(&policy::path_of(kind, name), authority).ok()?.data()?.to_vec()
+        tree.readable(&policy::policy_path(kind, name), authority).ok()?.data()?.to_vec()
     };
 
     let policy = serde_json::from_slice(&data).ok()?;
@@ -84,7 +84,7 @@ fn entry(tree: &Tree, authority: &[AclId], kind: Kind, name: &str) -> Option<Pol
     })
 }
 
-fn is_none(kind: Kind, name: &str) -> String {
+fn no_such_policy(kind: Kind, name: &str) -> String {
     format!("there is no policy {}/{name}", kind.name())
 }
 
@@ -92,7 +92,7 @@ fn is_none(kind: Kind, name: &str) -> String {
 #[utoipa::path(get, path = "/v1/policies", tag = "policies", params(PoliciesParams, ReadParams),
     responses((status = 200, description = "The policies", body = Policies)))]
 pub(crate) async fn list_policies(
-    Read { server, caller, params, fresh }: Read<PoliciesParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PoliciesParams>,
 ) -> HttpResult {
     let kind_filter = params.kind.as_deref().map(Kind::parse).transpose()?;
     let view = fresh.view(&server).await?;
@@ -104,30 +104,30 @@ pub(crate) async fn list_policies(
         .iter()
         .filter(|(kind, _)| kind_filter.is_none_or(|kind_filter| kind_filter == *kind));
     let entries: Vec<Option<PolicyEntry>> = matching
-        .map(|(kind, (name, _))| entry(&view.tree, &caller.authority, kind, name))
+        .map(|(kind, (name, _))| policy_entry(&view.tree, &caller.authority, kind, name))
         .collect();
     let hidden = entries.iter().filter(|entry| entry.is_none()).count();
     let policies = entries.into_iter().flatten().collect();
-    read::answer(&view, &Policies { policies, hidden, zxid: zxid.0 })
+    read::respond(&view, &Policies { policies, hidden, zxid: zxid.0 })
 }
 
 /// Returns a policy.
 #[utoipa::path(get, path = "/v1/policies/{kind}/{name}", tag = "policies", params(ReadParams),
     responses((status = 200, description = "The policy", body = PolicyBody)))]
 pub(crate) async fn get_policy(
-    Url((kind, name)): Url<(String, String)>,
-    Read { server, caller, fresh, .. }: Read,
+    PathParam((kind, name)): PathParam<(String, String)>,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
 ) -> HttpResult {
     let kind = Kind::parse(&kind)?;
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
 
-    let entry = entry(&view.tree, &caller.authority, kind, &name).ok_or_else(|| {
-        let err = read::readable(&view, &policy::path_of(kind, &name), &caller).err();
-        let err = err.unwrap_or_else(|| ServiceError::code(Code::NoNode).at(zxid));
-        err.explained(Code::NoNode, || is_none(kind, &name))
+    let entry = policy_entry(&view.tree, &caller.authority, kind, &name).ok_or_else(|| {
+        let err = read::get_readable(&view, &policy::policy_path(kind, &name), &caller).err();
+        let err = err.unwrap_or_else(|| ServiceError::from_code(Code::NoNode).with_zxid(zxid));
+        err.with_message_for(Code::NoNode, || no_such_policy(kind, &name))
     })?;
-    read::answer(&view, &PolicyBody { entry, zxid: zxid.0 })
+    read::respond(&view, &PolicyBody { entry, zxid: zxid.0 })
 }
 
 /// A validated policy that a client wants to set, with the server-side fields filled in.
@@ -140,7 +140,7 @@ pub(super) struct PolicyDraft {
 
 impl PolicyDraft {
     fn path(&self, kind: Kind) -> Result<ZnodePath, ServiceError> {
-        Ok(ZnodePath::parse(&policy::path_of(kind, &self.name))?)
+        Ok(ZnodePath::parse(&policy::policy_path(kind, &self.name))?)
     }
 
     /// Returns the ops that store the policy at `path`. With `create_only`, they fail if it exists.
@@ -166,7 +166,7 @@ impl PolicyDraft {
 
 /// Previews the effect of a policy on the registered instances that the client may see, and
 /// collects warnings. Only an override can consist of several `drafts`.
-pub(super) fn examine(
+pub(super) fn preview_effect(
     server: &HttpServer,
     authority: &[AclId],
     drafts: &[PolicyDraft],
@@ -177,13 +177,14 @@ pub(super) fn examine(
     let is_enforced = policy.mode == Mode::Enforce;
 
     match &policy.terms {
-        Terms::Overrides(overrides) => {
-            let removes_traffic = is_enforced && overrides.take_traffic_away();
-            return examine_override(server, authority, drafts, removes_traffic);
+        PolicySpec::Overrides(overrides) => {
+            let removes_traffic = is_enforced && overrides.stops_traffic();
+            return preview_override_effect(server, authority, drafts, removes_traffic);
         }
-        Terms::Admission(_) if is_enforced => {
-            let rejected = refused_by(&ReadableTree { tree: &tree, authority }, name, policy);
-            effect.harmed = shown_harm(&tree, authority, &rejected).harmed;
+        PolicySpec::Admission(_) if is_enforced => {
+            let rejected =
+                instances_rejected_by(&ReadableTree { tree: &tree, authority }, name, policy);
+            effect.harmed = visible_impact(&tree, authority, &rejected).harmed;
             let warning = |service: &HarmedService| {
                 format!(
                     "the policy refuses instances that are registered now, judged by their addresses: {service}"
@@ -191,7 +192,7 @@ pub(super) fn examine(
             };
             effect.warnings.extend(effect.harmed.iter().map(warning));
         }
-        Terms::Probe(probing) if !server.node().instances().may_probe(&probing.networks) => {
+        PolicySpec::Probe(probing) if !server.node().instances().may_probe(&probing.networks) => {
             effect.warnings.push(format!(
                 "networks: while node {} is the leader, it does not probe these networks, because [probe] networks in its configuration does not include them",
                 server.node().id()
@@ -202,7 +203,7 @@ pub(super) fn examine(
     effect
 }
 
-fn examine_override(
+fn preview_override_effect(
     server: &HttpServer,
     authority: &[AclId],
     drafts: &[PolicyDraft],
@@ -218,7 +219,7 @@ fn examine_override(
     let as_superuser = [superuser()];
     let authority: &[AclId] = if may_steer { &as_superuser } else { authority };
 
-    let is_visible = |tree: &Tree, path: &str| ReadableTree { tree, authority }.of_data(path);
+    let is_visible = |tree: &Tree, path: &str| ReadableTree { tree, authority }.may_read(path);
     let mut paths = Vec::new();
     for draft in drafts {
         paths.extend(server.node().instances().overridden(&draft.policy, is_visible));
@@ -237,10 +238,10 @@ fn examine_override(
     }
 
     if removes_traffic {
-        effect.harmed = shown_harm(&tree, authority, &paths).harmed;
-        effect.unserved = unserved(&effect.harmed);
+        effect.harmed = visible_impact(&tree, authority, &paths).harmed;
+        effect.unserved = unserved_services(&effect.harmed);
     }
-    effect.warnings.extend(effect.unserved.iter().map(|service| no_traffic(service)));
+    effect.warnings.extend(effect.unserved.iter().map(|service| no_traffic_warning(service)));
     effect
 }
 
@@ -248,14 +249,18 @@ fn examine_override(
 fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
     let Some((list, _)) = tree.layouts().entry_at(path) else { return false };
     let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
-    registry::instance(&list, path.name(), data).is_ok_and(|instance| {
+    registry::parse_instance(&list, path.name(), data).is_ok_and(|instance| {
         matches!(&*instance.layout, "curator" | "motan" | "kratos" | "serverset")
     })
 }
 
 /// Returns the instances that a new admission policy would prevent from registering again. The
 /// providers' credentials are not known, so they are judged by their IP addresses.
-fn refused_by(readable: &ReadableTree<'_>, name: &str, policy: &Policy) -> Vec<ZnodePath> {
+fn instances_rejected_by(
+    readable: &ReadableTree<'_>,
+    name: &str,
+    policy: &Policy,
+) -> Vec<ZnodePath> {
     let tree = readable.tree;
     let mut policies = tree.policies().clone();
     policies.set(Kind::Admission, name, policy.clone());
@@ -264,7 +269,7 @@ fn refused_by(readable: &ReadableTree<'_>, name: &str, policy: &Policy) -> Vec<Z
     let rejected = subtree.filter(|(path, znode)| {
         let path = path.as_str();
         policy.pattern.matches(path)
-            && readable.of_data(path)
+            && readable.may_read(path)
             && is_newly_denied(tree, &policies, path, znode)
     });
     rejected.map(|(path, _)| path.clone()).collect()
@@ -284,11 +289,11 @@ fn is_newly_denied(
     // Prefer the source address of the owning session to the registered host.
     let host = claim.addresses.first().and_then(|(host, _)| host.parse::<IpAddr>().ok());
     let source = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
-    let client: Vec<AclId> = source.or(host).map(of_address).into_iter().collect();
+    let client: Vec<AclId> = source.or(host).map(address_identity).into_iter().collect();
 
-    let proposed = Proposed { path, data, is_ephemeral: true, authority: &client };
+    let proposed = WriteRequest { path, data, is_ephemeral: true, authority: &client };
     let denies = |policies: &policy::Policies| {
-        policy::denial(policies, &proposed).is_some_and(|denial| denial.is_enforced)
+        policy::write_denial(policies, &proposed).is_some_and(|denial| denial.is_enforced)
     };
     denies(new_policies) && !denies(tree.policies())
 }
@@ -305,14 +310,14 @@ pub(super) async fn prepare_drafts(
 ) -> Result<Vec<PolicyDraft>, ServiceError> {
     let mut drafts = Vec::new();
     for (name, fields) in expand(server, kind, name, fields).await? {
-        drafts.push(complete(server, caller, (kind, &name), fields)?);
+        drafts.push(prepare_draft(server, caller, (kind, &name), fields)?);
     }
     Ok(drafts)
 }
 
 /// Validates a client's policy and fills in the server-side fields: `set_at_ms`, `set_by` if it is
 /// missing, and `expires_at_ms` if the policy has a `ttl_s`.
-fn complete(
+fn prepare_draft(
     server: &HttpServer,
     caller: &Caller,
     (kind, name): (Kind, &str),
@@ -331,7 +336,7 @@ fn complete(
     }
 
     let ttl = fields.remove("ttl_s").unwrap_or_default();
-    let ttl_ms = match fields::read::<Option<u64>>(ttl.clone()) {
+    let ttl_ms = match fields::from_value::<Option<u64>>(ttl.clone()) {
         Ok(None) => None,
         Ok(Some(seconds @ 1..=TTL_S_MAX)) => Some(seconds * 1000),
         _ => {
@@ -340,22 +345,25 @@ fn complete(
         }
     };
 
-    fields.entry("set_by").or_insert_with(|| Value::from(called(&caller.authority)));
+    fields.entry("set_by").or_insert_with(|| Value::from(client_display_name(&caller.authority)));
     fields.insert("set_at_ms".to_owned(), Value::from(wall_ms));
     if let Some(ttl_ms) = ttl_ms {
         fields.insert("expires_at_ms".to_owned(), Value::from(wall_ms.saturating_add(ttl_ms)));
     }
 
-    let (policy, data) = parse(kind, fields)?;
-    policy::check_sense(kind, name, &data)?;
-    policy::check_end(kind, &policy, ttl_ms.is_some())?;
+    let (policy, data) = parse_leniently(kind, fields)?;
+    policy::lint(kind, name, &data)?;
+    policy::check_expiry(kind, &policy, ttl_ms.is_some())?;
     Ok(PolicyDraft { name: name.to_owned(), policy, data: Data::new(&data), ttl_ms })
 }
 
 /// Parses a policy, and returns it with the data for its znode. As in all requests, numbers may be
 /// written as strings and keywords in any case: a field that fails to parse is normalized, and
 /// parsing is retried.
-fn parse(kind: Kind, mut fields: Map<String, Value>) -> Result<(Policy, Vec<u8>), FieldError> {
+fn parse_leniently(
+    kind: Kind,
+    mut fields: Map<String, Value>,
+) -> Result<(Policy, Vec<u8>), FieldError> {
     loop {
         let data = serde_json::to_vec(&fields).expect("JSON that was parsed is JSON");
         let err = match Policy::parse(kind, &data) {
@@ -364,14 +372,14 @@ fn parse(kind: Kind, mut fields: Map<String, Value>) -> Result<(Policy, Vec<u8>)
         };
 
         let Some(field) = fields.get_mut(&err.field) else { return Err(err) };
-        let Some(normalized) = plainer(field) else { return Err(err) };
+        let Some(normalized) = normalize_value(field) else { return Err(err) };
         *field = normalized;
     }
 }
 
 /// Returns the canonical form of `value`, or `None` if it has no other form. For example, `"5"` and
 /// `5.0` become `5`, and `Draining` becomes `draining`.
-fn plainer(value: &Value) -> Option<Value> {
+fn normalize_value(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) => {
             let text = text.trim();
@@ -400,13 +408,13 @@ fn plainer(value: &Value) -> Option<Value> {
     request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields. An override can have `service` and `namespace` instead of `pattern`"),
     responses((status = 200, description = "The policy is in force", body = PolicySet)))]
 pub(crate) async fn set_policy(
-    Url((kind, name)): Url<(String, String)>,
+    PathParam((kind, name)): PathParam<(String, String)>,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
-    Sent { server, caller, body }: Sent<Map<String, Value>>,
+    BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
-    if_match.refuse("write the znode of the policy with PUT /v1/znodes instead")?;
-    let create_only = if_none_match.is_for_new()?;
+    if_match.ensure_absent("write the znode of the policy with PUT /v1/znodes instead")?;
+    let create_only = if_none_match.is_create_only()?;
     let kind = Kind::parse(&kind)?;
     let path = ZnodePath::parse(policy::ROOT)?.child(kind.name())?.child(&name)?;
     let drafts = prepare_drafts(&server, &caller, (kind, &name), body).await?;
@@ -418,7 +426,8 @@ pub(crate) async fn set_policy(
         server.node().access().permit(caller.session, &caller.authority, &set)?;
         paths.push(path);
     }
-    let effect = work_on(POLICY_TEST_ZNODES_MAX, || examine(&server, &caller.authority, &drafts));
+    let effect =
+        work_on(POLICY_TEST_ZNODES_MAX, || preview_effect(&server, &caller.authority, &drafts));
 
     let plan = |tree: &Tree| {
         let mut ops = Vec::new();
@@ -435,7 +444,7 @@ pub(crate) async fn set_policy(
                 ops.push(Op::Delete { path, version: None });
             }
         }
-        Ok(write::together(ops))
+        Ok(write::combine_ops(ops))
     };
     let settle = error::settle(create_only, &path);
     let (_, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
@@ -446,11 +455,11 @@ pub(crate) async fn set_policy(
 #[utoipa::path(delete, path = "/v1/policies/{kind}/{name}", tag = "policies", params(RemoveParams),
     responses((status = 200, description = "The policy is removed", body = Done)))]
 pub(crate) async fn remove_policy(
-    Url((kind, name)): Url<(String, String)>,
+    PathParam((kind, name)): PathParam<(String, String)>,
     if_match: IfMatch,
-    Asked { server, caller, params }: Asked<RemoveParams>,
+    QueryRequest { server, caller, params }: QueryRequest<RemoveParams>,
 ) -> HttpResult {
-    if_match.refuse("delete the znode of the policy with DELETE /v1/znodes instead")?;
+    if_match.ensure_absent("delete the znode of the policy with DELETE /v1/znodes instead")?;
     let kind = Kind::parse(&kind)?;
     if server.node().local().policies().get(kind, &name).is_some_and(|stored| stored.is_built_in) {
         let message = format!(
@@ -458,8 +467,8 @@ pub(crate) async fn remove_policy(
         );
         return Err(Error::Refused(message).into());
     }
-    let path = ZnodePath::parse(&policy::path_of(kind, &name))?;
-    let caller = caller.saying(params.reason.as_deref())?;
+    let path = ZnodePath::parse(&policy::policy_path(kind, &name))?;
+    let caller = caller.with_reason(params.reason.as_deref())?;
 
     let mut paths = vec![path];
     if kind == Kind::Overrides {
@@ -467,9 +476,9 @@ pub(crate) async fn remove_policy(
     }
     let ops = paths.into_iter().map(|path| Op::Delete { path, version: None }).collect();
 
-    let result = write::submit(server.node(), caller, write::together(ops)).await;
+    let result = write::submit(server.node(), caller, write::combine_ops(ops)).await;
     match result {
         Ok((_, zxid)) => answer::done(zxid),
-        Err(err) => Err(err.explained(Code::NoNode, || is_none(kind, &name))),
+        Err(err) => Err(err.with_message_for(Code::NoNode, || no_such_policy(kind, &name))),
     }
 }

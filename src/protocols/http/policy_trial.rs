@@ -12,20 +12,20 @@ use roost_cluster::blocking::work_on;
 use roost_cluster::node;
 use roost_core::access::Right;
 use roost_core::api::HarmedService;
-use roost_core::identity::{of_address, superuser};
+use roost_core::identity::{address_identity, superuser};
 use roost_core::limits::POLICY_TEST_ZNODES_MAX;
 use roost_core::policy::{
-    self, Denial, Kind, Mode, Notify, Pattern, Policies, Policy, Proposed, Reach, Removal, Terms,
-    Verdict, path_of,
+    self, Denial, Kind, Mode, Notify, Pattern, Policies, Policy, PolicySpec, Reach, Removal,
+    Verdict, WriteRequest, policy_path,
 };
 use roost_core::registry::{self, CustomLayout, Instance, Layouts};
 use roost_core::tree::{ProtectionState, Tree};
 use roost_core::types::{AclId, CreateMode, Data, Feature, Op, SessionId, Txn, ZnodePath};
 
-use super::override_trial::{OverrideChange, changes};
-use super::policies::{PolicyDraft, examine, prepare_drafts};
+use super::override_trial::{OverrideChange, preview_override};
+use super::policies::{PolicyDraft, prepare_drafts, preview_effect};
 use super::protection::ProtectedService;
-use super::{HttpResult, HttpServer, Sent, ServiceError, answer, watch};
+use super::{BodyRequest, HttpResult, HttpServer, ServiceError, answer, watch};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct PolicyTest {
@@ -131,10 +131,12 @@ pub(crate) struct DenialBody {
 /// subscription.
 #[utoipa::path(post, path = "/v1/policies/test", tag = "policies", request_body = PolicyTest,
     responses((status = 200, description = "The result of the test", body = PolicyTested)))]
-pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>) -> HttpResult {
+pub(crate) async fn test_policy(
+    BodyRequest { server, caller, body }: BodyRequest<PolicyTest>,
+) -> HttpResult {
     if body.write.is_some() || body.follow.is_some() {
         // The response reveals admission rules, so the caller must be allowed to read them.
-        let rules = policy::folder_of(Kind::Admission);
+        let rules = policy::kind_path(Kind::Admission);
         let access = server.node().access();
         access.permit_at(caller.session, &caller.authority, &rules, Right::Read)?;
     }
@@ -146,7 +148,7 @@ pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>)
         None => Vec::new(),
     };
     let mut result =
-        work_on(POLICY_TEST_ZNODES_MAX, || examine(&server, &caller.authority, &drafts));
+        work_on(POLICY_TEST_ZNODES_MAX, || preview_effect(&server, &caller.authority, &drafts));
 
     let view = server.latest().await?;
     let tree = &view.tree;
@@ -155,7 +157,7 @@ pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>)
 
     for PolicyDraft { name, policy, data, .. } in drafts {
         let name = name.as_str();
-        let matches = matched(&readable, &policy.pattern);
+        let matches = find_matches(&readable, &policy.pattern);
         *result.matches.get_or_insert(0) += matches.count;
         *result.more.get_or_insert(false) |= matches.is_truncated;
         result.examples.extend(matches.examples);
@@ -163,21 +165,26 @@ pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>)
         let draft = (&policy, &data);
         let Policy { pattern, mode, terms, .. } = &policy;
         match terms {
-            Terms::Overrides(_) => result.changes.extend(changes(&readable, name, draft)?),
-            Terms::Disconnect { .. } => {
-                result.sessions = graces(&readable, &with_policy(tree, (kind, name), draft)?)
+            PolicySpec::Overrides(_) => {
+                result.changes.extend(preview_override(&readable, name, draft)?)
             }
-            Terms::Removal(removal) => {
-                let services = states(&readable, (name, *mode), removal, &result.examples);
+            PolicySpec::Disconnect { .. } => {
+                result.sessions = grace_periods(&readable, &with_policy(tree, (kind, name), draft)?)
+            }
+            PolicySpec::Removal(removal) => {
+                let services =
+                    protection_states(&readable, (name, *mode), removal, &result.examples);
                 result.services = Some(services);
             }
-            Terms::Notify(notify) => result.spread = spread(&server, &readable, (pattern, notify)),
-            Terms::Layout(layout) => {
+            PolicySpec::Notify(notify) => {
+                result.spread = preview_spread(&server, &readable, (pattern, notify))
+            }
+            PolicySpec::Layout(layout) => {
                 let write =
                     body.write.as_ref().map(|write| (write.path.as_str(), write.data.as_deref()));
-                result.entries = entries(&readable, name, (pattern, layout), write)?;
+                result.entries = preview_layout(&readable, name, (pattern, layout), write)?;
             }
-            Terms::Admission(_) | Terms::Probe(_) | Terms::Curator => {}
+            PolicySpec::Admission(_) | PolicySpec::Probe(_) | PolicySpec::Curator => {}
         }
         policies.set(kind, name, policy);
     }
@@ -185,51 +192,51 @@ pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>)
 
     // Check the proposed requests against the current policies plus the drafts.
     if let Some(write) = &body.write {
-        let verdict = weigh(&policies, &caller.authority, write)?;
+        let verdict = evaluate_write(&policies, &caller.authority, write)?;
         result.denied = verdict.denial.map(denial_body);
         result.compared = Some(verdict.compared);
     }
     if let Some(follow) = &body.follow {
-        let denied = follow_denied(&policies, &caller.authority, follow)?.map(denial_body);
+        let denied = evaluate_subscription(&policies, &caller.authority, follow)?.map(denial_body);
         result.denied = result.denied.or(denied);
     }
     answer::ok(tree.zxid(), &result)
 }
 
 /// Returns the identities that the client would have if it connected from `address`.
-fn from(authority: &[AclId], address: Option<IpAddr>) -> Vec<AclId> {
+fn authority_at(authority: &[AclId], address: Option<IpAddr>) -> Vec<AclId> {
     let mut authority = authority.to_vec();
     if let Some(address) = address {
         authority.retain(|id| id.scheme != "ip");
-        authority.push(of_address(address));
+        authority.push(address_identity(address));
     }
     authority
 }
 
-fn weigh(
+fn evaluate_write(
     policies: &Policies,
     authority: &[AclId],
     write: &ProposedWrite,
 ) -> Result<Verdict, ServiceError> {
     let path = ZnodePath::parse(&write.path)?;
-    let authority = from(authority, write.address);
+    let authority = authority_at(authority, write.address);
     let data = write.data.as_ref().map(|text| text.as_bytes());
     let is_ephemeral = data.is_some_and(|data| !data.is_empty());
-    let proposed = Proposed { path: path.as_str(), data, is_ephemeral, authority: &authority };
-    Ok(policy::weighed(policies, &proposed))
+    let proposed = WriteRequest { path: path.as_str(), data, is_ephemeral, authority: &authority };
+    Ok(policy::evaluate_write(policies, &proposed))
 }
 
-fn follow_denied(
+fn evaluate_subscription(
     policies: &Policies,
     authority: &[AclId],
     follow: &ProposedSubscription,
 ) -> Result<Option<Denial>, ServiceError> {
     let path = ZnodePath::parse(&follow.path)?;
-    let kind = watch::kind(follow.kind.as_deref().unwrap_or("children_data"))?;
-    let authority = from(authority, follow.address);
+    let kind = watch::parse_kind(follow.kind.as_deref().unwrap_or("children_data"))?;
+    let authority = authority_at(authority, follow.address);
     let path = path.as_str();
     let reach = node::reach_of(kind);
-    Ok(policy::following_denial(policies, path, reach, &authority))
+    Ok(policy::subscribe_denial(policies, path, reach, &authority))
 }
 
 fn denial_body(denial: Denial) -> DenialBody {
@@ -239,7 +246,7 @@ fn denial_body(denial: Denial) -> DenialBody {
 const EXAMPLES_MAX: usize = 10;
 
 /// The maximum length of each list in a test result.
-pub(super) const CONCERNED_MAX: usize = 100;
+pub(super) const PREVIEW_ITEMS_MAX: usize = 100;
 
 /// How a layout would parse a registration.
 #[derive(Debug, Serialize, ToSchema)]
@@ -294,37 +301,37 @@ pub(super) struct ReadableTree<'a> {
 
 impl ReadableTree<'_> {
     /// Returns whether the client may list the children of a znode.
-    fn of_children(&self, parent: &str) -> bool {
+    fn may_list(&self, parent: &str) -> bool {
         self.tree.readable(parent, self.authority).is_ok()
-            && self.may_follow(parent, Reach::Children)
+            && self.may_subscribe(parent, Reach::Children)
     }
 
     /// Returns whether the client may learn that a znode exists.
-    fn of_name(&self, path: &str) -> bool {
+    fn may_see_name(&self, path: &str) -> bool {
         path.rsplit_once('/').is_none_or(|(parent, _)| match parent {
-            "" => self.of_children("/"),
-            parent => self.of_children(parent),
+            "" => self.may_list("/"),
+            parent => self.may_list(parent),
         })
     }
 
     /// Returns whether the client may read a znode.
-    pub(super) fn of_data(&self, path: &str) -> bool {
-        self.of_name(path)
+    pub(super) fn may_read(&self, path: &str) -> bool {
+        self.may_see_name(path)
             && self.tree.readable(path, self.authority).is_ok()
-            && self.may_follow(path, Reach::Znode)
+            && self.may_subscribe(path, Reach::Znode)
     }
 
     /// Returns whether the client may see a znode that an override would create. A Dubbo rule
     /// contains a provider's address, so the client must be allowed to list the providers.
-    pub(super) fn of_created(&self, path: &ZnodePath) -> bool {
+    pub(super) fn may_see_created(&self, path: &ZnodePath) -> bool {
         match path.as_str().rsplit_once("/configurators") {
-            Some((service, _)) => self.of_children(&format!("{service}/providers")),
-            None => self.of_name(path.as_str()),
+            Some((service, _)) => self.may_list(&format!("{service}/providers")),
+            None => self.may_see_name(path.as_str()),
         }
     }
 
-    fn may_follow(&self, path: &str, reach: Reach) -> bool {
-        policy::may_follow(self.tree.policies(), path, reach, self.authority)
+    fn may_subscribe(&self, path: &str, reach: Reach) -> bool {
+        policy::may_subscribe(self.tree.policies(), path, reach, self.authority)
     }
 }
 
@@ -337,13 +344,13 @@ struct PatternMatches {
 }
 
 /// Finds the znodes that match `pattern` and that the client may see.
-fn matched(readable: &ReadableTree<'_>, pattern: &Pattern) -> PatternMatches {
+fn find_matches(readable: &ReadableTree<'_>, pattern: &Pattern) -> PatternMatches {
     let mut paths = readable.tree.subtree(&pattern.prefix).map(|(path, _)| path.to_string());
     let mut count = 0;
     let mut examples = Vec::new();
 
     for path in paths.by_ref().take(POLICY_TEST_ZNODES_MAX) {
-        if !pattern.matches(&path) || !readable.of_name(&path) {
+        if !pattern.matches(&path) || !readable.may_see_name(&path) {
             continue;
         }
         count += 1;
@@ -361,7 +368,7 @@ pub(super) fn with_policy(
     (kind, name): (Kind, &str),
     (policy, data): (&Policy, &Data),
 ) -> Result<Tree, ServiceError> {
-    let path = ZnodePath::parse(&path_of(kind, name))?;
+    let path = ZnodePath::parse(&policy_path(kind, name))?;
     let mut data = data.clone();
     if policy.mode == Mode::Observe {
         let mut fields: Map<String, Value> = serde_json::from_slice(&data)
@@ -380,20 +387,20 @@ pub(super) fn with_policy(
 
 /// Returns the sessions that a `disconnect` policy applies to in the `simulated` tree. A session is
 /// listed only if the client may read one of its registrations.
-fn graces(readable: &ReadableTree<'_>, simulated: &Tree) -> Vec<SessionGrace> {
+fn grace_periods(readable: &ReadableTree<'_>, simulated: &Tree) -> Vec<SessionGrace> {
     let sessions = simulated.sessions().take(POLICY_TEST_ZNODES_MAX);
     let sessions = sessions
-        .filter(|(_, session)| session.ephemerals().any(|path| readable.of_data(path.as_str())));
+        .filter(|(_, session)| session.ephemerals().any(|path| readable.may_read(path.as_str())));
     let graces = sessions.filter_map(|(session, _)| {
         let grace_ms = node::grace_ms(simulated, session)?;
         Some(SessionGrace { session: session.to_string(), grace_ms })
     });
-    graces.take(CONCERNED_MAX).collect()
+    graces.take(PREVIEW_ITEMS_MAX).collect()
 }
 
 /// Returns the protection state of `services` under a `removal` policy, omitting those whose
 /// instances the client may not list.
-fn states(
+fn protection_states(
     readable: &ReadableTree<'_>,
     (policy, mode): (&str, Mode),
     removal: &Removal,
@@ -406,12 +413,12 @@ fn states(
         let state = ProtectionState { service, policy, removal, mode, present, lost, budget };
         ProtectedService::new(&state)
     };
-    services.iter().filter(|service| readable.of_children(service)).map(state_of).collect()
+    services.iter().filter(|service| readable.may_list(service)).map(state_of).collect()
 }
 
 /// Shows how `layout` would parse the first existing registrations that the client may see, and a
 /// new one with the path and data in `write`.
-fn entries(
+fn preview_layout(
     readable: &ReadableTree<'_>,
     name: &str,
     (pattern, layout): (&Pattern, &CustomLayout),
@@ -423,21 +430,21 @@ fn entries(
 
     let descendants = tree.descendants(&pattern.prefix).take(POLICY_TEST_ZNODES_MAX);
     let existing = descendants
-        .filter(|(path, _)| pattern.matches(path.as_str()) && readable.of_data(path.as_str()));
-    let existing = existing.map(|(path, znode)| read_entry(&layouts, path, znode.bytes()));
-    let mut entries: Vec<LayoutEntry> = existing.take(CONCERNED_MAX).collect();
+        .filter(|(path, _)| pattern.matches(path.as_str()) && readable.may_read(path.as_str()));
+    let existing = existing.map(|(path, znode)| parse_entry(&layouts, path, znode.bytes()));
+    let mut entries: Vec<LayoutEntry> = existing.take(PREVIEW_ITEMS_MAX).collect();
 
     if let Some((path, data)) = write {
         let path = ZnodePath::parse(path)?;
-        entries.push(read_entry(&layouts, &path, data.map(str::as_bytes)));
+        entries.push(parse_entry(&layouts, &path, data.map(str::as_bytes)));
     }
     Ok(entries)
 }
 
-fn read_entry(layouts: &Layouts, path: &ZnodePath, data: Option<&[u8]>) -> LayoutEntry {
+fn parse_entry(layouts: &Layouts, path: &ZnodePath, data: Option<&[u8]>) -> LayoutEntry {
     let list = layouts.entry_at(path).map(|(list, _)| list);
     let parsed = match &list {
-        Some(list) => registry::instance(list, path.name(), data),
+        Some(list) => registry::parse_instance(list, path.name(), data),
         None => Err("its path does not match the pattern of the layout".to_owned()),
     };
     let (instance, reason) = match parsed {
@@ -460,7 +467,7 @@ fn read_entry(layouts: &Layouts, path: &ZnodePath, data: Option<&[u8]>) -> Layou
 
 /// Returns how a `notify` policy would spread notifications on this node, or `None` unless the
 /// client may read everything that its pattern matches.
-fn spread(
+fn preview_spread(
     server: &HttpServer,
     readable: &ReadableTree<'_>,
     (pattern, notify): (&Pattern, &Notify),
@@ -495,7 +502,7 @@ mod tests {
                 r#"{{"set_by":"a","reason":"b","pattern":"/services/app/{id}","status":"out_of_service"}}"#
             )
         };
-        let existing = path_of(Kind::Overrides, "present");
+        let existing = policy_path(Kind::Overrides, "present");
         put(&mut tree, SessionId::NONE, &existing, &override_for("a"));
         assert!(!node::planned_effects(&tree).is_empty(), "it has not been done yet");
 
@@ -503,7 +510,7 @@ mod tests {
         let policy = Policy::parse(Kind::Overrides, data.as_bytes()).unwrap();
         let data = Data::new(data.as_bytes());
         let readable = ReadableTree { tree: &tree, authority: &[] };
-        let changed = changes(&readable, "new", (&policy, &data)).unwrap();
+        let changed = preview_override(&readable, "new", (&policy, &data)).unwrap();
 
         let paths: Vec<&str> = changed.iter().map(|change| change.path.as_str()).collect();
         assert_eq!(paths, ["/services/app/b"]);

@@ -5,14 +5,16 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use roost_core::access::Right;
-use roost_core::identity::name_of;
+use roost_core::identity::identity_label;
 use roost_core::limits::CONFIRMS_PER_REQUEST_MAX;
 use roost_core::traffic::{SUSPECTS, Suspect};
 use roost_core::tree::ProtectionState;
 use roost_core::types::{Code, SessionId, ZnodePath};
 
-use super::{HttpResult, PageParams, Read, ReadParams, Sent, ServiceError, answer, read};
-use crate::services::admin::{Which, end_others};
+use super::{
+    BodyRequest, HttpResult, PageParams, ReadParams, ReadRequest, ServiceError, answer, read,
+};
+use crate::services::admin::{SessionFilter, close_other_sessions};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Protection {
@@ -85,14 +87,14 @@ impl ProtectedService {
 #[utoipa::path(get, path = "/v1/protection", tag = "services", params(PageParams, ReadParams),
     responses((status = 200, description = "One page of the sessions", body = Protection)))]
 pub(crate) async fn get_protection(
-    Read { server, caller, params, fresh }: Read<PageParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PageParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let after = match params.after.as_deref() {
         None => SUSPECTS.to_owned(),
         Some(text) => {
             let session = SessionId::from_str(text).map_err(ServiceError::bad_arguments)?;
-            Suspect::note_of(session).to_string()
+            Suspect::record_path(session).to_string()
         }
     };
 
@@ -107,7 +109,7 @@ pub(crate) async fn get_protection(
 
     // Omit services that the caller may not read.
     let is_shown = |service: &str| tree.readable(service, &caller.authority).is_ok();
-    let (suspects, more) = read::page(found, limit, |(session, mut suspect)| {
+    let (suspects, more) = read::collect_page(found, limit, |(session, mut suspect)| {
         suspect.services.retain(|service| is_shown(service));
         services.extend(suspect.services.iter().cloned());
         let reason = Suspect::reason(suspect.answers);
@@ -125,12 +127,13 @@ pub(crate) async fn get_protection(
     });
 
     services.extend(tree.services_with_losses().map(|service| service.to_string()));
-    let state_of = |service: &String| Some(ProtectedService::new(&tree.standing(service, now_ms)?));
+    let state_of =
+        |service: &String| Some(ProtectedService::new(&tree.protection_state(service, now_ms)?));
     let services = services.iter().filter(|service| is_shown(service)).filter_map(state_of);
     let services = services.collect();
 
     let next = suspects.last().filter(|_| more).map(|last: &SuspectBody| last.session.clone());
-    read::answer(&view, &Protection { suspects, services, next, zxid: tree.zxid().0 })
+    read::respond(&view, &Protection { suspects, services, next, zxid: tree.zxid().0 })
 }
 
 /// Selects the suspect sessions to close. Set exactly one of `session`, `service`, `incident` and
@@ -165,7 +168,7 @@ pub(crate) struct ConfirmedRemoval {
 #[utoipa::path(post, path = "/v1/protection/confirm", tag = "services", request_body = ConfirmRemoval,
     responses((status = 200, description = "The sessions have ended", body = ConfirmedRemoval)))]
 pub(crate) async fn confirm_removal(
-    Sent { server, caller, body }: Sent<ConfirmRemoval>,
+    BodyRequest { server, caller, body }: BodyRequest<ConfirmRemoval>,
 ) -> HttpResult {
     let selectors =
         [body.session.is_some(), body.service.is_some(), body.incident.is_some(), body.all];
@@ -179,14 +182,14 @@ pub(crate) async fn confirm_removal(
         ));
     }
 
-    let caller = caller.saying(Some(&body.reason))?;
+    let caller = caller.with_reason(Some(&body.reason))?;
     server.node().access().permit_anywhere(&caller.authority, Right::Operate)?;
 
     let session = body.session.as_deref().map(SessionId::from_str).transpose();
     let session = session.map_err(ServiceError::bad_arguments)?;
     let service = body.service.as_deref().map(ZnodePath::parse).transpose()?;
     let incident_sessions = match &body.incident {
-        Some(id) => Some(server.incident(&caller, id).await?.sessions),
+        Some(id) => Some(server.find_incident(&caller, id).await?.sessions),
         None => None,
     };
 
@@ -211,13 +214,15 @@ pub(crate) async fn confirm_removal(
 
     if session.is_some() && selected.is_empty() {
         let message = "this session is not suspect: it has ended, or it is alive";
-        return Err(ServiceError::because(Code::NoNode, message).at(tree.zxid()));
+        return Err(ServiceError::with_message(Code::NoNode, message).with_zxid(tree.zxid()));
     }
 
-    let (ended, zxid) = end_others(server.node(), &caller, &selected, Which::Silent).await?;
+    let (ended, zxid) =
+        close_other_sessions(server.node(), &caller, &selected, SessionFilter::Unresponsive)
+            .await?;
     tracing::info!(
         sessions = ended.len(),
-        who = name_of(&caller.authority),
+        who = identity_label(&caller.authority),
         "an operator ended suspect sessions"
     );
     let ended = ended.iter().map(SessionId::to_string).collect();

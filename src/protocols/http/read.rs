@@ -18,7 +18,7 @@ use roost_core::types::{Error, Zxid};
 
 use super::answer::{AGE_MS, json_at};
 use super::error::ServiceError;
-use super::extract::{Caller, query};
+use super::extract::{Caller, parse_query};
 use super::{HttpResult, HttpServer, fields};
 
 /// The consistency level of a read.
@@ -66,7 +66,7 @@ impl ReadParams {
 
         let read = server.node().read(consistency, Zxid(self.min_zxid.unwrap_or(0))).await;
         read.map_err(|error| match error {
-            Error::NoLeader => ServiceError::from(error).adding(OUTDATED),
+            Error::NoLeader => ServiceError::from(error).append_message(STALE_READ_HINT),
             error => error.into(),
         })
     }
@@ -82,34 +82,34 @@ impl HttpServer {
 
 /// Extracts the caller and the query parameters of a read. `params` holds the parameters other than
 /// [`ReadParams`].
-pub(crate) struct Read<P = NoParams> {
+pub(crate) struct ReadRequest<P = NoParams> {
     pub(crate) server: HttpServer,
     pub(crate) caller: Caller,
     pub(crate) params: P,
-    pub(crate) fresh: ReadParams,
+    pub(crate) consistency: ReadParams,
 }
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct NoParams {}
 
-impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for Read<P> {
+impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for ReadRequest<P> {
     type Rejection = ServiceError;
 
     async fn from_request_parts(
         parts: &mut Parts,
         server: &HttpServer,
-    ) -> Result<Read<P>, ServiceError> {
-        let (params, fresh) = query(&parts.uri, fields::of_shared_query)?;
+    ) -> Result<ReadRequest<P>, ServiceError> {
+        let (params, fresh) = parse_query(&parts.uri, fields::from_shared_query)?;
         let caller = Caller::from_request_parts(parts, server).await?;
-        Ok(Read { server: server.clone(), caller, params, fresh })
+        Ok(ReadRequest { server: server.clone(), caller, params, consistency: fresh })
     }
 }
 
 /// Appended to the `NoLeader` error of a read.
-const OUTDATED: &str = "; consistency=stale (--stale) reads what this node has";
+const STALE_READ_HINT: &str = "; consistency=stale (--stale) reads what this node has";
 
 /// Returns the znode at `path`. Fails if it does not exist or the caller may not read it.
-pub(crate) fn readable<'a>(
+pub(crate) fn get_readable<'a>(
     view: &'a View,
     path: &str,
     caller: &Caller,
@@ -122,7 +122,7 @@ pub(crate) fn readable<'a>(
 
 /// Checks that the policies allow the caller to subscribe to `path`. A read counts as a
 /// subscription, because an HTTP client could achieve the same by polling.
-pub(crate) fn admit(
+pub(crate) fn admit_subscription(
     server: &HttpServer,
     caller: &Caller,
     path: &str,
@@ -132,12 +132,12 @@ pub(crate) fn admit(
 }
 
 /// Builds the response to a read: `value` as JSON, with the zxid and age of `view` in headers.
-pub(crate) fn answer<T: Serialize>(view: &View, value: &T) -> HttpResult {
-    Ok(aged(view, json_at(StatusCode::OK, view.tree.zxid(), value)))
+pub(crate) fn respond<T: Serialize>(view: &View, value: &T) -> HttpResult {
+    Ok(with_age(view, json_at(StatusCode::OK, view.tree.zxid(), value)))
 }
 
 /// Adds `Roost-Age-Ms` to the response of a stale read.
-pub(crate) fn aged(view: &View, mut response: Response) -> Response {
+pub(crate) fn with_age(view: &View, mut response: Response) -> Response {
     if let Some(age_ms) = view.age_ms {
         response.headers_mut().insert(AGE_MS, HeaderValue::from(age_ms));
     }
@@ -167,7 +167,7 @@ pub(crate) fn in_range<T: Copy + PartialOrd + Display>(
 /// is included whatever its size. `convert` returns an item and its size in bytes.
 ///
 /// Returns the items, and whether more remain.
-pub(crate) fn page<S, T>(
+pub(crate) fn collect_page<S, T>(
     source: impl Iterator<Item = S>,
     limit: usize,
     mut convert: impl FnMut(S) -> (T, usize),
@@ -194,12 +194,12 @@ mod tests {
     #[test]
     fn pages_are_limited_by_item_count_and_size() {
         let sized = |bytes: usize| move |n: u32| (n, bytes);
-        assert_eq!(page(0..3, 5, sized(1)), (vec![0, 1, 2], false));
-        assert_eq!(page(0..3, 3, sized(1)), (vec![0, 1, 2], false));
-        assert_eq!(page(0..3, 2, sized(1)), (vec![0, 1], true));
-        assert_eq!(page(0..3, 5, sized(PAGE_BYTES_MAX / 2)), (vec![0, 1], true));
-        assert_eq!(page(0..2, 5, sized(PAGE_BYTES_MAX + 1)), (vec![0], true));
-        assert_eq!(page(0..0, 5, sized(1)), (vec![], false));
+        assert_eq!(collect_page(0..3, 5, sized(1)), (vec![0, 1, 2], false));
+        assert_eq!(collect_page(0..3, 3, sized(1)), (vec![0, 1, 2], false));
+        assert_eq!(collect_page(0..3, 2, sized(1)), (vec![0, 1], true));
+        assert_eq!(collect_page(0..3, 5, sized(PAGE_BYTES_MAX / 2)), (vec![0, 1], true));
+        assert_eq!(collect_page(0..2, 5, sized(PAGE_BYTES_MAX + 1)), (vec![0], true));
+        assert_eq!(collect_page(0..0, 5, sized(1)), (vec![], false));
     }
 
     #[test]

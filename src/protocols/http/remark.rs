@@ -5,23 +5,23 @@ use utoipa::ToSchema;
 
 use roost_core::access::Right;
 use roost_core::api::Done;
-use roost_core::identity::called;
+use roost_core::identity::client_display_name;
 use roost_core::traffic::Remark;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, CreateMode, Data, Op, ZnodePath};
 
-use super::long_reads::compute;
-use super::{Caller, HttpResult, HttpServer, Sent, ServiceError, answer};
+use super::long_reads::run_blocking;
+use super::{BodyRequest, Caller, HttpResult, HttpServer, ServiceError, answer};
 use crate::services::incidents::{Fleet, Incident, ServiceCondition};
 use crate::services::write;
 
 /// The TTL of a remark in ms. It is longer than lost instances are remembered.
-const REMARK_MS: u64 = 25 * 3_600_000;
+const REMARK_TTL_MS: u64 = 25 * 3_600_000;
 
 impl HttpServer {
     /// Runs `inspect` on a blocking thread, with the latest state of all services that `caller` may
     /// see.
-    pub(super) async fn of_fleet<T: Send + 'static>(
+    pub(super) async fn with_fleet<T: Send + 'static>(
         &self,
         caller: &Caller,
         inspect: impl FnOnce(&Fleet<'_>) -> T + Send + 'static,
@@ -29,13 +29,14 @@ impl HttpServer {
         let view = self.latest().await?;
         let server = self.clone();
         let authority = caller.authority.clone();
-        let work =
-            move || inspect(&Fleet::of(server.node(), &view.tree, &authority, &server.0.glances));
-        compute(self.node(), caller.site(), 0, work).await
+        let work = move || {
+            inspect(&Fleet::new(server.node(), &view.tree, &authority, &server.0.overviews))
+        };
+        run_blocking(self.node(), caller.client_network(), 0, work).await
     }
 
     /// Returns the ongoing incident with `id`. Fails if there is none.
-    pub(super) async fn incident(
+    pub(super) async fn find_incident(
         &self,
         caller: &Caller,
         id: &str,
@@ -44,17 +45,17 @@ impl HttpServer {
         let find = move |fleet: &Fleet<'_>| {
             fleet.incidents().into_iter().find(|incident| incident.id == wanted)
         };
-        self.of_fleet(caller, find).await?.ok_or_else(|| {
+        self.with_fleet(caller, find).await?.ok_or_else(|| {
             let message = format!(
                 "there is no incident {id}, or it is over: `roost incidents` lists the present ones"
             );
-            ServiceError::because(Code::NoNode, message)
+            ServiceError::with_message(Code::NoNode, message)
         })
     }
 
     /// Returns the paths of the former instances of a service that has none left. Fails if the
     /// service still has instances, or has not lost any.
-    async fn vanished(
+    async fn lost_instances(
         &self,
         caller: &Caller,
         namespace: &str,
@@ -68,16 +69,16 @@ impl HttpServer {
             let index = fleet.services.iter().position(is_wanted)?;
             Some((
                 fleet.services[index].providers,
-                fleet.troubled(index).cloned().collect::<Vec<_>>(),
+                fleet.problem_paths(index).cloned().collect::<Vec<_>>(),
             ))
         };
 
-        match self.of_fleet(caller, find).await? {
+        match self.with_fleet(caller, find).await? {
             Some((0, lost)) if !lost.is_empty() => Ok(lost),
             Some((providers @ 1.., _)) => Err(ServiceError::bad_arguments(format!(
                 "{name} has {providers} registered instances: remove them with `roost deregister` or, if they are silent, `roost protection confirm`"
             ))),
-            _ => Err(ServiceError::because(
+            _ => Err(ServiceError::with_message(
                 Code::NoNode,
                 format!("no service {name} has lost its instances"),
             )),
@@ -107,19 +108,21 @@ pub(crate) struct NewRemark {
 /// affected instances.
 #[utoipa::path(post, path = "/v1/incidents", tag = "services", request_body = NewRemark,
     responses((status = 200, description = "All nodes know it", body = Done)))]
-pub(crate) async fn remark(Sent { server, caller, body }: Sent<NewRemark>) -> HttpResult {
+pub(crate) async fn remark(
+    BodyRequest { server, caller, body }: BodyRequest<NewRemark>,
+) -> HttpResult {
     let NewRemark { incident, service, namespace, reason, undo } = body;
     if reason.trim().is_empty() {
         return Err(ServiceError::bad_arguments("reason is empty: write what others have to know"));
     }
 
-    let caller = caller.saying(Some(&reason))?;
+    let caller = caller.with_reason(Some(&reason))?;
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Steer)?;
 
     let record_path = match (&incident, &service) {
-        (Some(id), None) => Remark::on_incident(id)?,
-        (None, Some(name)) => Remark::on_service(&namespace, name)?,
+        (Some(id), None) => Remark::incident_path(id)?,
+        (None, Some(name)) => Remark::service_path(&namespace, name)?,
         _ => return Err(ServiceError::bad_arguments("write exactly one of incident and service")),
     };
 
@@ -131,25 +134,28 @@ pub(crate) async fn remark(Sent { server, caller, body }: Sent<NewRemark>) -> Ht
             let existing =
                 tree.get(record_path.as_str()).and_then(|znode| Remark::read(znode.data()?));
             let existing = existing.ok_or_else(|| {
-                ServiceError::because(Code::NoNode, "nobody has said this, or it was taken back")
+                ServiceError::with_message(
+                    Code::NoNode,
+                    "nobody has said this, or it was taken back",
+                )
             })?;
             vec![ZnodePath::parse(&existing.at)?]
         }
-        (Some(id), _) => server.incident(&caller, &id).await?.instances,
-        (_, name) => server.vanished(&caller, &namespace, &name.unwrap_or_default()).await?,
+        (Some(id), _) => server.find_incident(&caller, &id).await?.instances,
+        (_, name) => server.lost_instances(&caller, &namespace, &name.unwrap_or_default()).await?,
     };
     let may_steer = |path: &&ZnodePath| tree.may(authority, path.as_str(), Right::Steer);
     let instance =
         instances.iter().find(may_steer).or(instances.first()).map_or("/", ZnodePath::as_str);
     node.access().permit_at(caller.session, authority, instance, Right::Steer)?;
 
-    let remark = Remark { at: instance.to_owned(), set_by: called(authority), reason };
+    let remark = Remark { at: instance.to_owned(), set_by: client_display_name(authority), reason };
     let plan = |tree: &Tree| {
         if undo {
             return Ok(vec![Op::Delete { path: record_path.clone(), version: None }]);
         }
         let data = Data::new(&remark.to_data());
-        Ok(tree.replace_ops(&record_path, data, CreateMode::Ttl(REMARK_MS)))
+        Ok(tree.replace_ops(&record_path, data, CreateMode::Ttl(REMARK_TTL_MS)))
     };
     // `steer` does not allow writing system znodes, so write on the caller's behalf.
     answer::done(write::change(node, &caller.on_behalf(), plan).await?)

@@ -16,27 +16,27 @@ use tokio::time::Instant;
 use roost_core::api::Cause;
 use roost_core::identity::superuser;
 use roost_core::limits::{INCIDENTS_NOTED_MAX, REPORT_ATTEMPTS_MAX};
-use roost_core::traffic::IncidentNote;
+use roost_core::traffic::IncidentRecord;
 use roost_core::tree::Tree;
 use roost_core::types::{Data, Op, Zxid};
 
 use super::HttpServer;
 use super::incidents::IncidentBody;
-use crate::services::incidents::{PAUSE_MS_MAX, noted};
+use crate::services::incidents::{INCIDENT_GAP_MS_MAX, recorded_incidents};
 use crate::services::{Caller, ServiceError, write};
 
 /// Sends a message to the webhook. Fails if the message was not accepted.
-pub type Messenger = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub type WebhookSender = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// The pause between scans, as a multiple of the last scan's duration. This keeps the cost low in a
 /// large fleet.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-const MESSAGES_AT_ONCE_MAX: usize = 32;
+const CONCURRENT_MESSAGES_MAX: usize = 32;
 /// How long an incident must last before it is reported, in ms. Incidents grow during their first
 /// seconds, and a provider that merely restarted is back by then.
-const SETTLED_MS: u64 = 10_000;
+const SETTLE_MS: u64 = 10_000;
 /// The base of the exponential backoff for webhook calls, in ms. It is doubled for every failure,
 /// including the first.
 const RETRY_MS: u64 = 2_000;
@@ -46,7 +46,7 @@ struct Notification {
     id: String,
     message: Value,
     /// The incident's record once the call is done, or `None` to delete the record.
-    record: Option<IncidentNote>,
+    record: Option<IncidentRecord>,
 }
 
 /// The backoff state of a webhook call that has failed.
@@ -65,27 +65,27 @@ pub(super) struct Reporter {
     retries: HashMap<String, Retry>,
     /// The zxid of the last scan, if it found nothing to do. Scans are skipped until the tree
     /// changes.
-    quiet_at: Option<Zxid>,
+    idle_at: Option<Zxid>,
     /// How long to wait before the next scan.
     pause: Duration,
 }
 
 impl HttpServer {
     /// Records and reports incidents whenever this node is the leader. Never returns.
-    pub async fn report_incidents(self, send: Messenger) {
+    pub async fn report_incidents(self, send: WebhookSender) {
         let mut reporter = Reporter::default();
         loop {
             tokio::time::sleep(reporter.pause.max(PAUSE_MIN)).await;
             if !self.node().is_leading() {
                 reporter = Reporter::default();
-            } else if let Err(error) = reporter.look(&self, &send).await {
+            } else if let Err(error) = reporter.scan(&self, &send).await {
                 tracing::debug!(?error, "cannot note the incidents: trying again");
             }
         }
     }
 
     /// Returns the console's base URL: the first configured origin, or else this node's address.
-    fn console(&self) -> String {
+    fn console_url(&self) -> String {
         if let Some(origin) = self.0.extras.origins.first() {
             return origin.to_string();
         }
@@ -98,17 +98,17 @@ impl HttpServer {
 
     /// Returns the ID of each ongoing incident, and the record that it will have once it has been
     /// reported. Incidents that only merit a notice are omitted.
-    async fn seen(&self) -> Result<Vec<(String, IncidentNote)>, ServiceError> {
-        let caller = Caller::of(vec![superuser()]);
+    async fn current_incidents(&self) -> Result<Vec<(String, IncidentRecord)>, ServiceError> {
+        let caller = Caller::new(vec![superuser()]);
         let node = self.node().clone();
-        self.of_fleet(&caller, move |fleet| {
+        self.with_fleet(&caller, move |fleet| {
             let mut incidents = fleet.incidents();
             incidents.retain(|incident| incident.cause != Cause::Left);
-            let bodies = IncidentBody::all(&node, fleet, &incidents, &[]);
+            let bodies = IncidentBody::from_incidents(&node, fleet, &incidents, &[]);
             let records = incidents.iter().zip(&bodies).map(|(incident, body)| {
-                let told = Some(body.text());
+                let told = Some(body.summary());
                 let is_critical = incident.down > 0;
-                (incident.id.clone(), IncidentNote { to_ms: incident.to_ms, told, is_critical })
+                (incident.id.clone(), IncidentRecord { to_ms: incident.to_ms, told, is_critical })
             });
             records.collect()
         })
@@ -119,24 +119,24 @@ impl HttpServer {
 impl Reporter {
     /// Scans once for incidents that are new, have grown or are resolved, updates their records,
     /// and calls the webhook.
-    pub(super) async fn look(
+    pub(super) async fn scan(
         &mut self,
         server: &HttpServer,
-        send: &Messenger,
+        send: &WebhookSender,
     ) -> Result<(), ServiceError> {
         let tree = server.node().local();
-        if self.quiet_at == Some(tree.zxid()) {
+        if self.idle_at == Some(tree.zxid()) {
             return Ok(());
         }
 
         let started = Instant::now();
-        let ongoing = server.seen().await?;
+        let ongoing = server.current_incidents().await?;
         self.pause = (PAUSE_FACTOR * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX);
 
         let now_ms = server.node().wall_ms();
-        let mut records = noted(&tree);
+        let mut records = recorded_incidents(&tree);
         let is_idle = ongoing.is_empty() && records.is_empty();
-        self.quiet_at = if is_idle { Some(tree.zxid()) } else { None };
+        self.idle_at = if is_idle { Some(tree.zxid()) } else { None };
 
         // Record new incidents, and report those that have settled.
         let mut free_slots = INCIDENTS_NOTED_MAX.saturating_sub(records.len());
@@ -145,18 +145,20 @@ impl Reporter {
             let Some(stored) = records.remove(&id) else {
                 if free_slots > 0 {
                     free_slots -= 1;
-                    put(server, &id, Some(IncidentNote { told: None, ..current })).await?;
+                    write_record(server, &id, Some(IncidentRecord { told: None, ..current }))
+                        .await?;
                 }
                 continue;
             };
 
             current.to_ms = current.to_ms.max(stored.to_ms);
-            let is_settled = IncidentNote::from_ms(&id).saturating_add(SETTLED_MS) <= now_ms;
+            let is_settled = IncidentRecord::start_ms(&id).saturating_add(SETTLE_MS) <= now_ms;
             if stored.told.is_none() && is_settled && self.is_attempt_due(now_ms, &id) {
-                let message = message(server, &id, &current, None);
+                let message = webhook_message(server, &id, &current, None);
                 notifications.push(Notification { id, message, record: Some(current) });
             } else if current.to_ms > stored.to_ms {
-                put(server, &id, Some(IncidentNote { to_ms: current.to_ms, ..stored })).await?;
+                write_record(server, &id, Some(IncidentRecord { to_ms: current.to_ms, ..stored }))
+                    .await?;
             }
         }
 
@@ -165,26 +167,26 @@ impl Reporter {
         for (id, record) in records {
             // Wait before closing the incident, so that a crash loop counts as one.
             let resolved_at_ms = *self.resolved_at_ms.entry(id.clone()).or_insert(now_ms);
-            if resolved_at_ms.saturating_add(PAUSE_MS_MAX) > now_ms {
+            if resolved_at_ms.saturating_add(INCIDENT_GAP_MS_MAX) > now_ms {
                 continue;
             }
 
             if record.told.is_none() {
-                put(server, &id, None).await?;
+                write_record(server, &id, None).await?;
             } else if self.is_attempt_due(now_ms, &id) {
-                let message = message(server, &id, &record, Some(resolved_at_ms));
+                let message = webhook_message(server, &id, &record, Some(resolved_at_ms));
                 notifications.push(Notification { id, message, record: None });
             }
         }
 
         // Send concurrently, so that one slow call does not delay the others. Messages beyond the
         // limit wait for the next scan.
-        notifications.truncate(MESSAGES_AT_ONCE_MAX);
+        notifications.truncate(CONCURRENT_MESSAGES_MAX);
         let calls = notifications.iter().map(|notification| send(notification.message.clone()));
         let results = join_all(calls).await;
         for (result, Notification { id, record, .. }) in results.into_iter().zip(notifications) {
             if self.record_attempt(now_ms, &id, result) {
-                put(server, &id, record).await?;
+                write_record(server, &id, record).await?;
             }
         }
         Ok(())
@@ -213,27 +215,32 @@ impl Reporter {
 }
 
 /// Stores the record of incident `id`, or deletes it if `record` is `None`.
-async fn put(
+async fn write_record(
     server: &HttpServer,
     id: &str,
-    record: Option<IncidentNote>,
+    record: Option<IncidentRecord>,
 ) -> Result<(), ServiceError> {
-    let path = IncidentNote::path(id)?;
+    let path = IncidentRecord::path(id)?;
     let plan = |tree: &Tree| {
         Ok(match &record {
             None => vec![Op::Delete { path: path.clone(), version: None }],
             Some(record) => tree.put_ops(&path, Data::new(&record.to_data())),
         })
     };
-    let system = Caller::of(vec![superuser()]);
+    let system = Caller::new(vec![superuser()]);
     write::change(server.node(), &system, plan).await.map(drop)
 }
 
 /// Builds a webhook message for both chat tools, which read `text`, and pagers, which read the
 /// fields of Alertmanager's webhook format. `ended_ms` is set if the incident is resolved.
-fn message(server: &HttpServer, id: &str, record: &IncidentNote, ended_ms: Option<u64>) -> Value {
+fn webhook_message(
+    server: &HttpServer,
+    id: &str,
+    record: &IncidentRecord,
+    ended_ms: Option<u64>,
+) -> Value {
     let text = record.told.as_deref().unwrap_or_default();
-    let console = server.console();
+    let console = server.console_url();
     let url = format!("{console}/ui/overview?incident={id}");
     let severity = if record.is_critical { "critical" } else { "warning" };
     let (status, headline) = match ended_ms {
@@ -246,7 +253,7 @@ fn message(server: &HttpServer, id: &str, record: &IncidentNote, ended_ms: Optio
     let never = || "0001-01-01T00:00:00Z".to_owned();
     let alert = json!({
         "status": status, "labels": labels, "annotations": annotations, "generatorURL": url, "fingerprint": id,
-        "startsAt": rfc3339(IncidentNote::from_ms(id)), "endsAt": ended_ms.map_or_else(never, rfc3339),
+        "startsAt": rfc3339(IncidentRecord::start_ms(id)), "endsAt": ended_ms.map_or_else(never, rfc3339),
     });
 
     json!({

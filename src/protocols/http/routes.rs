@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 
 use roost_core::access::Right;
 
-use super::front::{Front, Gate, front, nowhere};
+use super::front::{Gate, RouteState, fallback, front};
 use super::services::{
     discovery, drain, list, live, metadata, registrations, stream, subscribers, versions,
 };
@@ -24,106 +24,106 @@ const ADMINISTRATORS: Gate = Gate::Cluster(Right::Administer);
 /// Builds the router of the HTTP API. Unknown URLs get the documented JSON error body as well.
 pub fn router(server: HttpServer) -> Router {
     let (router, operations) = declare(Some(&server));
-    server.0.document.get_or_init(|| Bytes::from(json(operations)));
-    router.fallback(nowhere).with_state(server)
+    server.0.document.get_or_init(|| Bytes::from(render_document(operations)));
+    router.fallback(fallback).with_state(server)
 }
 
 /// Returns the OpenAPI document as JSON.
 pub fn document() -> String {
-    json(declare(None).1)
+    render_document(declare(None).1)
 }
 
-fn json(operations: OpenApi) -> String {
+fn render_document(operations: OpenApi) -> String {
     openapi::complete(operations).to_json().expect("the document is plain JSON")
 }
 
 /// Declares all routes. If `server` is `None`, no middleware is attached, and the result is only
 /// useful for its OpenAPI document.
 fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
-    let routes = Routes { server, api: OpenApiRouter::with_openapi(openapi::head()) };
+    let routes = Routes { server, api: OpenApiRouter::with_openapi(openapi::base_document()) };
     routes
-        .tree(routes!(
+        .with_znode_path(routes!(
             znodes::get_znode,
             znodes::head_znode,
             znodes::create_znode,
             znodes::set_data,
             znodes::delete_znode
         ))
-        .tree(routes!(znodes::get_children))
-        .tree(routes!(znodes::get_acl, znodes::set_acl))
-        .tree(routes!(znodes::get_watchers))
-        .bounded(routes!(multi::multi))
-        .bounded(routes!(undo::get_deletions))
-        .bounded(routes!(undo::get_emptied))
-        .bounded(routes!(undo::undo))
-        .bounded(routes!(sessions::open_session, sessions::list_sessions))
-        .bounded(routes!(sessions::renew_session, sessions::close_session, sessions::get_session))
-        .of_services(routes!(list::list_services), true)
-        .of_services(routes!(list::get_service), true)
-        .bounded(routes!(list::list_conflicts))
-        .bounded(routes!(metadata::put_metadata, metadata::get_metadata))
-        .bounded(routes!(discovery::prometheus_targets))
-        .bounded(routes!(discovery::nginx_upstream))
-        .of_services(routes!(registrations::register_provider), true)
-        .of_services(routes!(registrations::deregister_provider), true)
-        .of_services(
+        .with_znode_path(routes!(znodes::get_children))
+        .with_znode_path(routes!(znodes::get_acl, znodes::set_acl))
+        .with_znode_path(routes!(znodes::get_watchers))
+        .limited(routes!(multi::multi))
+        .limited(routes!(undo::get_deletions))
+        .limited(routes!(undo::get_emptied))
+        .limited(routes!(undo::undo))
+        .limited(routes!(sessions::open_session, sessions::list_sessions))
+        .limited(routes!(sessions::renew_session, sessions::close_session, sessions::get_session))
+        .namespaced(routes!(list::list_services), true)
+        .namespaced(routes!(list::get_service), true)
+        .limited(routes!(list::list_conflicts))
+        .limited(routes!(metadata::put_metadata, metadata::get_metadata))
+        .limited(routes!(discovery::prometheus_targets))
+        .limited(routes!(discovery::nginx_upstream))
+        .namespaced(routes!(registrations::register_provider), true)
+        .namespaced(routes!(registrations::deregister_provider), true)
+        .namespaced(
             routes!(registrations::register_consumer, registrations::deregister_consumer),
             true,
         )
-        .bounded(routes!(registrations::register))
-        .bounded(routes!(registrations::deregister))
-        .of_services(routes!(drain::drain_provider, drain::get_drain), false)
-        .free(routes!(drain::drain_instance, drain::get_drain_of))
-        .bounded(routes!(drain::drain_many, drain::end_drain))
-        .bounded(routes!(subscribers::get_subscribers))
-        .bounded(routes!(overrides::list_effects))
-        .bounded(routes!(protection::get_protection))
-        .bounded(routes!(protection::confirm_removal))
-        .bounded(routes!(policies::list_policies))
-        .bounded(routes!(policies::get_policy, policies::set_policy, policies::remove_policy))
-        .bounded(routes!(policy_trial::test_policy))
-        .operating(routes!(audit::get_audit), false, Gate::Clients)
-        .operating(routes!(overview::get_overview), false, Gate::Clients)
-        .operating(routes!(incidents::get_incidents, remark::remark), false, Gate::Clients)
-        .operating(routes!(history::get_history), false, Gate::Clients)
-        .operating(routes!(history::get_departures), false, Gate::Clients)
-        .operating(routes!(access::who_am_i), false, Gate::Clients)
-        .bounded(routes!(search::search))
-        .bounded(routes!(search::search_znodes))
-        .operating(routes!(access::get_access), false, ADMINISTRATORS)
-        .operating(routes!(access::get_clients), false, ADMINISTRATORS)
-        .operating(routes!(access::set_logins), true, ADMINISTRATORS)
-        .operating(routes!(access::set_user, access::remove_user), true, ADMINISTRATORS)
-        .operating(routes!(access::create_token), true, ADMINISTRATORS)
-        .operating(routes!(access::revoke_token), true, ADMINISTRATORS)
-        .operating(routes!(access::set_grant, access::remove_grant), true, ADMINISTRATORS)
-        .operating(routes!(access::test_access), false, ADMINISTRATORS)
-        .of_services(routes!(live::register_live), false)
-        .of_services(routes!(watch::subscribe_service), false)
-        .free(routes!(watch::watch, stream::watch_services))
-        .free(routes!(versions::watch_version))
-        .bounded(routes!(versions::get_version))
-        .bounded(routes!(versions::versions))
-        .free(routes!(watch::poll))
-        .operating(routes!(cluster::get_cluster), false, Gate::Clients)
-        .operating(routes!(cluster::get_checkup), false, OPERATORS)
-        .operating(routes!(cluster::get_nodes), false, READERS)
-        .operating(routes!(history::get_samples), false, READERS)
-        .operating(routes!(backup::get_backup, backup::record_backup), false, ADMINISTRATORS)
-        .operating(routes!(cluster::init_cluster), true, ADMINISTRATORS)
-        .operating(routes!(backup::restore_cluster), true, ADMINISTRATORS)
-        .operating(routes!(cluster::add_learner), true, ADMINISTRATORS)
-        .operating(routes!(cluster::set_addresses), true, ADMINISTRATORS)
-        .operating(routes!(cluster::promote_node), true, ADMINISTRATORS)
-        .operating(routes!(cluster::remove_node), true, ADMINISTRATORS)
-        .operating(routes!(cluster::transfer_leadership), true, ADMINISTRATORS)
-        .operating(routes!(operation::get_digest), false, Gate::Clients)
-        .operating(routes!(operation::healthz), false, Gate::Open)
-        .operating(routes!(operation::readyz), false, Gate::Open)
-        .operating(routes!(operation::metrics), false, READERS)
-        .operating(routes!(operation::commands), false, READERS)
-        .operating(routes!(operation::command, operation::run_command), false, Gate::Clients)
-        .operating(routes!(operation::openapi_json), false, Gate::Clients)
+        .limited(routes!(registrations::register))
+        .limited(routes!(registrations::deregister))
+        .namespaced(routes!(drain::drain_provider, drain::get_drain), false)
+        .unlimited(routes!(drain::drain_instance, drain::get_drain_of))
+        .limited(routes!(drain::drain_many, drain::end_drain))
+        .limited(routes!(subscribers::get_subscribers))
+        .limited(routes!(overrides::list_effects))
+        .limited(routes!(protection::get_protection))
+        .limited(routes!(protection::confirm_removal))
+        .limited(routes!(policies::list_policies))
+        .limited(routes!(policies::get_policy, policies::set_policy, policies::remove_policy))
+        .limited(routes!(policy_trial::test_policy))
+        .for_operators(routes!(audit::get_audit), false, Gate::Clients)
+        .for_operators(routes!(overview::get_overview), false, Gate::Clients)
+        .for_operators(routes!(incidents::get_incidents, remark::remark), false, Gate::Clients)
+        .for_operators(routes!(history::get_history), false, Gate::Clients)
+        .for_operators(routes!(history::get_departures), false, Gate::Clients)
+        .for_operators(routes!(access::who_am_i), false, Gate::Clients)
+        .limited(routes!(search::search))
+        .limited(routes!(search::search_znodes))
+        .for_operators(routes!(access::get_access), false, ADMINISTRATORS)
+        .for_operators(routes!(access::get_clients), false, ADMINISTRATORS)
+        .for_operators(routes!(access::set_logins), true, ADMINISTRATORS)
+        .for_operators(routes!(access::set_user, access::remove_user), true, ADMINISTRATORS)
+        .for_operators(routes!(access::create_token), true, ADMINISTRATORS)
+        .for_operators(routes!(access::revoke_token), true, ADMINISTRATORS)
+        .for_operators(routes!(access::set_grant, access::remove_grant), true, ADMINISTRATORS)
+        .for_operators(routes!(access::test_access), false, ADMINISTRATORS)
+        .namespaced(routes!(live::register_live), false)
+        .namespaced(routes!(watch::subscribe_service), false)
+        .unlimited(routes!(watch::watch, stream::watch_services))
+        .unlimited(routes!(versions::watch_version))
+        .limited(routes!(versions::get_version))
+        .limited(routes!(versions::versions))
+        .unlimited(routes!(watch::poll))
+        .for_operators(routes!(cluster::get_cluster), false, Gate::Clients)
+        .for_operators(routes!(cluster::get_checkup), false, OPERATORS)
+        .for_operators(routes!(cluster::get_nodes), false, READERS)
+        .for_operators(routes!(history::get_samples), false, READERS)
+        .for_operators(routes!(backup::get_backup, backup::record_backup), false, ADMINISTRATORS)
+        .for_operators(routes!(cluster::init_cluster), true, ADMINISTRATORS)
+        .for_operators(routes!(backup::restore_cluster), true, ADMINISTRATORS)
+        .for_operators(routes!(cluster::add_learner), true, ADMINISTRATORS)
+        .for_operators(routes!(cluster::set_addresses), true, ADMINISTRATORS)
+        .for_operators(routes!(cluster::promote_node), true, ADMINISTRATORS)
+        .for_operators(routes!(cluster::remove_node), true, ADMINISTRATORS)
+        .for_operators(routes!(cluster::transfer_leadership), true, ADMINISTRATORS)
+        .for_operators(routes!(operation::get_digest), false, Gate::Clients)
+        .for_operators(routes!(operation::healthz), false, Gate::Open)
+        .for_operators(routes!(operation::readyz), false, Gate::Open)
+        .for_operators(routes!(operation::metrics), false, READERS)
+        .for_operators(routes!(operation::commands), false, READERS)
+        .for_operators(routes!(operation::command, operation::run_command), false, Gate::Clients)
+        .for_operators(routes!(operation::openapi_json), false, Gate::Clients)
         .api
         .split_for_parts()
 }
@@ -136,50 +136,50 @@ struct Routes<'a> {
 
 impl Routes<'_> {
     /// Adds a route whose requests count towards the concurrency limit.
-    fn bounded(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
-        let methods = self.fronted(methods, true, None);
+    fn limited(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
+        let methods = self.with_middleware(methods, true, None);
         Self { api: self.api.routes(methods), ..self }
     }
 
     /// Adds a route for streams or long polls. These only wait, so they do not count towards the
     /// concurrency limit.
-    fn free(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
-        let methods = self.fronted(methods, false, None);
+    fn unlimited(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
+        let methods = self.with_middleware(methods, false, None);
         Self { api: self.api.routes(methods), ..self }
     }
 
     /// Adds a route under `/v1/services`, and its equivalent under `/v1/ns/{namespace}/services`.
-    fn of_services(self, methods: UtoipaMethodRouter<HttpServer>, is_limited: bool) -> Self {
+    fn namespaced(self, methods: UtoipaMethodRouter<HttpServer>, is_limited: bool) -> Self {
         let (schemas, paths, handlers) = methods.clone();
         let in_namespace = (schemas, openapi::in_namespace(paths), handlers);
-        let in_namespace = self.fronted(in_namespace, is_limited, None);
-        let methods = self.fronted(methods, is_limited, None);
+        let in_namespace = self.with_middleware(in_namespace, is_limited, None);
+        let methods = self.with_middleware(methods, is_limited, None);
         Self { api: self.api.routes(methods).routes(in_namespace), ..self }
     }
 
     /// Adds a route for operators. `is_limited` says whether it counts towards the concurrency
     /// limit, which is set for changes to the cluster.
-    fn operating(
+    fn for_operators(
         self,
         methods: UtoipaMethodRouter<HttpServer>,
         is_limited: bool,
         gate: Gate,
     ) -> Self {
-        let methods = self.fronted(methods, is_limited, Some(gate));
+        let methods = self.with_middleware(methods, is_limited, Some(gate));
         Self { api: self.api.routes(methods), ..self }
     }
 
     /// Adds a route that ends in a znode path. The root znode needs a second route, because the
     /// router's wildcard does not match an empty string. To clients, both are the same operation.
-    fn tree(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
+    fn with_znode_path(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
         let root = template(&methods).trim_end_matches(openapi::WILDCARD).to_owned();
-        let (schemas, paths, methods) = self.fronted(methods, true, None);
+        let (schemas, paths, methods) = self.with_middleware(methods, true, None);
         let api = self.api.routes((schemas, paths, methods.clone())).route(&root, methods);
         Self { api, ..self }
     }
 
     /// Wraps the handlers in the per-route middleware. `operator_gate` is set for operator routes.
-    fn fronted(
+    fn with_middleware(
         &self,
         methods: UtoipaMethodRouter<HttpServer>,
         is_limited: bool,
@@ -187,15 +187,16 @@ impl Routes<'_> {
     ) -> UtoipaMethodRouter<HttpServer> {
         let Some(server) = self.server else { return methods };
 
-        let meter = server.0.meters.route(&openapi::plain(&template(&methods)));
+        let meter = server.0.meters.register_route(&openapi::to_openapi_path(&template(&methods)));
         let operates = operator_gate.is_some();
         let gate = operator_gate.unwrap_or(Gate::Clients);
-        let without_query = methods.1.paths.values().flat_map(openapi::without_query).collect();
-        let state = Front {
+        let without_query =
+            methods.1.paths.values().flat_map(openapi::methods_without_query).collect();
+        let state = RouteState {
             server: server.clone(),
             meter,
-            bounded: is_limited,
-            operates,
+            is_limited,
+            is_operator_route: operates,
             gate,
             without_query,
         };

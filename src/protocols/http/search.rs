@@ -9,11 +9,11 @@ use roost_core::registry::{self, Instance, List};
 use roost_core::tree::{Lists, Tree, Znode};
 use roost_core::types::{AclId, SessionId, ZnodePath};
 
-use super::services::json::provider;
-use super::{HttpResult, Read, ReadParams, ServiceError, answer, long_read, read};
+use super::services::json::to_provider;
+use super::{HttpResult, ReadParams, ReadRequest, ServiceError, answer, long_read, read};
 use crate::services::discovery::view;
 
-const LIMIT: usize = 100;
+const DEFAULT_LIMIT: usize = 100;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -66,16 +66,16 @@ pub(crate) struct FoundInstance<'a> {
 }
 
 /// The lowercase words of a search, all of which must match.
-pub(super) struct Words {
-    all: Vec<String>,
+pub(super) struct SearchTerms {
+    words: Vec<String>,
     /// The fragments of the words that appear verbatim in a registration's raw data, whether that
     /// is JSON or a URL.
-    plain: Vec<String>,
+    fragments: Vec<String>,
     is_ascii: bool,
 }
 
-impl Words {
-    pub(super) fn new(text: &str) -> Result<Words, ServiceError> {
+impl SearchTerms {
+    pub(super) fn new(text: &str) -> Result<SearchTerms, ServiceError> {
         let text = text.to_lowercase();
         let all: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         if all.is_empty() {
@@ -84,23 +84,27 @@ impl Words {
 
         let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
         let fragments = text.split(|char| !is_plain(char)).filter(|fragment| !fragment.is_empty());
-        Ok(Words { all, plain: fragments.map(str::to_owned).collect(), is_ascii: text.is_ascii() })
+        Ok(SearchTerms {
+            words: all,
+            fragments: fragments.map(str::to_owned).collect(),
+            is_ascii: text.is_ascii(),
+        })
     }
 
     /// Returns whether `text`, which must be lowercase, contains all words.
-    pub(super) fn are_in(&self, text: &str) -> bool {
-        self.all.iter().all(|word| text.contains(word.as_str()))
+    pub(super) fn matches(&self, text: &str) -> bool {
+        self.words.iter().all(|word| text.contains(word.as_str()))
     }
 
     /// Lowercases `text` for matching. If all words are ASCII, the much faster ASCII conversion is
     /// enough.
-    fn lower(&self, text: &mut String) {
+    fn lowercase(&self, text: &mut String) {
         if self.is_ascii { text.make_ascii_lowercase() } else { *text = text.to_lowercase() }
     }
 
     /// A cheap prefilter: returns whether a registration of `service` may match. Scanning its raw
     /// text is much faster than parsing it. `buffer` is scratch space.
-    fn may_be_in(
+    fn may_match(
         &self,
         service: &str,
         path: &ZnodePath,
@@ -118,7 +122,7 @@ impl Words {
             fragment.bytes().all(|byte| byte == b'x' || byte.is_ascii_hexdigit())
                 && znode.stat().ephemeral_owner.to_string().contains(fragment)
         };
-        let mut fragments = self.plain.iter().map(String::as_str);
+        let mut fragments = self.fragments.iter().map(String::as_str);
         fragments.all(|fragment| {
             buffer.contains(fragment) || service.contains(fragment) || is_in_owner(fragment)
         })
@@ -126,7 +130,12 @@ impl Words {
 }
 
 /// Returns the lowercase text that a search matches an instance against.
-pub(super) fn text_of(service: &str, id: &str, owner: SessionId, instance: &Instance) -> String {
+pub(super) fn searchable_text(
+    service: &str,
+    id: &str,
+    owner: SessionId,
+    instance: &Instance,
+) -> String {
     let Instance { host, port, status, metadata, group, .. } = instance;
     let group = group.as_deref().unwrap_or_default();
     let mut text = format!("{service} {id} {host}:{port} {status} {group} {owner}");
@@ -163,10 +172,10 @@ impl Cursor<'_> {
 #[utoipa::path(get, path = "/v1/search", tag = "services", params(SearchParams, ReadParams),
     responses((status = 200, description = "One page of the results", body = Found)))]
 pub(crate) async fn search(
-    Read { server, caller, params, fresh }: Read<SearchParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<SearchParams>,
 ) -> HttpResult {
-    let limit = read::page_limit(Some(params.limit.unwrap_or(LIMIT)))?;
-    let words = Words::new(&params.text)?;
+    let limit = read::page_limit(Some(params.limit.unwrap_or(DEFAULT_LIMIT)))?;
+    let words = SearchTerms::new(&params.text)?;
     let next = params.after;
     if let Some(next) = next.as_deref().filter(|next| Cursor::parse(next).is_none()) {
         let message = format!("after is {next:?}: expected the `next` of a page");
@@ -174,7 +183,7 @@ pub(crate) async fn search(
     }
 
     let view = fresh.view(&server).await?;
-    long_read(server.node().clone(), caller.site(), view, None, move |tree| {
+    long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
         let authority = &caller.authority[..];
         let examined_max = SEARCHED_ENTRIES_MAX;
         let search = Search { tree, authority, words: &words, limit, examined_max };
@@ -195,7 +204,7 @@ pub(crate) async fn search(
 struct Search<'a> {
     tree: &'a Tree,
     authority: &'a [AclId],
-    words: &'a Words,
+    words: &'a SearchTerms,
     limit: usize,
     /// The number of scanned instances after which a page is cut short.
     examined_max: usize,
@@ -215,7 +224,8 @@ impl<'a> Search<'a> {
         // First, match service names.
         if !names_done {
             let all = self.tree.services().all_after(after);
-            let found = all.filter(|(_, name, lists)| self.is_named(name) && self.is_seen(*lists));
+            let found =
+                all.filter(|(_, name, lists)| self.matches_name(name) && self.is_visible(*lists));
             let mut found = found.map(|(namespace, name, _)| FoundService { namespace, name });
             services.extend(found.by_ref().take(self.limit));
 
@@ -240,17 +250,17 @@ impl<'a> Search<'a> {
         while last.is_none()
             && let Some((namespace, name, lists)) = remaining.next()
         {
-            if self.is_named(name) {
+            if self.matches_name(name) {
                 // All of its instances would match, but the service itself is the result.
                 continue;
             }
-            for instance in self.instances(name, lists, &mut examined, &mut buffer) {
+            for instance in self.matching_instances(name, lists, &mut examined, &mut buffer) {
                 instances.push(FoundInstance { namespace, service: name, instance });
             }
 
             let is_full =
                 services.len() + instances.len() >= self.limit || examined >= self.examined_max;
-            if is_full && self.is_seen(lists) {
+            if is_full && self.is_visible(lists) {
                 last = Some((namespace, name));
             }
         }
@@ -268,24 +278,24 @@ impl<'a> Search<'a> {
 
         let mut count = 0;
         for (_, name, lists) in self.tree.services().all_after(after) {
-            if !self.is_named(name) {
-                count += self.instances(name, lists, &mut examined, &mut buffer).len();
+            if !self.matches_name(name) {
+                count += self.matching_instances(name, lists, &mut examined, &mut buffer).len();
             }
         }
         count
     }
 
-    fn is_named(&self, service: &str) -> bool {
-        self.words.are_in(&service.to_lowercase())
+    fn matches_name(&self, service: &str) -> bool {
+        self.words.matches(&service.to_lowercase())
     }
 
-    fn is_seen(&self, lists: Lists<'_>) -> bool {
-        view::is_service(self.tree, lists) && view::is_shown(self.tree, self.authority, lists)
+    fn is_visible(&self, lists: Lists<'_>) -> bool {
+        view::is_service(self.tree, lists) && view::is_browsable(self.tree, self.authority, lists)
     }
 
     /// Returns the instances of `service` that match, and adds the number of scanned instances to
     /// `examined`. `buffer` is scratch space.
-    fn instances(
+    fn matching_instances(
         &self,
         service: &str,
         lists: Lists<'a>,
@@ -309,13 +319,13 @@ impl<'a> Search<'a> {
                 *examined += 1;
                 let Some(znode) = tree.get(path.as_str()) else { continue };
                 // Check permissions last, because that is slower than the prefilter.
-                if self.words.may_be_in(&lowercase_name, path, znode, buffer)
-                    && self.is_seen(lists)
+                if self.words.may_match(&lowercase_name, path, znode, buffer)
+                    && self.is_visible(lists)
                     && tree.readable(list.as_str(), self.authority).is_ok()
                     && tree.readable(path.as_str(), self.authority).is_ok()
                     && tree.discloses(path, self.authority)
                 {
-                    found.extend(self.instance(service, path, znode, &parsed_list));
+                    found.extend(self.match_instance(service, path, znode, &parsed_list));
                 }
             }
         }
@@ -323,7 +333,7 @@ impl<'a> Search<'a> {
     }
 
     /// Parses a registration, and returns it if it matches.
-    fn instance(
+    fn match_instance(
         &self,
         service: &str,
         path: &ZnodePath,
@@ -331,13 +341,13 @@ impl<'a> Search<'a> {
         list: &List<'_>,
     ) -> Option<Provider> {
         let data = znode.bytes();
-        let instance = registry::instance(list, path.name(), data).ok()?;
+        let instance = registry::parse_instance(list, path.name(), data).ok()?;
         let stat = znode.stat();
         let health = self.tree.entry_health(path, list.layout, stat.czxid);
 
-        let text = text_of(service, path.name(), stat.ephemeral_owner, &instance);
-        let is_found = self.words.are_in(&text);
-        is_found.then(|| provider(path, &stat, health, instance))
+        let text = searchable_text(service, path.name(), stat.ephemeral_owner, &instance);
+        let is_found = self.words.matches(&text);
+        is_found.then(|| to_provider(path, &stat, health, instance))
     }
 }
 
@@ -378,10 +388,10 @@ pub(crate) struct FoundZnode<'a> {
 #[utoipa::path(get, path = "/v1/search/znodes", tag = "znodes", params(ZnodeSearchParams, ReadParams),
     responses((status = 200, description = "One page of the results", body = FoundZnodes)))]
 pub(crate) async fn search_znodes(
-    Read { server, caller, params, fresh }: Read<ZnodeSearchParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ZnodeSearchParams>,
 ) -> HttpResult {
-    let limit = read::page_limit(Some(params.limit.unwrap_or(LIMIT)))?;
-    let words = Words::new(&params.text)?;
+    let limit = read::page_limit(Some(params.limit.unwrap_or(DEFAULT_LIMIT)))?;
+    let words = SearchTerms::new(&params.text)?;
     let below = ZnodePath::parse(params.below.as_deref().unwrap_or("/"))?;
     let after = params.after.as_deref().map(ZnodePath::parse).transpose()?;
     let after = after.unwrap_or_else(|| below.clone());
@@ -392,8 +402,8 @@ pub(crate) async fn search_znodes(
     }
 
     let view = fresh.view(&server).await?;
-    read::readable(&view, below.as_str(), &caller)?;
-    long_read(server.node().clone(), caller.site(), view, None, move |tree| {
+    read::get_readable(&view, below.as_str(), &caller)?;
+    long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
         let mut descendants = tree.descendants_after(below.as_str(), &after).peekable();
         let mut znodes = Vec::new();
         let mut last = None;
@@ -404,14 +414,14 @@ pub(crate) async fn search_znodes(
                 znode.data().map_or(&[][..], |data| &data[..data.len().min(SEARCHED_BYTES_MAX)]);
             text.clear();
             write!(text, "{path} {}", String::from_utf8_lossy(data)).expect("writing to a string");
-            words.lower(&mut text);
+            words.lowercase(&mut text);
 
             let may_read = || {
-                tree.is_found(path, &caller.authority)
+                tree.is_discoverable(path, &caller.authority)
                     && tree.readable(path.as_str(), &caller.authority).is_ok()
                     && tree.discloses(path, &caller.authority)
             };
-            let is_found = words.are_in(&text) && may_read();
+            let is_found = words.matches(&text) && may_read();
             if is_found {
                 znodes.push(FoundZnode { path: path.as_str(), stat: Stat::from(&znode.stat()) });
             }
@@ -456,7 +466,7 @@ mod tests {
         apply(&mut tree, SessionId::NONE, restrict);
 
         let find = |text: &str, limit| {
-            let words = Words::new(text).unwrap();
+            let words = SearchTerms::new(text).unwrap();
             let search =
                 Search { tree: &tree, authority: &[], words: &words, limit, examined_max: 1 };
             let mut found = Vec::new();

@@ -58,12 +58,12 @@ pub(super) async fn expand(
 
 /// Returns the znodes of the additional parts that the policy `name` has in `tree`.
 pub(super) fn find_additional_parts(tree: &Tree, kind: Kind, name: &str) -> Vec<ZnodePath> {
-    let Some(overrides) = tree.get(&policy::folder_of(Kind::Overrides)) else { return Vec::new() };
+    let Some(overrides) = tree.get(&policy::kind_path(Kind::Overrides)) else { return Vec::new() };
     if kind != Kind::Overrides {
         return Vec::new();
     }
 
-    let prefix = policy::path_of(kind, name) + PART_SEPARATOR;
+    let prefix = policy::policy_path(kind, name) + PART_SEPARATOR;
     let mut parts = Vec::new();
     for path in overrides.children_after(&prefix) {
         let Some(number) = path.as_str().strip_prefix(&prefix) else { break };

@@ -12,11 +12,11 @@ use roost_core::session::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms}
 use roost_core::types::{Code, Op, Reply, SessionId, ZnodePath};
 
 use super::{
-    Asked, Caller, HttpResult, HttpServer, PageParams, Read, ReadParams, Sent, ServiceError, Url,
-    answer, in_range, read,
+    BodyRequest, Caller, HttpResult, HttpServer, PageParams, PathParam, QueryRequest, ReadParams,
+    ReadRequest, ServiceError, answer, in_range, read,
 };
 use crate::services::auth::Token;
-use crate::services::registration::end;
+use crate::services::registration::end_session;
 use crate::services::write;
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -34,8 +34,8 @@ pub(crate) struct OpenBody {
 
 impl OpenBody {
     /// Returns the requested timeout in ms, and `misses`.
-    fn wish(&self) -> Result<(u32, u32), ServiceError> {
-        let misses = checked_misses(self.misses)?;
+    fn timeout_and_misses(&self) -> Result<(u32, u32), ServiceError> {
+        let misses = validate_misses(self.misses)?;
         match (self.timeout_ms, self.interval_ms) {
             (Some(timeout_ms), None) => Ok((timeout_ms, misses)),
             (None, Some(interval_ms)) => Ok((interval_ms.saturating_mul(misses), misses)),
@@ -44,7 +44,7 @@ impl OpenBody {
     }
 }
 
-fn checked_misses(misses: Option<u32>) -> Result<u32, ServiceError> {
+fn validate_misses(misses: Option<u32>) -> Result<u32, ServiceError> {
     in_range("misses", misses.unwrap_or(MISSES_DEFAULT), MISSES_MIN..=MISSES_MAX)
 }
 
@@ -59,21 +59,26 @@ pub(crate) struct SessionOpened {
 /// Opens a session.
 #[utoipa::path(post, path = "/v1/sessions", tag = "sessions", request_body = OpenBody,
     responses((status = 201, description = "The session is open", body = SessionOpened)))]
-pub(crate) async fn open_session(Sent { server, caller, body }: Sent<OpenBody>) -> HttpResult {
+pub(crate) async fn open_session(
+    BodyRequest { server, caller, body }: BodyRequest<OpenBody>,
+) -> HttpResult {
     let node = server.node();
-    let (requested_ms, misses) = body.wish()?;
+    let (requested_ms, misses) = body.timeout_and_misses()?;
     let op = Op::OpenSession {
         timeout_ms: node.sessions().negotiate_timeout_ms(requested_ms),
         password: node.sessions().new_password(),
         owner: None,
     };
     let (reply, zxid) = write::submit(node, caller, op).await?;
-    let Reply::Session { session, timeout_ms } = reply else { return Err(write::other_kind(zxid)) };
+    let Reply::Session { session, timeout_ms } = reply else {
+        return Err(write::idempotency_key_mismatch(zxid));
+    };
 
     // Read the password from the tree: if this is an idempotent retry, the session has the password
     // of the first request.
     let password = node.local().session(session).map(|session| *session.password());
-    let password = password.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(zxid))?;
+    let password =
+        password.ok_or_else(|| ServiceError::from_code(Code::SessionExpired).with_zxid(zxid))?;
     let token = Token { session, password }.to_string();
 
     let next_renew_ms = next_renew_ms(timeout_ms, misses, server.pressure());
@@ -87,11 +92,11 @@ pub(crate) async fn open_session(Sent { server, caller, body }: Sent<OpenBody>) 
 }
 
 /// Parses the session ID in the URL. Fails unless the caller sent that session's token.
-fn own(id: &str, caller: &Caller) -> Result<SessionId, ServiceError> {
+fn own_session(id: &str, caller: &Caller) -> Result<SessionId, ServiceError> {
     let session = SessionId::from_str(id).map_err(ServiceError::bad_arguments)?;
-    if caller.need_session()? != session {
+    if caller.require_session()? != session {
         let message = "Roost-Session is the token of another session than the one in the URL";
-        return Err(ServiceError::because(Code::AuthFailed, message));
+        return Err(ServiceError::with_message(Code::AuthFailed, message));
     }
     Ok(session)
 }
@@ -119,16 +124,17 @@ pub(crate) struct RenewParams {
         ("Roost-Session" = String, Header, description = "The token of the session")),
     responses((status = 200, description = "The session is renewed", body = SessionRenewed)))]
 pub(crate) async fn renew_session(
-    Url(id): Url<String>,
-    Asked { server, caller, params }: Asked<RenewParams>,
+    PathParam(id): PathParam<String>,
+    QueryRequest { server, caller, params }: QueryRequest<RenewParams>,
 ) -> HttpResult {
-    let session = own(&id, &caller)?;
-    let misses = checked_misses(params.misses)?;
+    let session = own_session(&id, &caller)?;
+    let misses = validate_misses(params.misses)?;
 
     let is_alive = server.node().sessions().renew(session).await?;
     let tree = server.node().local();
     let stored = tree.session(session).filter(|_| is_alive);
-    let stored = stored.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(tree.zxid()))?;
+    let stored = stored
+        .ok_or_else(|| ServiceError::from_code(Code::SessionExpired).with_zxid(tree.zxid()))?;
 
     let timeout_ms = stored.timeout_ms();
     let renewed = RenewedSession {
@@ -150,11 +156,11 @@ pub(crate) async fn renew_session(
     responses((status = 200, description = "The session is closed", body = ClosedSession)))]
 pub(crate) async fn close_session(
     server: HttpServer,
-    Url(id): Url<String>,
+    PathParam(id): PathParam<String>,
     caller: Caller,
 ) -> HttpResult {
-    own(&id, &caller)?;
-    let (znodes, zxid) = end(server.node(), caller).await?;
+    own_session(&id, &caller)?;
+    let (znodes, zxid) = end_session(server.node(), caller).await?;
     answer::ok(zxid, &ClosedSession { removed: znodes.into(), zxid: zxid.0 })
 }
 
@@ -162,7 +168,7 @@ pub(crate) async fn close_session(
 #[utoipa::path(get, path = "/v1/sessions", tag = "sessions", params(PageParams, ReadParams),
     responses((status = 200, description = "One page of the sessions", body = Sessions)))]
 pub(crate) async fn list_sessions(
-    Read { server, caller, params, fresh }: Read<PageParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PageParams>,
 ) -> HttpResult {
     server.node().access().permit_at(caller.session, &caller.authority, "/", Right::Read)?;
     let limit = read::page_limit(params.limit)?;
@@ -173,35 +179,38 @@ pub(crate) async fn list_sessions(
 
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
-    let (sessions, more) = read::page(view.tree.sessions_after(after), limit, |(id, session)| {
-        let summary = SessionSummary {
-            session: id.to_string(),
-            timeout_ms: session.timeout_ms().into(),
-            ephemerals: session.num_ephemerals() as u64,
-        };
-        (summary, 0)
-    });
+    let (sessions, more) =
+        read::collect_page(view.tree.sessions_after(after), limit, |(id, session)| {
+            let summary = SessionSummary {
+                session: id.to_string(),
+                timeout_ms: session.timeout_ms().into(),
+                ephemerals: session.num_ephemerals() as u64,
+            };
+            (summary, 0)
+        });
     let next = sessions.last().filter(|_| more).map(|last: &SessionSummary| last.session.clone());
-    read::answer(&view, &Sessions { sessions, next, zxid: zxid.0 })
+    read::respond(&view, &Sessions { sessions, next, zxid: zxid.0 })
 }
 
 /// Returns a session and its ephemeral znodes.
 #[utoipa::path(get, path = "/v1/sessions/{session}", tag = "sessions", params(ReadParams),
     responses((status = 200, description = "The session", body = SessionDetail)))]
 pub(crate) async fn get_session(
-    Url(id): Url<String>,
-    Read { server, caller, fresh, .. }: Read,
+    PathParam(id): PathParam<String>,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
 ) -> HttpResult {
     let id = SessionId::from_str(&id).map_err(ServiceError::bad_arguments)?;
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
     let session = view.tree.session(id);
-    let session = session.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(zxid))?;
+    let session =
+        session.ok_or_else(|| ServiceError::from_code(Code::SessionExpired).with_zxid(zxid))?;
 
     let tree = &view.tree;
     let authority = &caller.authority;
     let is_shown = |path: &&ZnodePath| {
-        caller.session == id || tree.is_found(path, authority) && tree.discloses(path, authority)
+        caller.session == id
+            || tree.is_discoverable(path, authority) && tree.discloses(path, authority)
     };
     let ephemerals: Vec<String> =
         session.ephemerals().filter(is_shown).map(ZnodePath::to_string).collect();
@@ -210,7 +219,7 @@ pub(crate) async fn get_session(
     let is_known =
         caller.session == id || !ephemerals.is_empty() || tree.may(authority, "/", Right::Read);
     if !is_known {
-        return Err(ServiceError::code(Code::SessionExpired).at(zxid));
+        return Err(ServiceError::from_code(Code::SessionExpired).with_zxid(zxid));
     }
 
     let body = SessionDetail {
@@ -219,5 +228,5 @@ pub(crate) async fn get_session(
         ephemerals,
         zxid: zxid.0,
     };
-    read::answer(&view, &body)
+    read::respond(&view, &body)
 }

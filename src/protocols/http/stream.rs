@@ -7,16 +7,16 @@ use std::time::Duration;
 use axum::body::Bytes;
 use serde::Serialize;
 
-use roost_cluster::node::{Delivery, Node, Subscription, may_follow, reach_of};
+use roost_cluster::node::{Delivery, Node, Subscription, may_subscribe, reach_of};
 use roost_core::api::Stat;
 use roost_core::limits::STREAM_SILENCE_MS_MAX;
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, Event, EventKind, Perms, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
 
-use super::dto::Text;
-use super::events::{EventSource, json, put, write_progress, write_reset};
-use super::long_reads::{TooSlow, UnreadAnswer};
+use super::dto::EncodedData;
+use super::events::{EventSource, append_fmt, append_json, write_progress, write_reset};
+use super::long_reads::{PendingResponse, TooSlow};
 
 /// The watches and identities of a subscriber, which determine what its stream contains.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub(crate) struct Viewer {
 impl Viewer {
     /// Returns whether changes include znode data. They do unless every watch is a plain `children`
     /// watch.
-    fn with_data(&self) -> bool {
+    fn includes_data(&self) -> bool {
         self.filters.iter().any(|filter| filter.kind != WatchKind::Children)
     }
 
@@ -37,7 +37,7 @@ impl Viewer {
         let tree = node.local();
         let access = tree.access();
         let may_watch = |filter: &Filter| {
-            may_follow(access, &self.authority, filter.path.as_str(), reach_of(filter.kind))
+            may_subscribe(access, &self.authority, filter.path.as_str(), reach_of(filter.kind))
         };
         !access.are_logins_required() || self.filters.iter().all(may_watch)
     }
@@ -45,7 +45,7 @@ impl Viewer {
     /// Returns whether the client may receive an event that matches its watches. It must be allowed
     /// to read the znode. If it receives the event only as a watcher of the parent's children, it
     /// must also be allowed to read the parent, whose ACL may have changed since it subscribed.
-    fn sees(&self, event: &Event) -> bool {
+    fn may_see(&self, event: &Event) -> bool {
         let may_read = |acl| permits(acl, &self.authority, Perms::READ);
         let path = event.path.as_str();
         let parent = event.path.parent_str();
@@ -61,19 +61,23 @@ impl Viewer {
     /// `false`, and leaves `out` unchanged, if there are none.
     pub(crate) fn write_change(&self, message: &Message, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        let with_data = self.with_data();
-        put(out, format_args!("{{\"zxid\":{},\"changes\":[", message.change.zxid()));
+        let with_data = self.includes_data();
+        append_fmt(out, format_args!("{{\"zxid\":{},\"changes\":[", message.change.zxid()));
 
         let mut has_events = false;
         for (index, event) in message.events() {
-            if !self.sees(event) {
+            if !self.may_see(event) {
                 continue;
             }
             if has_events {
                 out.push(b',');
             }
             has_events = true;
-            write_encoded(&message.change.encoded(index, |_, event| encode(event)), with_data, out);
+            write_encoded(
+                &message.change.encoded(index, |_, event| encode_event(event)),
+                with_data,
+                out,
+            );
         }
 
         out.extend_from_slice(b"]}");
@@ -85,7 +89,7 @@ impl Viewer {
 }
 
 #[derive(Serialize)]
-struct HeadBody<'a> {
+struct EventHead<'a> {
     kind: &'static str,
     path: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,7 +99,7 @@ struct HeadBody<'a> {
 /// Encodes an event once for all subscribers, as a JSON object without its closing brace. The first
 /// line has everything except the data. The optional second line has the data fields, for the
 /// subscribers that receive them.
-fn encode(event: &Event) -> Bytes {
+fn encode_event(event: &Event) -> Bytes {
     let kind = match event.kind {
         EventKind::Created => "created",
         EventKind::Deleted => "deleted",
@@ -105,14 +109,14 @@ fn encode(event: &Event) -> Bytes {
     let stat = exists.then(|| Stat::from(&event.stat));
 
     let mut out = Vec::new();
-    json(&mut out, &HeadBody { kind, path: event.path.as_str(), stat });
+    append_json(&mut out, &EventHead { kind, path: event.path.as_str(), stat });
     out.pop(); // Remove the closing brace.
 
     // Splice in the data object: drop its closing brace, and turn its opening brace into a comma.
     if exists {
         let start = out.len();
         out.push(b'\n');
-        json(&mut out, &Text::of(event.data.as_ref()));
+        append_json(&mut out, &EncodedData::new(event.data.as_ref()));
         out.pop();
         out[start + 1] = b',';
     }
@@ -130,26 +134,26 @@ fn write_encoded(encoded: &[u8], with_data: bool, out: &mut Vec<u8>) {
 
 /// The event source of a watch stream. The subscription bounds the number of events that can queue
 /// up for a slow client.
-pub(crate) struct Events {
+pub(crate) struct WatchEvents {
     subscription: Subscription,
     node: Node,
     viewer: Viewer,
     /// Changes that were taken from the subscription, but not written yet.
-    waiting: VecDeque<Message>,
+    pending: VecDeque<Message>,
     /// The zxid up to which the client will be complete once `pending` has been written.
     upto: Zxid,
     /// The snapshot being written, if any. It takes priority over everything else.
-    snapshot: Option<UnreadAnswer<SnapshotText>>,
+    snapshot: Option<PendingResponse<SnapshotEncoder>>,
 }
 
-impl Events {
-    pub(crate) fn new(subscription: Subscription, viewer: Viewer, node: Node) -> Events {
+impl WatchEvents {
+    pub(crate) fn new(subscription: Subscription, viewer: Viewer, node: Node) -> WatchEvents {
         let waiting = VecDeque::new();
-        Events { subscription, node, viewer, waiting, upto: Zxid(0), snapshot: None }
+        WatchEvents { subscription, node, viewer, pending: waiting, upto: Zxid(0), snapshot: None }
     }
 }
 
-impl EventSource for Events {
+impl EventSource for WatchEvents {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
         if let Some(snapshot) = &mut self.snapshot {
             match snapshot.write(|text| text.write(out)) {
@@ -162,39 +166,40 @@ impl EventSource for Events {
                 // snapshot.
                 Err(TooSlow) => return false,
             }
-        } else if self.waiting.is_empty() {
+        } else if self.pending.is_empty() {
             let wait = Duration::from_millis(STREAM_SILENCE_MS_MAX);
             let Some(delivery) = self.subscription.next(wait).await else { return false };
             if !self.viewer.is_permitted(&self.node) {
                 // The client learns the reason when it reconnects.
                 return false;
             }
-            self.take(delivery, out);
+            self.handle_delivery(delivery, out);
         } else {
-            self.write_waiting(out);
+            self.write_pending(out);
         }
         true
     }
 }
 
-impl Events {
-    fn take(&mut self, delivery: Delivery, out: &mut Vec<u8>) {
+impl WatchEvents {
+    fn handle_delivery(&mut self, delivery: Delivery, out: &mut Vec<u8>) {
         match delivery {
             Delivery::Snapshot { tree, reset } => {
                 let zxid = tree.zxid();
                 if let Some(reason) = reset {
                     write_reset(out, zxid, reason);
                 }
-                put(out, format_args!("id: {zxid}\nevent: snapshot\ndata: "));
+                append_fmt(out, format_args!("id: {zxid}\nevent: snapshot\ndata: "));
 
                 let Viewer { filters, authority } = self.viewer.clone();
-                self.snapshot =
-                    Some(UnreadAnswer::new(SnapshotText::begin(tree, filters, authority, out)));
+                self.snapshot = Some(PendingResponse::new(SnapshotEncoder::begin(
+                    tree, filters, authority, out,
+                )));
             }
             Delivery::Messages { messages, upto, .. } => {
-                self.waiting = messages.into();
+                self.pending = messages.into();
                 self.upto = upto;
-                if self.waiting.is_empty() {
+                if self.pending.is_empty() {
                     write_progress(out, upto);
                 }
             }
@@ -203,11 +208,11 @@ impl Events {
     }
 
     /// Writes pending changes until the chunk is full.
-    fn write_waiting(&mut self, out: &mut Vec<u8>) {
-        while out.len() < PIECE_BYTES {
-            let Some(message) = self.waiting.pop_front() else { break };
+    fn write_pending(&mut self, out: &mut Vec<u8>) {
+        while out.len() < CHUNK_BYTES {
+            let Some(message) = self.pending.pop_front() else { break };
             let start = out.len();
-            put(out, format_args!("id: {}\nevent: change\ndata: ", message.change.zxid()));
+            append_fmt(out, format_args!("id: {}\nevent: change\ndata: ", message.change.zxid()));
             if self.viewer.write_change(&message, out) {
                 out.extend_from_slice(b"\n\n");
             } else {
@@ -224,12 +229,12 @@ impl Events {
 
 /// The size at which a chunk is sent: large enough to be efficient, and small enough to encode
 /// quickly.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Encodes a snapshot of the watched znodes as JSON. It works chunk by chunk, so that even a large
 /// subtree needs little memory and does not block a thread. Znodes that the client may not read are
 /// omitted.
-pub(crate) struct SnapshotText {
+pub(crate) struct SnapshotEncoder {
     tree: Arc<Tree>,
     authority: Arc<[AclId]>,
     /// The watches that remain to be written. The first one may be in progress.
@@ -250,25 +255,25 @@ struct Position {
 struct ItemBody<'a> {
     path: &'a str,
     #[serde(flatten)]
-    text: Option<Text<'a>>,
+    text: Option<EncodedData<'a>>,
     stat: Stat,
 }
 
-impl SnapshotText {
+impl SnapshotEncoder {
     /// Appends the start of the snapshot to `out`, and returns the encoder for the rest.
     pub(crate) fn begin(
         tree: Arc<Tree>,
         filters: Vec<Filter>,
         authority: Arc<[AclId]>,
         out: &mut Vec<u8>,
-    ) -> SnapshotText {
-        put(out, format_args!("{{\"zxid\":{},\"watches\":[", tree.zxid()));
-        SnapshotText { tree, authority, filters: filters.into(), position: None }
+    ) -> SnapshotEncoder {
+        append_fmt(out, format_args!("{{\"zxid\":{},\"watches\":[", tree.zxid()));
+        SnapshotEncoder { tree, authority, filters: filters.into(), position: None }
     }
 
     /// Appends the next chunk to `out`. Returns whether more chunks follow.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>) -> bool {
-        let end = out.len() + PIECE_BYTES;
+        let end = out.len() + CHUNK_BYTES;
         while out.len() < end {
             let Some(Filter { path, kind }) = self.filters.front() else {
                 out.extend_from_slice(b"]}");
@@ -278,27 +283,30 @@ impl SnapshotText {
             let Some(Position { last, has_written }) = self.position.take() else {
                 // Start the next watch.
                 let exists = self.tree.get(path.as_str()).is_some();
-                put(out, format_args!("{{\"kind\":\"{}\",\"path\":", kind.name()));
-                json(out, path.as_str());
-                put(out, format_args!(",\"exists\":{exists},\"znodes\":["));
+                append_fmt(out, format_args!("{{\"kind\":\"{}\",\"path\":", kind.name()));
+                append_json(out, path.as_str());
+                append_fmt(out, format_args!(",\"exists\":{exists},\"znodes\":["));
                 self.position = Some(Position { last: None, has_written: false });
                 continue;
             };
 
-            if let Some(path) = self.next(last.as_ref()) {
-                let is_written = self.znode(&path, !has_written, out);
+            if let Some(path) = self.next_path(last.as_ref()) {
+                let is_written = self.write_znode(&path, !has_written, out);
                 self.position =
                     Some(Position { last: Some(path), has_written: has_written || is_written });
             } else {
                 self.filters.pop_front();
-                put(out, format_args!("]}}{}", if self.filters.is_empty() { "" } else { "," }));
+                append_fmt(
+                    out,
+                    format_args!("]}}{}", if self.filters.is_empty() { "" } else { "," }),
+                );
             }
         }
         true
     }
 
     /// Returns the znode that follows `after` in the current watch. Takes O(depth · log n) time.
-    fn next(&self, after: Option<&ZnodePath>) -> Option<ZnodePath> {
+    fn next_path(&self, after: Option<&ZnodePath>) -> Option<ZnodePath> {
         let filter = self.filters.front()?;
         let root = filter.path.as_str();
         match (filter.kind, after) {
@@ -320,7 +328,7 @@ impl SnapshotText {
 
     /// Appends the znode at `path` if it exists and the client may read it. Returns whether it was
     /// written.
-    fn znode(&self, path: &ZnodePath, is_first: bool, out: &mut Vec<u8>) -> bool {
+    fn write_znode(&self, path: &ZnodePath, is_first: bool, out: &mut Vec<u8>) -> bool {
         let Some(znode) = self.tree.get(path.as_str()) else { return false };
         if !permits(znode.acl(), &self.authority, Perms::READ) {
             return false;
@@ -328,11 +336,11 @@ impl SnapshotText {
 
         let with_data =
             self.filters.front().is_some_and(|filter| filter.kind != WatchKind::Children);
-        let text = with_data.then(|| Text::of(znode.data()));
+        let text = with_data.then(|| EncodedData::new(znode.data()));
         if !is_first {
             out.push(b',');
         }
-        json(out, &ItemBody { path: path.as_str(), text, stat: Stat::from(&znode.stat()) });
+        append_json(out, &ItemBody { path: path.as_str(), text, stat: Stat::from(&znode.stat()) });
         true
     }
 }

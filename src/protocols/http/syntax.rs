@@ -11,11 +11,11 @@ use roost_core::limits::JSON_OBJECTS_MAX;
 use super::fields::quoted;
 
 /// Parses JSON. Rejects duplicate fields, trailing input and too many objects.
-pub(crate) fn of_json(text: &[u8]) -> Result<Value, String> {
+pub(crate) fn parse_json(text: &[u8]) -> Result<Value, String> {
     let objects = Cell::new(0);
     let mut parser = serde_json::Deserializer::from_slice(text);
     let value =
-        Json { objects: &objects }.deserialize(&mut parser).map_err(|err| err.to_string())?;
+        StrictJson { objects: &objects }.deserialize(&mut parser).map_err(|err| err.to_string())?;
     parser.end().map_err(|err| err.to_string())?;
     Ok(value)
 }
@@ -24,12 +24,12 @@ pub(crate) fn of_json(text: &[u8]) -> Result<Value, String> {
 /// one of two fields with the same name. It also has no limit on objects, although an empty object
 /// takes about a hundred times as much memory as its text.
 #[derive(Clone, Copy)]
-struct Json<'a> {
+struct StrictJson<'a> {
     /// The number of objects parsed so far.
     objects: &'a Cell<usize>,
 }
 
-impl<'de> DeserializeSeed<'de> for Json<'_> {
+impl<'de> DeserializeSeed<'de> for StrictJson<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Value, D::Error> {
@@ -37,7 +37,7 @@ impl<'de> DeserializeSeed<'de> for Json<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Json<'_> {
+impl<'de> Visitor<'de> for StrictJson<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -106,18 +106,18 @@ impl<'de> Visitor<'de> for Json<'_> {
 
 /// Parses a form (`application/x-www-form-urlencoded`) into a JSON object. Errors are worded for
 /// the request's author.
-pub(crate) fn of_form(text: &str) -> Result<Value, String> {
+pub(crate) fn parse_form(text: &str) -> Result<Value, String> {
     let mut fields = Map::new();
     for pair in text.trim().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        add(&mut fields, &decoded(name)?, decoded(value)?)?;
+        insert_nested(&mut fields, &percent_decode(name)?, percent_decode(value)?)?;
     }
     Ok(Value::Object(fields))
 }
 
 /// Adds a form or query field to `fields`. `metadata[zone]=a` and `metadata.zone=a` both set a
 /// field of a nested object.
-pub(super) fn add(
+pub(super) fn insert_nested(
     fields: &mut Map<String, Value>,
     name: &str,
     value: String,
@@ -135,12 +135,12 @@ pub(super) fn add(
         }
         None => (fields, name),
     };
-    push(target, name, value);
+    insert_field(target, name, value);
     Ok(())
 }
 
 /// Adds a field to `fields`. A repeated name turns the field into a list.
-pub(super) fn push(fields: &mut Map<String, Value>, name: &str, value: String) {
+pub(super) fn insert_field(fields: &mut Map<String, Value>, name: &str, value: String) {
     let value = Value::String(value);
     match fields.get_mut(name) {
         None => {
@@ -151,7 +151,7 @@ pub(super) fn push(fields: &mut Map<String, Value>, name: &str, value: String) {
     }
 }
 
-fn decoded(text: &str) -> Result<String, String> {
+fn percent_decode(text: &str) -> Result<String, String> {
     let text = text.replace('+', " ");
     let decoded = percent_encoding::percent_decode_str(&text).decode_utf8();
     decoded.map(|text| text.into_owned()).map_err(|_| "the form is not UTF-8".to_owned())

@@ -15,12 +15,12 @@ use roost_core::registry::EntryRole;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Op, Perms, SessionId, ZnodePath, Zxid};
 
-use super::dto::{Creation, acl_in, data_in};
-use super::{Asked, Caller, HttpResult, Sent, ServiceError, answer, long_read, read};
-use crate::services::admin::{self, Harm, RestoreRequest};
-use crate::services::discovery::view::is_admitted;
+use super::dto::{CreateOptions, acl_from_rules, decode_data};
+use super::{BodyRequest, Caller, HttpResult, QueryRequest, ServiceError, answer, long_read, read};
+use crate::services::admin::{self, Impact, RestoreRequest};
+use crate::services::discovery::view::may_subscribe_to_list;
 
-const DELETIONS_DEFAULT: usize = 100;
+const DEFAULT_LIMIT: usize = 100;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -35,9 +35,9 @@ pub(crate) struct DeletionsParams {
 #[utoipa::path(get, path = "/v1/deletions", tag = "znodes", params(DeletionsParams),
     responses((status = 200, description = "The deletions that this node remembers", body = Deletions)))]
 pub(crate) async fn get_deletions(
-    Asked { server, caller, params }: Asked<DeletionsParams>,
+    QueryRequest { server, caller, params }: QueryRequest<DeletionsParams>,
 ) -> HttpResult {
-    let limit = read::page_limit(Some(params.limit.unwrap_or(DELETIONS_DEFAULT)))?;
+    let limit = read::page_limit(Some(params.limit.unwrap_or(DEFAULT_LIMIT)))?;
     let below = ZnodePath::parse(params.path.as_deref().unwrap_or("/"))?;
     let tree = server.node().local();
     let (all, since_ms) = server.node().monitoring().deletions();
@@ -59,7 +59,7 @@ fn may_read(tree: &Tree, authority: &[AclId], znode: &DeletedZnode) -> bool {
     let list =
         znode.path.parent().filter(|parent| tree.layouts().list_at(parent.as_str()).is_some());
     tree.may(authority, znode.path.as_str(), Right::Read)
-        && list.is_none_or(|list| is_admitted(tree, authority, &list))
+        && list.is_none_or(|list| may_subscribe_to_list(tree, authority, &list))
         && permits(&znode.acl, authority, Perms::READ)
 }
 
@@ -76,12 +76,13 @@ fn describe(
         return None;
     }
 
-    let is_instance =
-        |znode: &&DeletedZnode| admin::role_of(tree, znode, Some(deletion)) == EntryRole::Instance;
+    let is_instance = |znode: &&DeletedZnode| {
+        admin::deleted_znode_role(tree, znode, Some(deletion)) == EntryRole::Instance
+    };
     Some(Deletion {
         deletion: deletion.zxid(),
         at_ms: deletion.at_ms(),
-        path: ZnodePath::common(visible.iter().map(|znode| &znode.path)).to_owned(),
+        path: ZnodePath::common_ancestor(visible.iter().map(|znode| &znode.path)).to_owned(),
         znodes: visible.len() as u64,
         instances: visible.iter().copied().filter(is_instance).count() as u64,
         missing: admin::count_restorable(node, tree, deletion, &visible) as u64,
@@ -98,7 +99,7 @@ fn describe(
 /// backup.
 #[utoipa::path(post, path = "/v1/undo", tag = "znodes", request_body = Undo,
     responses((status = 200, description = "What has been restored", body = Undone)))]
-pub(crate) async fn undo(Sent { server, caller, body }: Sent<Undo>) -> HttpResult {
+pub(crate) async fn undo(BodyRequest { server, caller, body }: BodyRequest<Undo>) -> HttpResult {
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Register)?;
 
@@ -109,7 +110,7 @@ pub(crate) async fn undo(Sent { server, caller, body }: Sent<Undo>) -> HttpResul
         _ => return Err(ServiceError::bad_arguments("write exactly one of deletion and znodes")),
     };
 
-    let caller = caller.saying(body.reason.as_deref())?;
+    let caller = caller.with_reason(body.reason.as_deref())?;
     let request = RestoreRequest { dry_run: body.dry_run, ..request };
     let mut undone = admin::restore(node, &caller, request).await?;
     undone.refused.extend(omissions);
@@ -127,7 +128,7 @@ fn from_deletion(
         let message = format!(
             "this node does not remember the deletion {zxid}: ask another node, or restore the path from a backup"
         );
-        ServiceError::because(Code::NoNode, message)
+        ServiceError::with_message(Code::NoNode, message)
     })?;
 
     let tree = node.local();
@@ -149,7 +150,7 @@ fn from_deletion(
     let mut omissions = Vec::new();
     if !paths.is_empty() {
         for reason in reasons {
-            let path = ZnodePath::common(paths.iter().copied()).to_owned();
+            let path = ZnodePath::common_ancestor(paths.iter().copied()).to_owned();
             omissions.push(NotRestored { path, message: reason.to_owned(), failed: true });
         }
     }
@@ -169,7 +170,7 @@ fn from_backup(
     // Each znode can have a counter, and so can its parent.
     read::in_range("the number of counters", counters.len(), 0..=2 * RESTORED_AT_ONCE_MAX)?;
 
-    let parse = |(index, znode)| former(znode).map_err(|err| err.in_item(index));
+    let parse = |(index, znode)| parse_former_znode(znode).map_err(|err| err.with_index(index));
     let znodes: Vec<DeletedZnode> =
         znodes.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?;
 
@@ -195,7 +196,7 @@ fn from_backup(
 }
 
 /// Validates a znode from a backup, using the same checks as a create request.
-fn former(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
+fn parse_former_znode(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
     let FormerZnode { path, data, encoding, acl, mode, ttl_ms, session } = znode;
     if (mode == Mode::Ephemeral) != session.is_some() {
         let message = "the mode ephemeral needs the id of a session, and no other mode takes it";
@@ -204,10 +205,10 @@ fn former(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
 
     let session = session.as_deref().map(SessionId::from_str).transpose();
     let session = session.map_err(ServiceError::bad_arguments)?.unwrap_or(SessionId::NONE);
-    let acl = if acl.is_empty() { Vec::new() } else { acl_in(acl)? };
+    let acl = if acl.is_empty() { Vec::new() } else { acl_from_rules(acl)? };
 
-    let options = Creation { mode, ttl_ms, session: true, ..Creation::default() };
-    match options.op(&path, data_in(data, encoding)?, acl)? {
+    let options = CreateOptions { mode, ttl_ms, has_session: true, ..CreateOptions::default() };
+    match options.into_op(&path, decode_data(data, encoding)?, acl)? {
         Op::Create { data, acl, mode, .. } => Ok(DeletedZnode {
             path: ZnodePath::parse(&path)?,
             data,
@@ -215,7 +216,7 @@ fn former(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
             mode,
             session,
         }),
-        _ => Err(ServiceError::code(Code::BadArguments)),
+        _ => Err(ServiceError::from_code(Code::BadArguments)),
     }
 }
 
@@ -234,7 +235,7 @@ pub(crate) struct EmptiedParams {
 #[utoipa::path(get, path = "/v1/emptied", tag = "znodes", params(EmptiedParams),
     responses((status = 200, description = "The services", body = Emptied)))]
 pub(crate) async fn get_emptied(
-    Asked { server, caller, params }: Asked<EmptiedParams>,
+    QueryRequest { server, caller, params }: QueryRequest<EmptiedParams>,
 ) -> HttpResult {
     let path = params.path.as_deref().map(ZnodePath::parse).transpose()?;
     if path.is_some() == params.node.is_some() {
@@ -242,13 +243,13 @@ pub(crate) async fn get_emptied(
     }
 
     let view = server.latest().await?;
-    let site = caller.site();
+    let site = caller.client_network();
     let build = move |tree: &Tree| {
         let leaving = match &path {
             Some(path) => admin::instances_below(tree, path),
-            None => admin::instances_through(tree, params.node.unwrap_or_default()),
+            None => admin::registrations_via_node(tree, params.node.unwrap_or_default()),
         };
-        let Harm { harmed, emptied } = admin::shown_harm(tree, &caller.authority, &leaving);
+        let Impact { harmed, emptied } = admin::visible_impact(tree, &caller.authority, &leaving);
         answer::ok(tree.zxid(), &Emptied { services: emptied, harmed, zxid: tree.zxid().0 })
     };
     long_read(server.node().clone(), site, view, None, build).await

@@ -18,14 +18,14 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, Error, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
 
-use super::events::{events_of, put, retry};
-use super::extract::query;
-use super::long_reads::{TooSlow, UnreadAnswer};
+use super::events::{append_fmt, retry_field, stream_events};
+use super::extract::parse_query;
+use super::long_reads::{PendingResponse, TooSlow};
 use super::services::ServiceUrl;
-use super::stream::{Events, SnapshotText, Viewer};
+use super::stream::{SnapshotEncoder, Viewer, WatchEvents};
 use super::{
-    Asked, Caller, HttpResult, HttpServer, LastEventId, ServiceError, Url, answer, fields,
-    in_range, read,
+    Caller, HttpResult, HttpServer, LastEventId, PathParam, QueryRequest, ServiceError, answer,
+    fields, in_range, read,
 };
 
 /// The subject of a watch stream or long poll.
@@ -55,7 +55,7 @@ pub(crate) struct SinceParams {
     since: Option<u64>,
 }
 
-fn filters(watches: &[String]) -> Result<Vec<Filter>, ServiceError> {
+fn parse_filters(watches: &[String]) -> Result<Vec<Filter>, ServiceError> {
     in_range("the number of watch parameters", watches.len(), 1..=WATCHED_PATHS_MAX)?;
     watches.iter().map(|text| parse_filter(text)).collect()
 }
@@ -66,10 +66,10 @@ fn parse_filter(text: &str) -> Result<Filter, ServiceError> {
             "watch is {text:?}: expected a kind, a colon and a path"
         ))
     })?;
-    Ok(Filter { kind: kind(name)?, path: ZnodePath::parse(path)? })
+    Ok(Filter { kind: parse_kind(name)?, path: ZnodePath::parse(path)? })
 }
 
-pub(super) fn kind(name: &str) -> Result<WatchKind, ServiceError> {
+pub(super) fn parse_kind(name: &str) -> Result<WatchKind, ServiceError> {
     let found = WatchKind::ALL.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name));
     found.ok_or_else(|| {
         let kinds = WatchKind::ALL.map(WatchKind::name).join(", ");
@@ -89,28 +89,28 @@ fn subscribe(
         let path = path.as_str();
         let authority = &caller.authority;
         let reach = reach_of(*kind);
-        server.node().access().permit_following(caller.session, authority, path, reach)?;
+        server.node().access().permit_subscription(caller.session, authority, path, reach)?;
         // A znode that does not exist yet can be watched.
         if tree.readable(path, authority).err() == Some(Code::NoAuth) {
             return Err(ServiceError::unreadable(&tree, authority, path, Code::NoAuth));
         }
-        read::admit(server, &caller, path, reach)?;
+        read::admit_subscription(server, &caller, path, reach)?;
     }
 
     let subscription = server.node().subscribe(filters.clone(), since.map(Zxid), caller.turn())?;
-    let subscription = subscription.of(&caller.authority)?;
+    let subscription = subscription.with_client(&caller.authority)?;
     Ok((subscription, Viewer { filters, authority: Arc::from(caller.authority) }))
 }
 
-fn stream(
+fn open_stream(
     server: &HttpServer,
     caller: Caller,
     filters: Vec<Filter>,
     since: Option<u64>,
 ) -> HttpResult {
     let (subscription, viewer) = subscribe(server, caller, filters, since)?;
-    let events = Events::new(subscription, viewer, server.node().clone());
-    Ok(events_of(retry(), events, server.stop().clone()))
+    let events = WatchEvents::new(subscription, viewer, server.node().clone());
+    Ok(stream_events(retry_field(), events, server.stop().clone()))
 }
 
 /// Watches znodes, and streams their changes as server-sent events.
@@ -119,11 +119,11 @@ fn stream(
     responses((status = 200, description = "Events `snapshot`, `change`, `reset` and `progress`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch(
-    Asked { server, caller, params }: Asked<WatchParams>,
+    QueryRequest { server, caller, params }: QueryRequest<WatchParams>,
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
     // A reconnecting client repeats its original URL, so `Last-Event-ID` is newer than `since`.
-    stream(&server, caller, filters(&params.watch)?, last_event_id.or(params.since))
+    open_stream(&server, caller, parse_filters(&params.watch)?, last_event_id.or(params.since))
 }
 
 /// Watches a service's providers and their data, and streams the changes as server-sent events.
@@ -133,12 +133,12 @@ pub(crate) async fn watch(
     responses((status = 200, description = "Events `snapshot`, `change`, `reset` and `progress`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn subscribe_service(
-    Url(url): Url<ServiceUrl>,
-    Asked { server, caller, params }: Asked<SinceParams>,
+    PathParam(url): PathParam<ServiceUrl>,
+    QueryRequest { server, caller, params }: QueryRequest<SinceParams>,
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
-    let filter = Filter { path: url.providers()?, kind: WatchKind::ChildrenData };
-    stream(&server, caller, vec![filter], last_event_id.or(params.since))
+    let filter = Filter { path: url.providers_path()?, kind: WatchKind::ChildrenData };
+    open_stream(&server, caller, vec![filter], last_event_id.or(params.since))
 }
 
 /// The result of a long poll.
@@ -160,10 +160,10 @@ pub(crate) struct Polled {
     responses((status = 200, description = "The changes; none if the wait ended without one", body = Polled)))]
 pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpResult {
     let (WatchParams { watch, since }, PollParams { wait_ms }) =
-        query(&url, fields::of_shared_query)?;
+        parse_query(&url, fields::from_shared_query)?;
     let wait_ms = in_range("wait_ms", wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
     let deadline = Instant::now() + Duration::from_millis(wait_ms.min(POLL_ANSWERED_MS_MAX));
-    let (mut subscription, viewer) = subscribe(&server, caller, filters(&watch)?, since)?;
+    let (mut subscription, viewer) = subscribe(&server, caller, parse_filters(&watch)?, since)?;
 
     // Keep waiting while deliveries contain nothing that the client may see.
     loop {
@@ -175,15 +175,17 @@ pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpRe
 
         match delivery.ok_or(Error::Stopping)? {
             Delivery::Snapshot { tree, reset } => {
-                return Ok(polled_snapshot(tree, reset.is_some(), viewer));
+                return Ok(snapshot_response(tree, reset.is_some(), viewer));
             }
             Delivery::Messages { messages, upto, .. } => {
-                let (changes, upto) = polled_changes(messages, upto, &viewer);
+                let (changes, upto) = encode_changes(messages, upto, &viewer);
                 if !changes.is_empty() || deadline <= Instant::now() {
-                    return Ok(polled(upto, &changes));
+                    return Ok(changes_response(upto, &changes));
                 }
             }
-            Delivery::Idle { upto } if deadline <= Instant::now() => return Ok(polled(upto, b"")),
+            Delivery::Idle { upto } if deadline <= Instant::now() => {
+                return Ok(changes_response(upto, b""));
+            }
             Delivery::Idle { .. } => {}
         }
     }
@@ -191,7 +193,7 @@ pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpRe
 
 /// Encodes as many changes as fit into one response, separated by commas. Also returns the zxid up
 /// to which they are complete.
-fn polled_changes(messages: Vec<Message>, upto: Zxid, viewer: &Viewer) -> (Vec<u8>, Zxid) {
+fn encode_changes(messages: Vec<Message>, upto: Zxid, viewer: &Viewer) -> (Vec<u8>, Zxid) {
     let mut out = Vec::new();
     let mut messages = VecDeque::from(messages);
     while let Some(message) = messages.pop_front() {
@@ -210,20 +212,27 @@ fn polled_changes(messages: Vec<Message>, upto: Zxid, viewer: &Viewer) -> (Vec<u
     (out, upto)
 }
 
-fn polled(zxid: Zxid, changes: &[u8]) -> Response {
+fn changes_response(zxid: Zxid, changes: &[u8]) -> Response {
     let mut out = Vec::with_capacity(changes.len() + 64);
-    put(&mut out, format_args!("{{\"zxid\":{zxid},\"reset\":false,\"changes\":["));
+    append_fmt(&mut out, format_args!("{{\"zxid\":{zxid},\"reset\":false,\"changes\":["));
     out.extend_from_slice(changes);
     out.extend_from_slice(b"]}");
     answer::bytes_at(answer::JSON, zxid, out)
 }
 
-fn polled_snapshot(tree: Arc<Tree>, reset: bool, viewer: Viewer) -> Response {
+fn snapshot_response(tree: Arc<Tree>, reset: bool, viewer: Viewer) -> Response {
     let zxid = tree.zxid();
     let mut out = Vec::new();
-    put(&mut out, format_args!("{{\"zxid\":{zxid},\"reset\":{reset},\"changes\":[],\"snapshot\":"));
-    let encoder =
-        UnreadAnswer::new(SnapshotText::begin(tree, viewer.filters, viewer.authority, &mut out));
+    append_fmt(
+        &mut out,
+        format_args!("{{\"zxid\":{zxid},\"reset\":{reset},\"changes\":[],\"snapshot\":"),
+    );
+    let encoder = PendingResponse::new(SnapshotEncoder::begin(
+        tree,
+        viewer.filters,
+        viewer.authority,
+        &mut out,
+    ));
 
     let chunks = futures::stream::unfold((out, Some(encoder)), |(mut out, encoder)| async {
         let mut encoder = encoder?;

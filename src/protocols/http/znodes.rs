@@ -5,19 +5,19 @@ use axum::http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::{Follower, Followers};
+use roost_cluster::node::{SubscriberInfo, SubscriberList};
 use roost_core::access::Right;
 use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
 use roost_core::policy::Reach;
 use roost_core::tree::Tree;
 use roost_core::types::{self, Code, Op, Reply, ZnodePath};
 
-use super::answer::{self, OCTETS, etag, exact_etag, tagged};
-use super::dto::{Creation, Text, acl_from_text, acl_in, acl_out};
-use super::extract::rest_of;
+use super::answer::{self, OCTETS, etag, exact_etag, with_etag};
+use super::dto::{CreateOptions, EncodedData, acl_from_rules, acl_from_text, acl_out};
+use super::extract::path_after_collection;
 use super::{
-    Accept, Asked, At, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, RawData, Read,
-    ReadParams, Sent, ServiceError, read,
+    Accept, BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, QueryRequest,
+    RawData, ReadParams, ReadRequest, ServiceError, ZnodeParam, read,
 };
 use crate::services::write;
 
@@ -34,7 +34,7 @@ pub(crate) struct GetParams {
 struct ZnodeBody<'a> {
     path: &'a str,
     #[serde(flatten)]
-    text: Text<'a>,
+    text: EncodedData<'a>,
     stat: Stat,
     zxid: u64,
 }
@@ -43,20 +43,20 @@ struct ZnodeBody<'a> {
 ///
 /// A conditional request gets an exact ETag. A plain version matches only if no earlier znode
 /// existed at the same path.
-fn tag(
+fn check_etag(
     tree: &Tree,
     path: &ZnodePath,
     stat: &types::Stat,
     if_none_match: &IfNoneMatch,
 ) -> (String, bool) {
     let version = etag(stat.version);
-    if !if_none_match.is_sent() {
+    if !if_none_match.is_present() {
         return (version, false);
     }
 
     let exact = exact_etag(stat);
     let is_current =
-        if_none_match.has(&exact) || if_none_match.has(&version) && tree.is_first_at(path);
+        if_none_match.matches(&exact) || if_none_match.matches(&version) && tree.is_first_at(path);
     (exact, is_current)
 }
 
@@ -68,30 +68,30 @@ fn tag(
         (Znode = "application/json"), (Vec<u8> = "application/octet-stream"))),
         (status = 304, description = "The data are the same as in the earlier answer")))]
 pub(crate) async fn get_znode(
-    At(path): At,
-    Read { server, caller, params, fresh }: Read<GetParams>,
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<GetParams>,
     if_none_match: IfNoneMatch,
     Accept(accepted): Accept,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let znode = read::readable(&view, path.as_str(), &caller)?;
-    read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
 
     let stat = znode.stat();
     let zxid = view.tree.zxid();
-    let (tag, is_current) = tag(&view.tree, &path, &stat, &if_none_match);
+    let (tag, is_current) = check_etag(&view.tree, &path, &stat, &if_none_match);
     let response = if is_current {
         answer::empty_at(StatusCode::NOT_MODIFIED, zxid)
     } else if params.raw || accepted.first() == Some(&OCTETS) {
         let bytes = znode.data().map_or_else(Bytes::new, |data| Bytes::copy_from_slice(data));
         answer::bytes_at(OCTETS, zxid, bytes)
     } else {
-        let text = Text::of(znode.data());
+        let text = EncodedData::new(znode.data());
         let stat = Stat::from(&stat);
         let body = ZnodeBody { path: path.as_str(), text, stat, zxid: zxid.0 };
         answer::json_at(StatusCode::OK, zxid, &body)
     };
-    Ok(read::aged(&view, tagged(response, &tag)))
+    Ok(read::with_age(&view, with_etag(response, &tag)))
 }
 
 /// Checks whether a znode exists.
@@ -101,17 +101,17 @@ pub(crate) async fn get_znode(
     responses((status = 200, description = "The znode exists; the header ETag is its version"),
         (status = 304, description = "The data are the same as in the earlier answer")))]
 pub(crate) async fn head_znode(
-    At(path): At,
-    Read { server, caller, fresh, .. }: Read,
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
     if_none_match: IfNoneMatch,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let znode = read::readable(&view, path.as_str(), &caller)?;
-    read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
 
-    let (tag, is_current) = tag(&view.tree, &path, &znode.stat(), &if_none_match);
+    let (tag, is_current) = check_etag(&view.tree, &path, &znode.stat(), &if_none_match);
     let status = if is_current { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
-    Ok(read::aged(&view, tagged(answer::empty_at(status, view.tree.zxid()), &tag)))
+    Ok(read::with_age(&view, with_etag(answer::empty_at(status, view.tree.zxid()), &tag)))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -146,34 +146,37 @@ pub(crate) struct CreateParams {
     responses((status = 201, description = "The znode has been created", body = Created)))]
 pub(crate) async fn create_znode(
     url: Uri,
-    Asked { server, caller, params }: Asked<CreateParams>,
+    QueryRequest { server, caller, params }: QueryRequest<CreateParams>,
     RawData(data): RawData,
 ) -> HttpResult {
     let CreateParams { mode, sequential, ttl_ms, parents, acl } = params;
     let acl = acl.map(|text| acl_from_text(&text)).transpose()?.unwrap_or_default();
-    let options = Creation { mode, sequential, ttl_ms, session: !caller.session.is_none() };
+    let options =
+        CreateOptions { mode, sequential, ttl_ms, has_session: !caller.session.is_none() };
     // Pass the raw path: for a sequential znode, its last segment is only a prefix and may be
     // empty.
-    let op = options.op(&rest_of(&url)?, Some(data), acl)?;
+    let op = options.into_op(&path_after_collection(&url)?, Some(data), acl)?;
 
     let (reply, zxid) = match &op {
         Op::Create { parent, .. } if parents => {
             let plan = |tree: &Tree| {
-                let mut ops = tree.missing([parent]);
+                let mut ops = tree.create_missing_ops([parent]);
                 ops.push(op.clone());
-                Ok(write::together(ops))
+                Ok(write::combine_ops(ops))
             };
             write::submit_planned(server.node(), &caller, plan, write::settle_create).await?
         }
         _ => {
             let submitted = write::submit(server.node(), caller, op).await;
             let hint = ", or add parents=true";
-            submitted.map_err(|err| if err.is(Code::NoNode) { err.adding(hint) } else { err })?
+            submitted.map_err(|err| {
+                if err.has_code(Code::NoNode) { err.append_message(hint) } else { err }
+            })?
         }
     };
 
-    let Reply::Created { path, stat } = write::last(reply) else {
-        return Err(write::other_kind(zxid));
+    let Reply::Created { path, stat } = write::last_reply(reply) else {
+        return Err(write::idempotency_key_mismatch(zxid));
     };
     let body = Created { path: path.to_string(), stat: Stat::from(&stat), zxid: zxid.0 };
     Ok(answer::json_at(StatusCode::CREATED, zxid, &body))
@@ -191,22 +194,22 @@ pub(crate) async fn create_znode(
         (status = 201, description = "The znode has been created", body = Changed)))]
 pub(crate) async fn set_data(
     server: HttpServer,
-    At(path): At,
+    ZnodeParam(path): ZnodeParam,
     IfMatch(version): IfMatch,
     if_none_match: IfNoneMatch,
     caller: Caller,
     RawData(data): RawData,
 ) -> HttpResult {
-    let create_only = if_none_match.is_for_new()?;
+    let create_only = if_none_match.is_create_only()?;
     let submitted = if create_only {
         if version.is_some() {
             let message =
                 "If-Match needs a znode that exists, and If-None-Match: * one that does not";
             return Err(ServiceError::bad_arguments(message));
         }
-        let op = Creation::default().op(path.as_str(), Some(data), Vec::new());
-        let op = op.map_err(|err| err.unless_new(&path))?;
-        write::submit(server.node(), caller, op).await.map_err(|err| err.unless_new(&path))?
+        let op = CreateOptions::default().into_op(path.as_str(), Some(data), Vec::new());
+        let op = op.map_err(|err| err.for_create_only(&path))?;
+        write::submit(server.node(), caller, op).await.map_err(|err| err.for_create_only(&path))?
     } else {
         write::submit(server.node(), caller, Op::SetData { path, data: Some(data), version })
             .await?
@@ -215,10 +218,10 @@ pub(crate) async fn set_data(
     let (status, stat, zxid) = match submitted {
         (Reply::DataSet { stat }, zxid) if !create_only => (StatusCode::OK, stat, zxid),
         (Reply::Created { stat, .. }, zxid) if create_only => (StatusCode::CREATED, stat, zxid),
-        (_, zxid) => return Err(write::other_kind(zxid)),
+        (_, zxid) => return Err(write::idempotency_key_mismatch(zxid)),
     };
     let body = Changed { stat: Stat::from(&stat), zxid: zxid.0 };
-    Ok(tagged(answer::json_at(status, zxid, &body), &etag(stat.version)))
+    Ok(with_etag(answer::json_at(status, zxid, &body), &etag(stat.version)))
 }
 
 /// Deletes a znode that has no children.
@@ -227,13 +230,13 @@ pub(crate) async fn set_data(
     responses((status = 200, description = "The znode has been deleted", body = Done)))]
 pub(crate) async fn delete_znode(
     server: HttpServer,
-    At(path): At,
+    ZnodeParam(path): ZnodeParam,
     IfMatch(version): IfMatch,
     caller: Caller,
 ) -> HttpResult {
     match write::submit(server.node(), caller, Op::Delete { path, version }).await? {
         (Reply::Deleted, zxid) => answer::done(zxid),
-        (_, zxid) => Err(write::other_kind(zxid)),
+        (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
     }
 }
 
@@ -287,21 +290,21 @@ pub(crate) struct ChildrenBody<'a> {
 #[utoipa::path(get, path = "/v1/children/{*path}", tag = "znodes", params(ChildrenParams, ReadParams),
     responses((status = 200, description = "One page of the children", body = ChildrenBody)))]
 pub(crate) async fn get_children(
-    At(path): At,
-    Read { server, caller, params, fresh }: Read<ChildrenParams>,
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ChildrenParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let after = params.after.map(|after| path.child(&after)).transpose()?;
 
     let view = fresh.view(&server).await?;
-    let znode = read::readable(&view, path.as_str(), &caller)?;
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
     let reach = if params.values { Reach::Entries } else { Reach::Children };
-    read::admit(&server, &caller, path.as_str(), reach)?;
+    read::admit_subscription(&server, &caller, path.as_str(), reach)?;
 
     let after = after.as_ref().map_or("", ZnodePath::as_str);
-    let (children, more) = read::page(znode.children_after(after), limit, |child| {
+    let (children, more) = read::collect_page(znode.children_after(after), limit, |child| {
         let readable = view.tree.readable(child.as_str(), &caller.authority).ok();
-        let text = readable.filter(|_| params.values).map(|child| Text::of(child.data()));
+        let text = readable.filter(|_| params.values).map(|child| EncodedData::new(child.data()));
         let (data, encoding) = text.map(|text| (text.data, text.encoding)).unzip();
         let bytes = data.iter().flatten().map(|data| data.len()).sum();
         let stat = readable.filter(|_| params.stats).map(|child| Stat::from(&child.stat()));
@@ -317,14 +320,17 @@ pub(crate) async fn get_children(
         children,
         zxid: zxid.0,
     };
-    read::answer(&view, &body)
+    read::respond(&view, &body)
 }
 
 /// Returns the ACL of a znode. Clients that may not change the ACL see `x` instead of password
 /// hashes.
 #[utoipa::path(get, path = "/v1/acl/{*path}", tag = "znodes", params(ReadParams),
     responses((status = 200, description = "The access control list", body = AclOf)))]
-pub(crate) async fn get_acl(At(path): At, Read { server, caller, fresh, .. }: Read) -> HttpResult {
+pub(crate) async fn get_acl(
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
+) -> HttpResult {
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
 
@@ -335,7 +341,7 @@ pub(crate) async fn get_acl(At(path): At, Read { server, caller, fresh, .. }: Re
     let (acl, znode) =
         found.map_err(|code| ServiceError::unreadable(tree, authority, path, code))?;
     let body = AclOf { acl: acl_out(&acl), stat: Stat::from(&znode.stat()), zxid: zxid.0 };
-    read::answer(&view, &body)
+    read::respond(&view, &body)
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -352,24 +358,24 @@ pub(crate) struct SetAclBody {
     request_body = SetAclBody,
     responses((status = 200, description = "The list has been replaced", body = Changed)))]
 pub(crate) async fn set_acl(
-    At(path): At,
+    ZnodeParam(path): ZnodeParam,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
-    Sent { server, caller, body }: Sent<SetAclBody>,
+    BodyRequest { server, caller, body }: BodyRequest<SetAclBody>,
 ) -> HttpResult {
-    if_match.refuse("write the version of the list as aversion in the body")?;
-    if if_none_match.is_for_new()? {
+    if_match.ensure_absent("write the version of the list as aversion in the body")?;
+    if if_none_match.is_create_only()? {
         let message =
             "a znode always has an access control list, so If-None-Match: * cannot be met";
-        return Err(ServiceError::because(Code::BadVersion, message));
+        return Err(ServiceError::with_message(Code::BadVersion, message));
     }
 
-    let op = Op::SetAcl { path, acl: acl_in(body.acl)?, aversion: body.aversion };
+    let op = Op::SetAcl { path, acl: acl_from_rules(body.acl)?, aversion: body.aversion };
     match write::submit(server.node(), caller, op).await? {
         (Reply::AclSet { stat }, zxid) => {
             answer::ok(zxid, &Changed { stat: Stat::from(&stat), zxid: zxid.0 })
         }
-        (_, zxid) => Err(write::other_kind(zxid)),
+        (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
     }
 }
 
@@ -401,16 +407,16 @@ pub(crate) struct Watcher {
 #[utoipa::path(get, path = "/v1/watchers/{*path}", tag = "znodes", params(ReadParams),
     responses((status = 200, description = "The clients", body = Watchers)))]
 pub(crate) async fn get_watchers(
-    At(path): At,
-    Read { server, caller, fresh, .. }: Read,
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
-    read::readable(&view, path.as_str(), &caller)?;
-    read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+    read::get_readable(&view, path.as_str(), &caller)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
 
     let (data, children) = futures::join!(
         server.node().watching().watchers(&path),
-        server.node().watching().followers(&path)
+        server.node().watching().child_subscribers(&path)
     );
 
     let zxid = view.tree.zxid();
@@ -421,16 +427,16 @@ pub(crate) async fn get_watchers(
     let sees_addresses = view.tree.may(&caller.authority, "/", Right::Read);
     let body = Watchers {
         more: data.more || children.more,
-        data: watchers(data, sees_addresses),
-        children: watchers(children, sees_addresses),
+        data: to_watchers(data, sees_addresses),
+        children: to_watchers(children, sees_addresses),
         unknown,
         zxid: zxid.0,
     };
-    read::answer(&view, &body)
+    read::respond(&view, &body)
 }
 
-fn watchers(found: Followers, sees_addresses: bool) -> Vec<Watcher> {
-    let to_watcher = |Follower { node, session, address, .. }| Watcher {
+fn to_watchers(found: SubscriberList, sees_addresses: bool) -> Vec<Watcher> {
+    let to_watcher = |SubscriberInfo { node, session, address, .. }| Watcher {
         node,
         session: session.map(|session| session.to_string()),
         address: address.filter(|_| sees_addresses),

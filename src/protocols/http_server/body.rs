@@ -24,27 +24,27 @@ const RETRY_AFTER_MS: u64 = 100;
 #[derive(Clone)]
 pub(crate) struct BodyBudget {
     site: ClientNetwork,
-    taken: Arc<Mutex<Option<Permit>>>,
+    permit: Arc<Mutex<Option<Permit>>>,
 }
 
 impl BodyBudget {
     /// Creates an empty share for a request from `peer`.
-    pub(crate) fn of(peer: Option<&Peer>) -> BodyBudget {
-        let site = Peer::site_of(peer);
-        BodyBudget { site, taken: Arc::default() }
+    pub(crate) fn new(peer: Option<&Peer>) -> BodyBudget {
+        let site = Peer::client_network(peer);
+        BodyBudget { site, permit: Arc::default() }
     }
 
     /// Reserves `bytes` more from `pool`. Fails with `TooLarge` if the request could never fit, and
     /// with `Busy` if it does not fit now.
-    pub(crate) fn take(&self, pool: &FairLimit, bytes: usize) -> Result<(), ServiceError> {
-        let mut taken = self.taken.lock();
-        let taken = taken.get_or_insert_with(|| pool.none(self.site));
+    pub(crate) fn reserve(&self, pool: &FairLimit, bytes: usize) -> Result<(), ServiceError> {
+        let mut taken = self.permit.lock();
+        let taken = taken.get_or_insert_with(|| pool.empty_permit(self.site));
 
         let what = "the memory for request bodies";
         let limit = pool.share_max();
         if taken.grow(bytes) {
             Ok(())
-        } else if taken.places().saturating_add(bytes) > limit {
+        } else if taken.units().saturating_add(bytes) > limit {
             Err(too_large("the request in memory, in bytes,", limit))
         } else {
             Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS }.into())
@@ -52,8 +52,8 @@ impl BodyBudget {
     }
 
     /// Releases everything that was reserved.
-    fn free(&self) {
-        drop(self.taken.lock().take());
+    fn release(&self) {
+        drop(self.permit.lock().take());
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn try_read_body(
     limit: usize,
 ) -> Result<Bytes, BodyError> {
     let budget = request.extensions_mut().remove::<BodyBudget>();
-    let budget = budget.unwrap_or_else(|| BodyBudget::of(request.extensions().get()));
+    let budget = budget.unwrap_or_else(|| BodyBudget::new(request.extensions().get()));
     let mut body = request.into_body();
 
     let reading = async {
@@ -110,7 +110,7 @@ pub(crate) async fn try_read_body(
             if received.len() + chunk.len() > limit {
                 return Err(too_large(what, limit));
             }
-            budget.take(pool, chunk.len())?;
+            budget.reserve(pool, chunk.len())?;
 
             // Avoid the copy if the body is a single chunk.
             if received.is_empty() && body.is_end_stream() {
@@ -125,7 +125,7 @@ pub(crate) async fn try_read_body(
     let result = result.map_err(|_| BodyError::TimedOut)?;
     if result.is_err() {
         // The chunks received so far have been dropped.
-        budget.free();
+        budget.release();
         drain(body).await;
     }
     result.map_err(BodyError::Rejected)
@@ -172,7 +172,7 @@ mod tests {
     #[tokio::test]
     async fn bodies_hold_memory_until_their_budget_is_dropped() {
         let pool = FairLimit::new(100);
-        let others = pool.take(ClientNetwork::named("10.0.0.1"), 75).unwrap();
+        let others = pool.take(ClientNetwork::parse_lossy("10.0.0.1"), 75).unwrap();
         let request = |bytes: usize, budget: &BodyBudget| {
             let chunks = (0..bytes).map(|_| Ok::<_, std::io::Error>(vec![0; 1]));
             let mut request = Request::new(Body::from_stream(futures::stream::iter(chunks)));
@@ -180,7 +180,7 @@ mod tests {
             request
         };
 
-        let [first, second, third] = [(); 3].map(|()| BodyBudget::of(None));
+        let [first, second, third] = [(); 3].map(|()| BodyBudget::new(None));
         assert_eq!(read_body(request(10, &first), &pool, "it", 10).await.unwrap().len(), 10);
 
         let err = read_body(request(9, &second), &pool, "it", 10).await.unwrap_err();

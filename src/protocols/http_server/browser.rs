@@ -21,14 +21,14 @@ const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Domain suffixes that do not exist in the public DNS.
-const PRIVATE_ENDS: [&str; 6] = ["localhost", "local", "internal", "svc", "test", "home.arpa"];
+const PRIVATE_SUFFIXES: [&str; 6] = ["localhost", "local", "internal", "svc", "test", "home.arpa"];
 
 /// Returns whether a request was sent by a browser over plain HTTP.
 ///
 /// Browsers always send `Accept-Language`: scripts can change it, but not remove it. They send
 /// `Sec-Fetch-Mode` and offer brotli only over TLS, including TLS to a proxy. Node.js and Deno also
 /// send `Accept-Language`, but Node.js adds `Sec-Fetch-Mode`, and Deno offers brotli.
-fn is_from_browser(headers: &HeaderMap) -> bool {
+fn is_plaintext_browser(headers: &HeaderMap) -> bool {
     let encodings = headers.get_all(ACCEPT_ENCODING).iter();
     headers.contains_key(ACCEPT_LANGUAGE)
         && !headers.contains_key(SEC_FETCH_MODE)
@@ -36,7 +36,7 @@ fn is_from_browser(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the host part of `host:port`.
-pub(crate) fn host_in(address: &str) -> &str {
+pub(crate) fn strip_port(address: &str) -> &str {
     match address.rsplit_once(':') {
         // In an IPv6 address without a port, the last colon is inside the brackets.
         Some((host, port)) if !port.ends_with(']') => host,
@@ -50,12 +50,12 @@ fn is_private(host: &str) -> bool {
     let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let has_suffix =
         |suffix: &&str| host.strip_suffix(*suffix).is_some_and(|rest| rest.ends_with('.'));
-    is_ip || !host.contains('.') || PRIVATE_ENDS.iter().any(has_suffix)
+    is_ip || !host.contains('.') || PRIVATE_SUFFIXES.iter().any(has_suffix)
 }
 
 /// Returns a 403 response if a plaintext request may be the result of DNS rebinding. `is_known`
 /// tells whether a host name is trusted.
-pub(super) fn refusal(
+pub(super) fn reject_rebinding(
     headers: &HeaderMap,
     is_known: impl FnOnce(&str) -> bool,
 ) -> Option<Response> {
@@ -66,8 +66,8 @@ pub(super) fn refusal(
     let is_cross_origin = origin.is_some_and(|origin| {
         origin.split_once("://").is_none_or(|(_, authority)| authority != host)
     });
-    let name = host_in(&host);
-    if !is_from_browser(headers) || is_cross_origin || is_private(name) || is_known(name) {
+    let name = strip_port(&host);
+    if !is_plaintext_browser(headers) || is_cross_origin || is_private(name) || is_known(name) {
         return None;
     }
 
@@ -83,7 +83,7 @@ pub(super) fn refusal(
 }
 
 /// Adds the headers that stop other sites from embedding the response as a script or an image.
-pub(super) fn protect(response: &mut Response) {
+pub(super) fn add_security_headers(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
@@ -93,11 +93,11 @@ pub(super) fn protect(response: &mut Response) {
 mod tests {
     use super::*;
 
-    fn is_refused(headers: &[(&'static str, &str)]) -> bool {
+    fn is_rejected(headers: &[(&'static str, &str)]) -> bool {
         let headers = headers.iter().map(|(name, value)| {
             (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
         });
-        refusal(&headers.collect(), |name| name == "ui.example.com").is_some()
+        reject_rebinding(&headers.collect(), |name| name == "ui.example.com").is_some()
     }
 
     #[test]
@@ -105,8 +105,8 @@ mod tests {
         let host = ("host", "evil.example:8081");
         let languages = ("accept-language", "*");
         let encodings = ("accept-encoding", "gzip, deflate");
-        assert!(is_refused(&[host, languages, encodings]));
-        assert!(is_refused(&[host, languages, ("origin", "http://evil.example:8081")]));
+        assert!(is_rejected(&[host, languages, encodings]));
+        assert!(is_rejected(&[host, languages, ("origin", "http://evil.example:8081")]));
 
         for other in [
             // curl and most libraries.
@@ -121,7 +121,7 @@ mod tests {
             &[host, languages, ("origin", "https://ui.example.com")],
             &[languages],
         ] {
-            assert!(!is_refused(other), "{other:?}");
+            assert!(!is_rejected(other), "{other:?}");
         }
     }
 
@@ -142,7 +142,7 @@ mod tests {
             ("evil.mylocal:80", true),
         ] {
             assert_eq!(
-                is_refused(&[("host", host), ("accept-language", "en")]),
+                is_rejected(&[("host", host), ("accept-language", "en")]),
                 expected,
                 "{host}"
             );

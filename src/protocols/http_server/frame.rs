@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// are.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The size of the prefix before each message.
-const HEAD_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 /// An error in the framing of a client's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) fn take_message(
     buffer: &mut BytesMut,
     max: usize,
 ) -> Result<Option<WireMessage>, FrameError> {
-    let Some((mut prefix, rest)) = buffer.split_at_checked(HEAD_BYTES) else {
+    let Some((mut prefix, rest)) = buffer.split_at_checked(PREFIX_BYTES) else {
         return Ok(None);
     };
     let is_compressed = prefix.get_u8() != 0;
@@ -44,7 +44,7 @@ pub(crate) fn take_message(
         return Ok(None);
     }
 
-    buffer.advance(HEAD_BYTES);
+    buffer.advance(PREFIX_BYTES);
     let bytes = buffer.split_to(length).freeze();
 
     // The remainder shares the message's allocation, and would keep it alive for as long as the
@@ -74,7 +74,7 @@ impl From<Bytes> for Parts {
 impl Parts {
     /// Returns the prefixed message as a list of chunks. Short parts are coalesced, and long parts
     /// are not copied.
-    pub(crate) fn framed(self) -> Vec<Bytes> {
+    pub(crate) fn into_chunks(self) -> Vec<Bytes> {
         let length: usize = self.0.iter().map(Bytes::len).sum();
         let mut chunks = Vec::new();
         let mut buffer = BytesMut::new();

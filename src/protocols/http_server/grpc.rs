@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout_at};
 use roost_cluster::fair_limit::Permit;
 use roost_core::identity::Peer;
 use roost_core::limits::{GRPC_MESSAGE_BYTES_MAX, HTTP_BODY_MS_MAX};
-use roost_core::types::shortened;
+use roost_core::types::truncate_message;
 
 use super::frame::{FrameError, take_message};
 use super::http2::Connection;
@@ -33,7 +33,7 @@ use super::read_ahead::ReadAheadError;
 
 pub(crate) use super::frame::Parts;
 
-const CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
+const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -67,18 +67,18 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Status {
-        Status { code, message: shortened(message.into()).into_owned() }
+        Status { code, message: truncate_message(message.into()).into_owned() }
     }
 
     /// The status for a message that does not fit in the memory budget. It must be `Unavailable`,
     /// because etcd clients abandon their watches after any other code.
-    pub(crate) fn no_room() -> Status {
+    pub(crate) fn out_of_memory() -> Status {
         let reason = "this node has no memory left for messages: use another node, or retry";
         Status::new(Code::Unavailable, reason)
     }
 
     /// Encodes the status as headers or trailers.
-    pub(super) fn headers(&self) -> HeaderMap {
+    pub(super) fn to_headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(STATUS, HeaderValue::from(self.code as u16));
         if !self.message.is_empty() {
@@ -102,9 +102,9 @@ impl From<FrameError> for Status {
 }
 
 /// Returns whether `headers` belong to a gRPC request or response.
-pub(super) fn is_call(headers: &HeaderMap) -> bool {
+pub(super) fn has_grpc_content_type(headers: &HeaderMap) -> bool {
     let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    content_type.is_some_and(|content_type| content_type.starts_with(CONTENT.as_bytes()))
+    content_type.is_some_and(|content_type| content_type.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
 /// Reads the messages that a client sends in a call.
@@ -118,35 +118,36 @@ pub(crate) struct Messages {
     /// Bytes that have been received, but not yet returned as a message.
     unread: BytesMut,
     /// The deadline for receiving the rest of the current message.
-    due: Option<Instant>,
+    deadline: Option<Instant>,
     /// This call's share of the memory budget for all clients' messages.
-    room: Option<Permit>,
+    memory: Option<Permit>,
 }
 
 impl Messages {
-    pub(crate) fn of(request: Request) -> Messages {
+    pub(crate) fn from_request(request: Request) -> Messages {
         let (parts, body) = request.into_parts();
         let connection = parts.extensions.get::<Connection>();
         Messages {
             body: body.into_data_stream(),
-            is_grpc: is_call(&parts.headers),
+            is_grpc: has_grpc_content_type(&parts.headers),
             uses_gzip: parts.headers.get(ENCODING).is_some_and(|encoding| encoding == "gzip"),
             message_bytes_max: GRPC_MESSAGE_BYTES_MAX,
             unread: BytesMut::new(),
-            due: None,
-            room: connection
-                .map(|connection| connection.messages.none(Peer::site_of(parts.extensions.get()))),
+            deadline: None,
+            memory: connection.map(|connection| {
+                connection.messages.empty_permit(Peer::client_network(parts.extensions.get()))
+            }),
         }
     }
 
     /// Sets the maximum size of a message.
-    pub(crate) fn up_to(self, message_bytes_max: usize) -> Messages {
+    pub(crate) fn with_max_size(self, message_bytes_max: usize) -> Messages {
         Messages { message_bytes_max, ..self }
     }
 
     /// Returns the single message of a unary call, which must arrive within [`HTTP_BODY_MS_MAX`].
-    pub(crate) async fn only(&mut self) -> Result<Bytes, Status> {
-        self.due = Some(Instant::now() + Duration::from_millis(HTTP_BODY_MS_MAX));
+    pub(crate) async fn single(&mut self) -> Result<Bytes, Status> {
+        self.deadline = Some(Instant::now() + Duration::from_millis(HTTP_BODY_MS_MAX));
         Ok(self.next().await?.unwrap_or_default())
     }
 
@@ -164,7 +165,7 @@ impl Messages {
 
         loop {
             if let Some(message) = take_message(&mut self.unread, self.message_bytes_max)? {
-                self.due = None;
+                self.deadline = None;
                 self.release_memory();
                 if message.is_compressed {
                     return self.decompress(&message.bytes).map(Some);
@@ -175,9 +176,9 @@ impl Messages {
             // The deadline starts with the first byte of a message.
             if !self.unread.is_empty() {
                 let timeout = Duration::from_millis(HTTP_BODY_MS_MAX);
-                self.due.get_or_insert_with(|| Instant::now() + timeout);
+                self.deadline.get_or_insert_with(|| Instant::now() + timeout);
             }
-            let chunk = match self.due {
+            let chunk = match self.deadline {
                 None => self.body.next().await,
                 Some(deadline) => timeout_at(deadline, self.body.next()).await.map_err(|_| {
                     Status::new(Code::DeadlineExceeded, "the message did not arrive in time")
@@ -221,17 +222,17 @@ impl Messages {
     }
 
     fn reserve_memory(&mut self, bytes: usize) -> Result<(), Status> {
-        if let Some(memory) = &mut self.room
+        if let Some(memory) = &mut self.memory
             && !memory.grow(bytes)
         {
-            return Err(Status::no_room());
+            return Err(Status::out_of_memory());
         }
         Ok(())
     }
 
     /// Releases the memory of the messages that have been returned.
     fn release_memory(&mut self) {
-        if let Some(memory) = &mut self.room {
+        if let Some(memory) = &mut self.memory {
             memory.set(self.unread.len());
         }
     }
@@ -239,7 +240,7 @@ impl Messages {
 
 fn read_failure(error: axum::Error) -> Status {
     match error.into_inner().downcast_ref() {
-        Some(ReadAheadError::OutOfMemory) => Status::no_room(),
+        Some(ReadAheadError::OutOfMemory) => Status::out_of_memory(),
         _ => client_left(),
     }
 }
@@ -254,8 +255,8 @@ pub(crate) fn unary(result: Result<Parts, Status>) -> Response {
         Ok(message) => stream(stream::iter([Ok(message), Err(Status::new(Code::Ok, ""))])),
         Err(status) => {
             let mut response = Response::new(Body::empty());
-            *response.headers_mut() = status.headers();
-            response.headers_mut().insert(CONTENT_TYPE, CONTENT);
+            *response.headers_mut() = status.to_headers();
+            response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
             response
         }
     }
@@ -269,14 +270,14 @@ pub(crate) fn stream<M: Into<Parts> + Send>(
     let frames = messages.flat_map(|message| {
         let message: Result<Parts, Status> = message.map(Into::into);
         stream::iter(match message {
-            Ok(message) => message.framed().into_iter().map(Frame::data).collect(),
-            Err(status) => vec![Frame::trailers(status.headers())],
+            Ok(message) => message.into_chunks().into_iter().map(Frame::data).collect(),
+            Err(status) => vec![Frame::trailers(status.to_headers())],
         })
     });
 
     let frames = frames.map(Ok::<_, Infallible>);
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
-    response.headers_mut().insert(CONTENT_TYPE, CONTENT);
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
@@ -309,16 +310,19 @@ mod tests {
 
     use super::*;
     use crate::http_server::packed::gzip;
-    use crate::http_server::{Http2, Served, refused, serve};
+    use crate::http_server::{Http2, ServerSpec, plain_text_error, serve};
 
     fn framed(message: &[u8]) -> Vec<u8> {
-        Parts::from(Bytes::copy_from_slice(message)).framed().concat()
+        Parts::from(Bytes::copy_from_slice(message)).into_chunks().concat()
     }
 
     /// Returns the messages of a response, and its status.
     async fn read(response: hyper::Response<hyper::body::Incoming>) -> (Vec<String>, String) {
         let (parts, body) = response.into_parts();
-        assert_eq!((parts.status, &parts.headers[CONTENT_TYPE]), (StatusCode::OK, &CONTENT));
+        assert_eq!(
+            (parts.status, &parts.headers[CONTENT_TYPE]),
+            (StatusCode::OK, &GRPC_CONTENT_TYPE)
+        );
         let body = body.collect().await.unwrap();
         let trailers = body.trailers().cloned().unwrap_or(parts.headers);
         let text = |name| trailers.get(name).map_or("", |value| value.to_str().unwrap());
@@ -337,9 +341,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_unary_call_times_out_if_its_message_never_arrives() {
         let body = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
-        let request = Request::post("/").header(CONTENT_TYPE, CONTENT).body(body).unwrap();
+        let request =
+            Request::post("/").header(CONTENT_TYPE, GRPC_CONTENT_TYPE).body(body).unwrap();
 
-        let status = Messages::of(request).only().await.unwrap_err();
+        let status = Messages::from_request(request).single().await.unwrap_err();
         assert_eq!(status.code, Code::DeadlineExceeded);
     }
 
@@ -348,9 +353,11 @@ mod tests {
         async fn receive(compressed: &[u8]) -> Result<Bytes, Code> {
             let mut body = framed(compressed);
             body[0] = 1;
-            let request = Request::post("/").header(CONTENT_TYPE, CONTENT).header(ENCODING, "gzip");
-            let mut messages = Messages::of(request.body(body.into()).unwrap()).up_to(1_000);
-            messages.only().await.map_err(|status| status.code)
+            let request =
+                Request::post("/").header(CONTENT_TYPE, GRPC_CONTENT_TYPE).header(ENCODING, "gzip");
+            let mut messages =
+                Messages::from_request(request.body(body.into()).unwrap()).with_max_size(1_000);
+            messages.single().await.map_err(|status| status.code)
         }
 
         assert_eq!(receive(&gzip(&[7; 1_000])).await, Ok(vec![7; 1_000].into()));
@@ -364,13 +371,13 @@ mod tests {
         let recorder = seen.clone();
         let upper = async move |request: Request| {
             recorder.lock().push(request.extensions().get::<Connection>().unwrap().clone());
-            let first = Messages::of(request).next().await;
+            let first = Messages::from_request(request).next().await;
             unary(first.map(|message| {
                 Bytes::from(message.unwrap_or_default().to_ascii_uppercase()).into()
             }))
         };
         let echo = async |request: Request| {
-            stream(stream::unfold(Some(Messages::of(request)), async |messages| {
+            stream(stream::unfold(Some(Messages::from_request(request)), async |messages| {
                 let mut messages = messages?;
                 match messages.next().await {
                     Ok(Some(message)) => Some((Ok(message), Some(messages))),
@@ -385,13 +392,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
-        let served = Served {
+        let served = ServerSpec {
             name: "test",
             router,
             without_tls: None,
             connections: FairLimit::new(8),
-            http2: Some(Http2 { requests_max: 10, is_in_handshake: true }),
-            refuse: refused,
+            http2: Some(Http2 { requests_max: 10, offers_alpn: true }),
+            reject: plain_text_error,
         };
         let node = Node::in_memory().await;
         let serving = tokio::spawn(serve(listener.into(), node, served, stop.clone()));
@@ -429,7 +436,7 @@ mod tests {
             assert_eq!(call(method, body).await, (vec![], expected.to_owned()));
         }
 
-        let escaped = Status::new(Code::Unavailable, "100 %\nfür").headers();
+        let escaped = Status::new(Code::Unavailable, "100 %\nfür").to_headers();
         assert_eq!(escaped[MESSAGE], "100 %25%0Af%C3%BCr");
 
         // All calls used the same connection.

@@ -34,7 +34,7 @@ use roost_core::limits::{
 
 use super::pacing::{FrameBatch, PacedSocket};
 use super::read_ahead::BodyReaders;
-use super::unread::{AnswerReader, has_lasted};
+use super::unread::{ReadTracker, wait_until_held};
 
 /// Enables HTTP/2 alongside HTTP/1.1 for a protocol. Without TLS, clients must use prior knowledge.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Http2 {
     pub(crate) requests_max: u32,
     /// Whether to offer HTTP/2 through ALPN in TLS handshakes. If not, no client switches to it
     /// automatically.
-    pub(crate) is_in_handshake: bool,
+    pub(crate) offers_alpn: bool,
 }
 
 /// How many times in a row a connection and its requests are polled before the task yields to other
@@ -56,10 +56,10 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Detects whether the client speaks HTTP/2, by reading its first bytes if `offers_http2` is set.
 /// Returns a socket that replays those bytes, and the result.
-pub(super) async fn examine<S: AsyncRead + AsyncWrite + Send + Unpin>(
+pub(super) async fn detect_http2<S: AsyncRead + AsyncWrite + Send + Unpin>(
     mut socket: S,
     offers_http2: bool,
-) -> io::Result<(ExaminedSocket<S>, bool)> {
+) -> io::Result<(RewindSocket<S>, bool)> {
     let mut prefix = Vec::new();
     while offers_http2 && prefix.len() < PREFACE.len() && PREFACE.starts_with(&prefix) {
         let missing = PREFACE.len() - prefix.len();
@@ -69,42 +69,42 @@ pub(super) async fn examine<S: AsyncRead + AsyncWrite + Send + Unpin>(
     }
 
     let is_http2 = prefix == PREFACE;
-    Ok((ExaminedSocket { first: prefix.into(), socket, takes_pieces: !is_http2 }, is_http2))
+    Ok((RewindSocket { prefix: prefix.into(), socket, advertises_vectored: !is_http2 }, is_http2))
 }
 
 /// A socket that replays the bytes that were read to detect the HTTP version.
-pub(super) struct ExaminedSocket<S> {
+pub(super) struct RewindSocket<S> {
     /// The bytes that remain to be replayed.
-    first: Bytes,
+    prefix: Bytes,
     socket: S,
     /// Whether to advertise vectored writes. The socket always supports them. But if h2 sees that
     /// at startup, it makes a separate system call for every response of 256 bytes or more, instead
     /// of 1,024 bytes or more. So this is `false` for HTTP/2 until the first write.
-    takes_pieces: bool,
+    advertises_vectored: bool,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for ExaminedSocket<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RewindSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.first.is_empty() {
+        if self.prefix.is_empty() {
             return Pin::new(&mut self.socket).poll_read(context, buffer);
         }
-        let length = self.first.len().min(buffer.remaining());
-        buffer.put_slice(&self.first.split_to(length));
+        let length = self.prefix.len().min(buffer.remaining());
+        buffer.put_slice(&self.prefix.split_to(length));
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ExaminedSocket<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RewindSocket<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.takes_pieces = true;
+        self.advertises_vectored = true;
         Pin::new(&mut self.socket).poll_write(context, bytes)
     }
 
@@ -117,7 +117,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ExaminedSocket<S> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.takes_pieces
+        self.advertises_vectored
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -139,10 +139,10 @@ pub(crate) struct Connection {
     pub(super) messages: FairLimit,
     /// Cancel this to send a GOAWAY, so that the client opens a new connection, possibly to another
     /// node. This connection closes once its requests have finished.
-    pub(crate) leaving: CancellationToken,
+    pub(crate) go_away: CancellationToken,
     /// Set when the protocol's handshake starts, if it has one, and cancelled when the handshake is
     /// complete.
-    pub(crate) introduction: Arc<OnceLock<CancellationToken>>,
+    pub(crate) handshake: Arc<OnceLock<CancellationToken>>,
 }
 
 /// Serves a connection until the client closes it, allowing `requests_max` concurrent requests.
@@ -164,7 +164,7 @@ pub(super) async fn serve<S>(
     service: S,
     idle_timeout: Duration,
     requests_max: u32,
-    reader: &AnswerReader,
+    reader: &ReadTracker,
     bodies: Arc<BodyReaders>,
     shutdown: impl Future<Output = ()>,
 ) -> Option<hyper::Result<()>>
@@ -175,7 +175,7 @@ where
     let requests = Arc::new(Requests { bodies, ..Requests::default() });
     let socket = PacedSocket::new(socket, requests.batch.clone());
 
-    let mut http = http2::Builder::new(RequestStarter(Arc::downgrade(&requests)));
+    let mut http = http2::Builder::new(RequestExecutor(Arc::downgrade(&requests)));
     http.timer(TokioTimer::new())
         .max_concurrent_streams(requests_max)
         // h2 may still hold one batch, undecoded, when the next one is allowed.
@@ -192,15 +192,15 @@ where
 
     tokio::select! {
         result = requests.serve(connection.as_mut()) => return Some(result),
-        () = reader.hangs() => return None,
-        () = requests.have_ended(idle_timeout) => {}
+        () = reader.wait_stalled() => return None,
+        () = requests.wait_idle(idle_timeout) => {}
         () = shutdown => {}
     }
 
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         _ = requests.serve(connection) => {}
-        () = reader.hangs() => {}
+        () = reader.wait_stalled() => {}
     }
     None
 }
@@ -223,13 +223,13 @@ impl Requests {
     /// Drives the connection and its requests until the connection ends. If this future is dropped,
     /// a new call continues where it left off.
     async fn serve<C: Future>(&self, mut connection: Pin<&mut C>) -> C::Output {
-        let wake_flag = Arc::new(Bell { is_rung: true.into(), task: AtomicWaker::new() });
+        let wake_flag = Arc::new(WakeFlag { is_set: true.into(), task: AtomicWaker::new() });
         let waker = Waker::from(wake_flag.clone());
 
         poll_fn(|task| {
             let mut running = self.running.lock();
             let mut rounds = 0..ROUNDS_MAX;
-            while rounds.next().is_some() && wake_flag.is_rung.swap(false, Ordering::SeqCst) {
+            while rounds.next().is_some() && wake_flag.is_set.swap(false, Ordering::SeqCst) {
                 let context = &mut Context::from_waker(&waker);
                 if let Poll::Ready(result) = connection.as_mut().poll(context) {
                     return Poll::Ready(result);
@@ -245,7 +245,7 @@ impl Requests {
             // Register the task's waker only now, then check for a wakeup that was missed
             // meanwhile.
             wake_flag.task.register(task.waker());
-            if wake_flag.is_rung.load(Ordering::SeqCst) {
+            if wake_flag.is_set.load(Ordering::SeqCst) {
                 task.waker().wake_by_ref();
             }
 
@@ -261,22 +261,22 @@ impl Requests {
     }
 
     /// Waits until no request has been running for `timeout`.
-    async fn have_ended(&self, timeout: Duration) {
-        has_lasted(timeout, || *self.idle_since.lock()).await;
+    async fn wait_idle(&self, timeout: Duration) {
+        wait_until_held(timeout, || *self.idle_since.lock()).await;
     }
 }
 
 /// The waker for everything that runs in a connection's task. While the task is running, a wakeup
 /// only sets a flag that makes it loop again. A real wakeup would queue it behind other tasks, and
 /// wake another thread to run those.
-struct Bell {
-    is_rung: AtomicBool,
+struct WakeFlag {
+    is_set: AtomicBool,
     task: AtomicWaker,
 }
 
-impl Wake for Bell {
-    fn wake(self: Arc<Bell>) {
-        self.is_rung.store(true, Ordering::SeqCst);
+impl Wake for WakeFlag {
+    fn wake(self: Arc<WakeFlag>) {
+        self.is_set.store(true, Ordering::SeqCst);
         self.task.wake();
     }
 }
@@ -284,9 +284,9 @@ impl Wake for Bell {
 /// The executor through which hyper starts requests. It holds a weak reference, because each
 /// request owns a clone of it.
 #[derive(Clone)]
-struct RequestStarter(Weak<Requests>);
+struct RequestExecutor(Weak<Requests>);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestStarter {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestExecutor {
     fn execute(&self, request: F) {
         if let Some(requests) = self.0.upgrade() {
             // Opt out of tokio's cooperative budget. Otherwise, after about a hundred responses,
@@ -314,7 +314,7 @@ mod tests {
     use roost_cluster::fair_limit::ClientNetwork;
 
     use super::*;
-    use crate::http_server::unread::UnreadAnswers;
+    use crate::http_server::unread::UnreadResponses;
 
     #[tokio::test(start_paused = true)]
     async fn a_pending_request_keeps_its_connection_open() {
@@ -322,14 +322,14 @@ mod tests {
         let serving = requests.clone();
         tokio::spawn(async move { serving.serve(pin!(pending::<()>())).await });
         let end = CancellationToken::new();
-        RequestStarter(Arc::downgrade(&requests)).execute(end.clone().cancelled_owned());
+        RequestExecutor(Arc::downgrade(&requests)).execute(end.clone().cancelled_owned());
 
         let minute = Duration::from_secs(60);
         let days = Duration::from_secs(300_000);
-        assert!(timeout(days, requests.have_ended(minute)).await.is_err());
+        assert!(timeout(days, requests.wait_idle(minute)).await.is_err());
 
         end.cancel();
-        assert!(timeout(minute * 2, requests.have_ended(minute)).await.is_ok());
+        assert!(timeout(minute * 2, requests.wait_idle(minute)).await.is_ok());
     }
 
     /// Counts the system calls that a socket would need.
@@ -397,9 +397,9 @@ mod tests {
         });
 
         let serving = tokio::spawn(async move {
-            let site = ClientNetwork::named("10.0.0.1");
-            let reader = AnswerReader::new(&UnreadAnswers::new(FairLimit::new(0)), site, true);
-            let (socket, _) = examine(socket, true).await.unwrap();
+            let site = ClientNetwork::parse_lossy("10.0.0.1");
+            let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), site, true);
+            let (socket, _) = detect_http2(socket, true).await.unwrap();
             let idle_timeout = Duration::from_secs(60);
             serve(socket, service, idle_timeout, 100, &reader, Arc::default(), pending()).await
         });
@@ -450,7 +450,7 @@ mod tests {
                     }
                 };
                 let receiving = async {
-                    let (mut socket, is_http2) = examine(server, true).await.unwrap();
+                    let (mut socket, is_http2) = detect_http2(server, true).await.unwrap();
                     let mut received = Vec::new();
                     socket.read_to_end(&mut received).await.unwrap();
                     (received, is_http2)

@@ -8,7 +8,8 @@
 //! - the client ([`Peer`](roost_core::identity::Peer))
 //! - the socket ([`SocketHandle`])
 //! - the session that uses the connection ([`Presence`])
-//! - [`Holder::Operator`](roost_net::process::Holder), if the connection is reserved for operators
+//! - [`Holder::Operator`](roost_net::process::ConnectionClass), if the connection is reserved for
+//!   operators
 //!
 //! Handlers parse a request's credentials with [`authorization`], its query with [`parameters`],
 //! and its body, within limits, with [`read_body`]. [`check_client`] rejects requests that only the
@@ -45,10 +46,13 @@ mod unread;
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
 pub(crate) use http2::{Connection, Http2};
-pub(crate) use node::{answer_memory, check_readiness, ends, in_time, make_answer, site_of};
-pub(crate) use packed::{Packed, takes_gzip};
+pub(crate) use node::{
+    build_response, check_readiness, client_network, reserve_response_memory, wait_for_failover,
+    with_limits,
+};
+pub(crate) use packed::{EncodedBody, accepts_gzip};
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use response_cache::{CachedResponse, ResponseCache};
-pub(crate) use serve::{Served, refused, serve};
-pub(crate) use socket::{OwnTimeLimit, Wire};
+pub(crate) use serve::{ServerSpec, plain_text_error, serve};
+pub(crate) use socket::{OwnTimeLimit, SocketHandle};

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use roost_cluster::blocking::{SMALL_MAX, work_on};
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::{AnswerMemory, Node};
+use roost_cluster::node::{Node, ResponseMemory};
 use roost_core::identity::Peer;
 use roost_core::types::Error;
 
@@ -22,23 +22,23 @@ const INSTANCE_BYTES: usize = 512;
 
 /// Completes when clients should move to another node: `stop` is cancelled, or another node would
 /// serve them better.
-pub(crate) async fn ends(node: &Node, stop: &CancellationToken) {
+pub(crate) async fn wait_for_failover(node: &Node, stop: &CancellationToken) {
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
-        () = node.cluster().better_elsewhere() => {}
+        () = node.cluster().wait_for_failover() => {}
     }
 }
 
 /// Fails if this node cannot serve reads as well as others can, so that the client should use
 /// another node.
 pub(crate) fn check_readiness(node: &Node) -> Result<(), ServiceError> {
-    if node.cluster().refuses_readers() {
+    if node.cluster().rejects_readers() {
         return Err(Error::NoLeader.into());
     }
 
     // Without this check, clients would replace their lists with older ones.
-    if node.present()?.age_ms.is_none() {
+    if node.read_stale()?.age_ms.is_none() {
         let reason = "this node has not heard from a leader since its start";
         return Err(ServiceError::not_ready(reason.to_owned()));
     }
@@ -46,40 +46,43 @@ pub(crate) fn check_readiness(node: &Node) -> Result<(), ServiceError> {
 }
 
 /// Returns the network of a request's client. Clients in the same network share their limits.
-pub(crate) fn site_of(extensions: &Extensions) -> ClientNetwork {
-    Peer::site_of(extensions.get())
+pub(crate) fn client_network(extensions: &Extensions) -> ClientNetwork {
+    Peer::client_network(extensions.get())
 }
 
 /// Reserves memory to build a response of `bytes`, waiting if necessary. The reservation lasts
 /// until the result is dropped. Fails if the response would be rejected anyway, because too many
 /// earlier ones are unread.
-pub(crate) async fn answer_memory(
+pub(crate) async fn reserve_response_memory(
     node: &Node,
     site: ClientNetwork,
     bytes: usize,
-) -> Result<AnswerMemory, ServiceError> {
+) -> Result<ResponseMemory, ServiceError> {
     let reason = "the clients of this node, or those at your address, have not read their earlier answers: use another node, or retry";
-    let memory = node.sessions().answer_memory(site, bytes).await;
+    let memory = node.sessions().reserve_response_memory(site, bytes).await;
     memory.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))
 }
 
 /// Runs `build` to produce a response of about `bytes`. A large response first reserves memory, and
 /// fails if it cannot.
-pub(crate) async fn make_answer<T>(
+pub(crate) async fn build_response<T>(
     node: &Node,
     site: ClientNetwork,
     bytes: usize,
     build: impl FnOnce() -> T,
 ) -> Result<T, ServiceError> {
     let count = bytes / INSTANCE_BYTES;
-    let _memory =
-        if count > SMALL_MAX { Some(answer_memory(node, site, bytes).await?) } else { None };
+    let _memory = if count > SMALL_MAX {
+        Some(reserve_response_memory(node, site, bytes).await?)
+    } else {
+        None
+    };
     Ok(work_on(count, build))
 }
 
 /// Runs `handler` with a permit from `requests`. Fails if there are too many concurrent requests,
 /// or after `client_timeout`, when the client would give up and try another node.
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_limits<T>(
     requests: &FairLimit,
     site: ClientNetwork,
     client_timeout: Duration,

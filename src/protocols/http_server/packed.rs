@@ -9,21 +9,21 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 /// Bodies shorter than this are not compressed.
-const PACKED_BYTES_MIN: usize = 1_024;
+const COMPRESSED_BYTES_MIN: usize = 1_024;
 
 /// A response body, possibly compressed. Cheap to clone, so that many clients can share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Packed {
+pub(crate) struct EncodedBody {
     body: Bytes,
-    is_packed: bool,
+    is_compressed: bool,
 }
 
-impl Packed {
+impl EncodedBody {
     /// Creates a body from `text`, compressing it if the client accepts gzip and it is long enough.
-    pub(crate) fn new(text: String, accepts_gzip: bool) -> Packed {
-        let is_packed = accepts_gzip && text.len() >= PACKED_BYTES_MIN;
+    pub(crate) fn new(text: String, accepts_gzip: bool) -> EncodedBody {
+        let is_packed = accepts_gzip && text.len() >= COMPRESSED_BYTES_MIN;
         let body = if is_packed { gzip(text.as_bytes()) } else { text.into() };
-        Packed { body, is_packed }
+        EncodedBody { body, is_compressed: is_packed }
     }
 
     /// Returns the encoded size in bytes.
@@ -32,10 +32,10 @@ impl Packed {
     }
 
     /// Builds a response with this body.
-    pub(crate) fn answer(&self, content_type: &'static str) -> Response {
+    pub(crate) fn to_response(&self, content_type: &'static str) -> Response {
         let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))];
         let mut response = (headers, self.body.clone()).into_response();
-        if self.is_packed {
+        if self.is_compressed {
             let encoding = HeaderValue::from_static("gzip");
             response.headers_mut().insert(header::CONTENT_ENCODING, encoding);
         }
@@ -50,7 +50,7 @@ pub(super) fn gzip(text: &[u8]) -> Bytes {
 }
 
 /// Returns whether the request's `Accept-Encoding` allows gzip.
-pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter();
     let mut codings =
         values.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
@@ -75,7 +75,7 @@ mod tests {
         ] {
             let accepted = [(header::ACCEPT_ENCODING, HeaderValue::from_static(accepted))];
             let headers = HeaderMap::from_iter(accepted.clone());
-            assert_eq!(takes_gzip(&headers), expected, "{accepted:?}");
+            assert_eq!(accepts_gzip(&headers), expected, "{accepted:?}");
         }
     }
 }

@@ -13,13 +13,13 @@ use roost_core::types::SessionId;
 
 /// The sessions and leases that a connection has been used for. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Presence(Arc<Mutex<Used>>);
+pub(crate) struct Presence(Arc<Mutex<Usage>>);
 
 #[derive(Debug, Default)]
-struct Used {
+struct Usage {
     session: Option<SessionId>,
     /// The times of the first and the last request made with the session, in µs.
-    spoken_us: Option<(u64, u64)>,
+    requests_us: Option<(u64, u64)>,
 
     /// Whether the connection has served several sessions or very many leases, as a proxy does.
     is_shared: bool,
@@ -48,16 +48,16 @@ const RENEWALS_PER_TIMEOUT: u64 = 4;
 
 impl Presence {
     /// Records that a request was made with `session`.
-    pub(crate) fn speaks_for(&self, session: SessionId, now_us: u64) {
+    pub(crate) fn record_request(&self, session: SessionId, now_us: u64) {
         let mut usage = self.0.lock();
         usage.is_shared |=
             usage.session.replace(session).is_some_and(|previous| previous != session);
-        let first_us = usage.spoken_us.map_or(now_us, |(first_us, _)| first_us);
-        usage.spoken_us = Some((first_us, now_us));
+        let first_us = usage.requests_us.map_or(now_us, |(first_us, _)| first_us);
+        usage.requests_us = Some((first_us, now_us));
     }
 
     /// Records that `session` is tied to a request that stays open on this connection.
-    pub(crate) fn keeps(&self, session: SessionId) {
+    pub(crate) fn record_live_session(&self, session: SessionId) {
         let mut usage = self.0.lock();
         let previous = usage.session.replace(session);
         // A live registration gets a new session if its old one expires. That does not make the
@@ -115,25 +115,25 @@ impl Presence {
 
     /// Reports that the client at `host` has closed the connection, and which sessions it has
     /// thereby stopped keeping alive.
-    pub(crate) fn end(&self, node: &Node, host: IpAddr) {
+    pub(crate) fn report_disconnect(&self, node: &Node, host: IpAddr) {
         let timeout_ms = |session| Some(node.local().session(session)?.timeout_ms());
-        if let Some(session) = self.session_left(timeout_ms) {
-            node.sessions().client_left(session, None);
+        if let Some(session) = self.disconnected_session(timeout_ms) {
+            node.sessions().on_client_disconnect(session, None);
         }
-        node.sessions().connection_ended(host, self.session());
+        node.sessions().on_connection_closed(host, self.session());
 
-        for lease in self.leases_left(timeout_ms) {
+        for lease in self.disconnected_leases(timeout_ms) {
             // Each report costs a message to the leader, and only matters for instances.
             if node.local().provided_by(lease).next().is_some() {
-                node.sessions().client_left(lease, None);
-                node.sessions().connection_ended(host, lease);
+                node.sessions().on_client_disconnect(lease, None);
+                node.sessions().on_connection_closed(host, lease);
             }
         }
     }
 
     /// Returns the leases for which the client has kept the connection open, either with a
     /// keep-alive stream or from one renewal to the next.
-    fn leases_left(&self, timeout_ms: impl Fn(SessionId) -> Option<u32>) -> Vec<SessionId> {
+    fn disconnected_leases(&self, timeout_ms: impl Fn(SessionId) -> Option<u32>) -> Vec<SessionId> {
         let mut left = Vec::new();
         for (lease, usage) in &self.0.lock().leases {
             let Some(timeout_ms) = timeout_ms(*lease) else { continue };
@@ -151,14 +151,17 @@ impl Presence {
     /// or from one renewal to the next. Other clients close connections while they keep running:
     /// they open one per request, or drop idle ones after a few seconds. And a proxy carries many
     /// sessions.
-    fn session_left(&self, timeout_ms: impl Fn(SessionId) -> Option<u32>) -> Option<SessionId> {
+    fn disconnected_session(
+        &self,
+        timeout_ms: impl Fn(SessionId) -> Option<u32>,
+    ) -> Option<SessionId> {
         let usage = self.0.lock();
         let session = usage.session.filter(|_| !usage.is_shared)?;
         if usage.is_kept_open {
             return Some(session);
         }
 
-        let (first_us, last_us) = usage.spoken_us.unwrap_or_default();
+        let (first_us, last_us) = usage.requests_us.unwrap_or_default();
         let kept_ms = last_us.saturating_sub(first_us) / 1_000;
         let spans_renewal = kept_ms * RENEWALS_PER_TIMEOUT >= u64::from(timeout_ms(session)?);
         spans_renewal.then_some(session)
@@ -184,7 +187,7 @@ mod tests {
         stream(&presence, &[2], 3_000, 3_005);
         stream(&presence, &[3, 4], 4_000, 5_000);
 
-        assert_eq!(presence.leases_left(|_| Some(10_000)), [2, 3, 4].map(SessionId));
+        assert_eq!(presence.disconnected_leases(|_| Some(10_000)), [2, 3, 4].map(SessionId));
     }
 
     #[test]
@@ -193,7 +196,7 @@ mod tests {
         let leases: Vec<u64> = (1..=2 * LEASES_TRACKED_PER_CONNECTION_MAX as u64).collect();
         stream(&presence, &leases, 0, 60_000);
 
-        assert_eq!(presence.leases_left(|_| Some(10_000)), []);
+        assert_eq!(presence.disconnected_leases(|_| Some(10_000)), []);
     }
 
     #[test]
@@ -206,11 +209,11 @@ mod tests {
             let presence = Presence::default();
             for (session, request_ms) in uses {
                 match request_ms {
-                    Some(ms) => presence.speaks_for(*session, ms * 1_000),
-                    None => presence.keeps(*session),
+                    Some(ms) => presence.record_request(*session, ms * 1_000),
+                    None => presence.record_live_session(*session),
                 }
             }
-            presence.session_left(|_| Some(10_000))
+            presence.disconnected_session(|_| Some(10_000))
         };
 
         assert_eq!(after(&[(a, Some(7))]), None);

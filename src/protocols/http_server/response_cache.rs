@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use roost_cluster::blocking::{SMALL_MAX, work_on};
 use roost_core::limits::ANSWERS_BYTES_MAX;
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 
 /// An entry that has not been requested for this long is evicted.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The interval between sweeps for idle entries. When the cache is full, this is also the idle
 /// limit.
-const PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A response that can be cached and shared among clients.
 pub(crate) trait CachedResponse: Clone {
@@ -44,55 +44,55 @@ struct CacheEntry<A> {
     state: u64,
 
     /// Until this time, the entry is served for any version of the state.
-    rests_until: Instant,
+    fresh_until: Instant,
     used_at: Instant,
-    answer: A,
+    response: A,
 }
 
 /// Caches the latest response to each distinct request, within a memory limit.
 pub(crate) struct ResponseCache<A> {
-    kept: Mutex<All<A>>,
+    entries: Mutex<Entries<A>>,
     /// Held while a large response is built, so that concurrent clients do not all build the same
     /// one.
-    turn: tokio::sync::Mutex<()>,
+    build_lock: tokio::sync::Mutex<()>,
 }
 
-struct All<A> {
-    by_question: HashMap<u64, CacheEntry<A>>,
+struct Entries<A> {
+    by_request: HashMap<u64, CacheEntry<A>>,
     bytes: usize,
     bytes_max: usize,
-    tidied_at: Instant,
+    swept_at: Instant,
 }
 
 impl<A: CachedResponse> Default for ResponseCache<A> {
     fn default() -> ResponseCache<A> {
-        let entries = All {
-            by_question: HashMap::new(),
+        let entries = Entries {
+            by_request: HashMap::new(),
             bytes: 0,
-            bytes_max: memory_part(ANSWERS_BYTES_MAX),
-            tidied_at: Instant::now(),
+            bytes_max: memory_budget(ANSWERS_BYTES_MAX),
+            swept_at: Instant::now(),
         };
-        ResponseCache { kept: Mutex::new(entries), turn: tokio::sync::Mutex::default() }
+        ResponseCache { entries: Mutex::new(entries), build_lock: tokio::sync::Mutex::default() }
     }
 }
 
 impl<A: CachedResponse> ResponseCache<A> {
     /// Returns the cached response for a key, if it is still valid.
     pub(crate) fn get(&self, (request, state): ResponseKey) -> Option<A> {
-        let mut entries = self.kept.lock();
+        let mut entries = self.entries.lock();
         let now = Instant::now();
-        let entry = entries.by_question.get_mut(&request)?;
-        if entry.state != state && entry.rests_until <= now {
+        let entry = entries.by_request.get_mut(&request)?;
+        if entry.state != state && entry.fresh_until <= now {
             return None;
         }
 
         entry.used_at = now;
-        Some(entry.answer.clone())
+        Some(entry.response.clone())
     }
 
     /// Builds a response with `build`, and caches it. `instances` estimates the work. Large
     /// responses are built one at a time, and the cache is checked again first.
-    pub(crate) async fn make(
+    pub(crate) async fn build(
         &self,
         (request, state): ResponseKey,
         instances: usize,
@@ -100,7 +100,7 @@ impl<A: CachedResponse> ResponseCache<A> {
     ) -> A {
         let mut guard = None;
         if instances > SMALL_MAX {
-            guard = Some(self.turn.lock().await);
+            guard = Some(self.build_lock.lock().await);
             if let Some(response) = self.get((request, state)) {
                 return response;
             }
@@ -108,36 +108,32 @@ impl<A: CachedResponse> ResponseCache<A> {
 
         let response = work_on(instances, build);
         drop(guard);
-        self.kept.lock().keep(request, state, response.clone());
+        self.entries.lock().insert(request, state, response.clone());
         response
     }
 }
 
-impl<A: CachedResponse> All<A> {
-    fn keep(&mut self, request: u64, state: u64, response: A) {
+impl<A: CachedResponse> Entries<A> {
+    fn insert(&mut self, request: u64, state: u64, response: A) {
         let now = Instant::now();
-        self.bytes += size(&response);
-        let entry = CacheEntry {
-            state,
-            rests_until: now + response.rest(),
-            used_at: now,
-            answer: response,
-        };
-        if let Some(replaced) = self.by_question.insert(request, entry) {
-            self.bytes -= size(&replaced.answer);
+        self.bytes += entry_size(&response);
+        let entry =
+            CacheEntry { state, fresh_until: now + response.rest(), used_at: now, response };
+        if let Some(replaced) = self.by_request.insert(request, entry) {
+            self.bytes -= entry_size(&replaced.response);
         }
 
         // Evict idle entries, more aggressively if the cache is full.
-        if self.is_full() || self.tidied_at.elapsed() >= PAUSE {
-            let idle_max = if self.is_full() { PAUSE } else { IDLE_MAX };
-            self.by_question.retain(|_, entry| entry.used_at.elapsed() < idle_max);
-            self.bytes = self.by_question.values().map(|entry| size(&entry.answer)).sum();
-            self.tidied_at = now;
+        if self.is_full() || self.swept_at.elapsed() >= SWEEP_INTERVAL {
+            let idle_max = if self.is_full() { SWEEP_INTERVAL } else { IDLE_MAX };
+            self.by_request.retain(|_, entry| entry.used_at.elapsed() < idle_max);
+            self.bytes = self.by_request.values().map(|entry| entry_size(&entry.response)).sum();
+            self.swept_at = now;
         }
 
         // If that was not enough, start over.
         if self.is_full() {
-            self.by_question = HashMap::new();
+            self.by_request = HashMap::new();
             self.bytes = 0;
         }
     }
@@ -147,7 +143,7 @@ impl<A: CachedResponse> All<A> {
     }
 }
 
-fn size<A: CachedResponse>(response: &A) -> usize {
+fn entry_size<A: CachedResponse>(response: &A) -> usize {
     response.bytes() + size_of::<CacheEntry<A>>()
 }
 
@@ -175,7 +171,7 @@ mod tests {
         let cache = ResponseCache::default();
         let make = async |key, text: Text| {
             let instances = text.0;
-            cache.make(key, instances, || text).await;
+            cache.build(key, instances, || text).await;
         };
 
         assert_eq!(cache.get((1, 1)), None);
@@ -192,7 +188,7 @@ mod tests {
         let cached = || [1, 2, 3, 4].map(|request| cache.get((request, 1)).is_some());
         assert_eq!(cached(), [false, true, true, false], "nobody has asked for the first one");
 
-        tokio::time::advance(PAUSE).await;
+        tokio::time::advance(SWEEP_INTERVAL).await;
         make((4, 1), Text(ANSWERS_BYTES_MAX / 2, 0)).await;
         assert_eq!(cached(), [false, false, false, true], "there is no room for all");
     }

@@ -30,25 +30,25 @@ use roost_core::limits::{
 use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
 use roost_net::panics::for_one_client;
-use roost_net::process::{Holder, descriptors_max, memory_part};
+use roost_net::process::{ConnectionClass, descriptors_max, memory_budget};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
 
 use super::browser;
 use super::grpc::{self, Status};
-use super::http2::{self, Connection, Http2, examine};
+use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
-use super::unread::{AnswerReader, NoRoom, UnreadAnswers};
+use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
 use crate::services::ServiceError;
 
 /// How long a request may take to arrive on a connection that is reserved for operators.
-const OPERATOR_PATIENCE: Duration = Duration::from_secs(5);
+const OPERATOR_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The retry delay in ms if there is no capacity for a request or its response.
 const RETRY_AFTER_MS: u64 = 1_000;
 
 /// Describes what a protocol serves on its port.
-pub(crate) struct Served {
+pub(crate) struct ServerSpec {
     /// The name of the protocol, for log messages.
     pub(crate) name: &'static str,
     pub(crate) router: Router,
@@ -62,14 +62,14 @@ pub(crate) struct Served {
     pub(crate) http2: Option<Http2>,
     /// Formats the error for a request that is rejected before it reaches the router. gRPC calls
     /// that are rejected for lack of capacity get a gRPC status instead.
-    pub(crate) refuse: fn(ServiceError) -> Response,
+    pub(crate) reject: fn(ServiceError) -> Response,
 }
 
 /// Builds a plain-text error response, for clients that only look at the status code.
-pub(crate) fn refused(err: ServiceError) -> Response {
+pub(crate) fn plain_text_error(err: ServiceError) -> Response {
     let status = if err.is_temporary() {
         StatusCode::SERVICE_UNAVAILABLE
-    } else if err.is(Code::NoAuth) {
+    } else if err.has_code(Code::NoAuth) {
         StatusCode::FORBIDDEN
     } else {
         StatusCode::BAD_REQUEST
@@ -79,16 +79,16 @@ pub(crate) fn refused(err: ServiceError) -> Response {
 }
 
 /// The state shared by all connections to one port.
-struct ServedPort {
+struct PortState {
     port: Port,
-    served: Served,
+    spec: ServerSpec,
     /// The host names that browsers may use without TLS.
     hosts: Arc<[String]>,
     /// The memory budget for incoming gRPC messages, in bytes.
     messages: FairLimit,
     /// Limits the number of in-flight requests across all HTTP/2 connections.
     requests: FairLimit,
-    unread: Arc<UnreadAnswers>,
+    unread: Arc<UnreadResponses>,
     node: Node,
     shutdown: CancellationToken,
 }
@@ -103,7 +103,7 @@ struct ServedPort {
 pub(crate) async fn serve(
     listener: Listener,
     node: Node,
-    served: Served,
+    served: ServerSpec,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let Listener { socket: listener, port, hosts } = listener;
@@ -118,16 +118,16 @@ pub(crate) async fn serve(
     let connections = TaskTracker::new();
     let mut acceptor = node.sessions().http_acceptor(listener, port.gate());
 
-    let shared = Arc::new(ServedPort {
+    let shared = Arc::new(PortState {
         port: match served.http2 {
-            Some(Http2 { is_in_handshake: true, .. }) => port.with_http2(),
+            Some(Http2 { offers_alpn: true, .. }) => port.with_http2(),
             _ => port,
         },
-        served,
+        spec: served,
         hosts,
-        messages: FairLimit::new(memory_part(GRPC_MESSAGES_BYTES_MAX)),
+        messages: FairLimit::new(memory_budget(GRPC_MESSAGES_BYTES_MAX)),
         requests: FairLimit::new(HTTP2_REQUESTS_TOTAL_MAX),
-        unread: UnreadAnswers::new(node.sessions().unread_answers()),
+        unread: UnreadResponses::new(node.sessions().unread_responses()),
         node: node.clone(),
         shutdown: shutdown.clone(),
     });
@@ -137,23 +137,23 @@ pub(crate) async fn serve(
             accepted = acceptor.next(name) => accepted,
             () = shutdown.cancelled() => break,
         };
-        node.sessions().note_backlog(acceptor.behind_ms());
+        node.sessions().record_backlog(acceptor.behind_ms());
 
         let log_rejection = |throttle: &LogThrottle, limit: u64, reason: &str| {
-            if let Some(clients) = throttle.note(node.now_micros() / 1_000) {
+            if let Some(clients) = throttle.record(node.now_micros() / 1_000) {
                 tracing::warn!(clients, limit, "refusing {name} clients: {reason}");
             }
         };
 
         // If there are too many connections, drop this one, which closes it.
-        let Some(permit) = connection_limit.take(ClientNetwork::of(peer.ip()), 1) else {
+        let Some(permit) = connection_limit.take(ClientNetwork::from_ip(peer.ip()), 1) else {
             let reason = "this node, or their address, has the maximum number of connections";
             log_rejection(&connection_limit_log, connection_limit.max() as u64, reason);
             continue;
         };
 
         let admitted = node.sessions().admit(peer.ip(), &stream);
-        if !matches!(admitted, Some((Holder::Client, _))) {
+        if !matches!(admitted, Some((ConnectionClass::Client, _))) {
             let reason = "too few file descriptors are left for their address. Raise the hard limit of open files";
             log_rejection(&descriptor_limit_log, descriptors_max().unwrap_or(0), reason);
         }
@@ -162,11 +162,11 @@ pub(crate) async fn serve(
         // Box the future. Otherwise each future that wraps it would reserve space for two copies.
         let span = tracing::debug_span!("connection", protocol = name, %peer);
         let serving =
-            Box::pin(connection(stream, peer, holder, id, shared.clone()).instrument(span));
+            Box::pin(serve_connection(stream, peer, holder, id, shared.clone()).instrument(span));
         let node = node.clone();
         let connection = for_one_client(async move {
             if let Some(presence) = serving.await {
-                presence.end(&node, peer.ip());
+                presence.report_disconnect(&node, peer.ip());
             }
         });
 
@@ -195,28 +195,28 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-impl ServedPort {
+impl PortState {
     /// Builds the rejection of a request when there is no capacity for it or its response.
-    fn busy(&self, is_grpc: bool) -> Response {
+    fn busy_response(&self, is_grpc: bool) -> Response {
         let reason = "this node has no room left for requests and unread answers: use another node, or retry";
         if is_grpc {
-            grpc::unary(Err(Status::no_room()))
+            grpc::unary(Err(Status::out_of_memory()))
         } else {
-            (self.served.refuse)(ServiceError::busy(reason, RETRY_AFTER_MS))
+            (self.spec.reject)(ServiceError::busy(reason, RETRY_AFTER_MS))
         }
     }
 }
 
 /// Serves one connection until either side closes it. If the client closed it, returns the sessions
 /// that were using it.
-async fn connection(
+async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
-    holder: Holder,
+    holder: ConnectionClass,
     id: u64,
-    shared: Arc<ServedPort>,
+    shared: Arc<PortState>,
 ) -> Option<Presence> {
-    let ServedPort { port, served, shutdown, .. } = &*shared;
+    let PortState { port, spec: served, shutdown, .. } = &*shared;
 
     // Responses are written in one go, so waiting to fill a packet would only add latency.
     if let Err(error) = stream.set_nodelay(true) {
@@ -231,10 +231,10 @@ async fn connection(
 
     // Perform the TLS handshake, if any, and detect the HTTP version.
     let idle_timeout = match holder {
-        Holder::Operator => OPERATOR_PATIENCE,
+        ConnectionClass::Operator => OPERATOR_READ_TIMEOUT,
         _ => Duration::from_millis(HTTP_IDLE_MS_MAX),
     };
-    let accepting = shutdown.run_until_cancelled(port.greet(&stream, peer, idle_timeout));
+    let accepting = shutdown.run_until_cancelled(port.detect_tls(&stream, peer, idle_timeout));
     let greeting = accepting.await?.ok()?;
     let presence = Presence::default();
     let (socket, wire) = Socket::new(stream);
@@ -244,15 +244,21 @@ async fn connection(
     };
 
     let subjects = Arc::from(socket.subjects());
-    let detecting = tokio::time::timeout(idle_timeout, examine(socket, served.http2.is_some()));
+    let detecting =
+        tokio::time::timeout(idle_timeout, detect_http2(socket, served.http2.is_some()));
     let (socket, is_http2) = shutdown.run_until_cancelled(detecting).await?.ok()?.ok()?;
-    if is_http2 && holder == Holder::Operator {
+    if is_http2 && holder == ConnectionClass::Operator {
         // Operators use HTTP/1.1.
         return None;
     }
     let http2 = is_http2.then(|| {
         let (leaving, introduction) = Default::default();
-        Connection { id, messages: shared.messages.clone(), leaving, introduction }
+        Connection {
+            id,
+            messages: shared.messages.clone(),
+            go_away: leaving,
+            handshake: introduction,
+        }
     });
 
     // Canonicalize the address, so that IPv4 rules also apply to IPv4 clients of an IPv6 socket.
@@ -266,7 +272,7 @@ async fn connection(
     if let Some(connection) = &http2 {
         extensions.insert(connection.clone());
     }
-    if holder == Holder::Operator {
+    if holder == ConnectionClass::Operator {
         extensions.insert(holder);
     }
 
@@ -277,16 +283,16 @@ async fn connection(
     let router = TowerToHyperService::new(router.clone());
 
     let state = shared.clone();
-    let reader = AnswerReader::new(&shared.unread, ClientNetwork::of(peer.ip()), is_http2);
+    let reader = ReadTracker::new(&shared.unread, ClientNetwork::from_ip(peer.ip()), is_http2);
     let service_reader = reader.clone();
     let bodies = is_http2.then(Arc::<BodyReaders>::default);
     let call_bodies = bodies.clone();
 
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        let ServedPort { node, hosts, served, .. } = &*state;
+        let PortState { node, hosts, spec: served, .. } = &*state;
         if request.method() == Method::GET {
             node.monitoring()
-                .note_request(&identity.address, || format!("GET {}", request.uri().path()));
+                .record_request(&identity.address, || format!("GET {}", request.uri().path()));
         }
         request.extensions_mut().extend(extensions.clone());
 
@@ -296,9 +302,9 @@ async fn connection(
             Greeting::Secure => None,
             Greeting::Refused if served.without_tls.is_none() => {
                 let why = "this port requires TLS: use https://";
-                Some((served.refuse)(ServiceError::bad_request(why)))
+                Some((served.reject)(ServiceError::bad_request(why)))
             }
-            _ => browser::refusal(request.headers(), is_known),
+            _ => browser::reject_rebinding(request.headers(), is_known),
         };
 
         let span = tracing::debug_span!(
@@ -307,18 +313,22 @@ async fn connection(
         route = route_prefix(request.uri().path()),
         );
 
-        let is_grpc = grpc::is_call(request.headers());
+        let is_grpc = grpc::has_grpc_content_type(request.headers());
         let request = request.map(|body| match &call_bodies {
             Some(bodies) if is_grpc => {
-                bodies.start(body, state.messages.none(ClientNetwork::of(peer.ip())))
+                bodies.start(body, state.messages.empty_permit(ClientNetwork::from_ip(peer.ip())))
             }
             _ => Body::new(body),
         });
 
-        let slot = if is_http2 { service_reader.place(&state.requests) } else { Ok(None) };
+        let slot = if is_http2 {
+            service_reader.acquire_request_permit(&state.requests)
+        } else {
+            Ok(None)
+        };
         let handling = match (rejection, slot) {
             (Some(rejection), _) => Err(rejection),
-            (None, Err(NoRoom)) => Err(state.busy(is_grpc)),
+            (None, Err(NoCapacity)) => Err(state.busy_response(is_grpc)),
             // Box the future, because it is moved several times before it runs.
             (None, Ok(slot)) => Ok((Box::pin(router.call(request)), slot)),
         };
@@ -329,14 +339,14 @@ async fn connection(
         async move {
             let mut response = match handling {
                 Ok((handling, slot)) => {
-                    let counted = reader.count(handling.await?, slot);
-                    counted.unwrap_or_else(|NoRoom| state.busy(is_grpc))
+                    let counted = reader.track(handling.await?, slot);
+                    counted.unwrap_or_else(|NoCapacity| state.busy_response(is_grpc))
                 }
                 Err(rejection) => rejection,
             };
 
-            wire.send(&response);
-            browser::protect(&mut response);
+            wire.prepare_response(&response);
+            browser::add_security_headers(&mut response);
             if !is_http2 && state.node.cluster().is_isolated() {
                 // Behind a load balancer or a name with several addresses, the client's next
                 // connection may reach another node.
@@ -349,14 +359,14 @@ async fn connection(
         .instrument(span)
     });
 
-    if let Some(Connection { leaving, .. }) = http2
+    if let Some(Connection { go_away: leaving, .. }) = http2
         && let Some(Http2 { requests_max, .. }) = served.http2
         && let Some(bodies) = bodies
     {
         let should_close = async {
             tokio::select! {
                 () = leaving.cancelled() => {}
-                () = shared.node.cluster().better_elsewhere() => {}
+                () = shared.node.cluster().wait_for_failover() => {}
                 () = shutdown.cancelled() => {}
             }
         };
@@ -370,14 +380,14 @@ async fn connection(
             should_close,
         );
         let result = Box::pin(serving).await?;
-        return has_left(&result, peer).then_some(presence);
+        return was_closed_by_client(&result, peer).then_some(presence);
     }
 
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new());
     http.header_read_timeout(idle_timeout);
     // Few connections are reserved for operators, so close them after one request.
-    http.keep_alive(holder != Holder::Operator);
+    http.keep_alive(holder != ConnectionClass::Operator);
     // Do not enable `pipeline_flush`. With it, hyper buffers an entire response body even if the
     // client is not reading.
     http.max_buf_size(HTTP_UNSENT_BYTES_MAX);
@@ -392,7 +402,7 @@ async fn connection(
             return None;
         }
     };
-    has_left(&result, peer).then_some(presence)
+    was_closed_by_client(&result, peer).then_some(presence)
 }
 
 /// Returns the first two segments of a request path, such as `/v1/sessions`. The rest must not be
@@ -405,7 +415,7 @@ fn route_prefix(path: &str) -> &str {
 }
 
 /// Returns whether a connection ended because the client closed it.
-fn has_left(result: &hyper::Result<()>, peer: SocketAddr) -> bool {
+fn was_closed_by_client(result: &hyper::Result<()>, peer: SocketAddr) -> bool {
     let Err(error) = result else { return true };
     tracing::debug!(%error, %peer, "HTTP connection ended");
     // After a timeout, it was this node that closed the connection. If the host is unreachable, the
@@ -418,7 +428,7 @@ fn is_member(node: &Node, name: &str) -> bool {
     let members = node.cluster().local_status().members;
     members
         .iter()
-        .any(|status| browser::host_in(&status.member.http_addr).eq_ignore_ascii_case(name))
+        .any(|status| browser::strip_port(&status.member.http_addr).eq_ignore_ascii_case(name))
 }
 
 /// Returns whether a connection failed because the network could not reach the client.
@@ -456,7 +466,7 @@ mod tests {
         seen
     }
 
-    async fn ask(address: SocketAddr, requests: &str) -> TcpStream {
+    async fn send_raw(address: SocketAddr, requests: &str) -> TcpStream {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(requests.as_bytes()).await.unwrap();
         stream
@@ -464,7 +474,9 @@ mod tests {
 
     /// Serves the HTTP API of `node` on a local port. Returns the address, the shutdown token and
     /// the server's task.
-    async fn served(node: Node) -> (SocketAddr, CancellationToken, JoinHandle<io::Result<()>>) {
+    async fn start_server(
+        node: Node,
+    ) -> (SocketAddr, CancellationToken, JoinHandle<io::Result<()>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
@@ -476,37 +488,37 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let peer = stream.local_addr().unwrap();
-        let shared = ServedPort {
+        let shared = PortState {
             port: Port::default(),
-            served: Served {
+            spec: ServerSpec {
                 name: "test",
                 router: Router::new(),
                 without_tls: None,
                 connections: FairLimit::new(1),
                 http2: None,
-                refuse: refused,
+                reject: plain_text_error,
             },
             hosts: Arc::default(),
             messages: FairLimit::new(0),
             requests: FairLimit::new(0),
-            unread: UnreadAnswers::new(FairLimit::new(0)),
+            unread: UnreadResponses::new(FairLimit::new(0)),
             node: Node::in_memory().await,
             shutdown: CancellationToken::new(),
         };
 
-        let future = connection(stream, peer, Holder::Client, 0, Arc::new(shared));
+        let future = serve_connection(stream, peer, ConnectionClass::Client, 0, Arc::new(shared));
         assert!(size_of_val(&future) < 4_096, "{} bytes", size_of_val(&future));
     }
 
     #[tokio::test]
     async fn connections_are_kept_alive_until_shutdown() {
-        let (address, stop, server) = served(Node::in_memory().await).await;
+        let (address, stop, server) = start_server(Node::in_memory().await).await;
 
         let twice = "GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n".repeat(2);
-        let mut idle = ask(address, &twice).await;
+        let mut idle = send_raw(address, &twice).await;
         read_until(&mut idle, "HTTP/1.1 200 OK", 2).await;
         let watch = "GET /v1/watch?watch=subtree:/ HTTP/1.1\r\nhost: x\r\n\r\n";
-        let mut streaming = ask(address, watch).await;
+        let mut streaming = send_raw(address, watch).await;
         read_until(&mut streaming, "event: snapshot", 1).await;
 
         stop.cancel();
@@ -520,7 +532,7 @@ mod tests {
 
     #[tokio::test]
     async fn http2_with_prior_knowledge_multiplexes_requests() {
-        let (address, stop, server) = served(Node::in_memory().await).await;
+        let (address, stop, server) = start_server(Node::in_memory().await).await;
         let socket = TokioIo::new(TcpStream::connect(address).await.unwrap());
         let opening = hyper::client::conn::http2::handshake(TokioExecutor::new(), socket);
         let (requests, connection) = opening.await.unwrap();
@@ -540,7 +552,7 @@ mod tests {
     }
 
     /// Returns how many messages subscribers have consumed.
-    fn taken(node: &Node) -> f64 {
+    fn messages_taken(node: &Node) -> f64 {
         let found = node
             .monitoring()
             .gauges()
@@ -553,9 +565,9 @@ mod tests {
     async fn unread_events_stay_in_the_subscription() {
         const WRITES: usize = 64;
         let node = Node::in_memory().await;
-        let (address, stop, server) = served(node.clone()).await;
+        let (address, stop, server) = start_server(node.clone()).await;
         let create = "POST /v1/znodes/a HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n\r\n";
-        let mut writer = ask(address, create).await;
+        let mut writer = send_raw(address, create).await;
         read_until(&mut writer, "HTTP/1.1 201", 1).await;
 
         // Subscribe with a tiny receive buffer, then stop reading.
@@ -574,7 +586,7 @@ mod tests {
             read_until(&mut writer, "HTTP/1.1 200", 1).await;
         }
 
-        let taken = taken(&node);
+        let taken = messages_taken(&node);
         assert!(
             taken < WRITES as f64 / 2.0,
             "{taken} of {WRITES} were taken though it reads nothing"
@@ -587,7 +599,7 @@ mod tests {
 
     #[tokio::test]
     async fn dns_rebinding_is_rejected() {
-        let (address, stop, server) = served(Node::in_memory().await).await;
+        let (address, stop, server) = start_server(Node::in_memory().await).await;
         for (headers, status) in [
             ("host: evil.example:8081\r\naccept-language: en", "403"),
             ("host: evil.example:8081\r\nuser-agent: curl/8", "200"),
@@ -596,7 +608,7 @@ mod tests {
             let request =
                 format!("GET /healthz HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n");
             let mut response = String::new();
-            ask(address, &request).await.read_to_string(&mut response).await.unwrap();
+            send_raw(address, &request).await.read_to_string(&mut response).await.unwrap();
             assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{headers}: {response}");
             assert!(response.contains("cross-origin-resource-policy: same-origin"), "{response}");
         }
@@ -607,7 +619,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_address_of_the_client_is_its_identity() {
-        let (address, stop, server) = served(Node::in_memory().await).await;
+        let (address, stop, server) = start_server(Node::in_memory().await).await;
         for (ip, status) in [("127.0.0.1", "200"), ("127.0.0.2", "403")] {
             let create = "POST /v1/znodes/a HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n\r\n";
             let body = format!(r#"{{"acl":[{{"perms":"rda","scheme":"ip","id":"{ip}"}}]}}"#);
@@ -617,7 +629,7 @@ mod tests {
             );
 
             let read = "HEAD /v1/znodes/a HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-            let mut stream = ask(address, &format!("{create}{rule}{read}")).await;
+            let mut stream = send_raw(address, &format!("{create}{rule}{read}")).await;
             let mut responses = String::new();
             stream.read_to_string(&mut responses).await.unwrap();
             let last = responses.rsplit("HTTP/1.1 ").next().unwrap();

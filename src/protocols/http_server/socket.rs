@@ -23,14 +23,14 @@ pub(crate) struct Socket {
     reader: OwnedReadHalf,
     shared: Arc<SharedSocket>,
     /// The write timeout, which runs while the client is not reading.
-    unread: Option<Pin<Box<Sleep>>>,
+    write_timer: Option<Pin<Box<Sleep>>>,
 }
 
 #[derive(Debug)]
 struct SharedSocket {
     writer: OwnedWriteHalf,
     /// Whether the current response has its own time limit, which disables the write timeout.
-    is_patient: AtomicBool,
+    has_own_time_limit: AtomicBool,
 }
 
 /// A response extension that disables the write timeout, because the response enforces its own
@@ -40,32 +40,32 @@ pub(crate) struct OwnTimeLimit;
 
 /// A request extension that gives handlers access to their connection's socket.
 #[derive(Clone, Debug)]
-pub(crate) struct Wire(Weak<SharedSocket>);
+pub(crate) struct SocketHandle(Weak<SharedSocket>);
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream) -> (Socket, Wire) {
+    pub(crate) fn new(stream: TcpStream) -> (Socket, SocketHandle) {
         let (reader, writer) = stream.into_split();
-        let shared = Arc::new(SharedSocket { writer, is_patient: AtomicBool::new(false) });
-        let wire = Wire(Arc::downgrade(&shared));
-        (Socket { reader, shared, unread: None }, wire)
+        let shared = Arc::new(SharedSocket { writer, has_own_time_limit: AtomicBool::new(false) });
+        let wire = SocketHandle(Arc::downgrade(&shared));
+        (Socket { reader, shared, write_timer: None }, wire)
     }
 }
 
-impl Wire {
+impl SocketHandle {
     /// Applies the write timeout for `response`, which is about to be sent. If the client does not
     /// read it, the connection is closed after [`HTTP_UNREAD_MS_MAX`], unless the response has an
     /// [`OwnTimeLimit`].
-    pub(super) fn send(&self, response: &Response) {
+    pub(super) fn prepare_response(&self, response: &Response) {
         if let Some(socket) = self.0.upgrade() {
             let is_patient = response.extensions().get::<OwnTimeLimit>().is_some();
-            socket.is_patient.store(is_patient, Ordering::Relaxed);
+            socket.has_own_time_limit.store(is_patient, Ordering::Relaxed);
         }
     }
 
     /// Sets `TCP_USER_TIMEOUT`, which closes the connection if the client does not acknowledge sent
     /// data within `timeout`. `None` restores the system's default of about 15 minutes. Has an
     /// effect only on Linux.
-    pub(crate) fn end_when_silent(&self, timeout: Option<Duration>) {
+    pub(crate) fn set_user_timeout(&self, timeout: Option<Duration>) {
         #[cfg(target_os = "linux")]
         if let Some(socket) = self.0.upgrade()
             && let Err(error) = SockRef::from(socket.stream()).set_tcp_user_timeout(timeout)
@@ -95,19 +95,19 @@ impl AsyncRead for Socket {
 
 impl Socket {
     /// Calls `write` once the socket is writable. Fails if the client has not read for too long.
-    fn poll_writing(
+    fn poll_write_with(
         &mut self,
         context: &mut Context<'_>,
         write: impl Fn(&TcpStream) -> io::Result<usize>,
     ) -> Poll<io::Result<usize>> {
         loop {
             if self.shared.stream().poll_write_ready(context)?.is_pending() {
-                return self.poll_unread(context);
+                return self.poll_write_timeout(context);
             }
             match write(self.shared.stream()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => {
-                    self.unread = None;
+                    self.write_timer = None;
                     return Poll::Ready(result);
                 }
             }
@@ -115,13 +115,13 @@ impl Socket {
     }
 
     /// Polls the write timeout, starting it if necessary. Completes with an error when it expires.
-    fn poll_unread(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.shared.is_patient.load(Ordering::Relaxed) {
+    fn poll_write_timeout(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.shared.has_own_time_limit.load(Ordering::Relaxed) {
             return Poll::Pending;
         }
 
         let timeout = Duration::from_millis(HTTP_UNREAD_MS_MAX);
-        let timer = self.unread.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        let timer = self.write_timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
         ready!(timer.as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
@@ -136,7 +136,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(context, |stream| stream.try_write(bytes))
+        self.poll_write_with(context, |stream| stream.try_write(bytes))
     }
 
     fn poll_write_vectored(
@@ -144,7 +144,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(context, |stream| stream.try_write_vectored(slices))
+        self.poll_write_with(context, |stream| stream.try_write_vectored(slices))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -14,7 +14,7 @@ use roost_cluster::node::Node;
 
 use super::grpc::{self, Messages};
 use super::http2::PREFACE;
-use super::{Http2, Served, refused, serve};
+use super::{Http2, ServerSpec, plain_text_error, serve};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -45,7 +45,7 @@ impl RawClient {
         let releaser = released.clone();
         let count = async move |request: Request| {
             released.cancelled().await;
-            let mut messages = Messages::of(request);
+            let mut messages = Messages::from_request(request);
             let mut count = 0;
             while messages.next().await.unwrap().is_some() {
                 count += 1;
@@ -57,13 +57,13 @@ impl RawClient {
             grpc::unary(Ok(Bytes::from("released").into()))
         };
 
-        let served = Served {
+        let served = ServerSpec {
             name: "test",
             router: Router::new().route("/count", post(count)).route("/release", post(release)),
             without_tls: None,
             connections: FairLimit::new(8),
-            http2: Some(Http2 { requests_max: 100, is_in_handshake: true }),
-            refuse: refused,
+            http2: Some(Http2 { requests_max: 100, offers_alpn: true }),
+            reject: plain_text_error,
         };
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

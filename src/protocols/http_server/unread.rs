@@ -24,30 +24,30 @@ use super::grpc::{self, Status};
 
 /// The maximum size of the chunks that are passed to the connection. More follow as the client
 /// reads.
-const PIECE_BYTES_MAX: usize = 16 << 10;
+const CHUNK_BYTES_MAX: usize = 16 << 10;
 /// Parts of a response that are shorter than this are not charged, because any request takes that
 /// much memory anyway.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
 /// Tracks the responses that a port's clients have not read yet.
-pub(super) struct UnreadAnswers {
+pub(super) struct UnreadResponses {
     /// The memory budget in bytes, shared by all ports.
-    room: FairLimit,
+    memory: FairLimit,
     /// The buffers being sent, keyed by the hash of their content.
-    sent: Mutex<HashMap<u64, Weak<SentBytes>>>,
+    in_flight: Mutex<HashMap<u64, Weak<SharedBuffer>>>,
 }
 
 /// A buffer that is being sent to one or more clients. Identical responses share it.
-struct SentBytes {
+struct SharedBuffer {
     bytes: Bytes,
     hash: u64,
-    answers: Arc<UnreadAnswers>,
-    _room: Permit,
+    responses: Arc<UnreadResponses>,
+    _memory: Permit,
 }
 
-impl Drop for SentBytes {
+impl Drop for SharedBuffer {
     fn drop(&mut self) {
-        let mut in_flight = self.answers.sent.lock();
+        let mut in_flight = self.responses.in_flight.lock();
         // An identical response may have replaced this entry. Remove the entry only if it is
         // unused.
         if in_flight.get(&self.hash).is_some_and(|entry| entry.strong_count() == 0) {
@@ -56,17 +56,17 @@ impl Drop for SentBytes {
     }
 }
 
-impl UnreadAnswers {
-    pub(super) fn new(memory: FairLimit) -> Arc<UnreadAnswers> {
-        Arc::new(UnreadAnswers { room: memory, sent: Mutex::default() })
+impl UnreadResponses {
+    pub(super) fn new(memory: FairLimit) -> Arc<UnreadResponses> {
+        Arc::new(UnreadResponses { memory, in_flight: Mutex::default() })
     }
 
     /// Charges `bytes` to the client network `site`, or returns `None` if there is no capacity. If
     /// identical bytes are already being sent, shares those instead, at no cost.
-    fn take(self: &Arc<Self>, site: ClientNetwork, bytes: Bytes) -> Option<Arc<SentBytes>> {
+    fn reserve(self: &Arc<Self>, site: ClientNetwork, bytes: Bytes) -> Option<Arc<SharedBuffer>> {
         let hash = xxh3_64(&bytes);
-        let existing = self.sent.lock().get(&hash).and_then(Weak::upgrade);
-        let is_same = |buffer: &Arc<SentBytes>| {
+        let existing = self.in_flight.lock().get(&hash).and_then(Weak::upgrade);
+        let is_same = |buffer: &Arc<SharedBuffer>| {
             bytes.len() == buffer.bytes.len()
                 && (bytes.as_ptr() == buffer.bytes.as_ptr() || bytes == buffer.bytes)
         };
@@ -76,54 +76,58 @@ impl UnreadAnswers {
 
         // A response that is larger than a network's whole share must still be sent, so charge it
         // as exactly that share.
-        let memory = self.room.take(site, bytes.len().min(self.room.share_max()))?;
-        let buffer = Arc::new(SentBytes { bytes, hash, answers: self.clone(), _room: memory });
-        self.sent.lock().insert(hash, Arc::downgrade(&buffer));
+        let memory = self.memory.take(site, bytes.len().min(self.memory.share_max()))?;
+        let buffer =
+            Arc::new(SharedBuffer { bytes, hash, responses: self.clone(), _memory: memory });
+        self.in_flight.lock().insert(hash, Arc::downgrade(&buffer));
         Some(buffer)
     }
 }
 
 /// Tracks how the client of one connection reads its responses.
-pub(super) struct AnswerReader {
-    answers: Arc<UnreadAnswers>,
+pub(super) struct ReadTracker {
+    responses: Arc<UnreadResponses>,
     site: ClientNetwork,
     /// The chunks that were passed to the connection, but not yet read. Tracked only for HTTP/2,
     /// where the socket also carries other frames. With HTTP/1, the socket itself shows whether the
     /// client is reading.
-    unread: Option<Mutex<UnreadPieces>>,
+    unread: Option<Mutex<UnreadChunks>>,
 }
 
-struct UnreadPieces {
+struct UnreadChunks {
     count: usize,
     /// When the client last read a chunk of any response, or when `count` rose above zero.
     since: Instant,
 }
 
 /// The memory budget has no capacity for a request or response.
-pub(super) struct NoRoom;
+pub(super) struct NoCapacity;
 
-impl AnswerReader {
+impl ReadTracker {
     pub(super) fn new(
-        responses: &Arc<UnreadAnswers>,
+        responses: &Arc<UnreadResponses>,
         site: ClientNetwork,
         is_http2: bool,
-    ) -> Arc<AnswerReader> {
-        let unread = is_http2.then(|| Mutex::new(UnreadPieces { count: 0, since: Instant::now() }));
-        Arc::new(AnswerReader { answers: responses.clone(), site, unread })
+    ) -> Arc<ReadTracker> {
+        let unread = is_http2.then(|| Mutex::new(UnreadChunks { count: 0, since: Instant::now() }));
+        Arc::new(ReadTracker { responses: responses.clone(), site, unread })
     }
 
     /// Acquires a permit for one request from `requests`.
-    pub(super) fn place(&self, requests: &FairLimit) -> Result<Option<Permit>, NoRoom> {
-        requests.take(self.site, 1).map(Some).ok_or(NoRoom)
+    pub(super) fn acquire_request_permit(
+        &self,
+        requests: &FairLimit,
+    ) -> Result<Option<Permit>, NoCapacity> {
+        requests.take(self.site, 1).map(Some).ok_or(NoCapacity)
     }
 
     /// Wraps `response` so that it is charged until the client has read it, or the connection is
     /// closed. `permit` is held for just as long.
-    pub(super) fn count(
+    pub(super) fn track(
         self: &Arc<Self>,
         response: Response,
         permit: Option<Permit>,
-    ) -> Result<Response, NoRoom> {
+    ) -> Result<Response, NoCapacity> {
         let hint = response.body().size_hint();
         let is_small = hint.upper().is_some_and(|bytes| bytes < COUNTED_BYTES_MIN as u64);
         if response.body().is_end_stream() || is_small && self.unread.is_none() {
@@ -135,43 +139,50 @@ impl AnswerReader {
         if hint.exact().is_some() {
             // The whole body is already in memory. Charge it now, while it can still be rejected.
             while let Some(Some(Ok(frame))) = rest.frame().now_or_never() {
-                parts.extend(self.part(frame.into_data().unwrap_or_default())?);
+                parts.extend(self.charge_part(frame.into_data().unwrap_or_default())?);
             }
         }
 
         let reader = self.clone();
-        let is_call = grpc::is_call(&head.headers);
-        let body = CountedBody { reader, parts, rest, is_call, is_over: false, _place: permit };
+        let is_call = grpc::has_grpc_content_type(&head.headers);
+        let body = CountedBody {
+            reader,
+            parts,
+            rest,
+            is_grpc: is_call,
+            is_aborted: false,
+            _permit: permit,
+        };
         Ok(Response::from_parts(head, Body::new(body)))
     }
 
     /// Charges one part of a response. Returns `None` if the part is empty.
-    fn part(&self, bytes: Bytes) -> Result<Option<AnswerPart>, NoRoom> {
+    fn charge_part(&self, bytes: Bytes) -> Result<Option<ResponsePart>, NoCapacity> {
         if bytes.is_empty() {
             return Ok(None);
         }
         if bytes.len() < COUNTED_BYTES_MIN {
-            return Ok(Some(AnswerPart { bytes, sent: None }));
+            return Ok(Some(ResponsePart { bytes, charge: None }));
         }
 
-        let sent = self.answers.take(self.site, bytes).ok_or(NoRoom)?;
-        Ok(Some(AnswerPart { bytes: sent.bytes.clone(), sent: Some(sent) }))
+        let sent = self.responses.reserve(self.site, bytes).ok_or(NoCapacity)?;
+        Ok(Some(ResponsePart { bytes: sent.bytes.clone(), charge: Some(sent) }))
     }
 
     /// Completes when the client has had unread chunks, and has read none of them, for
     /// [`HTTP_UNREAD_MS_MAX`]. Never completes for HTTP/1.
-    pub(super) async fn hangs(&self) {
+    pub(super) async fn wait_stalled(&self) {
         let Some(unread) = &self.unread else { return std::future::pending().await };
         let unread_since = || {
             let unread = unread.lock();
             (unread.count > 0).then_some(unread.since)
         };
-        has_lasted(Duration::from_millis(HTTP_UNREAD_MS_MAX), unread_since).await;
+        wait_until_held(Duration::from_millis(HTTP_UNREAD_MS_MAX), unread_since).await;
     }
 
     /// Updates the number of unread chunks. The timer restarts for the first chunk, and whenever
     /// the client reads one.
-    fn note(&self, change: impl FnOnce(usize) -> usize) {
+    fn update_count(&self, change: impl FnOnce(usize) -> usize) {
         let Some(unread) = &self.unread else { return };
         let mut unread = unread.lock();
         let before = unread.count;
@@ -184,7 +195,7 @@ impl AnswerReader {
 
 /// Completes once a condition has held for `duration`. `since` returns when the condition started
 /// to hold, or `None` if it does not hold now.
-pub(super) async fn has_lasted(duration: Duration, since: impl Fn() -> Option<Instant>) {
+pub(super) async fn wait_until_held(duration: Duration, since: impl Fn() -> Option<Instant>) {
     loop {
         let now = Instant::now();
         // If the condition does not hold yet, it cannot have held for long enough before
@@ -198,46 +209,46 @@ pub(super) async fn has_lasted(duration: Duration, since: impl Fn() -> Option<In
 }
 
 /// A part of a response, with its memory charge if it is large enough to have one.
-struct AnswerPart {
+struct ResponsePart {
     bytes: Bytes,
-    sent: Option<Arc<SentBytes>>,
+    charge: Option<Arc<SharedBuffer>>,
 }
 
 /// A response body whose unread bytes are charged to the client.
 struct CountedBody {
-    reader: Arc<AnswerReader>,
+    reader: Arc<ReadTracker>,
     /// Parts that have been produced, but not yet passed to the connection.
-    parts: VecDeque<AnswerPart>,
+    parts: VecDeque<ResponsePart>,
     /// The source of the remaining parts.
     rest: Body,
-    is_call: bool,
-    is_over: bool,
-    _place: Option<Permit>,
+    is_grpc: bool,
+    is_aborted: bool,
+    _permit: Option<Permit>,
 }
 
 /// A chunk that was passed to the connection. Dropping it means that the client has read it.
-struct UnreadPiece {
+struct UnreadChunk {
     bytes: Bytes,
-    _sent: Option<Arc<SentBytes>>,
-    reader: Arc<AnswerReader>,
+    _charge: Option<Arc<SharedBuffer>>,
+    reader: Arc<ReadTracker>,
 }
 
-impl AsRef<[u8]> for UnreadPiece {
+impl AsRef<[u8]> for UnreadChunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for UnreadPiece {
+impl Drop for UnreadChunk {
     fn drop(&mut self) {
-        self.reader.note(|count| count - 1);
+        self.reader.update_count(|count| count - 1);
     }
 }
 
 impl CountedBody {
-    fn next_piece(&mut self) -> Option<Bytes> {
-        let AnswerPart { bytes, sent: charge } = self.parts.front_mut()?;
-        let chunk = bytes.split_to(bytes.len().min(PIECE_BYTES_MAX));
+    fn next_chunk(&mut self) -> Option<Bytes> {
+        let ResponsePart { bytes, charge } = self.parts.front_mut()?;
+        let chunk = bytes.split_to(bytes.len().min(CHUNK_BYTES_MAX));
         let reader = self.reader.clone();
         let charge = charge.clone();
         if bytes.is_empty() {
@@ -247,16 +258,16 @@ impl CountedBody {
         if charge.is_none() && reader.unread.is_none() {
             return Some(chunk);
         }
-        reader.note(|count| count + 1);
-        Some(Bytes::from_owner(UnreadPiece { bytes: chunk, _sent: charge, reader }))
+        reader.update_count(|count| count + 1);
+        Some(Bytes::from_owner(UnreadChunk { bytes: chunk, _charge: charge, reader }))
     }
 
     /// Aborts a streaming response whose next part does not fit in the memory budget.
-    fn break_off(&mut self) -> Result<Frame<Bytes>, axum::Error> {
-        self.is_over = true;
+    fn abort(&mut self) -> Result<Frame<Bytes>, axum::Error> {
+        self.is_aborted = true;
         self.rest = Body::empty();
-        if self.is_call {
-            Ok(Frame::trailers(Status::no_room().headers()))
+        if self.is_grpc {
+            Ok(Frame::trailers(Status::out_of_memory().to_headers()))
         } else {
             Err(axum::Error::new("there is no memory for the rest of the answer"))
         }
@@ -272,10 +283,10 @@ impl HttpBody for CountedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         loop {
-            if let Some(chunk) = self.next_piece() {
+            if let Some(chunk) = self.next_chunk() {
                 return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }
-            if self.is_over {
+            if self.is_aborted {
                 return Poll::Ready(None);
             }
 
@@ -283,16 +294,16 @@ impl HttpBody for CountedBody {
                 Some(Ok(frame)) => frame,
                 end => return Poll::Ready(end),
             };
-            match frame.into_data().map(|bytes| self.reader.part(bytes)) {
+            match frame.into_data().map(|bytes| self.reader.charge_part(bytes)) {
                 Ok(Ok(part)) => self.parts.extend(part),
-                Ok(Err(NoRoom)) => return Poll::Ready(Some(self.break_off())),
+                Ok(Err(NoCapacity)) => return Poll::Ready(Some(self.abort())),
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.parts.is_empty() && (self.is_over || self.rest.is_end_stream())
+        self.parts.is_empty() && (self.is_aborted || self.rest.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -314,26 +325,27 @@ mod tests {
 
     use super::*;
 
-    fn answer(byte: u8, length: usize) -> Response {
+    fn response_of(byte: u8, length: usize) -> Response {
         Response::new(Body::from(vec![byte; length]))
     }
 
     #[tokio::test]
     async fn identical_responses_are_charged_only_once() {
         let memory = FairLimit::new(100_000);
-        let responses = UnreadAnswers::new(memory.clone());
-        let [first, second] = ["10.0.0.1", "10.0.0.2"]
-            .map(|address| AnswerReader::new(&responses, ClientNetwork::named(address), false));
+        let responses = UnreadResponses::new(memory.clone());
+        let [first, second] = ["10.0.0.1", "10.0.0.2"].map(|address| {
+            ReadTracker::new(&responses, ClientNetwork::parse_lossy(address), false)
+        });
 
         let mut sent = Vec::new();
         for reader in [&first, &first, &second] {
-            sent.push(reader.count(answer(1, 70_000), None).ok().unwrap());
+            sent.push(reader.track(response_of(1, 70_000), None).ok().unwrap());
         }
         assert_eq!(memory.taken(), 70_000);
 
-        assert!(first.count(answer(2, 10_000), None).is_err(), "its address has its share");
-        assert!(first.count(answer(2, 1_000), None).is_ok(), "a small one needs none");
-        sent.push(second.count(answer(2, 10_000), None).ok().unwrap());
+        assert!(first.track(response_of(2, 10_000), None).is_err(), "its address has its share");
+        assert!(first.track(response_of(2, 1_000), None).is_ok(), "a small one needs none");
+        sent.push(second.track(response_of(2, 10_000), None).ok().unwrap());
         assert_eq!(memory.taken(), 80_000);
 
         for response in sent {
@@ -342,44 +354,44 @@ mod tests {
             assert_eq!(body.len() as u64, length);
         }
         assert_eq!(memory.taken(), 0);
-        assert!(responses.sent.lock().is_empty());
+        assert!(responses.in_flight.lock().is_empty());
 
         // This one exceeds the client's whole share, so it is sent on its own.
-        let long = first.count(answer(3, 1_000_000), None).ok().unwrap();
-        assert!(first.count(answer(2, 10_000), None).is_err());
+        let long = first.track(response_of(3, 1_000_000), None).ok().unwrap();
+        assert!(first.track(response_of(2, 10_000), None).is_err());
         drop(long);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_kept_and_a_stalled_one_is_detected() {
-        let responses = UnreadAnswers::new(FairLimit::new(1 << 20));
-        let reader = AnswerReader::new(&responses, ClientNetwork::named("10.0.0.1"), true);
-        let long = reader.count(answer(1, 10 * PIECE_BYTES_MAX), None).ok().unwrap();
+        let responses = UnreadResponses::new(FairLimit::new(1 << 20));
+        let reader = ReadTracker::new(&responses, ClientNetwork::parse_lossy("10.0.0.1"), true);
+        let long = reader.track(response_of(1, 10 * CHUNK_BYTES_MAX), None).ok().unwrap();
         let mut body = long.into_body();
 
         // A second response, which stays unread behind the long one.
-        let other = reader.count(answer(2, 100), None).ok().unwrap();
+        let other = reader.track(response_of(2, 100), None).ok().unwrap();
         let _other = other.into_body().frame().await.unwrap().unwrap();
 
         let mut unread = VecDeque::from([body.frame().await.unwrap().unwrap()]);
         while let Some(chunk) = body.frame().await {
             unread.push_back(chunk.unwrap());
             let slow = Duration::from_millis(HTTP_UNREAD_MS_MAX * 2 / 3);
-            assert!(timeout(slow, reader.hangs()).await.is_err());
+            assert!(timeout(slow, reader.wait_stalled()).await.is_err());
             unread.pop_front();
         }
 
         assert_eq!(unread.len(), 1);
-        reader.hangs().await;
+        reader.wait_stalled().await;
     }
 
     #[tokio::test]
     async fn a_stream_ends_when_there_is_no_memory_for_its_next_part() {
-        let responses = UnreadAnswers::new(FairLimit::new(100_000));
-        let reader = AnswerReader::new(&responses, ClientNetwork::named("10.0.0.1"), true);
+        let responses = UnreadResponses::new(FairLimit::new(100_000));
+        let reader = ReadTracker::new(&responses, ClientNetwork::parse_lossy("10.0.0.1"), true);
         let chunks = [1_u8, 2].map(|byte| Ok::<_, std::io::Error>(vec![byte; 50_000]));
         let body = Body::from_stream(futures::stream::iter(chunks));
-        let mut body = reader.count(Response::new(body), None).ok().unwrap().into_body();
+        let mut body = reader.track(Response::new(body), None).ok().unwrap().into_body();
 
         let mut unread = Vec::new();
         let err = loop {
@@ -397,11 +409,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_grpc_call_without_memory_ends_with_unavailable() {
-        let responses = UnreadAnswers::new(FairLimit::new(100_000));
-        let reader = AnswerReader::new(&responses, ClientNetwork::named("10.0.0.1"), true);
+        let responses = UnreadResponses::new(FairLimit::new(100_000));
+        let reader = ReadTracker::new(&responses, ClientNetwork::parse_lossy("10.0.0.1"), true);
         let messages = [1_u8, 2].map(|byte| Ok::<_, Status>(Bytes::from(vec![byte; 50_000])));
         let call = grpc::stream(futures::stream::iter(messages));
-        let mut body = reader.count(call, None).ok().unwrap().into_body();
+        let mut body = reader.track(call, None).ok().unwrap().into_body();
 
         let mut unread = Vec::new();
         let trailers = loop {

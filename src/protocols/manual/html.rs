@@ -46,7 +46,7 @@ pub(super) fn render(
         output.push(match event.clone() {
             Event::Start(Tag::Heading { level, classes, attrs, .. }) => {
                 is_heading = true;
-                let anchor = anchors.of(&text_of(&events[index..]));
+                let anchor = anchors.next_anchor(&heading_text(&events[index..]));
                 let (heading, text) = Default::default();
                 sections.push(Section { anchor: anchor.clone(), heading, text });
                 Event::Start(Tag::Heading { level, id: Some(anchor.into()), classes, attrs })
@@ -91,7 +91,7 @@ pub(super) fn render(
 }
 
 /// Returns the text of the heading that `events` starts with.
-fn text_of(events: &[Event<'_>]) -> String {
+fn heading_text(events: &[Event<'_>]) -> String {
     let heading =
         events.iter().take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
     let text = heading.filter_map(|event| match event {
@@ -107,7 +107,7 @@ fn text_of(events: &[Event<'_>]) -> String {
 struct Anchors(BTreeMap<String, usize>);
 
 impl Anchors {
-    fn of(&mut self, heading: &str) -> String {
+    fn next_anchor(&mut self, heading: &str) -> String {
         let anchor = anchor(heading);
         let count = self.0.entry(anchor.clone()).or_default();
         *count += 1;
@@ -122,6 +122,6 @@ pub(super) fn anchor(heading: &str) -> String {
 }
 
 /// Escapes `text` for use in HTML.
-pub(super) fn escaped(text: &str) -> String {
+pub(super) fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

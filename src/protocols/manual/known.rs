@@ -32,7 +32,7 @@ impl Table {
         Table(format!("| {names} |\n|{}\n", "---|".repeat(columns.len())))
     }
 
-    fn row(&mut self, cells: &[&str]) {
+    fn add_row(&mut self, cells: &[&str]) {
         // A line break would end the row.
         let one_line = |cell: &&str| cell.replace('|', "\\|").replace('\n', " ");
         let cells: Vec<String> = cells.iter().map(one_line).collect();
@@ -41,7 +41,7 @@ impl Table {
 }
 
 /// Turns every `docs/NAME.md` in `text` into a link.
-fn linked(text: &str) -> String {
+fn link_pages(text: &str) -> String {
     let mut parts = text.split("docs/");
     let mut linked = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -81,7 +81,7 @@ pub(super) fn configuration() -> String {
             Some((key, value)) => {
                 let default =
                     if uncommented == line { String::new() } else { format!("`{value}`") };
-                table.row(&[&format!("`{key}`"), &default, &linked(description.trim())]);
+                table.add_row(&[&format!("`{key}`"), &default, &link_pages(description.trim())]);
                 description.clear();
             }
             None => description = format!("{description} {uncommented}"),
@@ -104,7 +104,11 @@ pub(super) fn limits() -> String {
         let mut table = Table::new(&["name", "value", "meaning, and what happens beyond"]);
         for limit in limits {
             let description = limit.about.replace("[`", "`").replace("`]", "`");
-            table.row(&[&format!("`{}`", limit.name), &readable(limit), description.trim()]);
+            table.add_row(&[
+                &format!("`{}`", limit.name),
+                &format_limit(limit),
+                description.trim(),
+            ]);
         }
         text += &format!("\n## {heading}\n\n{}", table.0);
     }
@@ -112,18 +116,18 @@ pub(super) fn limits() -> String {
 }
 
 /// Formats a limit's value for people. For example, a byte limit of 4,194,304 becomes "4 MiB".
-fn readable(limit: &Limit) -> String {
+fn format_limit(limit: &Limit) -> String {
     let value = limit.value;
     if limit.name.contains("BYTES") && value.is_multiple_of(1 << 20) {
         format!("{} MiB", value >> 20)
     } else if limit.name.contains("BYTES") && value.is_multiple_of(1 << 10) {
         format!("{} KiB", value >> 10)
     } else {
-        thousands(value)
+        group_thousands(value)
     }
 }
 
-fn thousands(value: u64) -> String {
+fn group_thousands(value: u64) -> String {
     let digits = value.to_string();
     let mut grouped = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -139,7 +143,7 @@ fn thousands(value: u64) -> String {
 pub(super) fn metrics() -> String {
     let mut table = Table::new(&["metric", "meaning"]);
     for (name, description) in crate::metrics::all() {
-        table.row(&[&format!("`{name}`"), description]);
+        table.add_row(&[&format!("`{name}`"), description]);
     }
     table.0
 }
@@ -175,7 +179,7 @@ pub(super) fn all_requests(document: &str) -> String {
         let page = group.to_uppercase();
         let link = format!("[{heading}](REQUESTS_{page}.md#{})", html::anchor(&heading));
         let table = groups.entry(group).or_insert_with(|| Table::new(&["request", "does"]));
-        table.row(&[&link, operation["summary"].as_str().unwrap_or_default()]);
+        table.add_row(&[&link, operation["summary"].as_str().unwrap_or_default()]);
     }
 
     let sections = groups.into_iter().map(|(group, table)| {
@@ -191,7 +195,7 @@ pub(super) fn requests(document: &str, group: &str) -> String {
     let mut text = String::new();
     for (tag, heading, operation) in operations(&document) {
         if tag == group {
-            text += &format!("\n## {heading}\n\n{}", request(&document, operation));
+            text += &format!("\n## {heading}\n\n{}", render_operation(&document, operation));
         }
     }
     text
@@ -202,8 +206,8 @@ pub(super) fn requests(document: &str, group: &str) -> String {
 const COMMON_HEADERS: [&str; 2] = ["The token of a session.", "Makes the request safe to repeat"];
 
 /// Renders one operation: its description, and the fields of its request and responses.
-fn request(document: &Value, operation: &Value) -> String {
-    let text_of = |value: &Value| linked(value.as_str().unwrap_or_default());
+fn render_operation(document: &Value, operation: &Value) -> String {
+    let text_of = |value: &Value| link_pages(value.as_str().unwrap_or_default());
     let mut text =
         format!("{} {}\n", text_of(&operation["summary"]), text_of(&operation["description"]));
     let mut table = Table::new(&["field", "in", "meaning"]);
@@ -217,7 +221,7 @@ fn request(document: &Value, operation: &Value) -> String {
         let kind = parameter["in"].as_str().unwrap_or_default();
         let location = format_location(kind, kind != "path" && parameter["required"] == true);
         let description = with_values(document, &description, &[&parameter["schema"]]);
-        table.row(&[&format!("`{name}`"), &location, &description]);
+        table.add_row(&[&format!("`{name}`"), &location, &description]);
     }
 
     let body_description = text_of(&operation["requestBody"]["description"]);
@@ -258,10 +262,10 @@ fn add_body_rows(
     body_description: &str,
 ) {
     for body in content.as_object().into_iter().flat_map(|kinds| kinds.values()) {
-        fields(document, &body["schema"], "", 0, &mut |name, is_required, description| {
+        visit_fields(document, &body["schema"], "", 0, &mut |name, is_required, description| {
             let has_default = body_description.contains(&format!("Default for `{name}`"));
             let location = format_location(kind, is_required && kind == "body" && !has_default);
-            table.row(&[&format!("`{name}`"), &location, &linked(description)]);
+            table.add_row(&[&format!("`{name}`"), &location, &link_pages(description)]);
         });
     }
 }
@@ -271,7 +275,7 @@ fn format_location(location: &str, is_required: bool) -> String {
 }
 
 /// Follows a schema's `$ref`, if it has one.
-fn resolved<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
+fn resolve_ref<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
     let named = schema["$ref"].as_str().map(|name| name.trim_start_matches('#'));
     named.and_then(|name| document.pointer(name)).unwrap_or(schema)
 }
@@ -279,7 +283,7 @@ fn resolved<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
 /// Appends the allowed values to `description`, taking them from the first of `schemas` that is an
 /// enum.
 fn with_values(document: &Value, description: &str, schemas: &[&Value]) -> String {
-    let values = schemas.iter().find_map(|schema| resolved(document, schema)["enum"].as_array());
+    let values = schemas.iter().find_map(|schema| resolve_ref(document, schema)["enum"].as_array());
     let values: Vec<String> = values
         .into_iter()
         .flatten()
@@ -297,21 +301,21 @@ const DEPTH_MAX: usize = 2;
 
 /// Calls `visit` for each field of `schema`, with its name, whether it is required, and its
 /// description.
-fn fields(
+fn visit_fields(
     document: &Value,
     schema: &Value,
     prefix: &str,
     depth: usize,
     visit: &mut dyn FnMut(&str, bool, &str),
 ) {
-    let schema = resolved(document, schema);
+    let schema = resolve_ref(document, schema);
     for part in ["allOf", "oneOf", "anyOf"] {
         for variant in schema[part].as_array().into_iter().flatten() {
-            fields(document, variant, prefix, depth, visit);
+            visit_fields(document, variant, prefix, depth, visit);
         }
     }
     if schema["items"].is_object() {
-        fields(document, &schema["items"], &format!("{prefix}[]"), depth, visit);
+        visit_fields(document, &schema["items"], &format!("{prefix}[]"), depth, visit);
     }
 
     let required: Vec<&str> =
@@ -341,7 +345,7 @@ fn fields(
         };
         visit(&name, is_required, &description);
         if depth < DEPTH_MAX {
-            fields(document, field, &name, depth + 1, visit);
+            visit_fields(document, field, &name, depth + 1, visit);
         }
     }
 }

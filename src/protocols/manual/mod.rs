@@ -19,7 +19,7 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use html::{LinkTarget, Section, escaped};
+use html::{LinkTarget, Section, escape_html};
 
 /// Reference material that other layers supply. These are functions, because most nodes never need
 /// the text.
@@ -128,7 +128,7 @@ impl Manual {
     }
 
     /// Adds a link to the web console to every page of the site.
-    pub fn beside_console(self, console: &'static str) -> Manual {
+    pub fn with_console_link(self, console: &'static str) -> Manual {
         Manual { console: Some(console), ..self }
     }
 
@@ -142,7 +142,7 @@ impl Manual {
     pub fn markdown(&self, name: &str) -> Option<String> {
         let name = name.trim_start_matches("docs/").trim_end_matches(".md");
         let has_name = |page: &&Page| page.name.eq_ignore_ascii_case(name);
-        PAGES.iter().find(has_name).map(|page| self.complete(page))
+        PAGES.iter().find(has_name).map(|page| self.expand(page))
     }
 
     /// Returns all files of the site, keyed by name.
@@ -151,7 +151,7 @@ impl Manual {
     }
 
     /// Returns a page's Markdown with its generated part filled in.
-    fn complete(&self, page: &Page) -> String {
+    fn expand(&self, page: &Page) -> String {
         let Some((before, rest)) = page.text.split_once("<!-- generated: ") else {
             return page.text.to_owned();
         };
@@ -175,7 +175,7 @@ impl Manual {
     fn build(&self) -> BTreeMap<String, Vec<u8>> {
         let mut site = BTreeMap::new();
         for (file, bytes) in FILES {
-            site.insert(name_of(file).to_owned(), bytes.to_vec());
+            site.insert(file_name(file).to_owned(), bytes.to_vec());
         }
 
         // Render the pages, and build the search index from their sections.
@@ -183,8 +183,8 @@ impl Manual {
         let mut bodies = Vec::new();
         for page in PAGES {
             let (body, page_sections) =
-                html::render(&self.complete(page), |link| target(page.file, link));
-            sections.extend(page_sections.into_iter().map(|section| entry(page, section)));
+                html::render(&self.expand(page), |link| resolve_link(page.file, link));
+            sections.extend(page_sections.into_iter().map(|section| index_entry(page, section)));
             bodies.push((page, body));
         }
         let sections = serde_json::Value::Array(sections);
@@ -199,14 +199,14 @@ impl Manual {
         let version = format!("{:08x}", checksum.finalize());
 
         for (page, body) in bodies {
-            let document = self.document(page, &body, &version);
+            let document = self.render_document(page, &body, &version);
             site.insert(format!("{}.html", page.name), document.into());
         }
         site
     }
 
     /// Wraps a page's `body` in a complete HTML document, with the navigation.
-    fn document(&self, page: &Page, body: &str, version: &str) -> String {
+    fn render_document(&self, page: &Page, body: &str, version: &str) -> String {
         let mut parts = String::new();
         let mut current_part = "";
         for entry in PAGES {
@@ -215,7 +215,7 @@ impl Manual {
                 parts += &format!("<h2>{current_part}</h2>");
             }
             let current = if entry.name == page.name { " aria-current=\"page\"" } else { "" };
-            let title = escaped(entry.title());
+            let title = escape_html(entry.title());
             parts += &format!("<a href=\"{}.html\"{current}>{title}</a>", entry.name);
         }
 
@@ -231,7 +231,7 @@ impl Manual {
              <input type=\"search\" placeholder=\"Search the manual (/)\" aria-label=\"Search the manual\">\
              <ol hidden></ol></search></header>\n\
              <div><nav aria-label=\"Pages\">{parts}</nav>\n<main>\n{body}</main></div>\n</html>\n",
-            title = escaped(page.title()),
+            title = escape_html(page.title()),
             release = env!("CARGO_PKG_VERSION"),
             console = console.unwrap_or_default(),
         )
@@ -247,18 +247,18 @@ impl Page {
 }
 
 /// Returns a section's entry in the search index: URL, page title, heading and text.
-fn entry(page: &Page, Section { anchor, heading, text }: Section) -> serde_json::Value {
+fn index_entry(page: &Page, Section { anchor, heading, text }: Section) -> serde_json::Value {
     serde_json::json!([format!("{}.html#{anchor}", page.name), page.title(), heading, text])
 }
 
 /// Returns the file name in a path.
-fn name_of(file: &str) -> &str {
+fn file_name(file: &str) -> &str {
     file.rsplit('/').next().unwrap_or(file)
 }
 
 /// Resolves the link `to`, found in the repository file `from`, to its target on the site. Returns
 /// `None` if the site does not have that file.
-fn target(from: &str, to: &str) -> Option<LinkTarget> {
+fn resolve_link(from: &str, to: &str) -> Option<LinkTarget> {
     if to.starts_with("https://") || to.starts_with("http://") || to.starts_with('#') {
         return Some(LinkTarget { address: to.to_owned(), title: None });
     }
@@ -275,9 +275,19 @@ fn target(from: &str, to: &str) -> Option<LinkTarget> {
     let path = segments.join("/");
 
     if FILES.iter().any(|(file, _)| *file == path) {
-        return Some(LinkTarget { address: name_of(&path).to_owned(), title: None });
+        return Some(LinkTarget { address: file_name(&path).to_owned(), title: None });
     }
     let page = PAGES.iter().find(|page| page.file == path)?;
     let anchor = if anchor.is_empty() { String::new() } else { format!("#{anchor}") };
     Some(LinkTarget { address: format!("{}.html{anchor}", page.name), title: Some(page.title()) })
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Manual {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_console_link`")]
+    pub fn beside_console(self, console: &'static str) -> Manual {
+        self.with_console_link(console)
+    }
 }

@@ -45,12 +45,12 @@ fn the_container_build_context_includes_all_pages() {
 }
 
 /// Returns the concatenated contents of all text files under `folder`.
-fn texts(folder: &Path) -> String {
+fn read_all_files(folder: &Path) -> String {
     let mut text = String::new();
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            text += &texts(&path);
+            text += &read_all_files(&path);
         } else {
             text += &std::fs::read_to_string(path).unwrap_or_default();
         }
@@ -64,7 +64,7 @@ fn every_page_and_heading_referenced_in_the_sources_exists() {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     let text: String = ["config", "packaging", "src", "scripts"]
         .iter()
-        .map(|dir| texts(&root.join(dir)))
+        .map(|dir| read_all_files(&root.join(dir)))
         .collect();
 
     let is_link_char = |c: char| c.is_ascii_alphanumeric() || "-_.#".contains(c);
@@ -91,7 +91,7 @@ fn every_page_and_heading_referenced_in_the_sources_exists() {
 
 #[test]
 fn links_resolve_to_site_pages_or_become_plain_text() {
-    let address = |from: &str, to: &str| target(from, to).map(|to| to.address);
+    let address = |from: &str, to: &str| resolve_link(from, to).map(|to| to.address);
     let to = |to| address("docs/INSTALL.md", to);
     assert_eq!(to("../README.md#five-minutes").unwrap(), "index.html#five-minutes");
     assert_eq!(to("../clients/python/README.md").unwrap(), "PYTHON.html");
@@ -100,7 +100,7 @@ fn links_resolve_to_site_pages_or_become_plain_text() {
     assert_eq!(to("javascript:alert(1)"), None);
 
     let text = "[a](x) <b onclick=1> [DNS.md](DNS.md) [b.md](https://c)";
-    let (html, _) = html::render(text, |to| target("docs/INSTALL.md", to));
+    let (html, _) = html::render(text, |to| resolve_link("docs/INSTALL.md", to));
     assert_eq!(
         html,
         "<p>a &lt;b onclick=1&gt; <a href=\"DNS.html\">DNS</a> <a href=\"https://c\">b.md</a></p>\n"

@@ -20,13 +20,13 @@ use roost_core::identity::Peer;
 use roost_core::limits::{HTTP2_PING_MS, HTTP2_SILENCE_MS_MAX};
 use roost_core::types::{AclId, Error, ZnodePath};
 
-use super::frame::written;
+use super::frame::encode_message;
 use super::limits::{NACOS_ENTRIES_HEARD_MAX, NACOS_SERVICES_FOLLOWED_MAX};
 use super::list::{CACHE_MS, ListFilter, ServiceList};
 use super::name::ServiceName;
-use super::{LOOK, NacosServer, PAUSE, config};
+use super::{LIVENESS_INTERVAL, NacosServer, PUSH_INTERVAL, config};
 use crate::http_server::grpc::Parts;
-use crate::services::{Caller, Follower, ServiceError};
+use crate::services::{Caller, ServiceError, Subscriber};
 
 /// A client that has been silent for this long gets a `ClientDetectionRequest`. Most clients send
 /// something sooner.
@@ -40,24 +40,25 @@ const TIMEOUT_MS: u32 = 30_000;
 const SLOW_TIMEOUT_MS: u32 = 60_000;
 const SLOW_CLIENTS: [&str; 2] = ["Nacos-Python", "Nacos-Rust"];
 const _: () = assert!(
-    HTTP2_PING_MS + HTTP2_SILENCE_MS_MAX > SLOW_TIMEOUT_MS as u64 + 2 * LOOK.as_millis() as u64,
+    HTTP2_PING_MS + HTTP2_SILENCE_MS_MAX
+        > SLOW_TIMEOUT_MS as u64 + 2 * LIVENESS_INTERVAL.as_millis() as u64,
     "a client that was paused would lose its connection before its instances"
 );
 
 /// The memory that a subscription uses, apart from its names.
-const FOLLOWED_BYTES: usize = 640;
+const SUBSCRIPTION_BYTES: usize = 640;
 
 /// The subject of a push. The variants are ordered by urgency.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Topic {
     /// The client must reconnect and re-register.
-    Farewell,
+    Reconnect,
     /// The client has been silent, and must show that it is alive.
-    Question,
+    Detection,
     /// The instances of a service in the given clusters.
     Instances(ServiceName, String),
     /// A configuration entry.
-    Entry(config::ConfigName),
+    Config(config::ConfigName),
 }
 
 /// This node's gRPC clients, by connection ID.
@@ -84,42 +85,42 @@ pub(super) struct NacosClient {
     site: ClientNetwork,
     /// The ID of the gRPC connection, or `None` for HTTP.
     connection: Option<u64>,
-    state: Mutex<ClientRecord>,
+    state: Mutex<ClientState>,
     /// Represents the connection as the owner of the instances that it registered.
     owner: Arc<OwningConnection>,
-    pub(super) topics: Follower<Arc<Topic>>,
+    pub(super) topics: Subscriber<Arc<Topic>>,
     /// How long the client's instances outlive its connection.
     pub(super) timeout_ms: u32,
 }
 
 #[derive(Default)]
-struct ClientRecord {
+struct ClientState {
     /// The identities from the client's latest request.
     authority: Arc<[AclId]>,
     registered: BTreeMap<ServiceName, BTreeSet<ZnodePath>>,
-    followed: HashMap<Arc<Topic>, Delivered>,
+    subscriptions: HashMap<Arc<Topic>, SubscriptionState>,
     /// Subscribed topics that the client may not read. They are retried periodically.
-    refused: BTreeSet<Arc<Topic>>,
+    denied: BTreeSet<Arc<Topic>>,
     /// Whether a detection request was sent since the client's last message.
-    is_asked: bool,
+    detection_sent: bool,
 }
 
 /// What has been sent to a client for one subscription.
-struct Delivered {
+struct SubscriptionState {
     /// The last list that was pushed.
     latest: Option<ServiceList>,
     /// The `lastRefTime` of the last list that was sent, whether pushed or in a response.
-    ms: u64,
+    last_ref_ms: u64,
     /// Accounts for the subscription's memory.
-    _room: Permit,
+    _permit: Permit,
 }
 
-impl Delivered {
+impl SubscriptionState {
     /// Returns the `lastRefTime` for the next list, whose state has the time `ms`. The result
     /// always increases, because clients ignore a list that is not newer than theirs.
-    fn time(&mut self, ms: u64) -> u64 {
-        self.ms = ms.max(self.ms + 1);
-        self.ms
+    fn next_ref_time(&mut self, ms: u64) -> u64 {
+        self.last_ref_ms = ms.max(self.last_ref_ms + 1);
+        self.last_ref_ms
     }
 }
 
@@ -133,17 +134,17 @@ impl NacosClient {
         version: &str,
     ) -> Arc<NacosClient> {
         let authority: Vec<AclId> = peer.into_iter().flat_map(Peer::identities).collect();
-        let topics = Follower::new(server.node(), Caller::of(authority.clone()), PAUSE);
-        let state = ClientRecord { authority: authority.into(), ..ClientRecord::default() };
+        let topics = Subscriber::new(server.node(), Caller::new(authority.clone()), PUSH_INTERVAL);
+        let state = ClientState { authority: authority.into(), ..ClientState::default() };
 
         let client = Arc::new(NacosClient {
             server: server.clone(),
-            site: Peer::site_of(peer),
+            site: Peer::client_network(peer),
             connection,
             state: Mutex::new(state),
             owner: OwningConnection::new(server.now_ms()),
             topics,
-            timeout_ms: timeout_ms(version),
+            timeout_ms: instance_timeout_ms(version),
         });
 
         if let Some(connection) = connection {
@@ -153,29 +154,29 @@ impl NacosClient {
     }
 
     /// Records a message from the client, which counts as a heartbeat.
-    pub(super) fn hear(&self) {
+    pub(super) fn record_activity(&self) {
         let mut state = self.state.lock();
-        self.owner.hear(self.server.now_ms());
-        state.is_asked = false;
+        self.owner.touch(self.server.now_ms());
+        state.detection_sent = false;
     }
 
     /// Returns whether the client has sent anything since `since_ms`. Also queues a detection
     /// request if it has been silent for too long, and retries its denied topics.
-    pub(super) fn is_heard(&self, since_ms: u64, now_ms: u64) -> bool {
+    pub(super) fn check_liveness(&self, since_ms: u64, now_ms: u64) -> bool {
         let mut state = self.state.lock();
         let heard_ms = self.owner.heard_ms();
-        if !state.is_asked && heard_ms + SILENT_MS_MAX <= now_ms {
-            state.is_asked = true;
-            self.topics.report(Arc::new(Topic::Question));
+        if !state.detection_sent && heard_ms + SILENT_MS_MAX <= now_ms {
+            state.detection_sent = true;
+            self.topics.mark_due(Arc::new(Topic::Detection));
         }
 
-        for topic in std::mem::take(&mut state.refused) {
-            self.topics.report(topic);
+        for topic in std::mem::take(&mut state.denied) {
+            self.topics.mark_due(topic);
         }
         heard_ms >= since_ms
     }
 
-    pub(super) fn identify(&self, authority: &[AclId]) {
+    pub(super) fn set_authority(&self, authority: &[AclId]) {
         let mut state = self.state.lock();
         if *state.authority != *authority {
             state.authority = Arc::from(authority);
@@ -188,7 +189,7 @@ impl NacosClient {
 
     /// Sets the client's instances in the service `name` to `paths`. Returns its previous instances
     /// that are not among them.
-    pub(super) fn register(
+    pub(super) fn replace_instances(
         &self,
         name: &ServiceName,
         paths: BTreeSet<ZnodePath>,
@@ -198,7 +199,7 @@ impl NacosClient {
         let replaced: BTreeSet<ZnodePath> = before.difference(&paths).cloned().collect();
 
         let owners = self.server.node().instances().owners();
-        owners.change(&self.owner, paths.difference(&before), replaced.iter());
+        owners.update(&self.owner, paths.difference(&before), replaced.iter());
         if !paths.is_empty() {
             state.registered.insert(name.clone(), paths);
         }
@@ -217,9 +218,9 @@ impl NacosClient {
 
     /// Subscribes to `topic`. Fails if this client, or all clients together, have too many
     /// subscriptions.
-    pub(super) fn follow(&self, topic: &Arc<Topic>) -> Result<(), ServiceError> {
+    pub(super) fn subscribe(&self, topic: &Arc<Topic>) -> Result<(), ServiceError> {
         let mut state = self.state.lock();
-        if state.followed.contains_key(topic) {
+        if state.subscriptions.contains_key(topic) {
             return Ok(());
         }
 
@@ -228,40 +229,43 @@ impl NacosClient {
                 let names = [namespace, service, group, clusters];
                 ("the number of followed services", NACOS_SERVICES_FOLLOWED_MAX, names)
             }
-            Topic::Entry(config::ConfigName { tenant, group, data_id, .. }) => {
+            Topic::Config(config::ConfigName { tenant, group, data_id, .. }) => {
                 let names = [tenant, group, data_id, data_id];
                 ("the number of entries to listen to", NACOS_ENTRIES_HEARD_MAX, names)
             }
-            Topic::Farewell | Topic::Question => return Ok(()),
+            Topic::Reconnect | Topic::Detection => return Ok(()),
         };
         // One counter suffices, because the official clients use separate connections for services
         // and for configuration.
-        if state.followed.len() >= limit {
+        if state.subscriptions.len() >= limit {
             return Err(Error::TooLarge { what, limit: limit as u64 }.into());
         }
 
-        let bytes = FOLLOWED_BYTES + names.iter().map(|name| name.len()).sum::<usize>();
+        let bytes = SUBSCRIPTION_BYTES + names.iter().map(|name| name.len()).sum::<usize>();
         let message =
             "the clients of this node follow too many services and entries: use another node";
-        let permit = self.server.0.followed.take(self.site, bytes);
+        let permit = self.server.0.subscriptions.take(self.site, bytes);
         let permit = permit.ok_or_else(|| ServiceError::busy(message, 1_000))?;
 
         match &**topic {
             Topic::Instances(ServiceName { namespace, service, .. }, _) => {
-                self.topics.follow(topic.clone(), namespace, Some(service))?;
+                self.topics.subscribe(topic.clone(), namespace, Some(service))?;
             }
-            Topic::Entry(name) => self.topics.follow_data(topic.clone(), &name.path)?,
-            Topic::Farewell | Topic::Question => {}
+            Topic::Config(name) => self.topics.subscribe_data(topic.clone(), &name.path)?,
+            Topic::Reconnect | Topic::Detection => {}
         }
-        state.followed.insert(topic.clone(), Delivered { latest: None, ms: 0, _room: permit });
+        state.subscriptions.insert(
+            topic.clone(),
+            SubscriptionState { latest: None, last_ref_ms: 0, _permit: permit },
+        );
         Ok(())
     }
 
-    pub(super) fn unfollow(&self, topic: &Arc<Topic>) {
+    pub(super) fn unsubscribe(&self, topic: &Arc<Topic>) {
         let mut state = self.state.lock();
-        if state.followed.remove(topic).is_some() {
-            state.refused.remove(topic);
-            self.topics.forget(topic);
+        if state.subscriptions.remove(topic).is_some() {
+            state.denied.remove(topic);
+            self.topics.unsubscribe(topic);
         }
     }
 
@@ -270,57 +274,61 @@ impl NacosClient {
     /// Some clients ignore the list in a subscription's response: Python clients always, and Java
     /// clients after reconnecting. A new subscriber is therefore also pushed the list, and a
     /// response never takes the place of a push.
-    pub(super) fn answer(
+    pub(super) fn encode_response(
         &self,
         name: &ServiceName,
         filter: &ListFilter,
         mut list: ServiceList,
     ) -> [Bytes; 2] {
         let topic = Topic::Instances(name.clone(), filter.clusters.clone());
-        if let Some(subscription) = self.state.lock().followed.get_mut(&topic) {
+        if let Some(subscription) = self.state.lock().subscriptions.get_mut(&topic) {
             // A newer state may have been pushed while this one was being read.
             let latest = subscription.latest.as_ref().filter(|latest| latest.zxid > list.zxid);
             list = latest.cloned().unwrap_or(list);
-            list.ms = subscription.time(list.ms);
+            list.time_ms = subscription.next_ref_time(list.time_ms);
         }
-        list.list.service_info(&name.service, name, filter, (list.ms, CACHE_MS))
+        list.list.service_info(&name.service, name, filter, (list.time_ms, CACHE_MS))
     }
 
     /// Builds the push for a `topic` that may have changed. Returns `None` if there is nothing to
     /// send, because the client is up to date or may not read the topic.
-    pub(super) async fn news(&self, topic: &Arc<Topic>) -> Option<Parts> {
+    pub(super) async fn build_push(&self, topic: &Arc<Topic>) -> Option<Parts> {
         let (name, clusters) = match &**topic {
-            Topic::Farewell => return None,
-            Topic::Question => {
+            Topic::Reconnect => return None,
+            Topic::Detection => {
                 let fields = vec![Bytes::from_static(br#""module":"internal"}"#)];
-                return Some(message("ClientDetectionRequest", fields));
+                return Some(push_message("ClientDetectionRequest", fields));
             }
             Topic::Instances(name, clusters) => (name, clusters),
-            Topic::Entry(name) => {
+            Topic::Config(name) => {
                 let mut fields = json!(name);
                 fields["module"] = "config".into();
                 let fields = fields.to_string().split_off(1);
-                return Some(message("ConfigChangeNotifyRequest", vec![fields.into()]));
+                return Some(push_message("ConfigChangeNotifyRequest", vec![fields.into()]));
             }
         };
 
-        let list = self.server.list(&self.authority(), name).await;
+        let list = self.server.service_list(&self.authority(), name).await;
         let state = &mut *self.state.lock();
         // The client may have unsubscribed in the meantime.
-        let subscription = state.followed.get_mut(topic)?;
+        let subscription = state.subscriptions.get_mut(topic)?;
         let Ok(mut list) = list else {
-            state.refused.insert(topic.clone());
+            state.denied.insert(topic.clone());
             return None;
         };
-        if subscription.latest.as_ref().is_some_and(|latest| latest.list.shows_same(&list.list)) {
+        if subscription
+            .latest
+            .as_ref()
+            .is_some_and(|latest| latest.list.has_same_content(&list.list))
+        {
             return None;
         }
 
-        list.ms = subscription.time(list.ms);
+        list.time_ms = subscription.next_ref_time(list.time_ms);
         subscription.latest = Some(list.clone());
 
         let filter = ListFilter { clusters: clusters.clone(), only_healthy: false };
-        let info = list.list.service_info(&name.service, name, &filter, (list.ms, CACHE_MS));
+        let info = list.list.service_info(&name.service, name, &filter, (list.time_ms, CACHE_MS));
         let [service, group] =
             [&name.service, &name.group].map(|field| Value::from(field.as_str()));
         let head = format!(
@@ -328,7 +336,7 @@ impl NacosClient {
         );
         let [prefix, rest] = info;
         let fields = vec![head.into(), prefix, rest, Bytes::from_static(b"}")];
-        Some(message("NotifySubscriberRequest", fields))
+        Some(push_message("NotifySubscriberRequest", fields))
     }
 }
 
@@ -336,7 +344,7 @@ impl Drop for NacosClient {
     fn drop(&mut self) {
         let registered = std::mem::take(&mut self.state.get_mut().registered);
         let owners = self.server.node().instances().owners();
-        owners.change(&self.owner, std::iter::empty(), registered.values().flatten());
+        owners.update(&self.owner, std::iter::empty(), registered.values().flatten());
 
         let mut clients = self.server.0.clients.0.lock();
         if let Some(connection) = self.connection
@@ -349,16 +357,16 @@ impl Drop for NacosClient {
 }
 
 /// Returns how long instances outlive the connection of a client with this `version`.
-fn timeout_ms(version: &str) -> u32 {
+fn instance_timeout_ms(version: &str) -> u32 {
     let is_slow = SLOW_CLIENTS.iter().any(|slow| version.starts_with(slow));
     if is_slow { SLOW_TIMEOUT_MS } else { TIMEOUT_MS }
 }
 
 /// Builds a push from `fields`, which must end with the closing brace. Some clients reject a
 /// message without `headers` and `requestId`.
-fn message(kind: &str, mut fields: Vec<Bytes>) -> Parts {
+fn push_message(kind: &str, mut fields: Vec<Bytes>) -> Parts {
     fields.insert(0, Bytes::from_static(br#"{"headers":{},"requestId":"0","#));
-    written(kind, Parts(fields))
+    encode_message(kind, Parts(fields))
 }
 
 #[cfg(test)]
@@ -380,17 +388,17 @@ mod tests {
             ("Nacos-Rust-Client:0.8.3", 31_000),
             ("Nacos-Python-Client:v3.0.4", 50_000),
         ] {
-            assert!(timeout_ms(version) > needed_ms, "{version}");
+            assert!(instance_timeout_ms(version) > needed_ms, "{version}");
         }
     }
 
     #[tokio::test]
     async fn subscriptions_are_limited_per_client_and_per_node() {
         let server = NacosServer::new(Node::in_memory().await, CancellationToken::new());
-        let budget = &server.0.followed;
+        let budget = &server.0.subscriptions;
         let subscribe = |client: &Arc<NacosClient>, number: usize| {
             let name = ServiceName::new("", "", &number.to_string()).unwrap();
-            client.follow(&Arc::new(Topic::Instances(name, String::new())))
+            client.subscribe(&Arc::new(Topic::Instances(name, String::new())))
         };
 
         let client = NacosClient::new(&server, None, Some(1), "");

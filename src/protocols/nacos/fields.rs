@@ -27,7 +27,7 @@ impl From<PathError> for ParameterError {
 
 /// Returns a parameter as a string, which is empty if it is missing. Clients send numbers and
 /// booleans either as such or as strings.
-pub(super) fn text<'a>(fields: &'a Parameters, name: &str) -> Cow<'a, str> {
+pub(super) fn string_param<'a>(fields: &'a Parameters, name: &str) -> Cow<'a, str> {
     match fields.get(name) {
         None | Some(Value::Null) => Cow::default(),
         Some(Value::String(text)) => text.into(),
@@ -36,19 +36,19 @@ pub(super) fn text<'a>(fields: &'a Parameters, name: &str) -> Cow<'a, str> {
 }
 
 /// Returns the parameter `name` as a string, or the parameter `alias` if that is empty.
-pub(super) fn either<'a>(fields: &'a Parameters, name: &str, alias: &str) -> Cow<'a, str> {
-    match text(fields, name) {
+pub(super) fn string_param_or<'a>(fields: &'a Parameters, name: &str, alias: &str) -> Cow<'a, str> {
+    match string_param(fields, name) {
         text if !text.is_empty() => text,
-        _ => text(fields, alias),
+        _ => string_param(fields, alias),
     }
 }
 
 /// Parses a parameter. Returns `None` if it is missing, and fails if it is invalid.
-pub(super) fn value<T>(fields: &Parameters, name: &str) -> Result<Option<T>, ParameterError>
+pub(super) fn parse_param<T>(fields: &Parameters, name: &str) -> Result<Option<T>, ParameterError>
 where
     T: FromStr<Err: Display>,
 {
-    match text(fields, name).trim().to_ascii_lowercase().as_str() {
+    match string_param(fields, name).trim().to_ascii_lowercase().as_str() {
         "" => Ok(None),
         text => match text.parse() {
             Ok(value) => Ok(Some(value)),
@@ -58,7 +58,7 @@ where
 }
 
 /// Returns an upper bound on the memory that `json` takes once it is parsed, in bytes.
-pub(super) fn memory_of(json: &[u8]) -> usize {
+pub(super) fn estimate_memory(json: &[u8]) -> usize {
     let mut bytes = json.len();
     let mut in_string = false;
     let mut rest = json.iter();
@@ -81,8 +81,8 @@ mod tests {
 
     #[test]
     fn objects_take_more_memory_than_strings() {
-        assert_eq!(memory_of(br#""{{,,[[\"{{""#), 12);
+        assert_eq!(estimate_memory(br#""{{,,[[\"{{""#), 12);
         let objects = serde_json::to_vec(&vec![serde_json::json!({"": 0}); 1_000]).unwrap();
-        assert!(memory_of(&objects) > 700_000);
+        assert!(estimate_memory(&objects) > 700_000);
     }
 }

@@ -8,7 +8,7 @@ use prost::Message;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
 
-use super::fields::{Parameters, memory_of};
+use super::fields::{Parameters, estimate_memory};
 use crate::http_server::grpc::Parts;
 
 /// The maximum size of a message's headers. It is also the size above which parsed fields count
@@ -44,28 +44,28 @@ struct Any {
 pub(super) enum MessageError {
     Malformed(String),
     /// The memory limit for messages is currently exhausted.
-    NoRoom,
+    NoCapacity,
 }
 
 /// A decoded message from a client.
-pub(super) struct Said {
+pub(super) struct ClientMessage {
     /// The name of the message's Java class.
     pub(super) kind: String,
     /// The headers that the client sends with each request, such as its token.
     pub(super) headers: BTreeMap<String, String>,
     pub(super) fields: Parameters,
     /// Accounts for the memory of `fields`, if they are large.
-    _room: Option<Permit>,
+    _permit: Option<Permit>,
 }
 
-impl Said {
+impl ClientMessage {
     /// Decodes `message`. Fails if it is malformed, or if it exceeds what is left of `budget`, the
     /// memory limit that all clients share.
-    pub(super) fn read(
+    pub(super) fn decode(
         message: Bytes,
         site: ClientNetwork,
         budget: &FairLimit,
-    ) -> Result<Said, MessageError> {
+    ) -> Result<ClientMessage, MessageError> {
         let malformed = MessageError::Malformed;
         let length = message.len();
         let Payload { metadata, body } = Payload::decode(message)
@@ -77,7 +77,7 @@ impl Said {
         }
 
         // Reserve the memory before parsing.
-        let bytes = memory_of(&json);
+        let bytes = estimate_memory(&json);
         let is_small = bytes <= SMALL_BYTES_MAX;
         if !is_small && bytes > budget.share_max() {
             let reason =
@@ -87,7 +87,7 @@ impl Said {
         let permit = if is_small {
             None
         } else {
-            Some(budget.take(site, bytes).ok_or(MessageError::NoRoom)?)
+            Some(budget.take(site, bytes).ok_or(MessageError::NoCapacity)?)
         };
 
         let fields = if json.is_empty() {
@@ -96,12 +96,12 @@ impl Said {
             serde_json::from_slice(&json)
                 .map_err(|err| malformed(format!("the {kind} is no JSON object: {err}")))?
         };
-        Ok(Said { kind, headers, fields, _room: permit })
+        Ok(ClientMessage { kind, headers, fields, _permit: permit })
     }
 }
 
 /// Encodes a message of the class `kind` for a client. `json` holds its fields.
-pub(super) fn written(kind: &str, json: impl Into<Parts>) -> Parts {
+pub(super) fn encode_message(kind: &str, json: impl Into<Parts>) -> Parts {
     let Parts(mut parts) = json.into();
     let metadata = Metadata { kind: kind.to_owned(), ..Metadata::default() };
     let mut head = Payload { metadata: Some(metadata), body: None }.encode_to_vec();
@@ -130,7 +130,9 @@ mod tests {
         // As protoc encodes it: metadata=2{type=3, headers=7{1, 2}, clientIp=8}, body=3{value=2}.
         let bytes =
             b"\x12\x10\x1a\x01T\x3a\x06\x0a\x01k\x12\x01v\x42\x03::1\x1a\x09\x12\x07{\"a\":1}";
-        let read = |bytes: Bytes| Said::read(bytes, ClientNetwork::named(""), &FairLimit::new(0));
+        let read = |bytes: Bytes| {
+            ClientMessage::decode(bytes, ClientNetwork::parse_lossy(""), &FairLimit::new(0))
+        };
         let message = read(Bytes::from_static(bytes)).unwrap();
         assert_eq!(
             (&*message.kind, &*message.headers["k"], &message.fields["a"]),
@@ -138,14 +140,14 @@ mod tests {
         );
 
         let parts = Parts(vec![r#"{"a""#.into(), ":1}".into()]);
-        let decoded = read(written("T", parts).0.concat().into()).unwrap();
+        let decoded = read(encode_message("T", parts).0.concat().into()).unwrap();
         assert_eq!((decoded.kind, decoded.fields), (message.kind, message.fields));
 
         let headers = BTreeMap::from([("k".to_owned(), "v".repeat(SMALL_BYTES_MAX))]);
         let long =
             Payload { metadata: Some(Metadata { headers, ..Metadata::default() }), body: None };
         // The parsed objects would never fit in the memory limit.
-        let large = written("T", format!("{{\"a\":[{}0]}}", "{},".repeat(100))).0.concat();
+        let large = encode_message("T", format!("{{\"a\":[{}0]}}", "{},".repeat(100))).0.concat();
         for bad in [&b"\xff"[..], b"\x1a\x03\x12\x01{", &long.encode_to_vec(), &large] {
             let err = read(Bytes::copy_from_slice(bad)).map(|message| message.kind).unwrap_err();
             assert!(matches!(err, MessageError::Malformed(_)), "{err:?}");

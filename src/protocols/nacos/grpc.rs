@@ -25,32 +25,32 @@ use roost_core::identity::Peer;
 use roost_core::types::{self, ZnodePath};
 
 use super::clients::{NacosClient, Topic};
-use super::fields::{Parameters, either, text, value};
-use super::frame::{MessageError, Said, written};
-use super::http::credentials;
-use super::instance::SentInstance;
+use super::fields::{Parameters, parse_param, string_param, string_param_or};
+use super::frame::{ClientMessage, MessageError, encode_message};
+use super::http::parse_credentials;
+use super::instance::InstanceParams;
 use super::limits::{NACOS_BATCH_MAX, NACOS_BATCH_WRITES_MAX};
 use super::list::ListFilter;
-use super::name::{GROUP, ServiceName};
-use super::writes::{Life, path_of, register};
-use super::{NacosServer, PATIENCE, count};
+use super::name::{DEFAULT_GROUP, ServiceName};
+use super::writes::{Liveness, instance_path, register};
+use super::{NacosServer, REQUEST_TIMEOUT, increment};
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
-use crate::http_server::{Connection, in_time};
+use crate::http_server::{Connection, with_limits};
 use crate::services::error::ErrorCause::Rejected;
 use crate::services::{self, Caller, ServiceError};
 
 /// How long a request waits for its connection's `ConnectionSetupRequest`.
-const INTRODUCTION: Duration = Duration::from_secs(1);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest single wait for changes on a stream.
-const FOLLOWING: Duration = Duration::from_secs(3_600);
+const IDLE_WAIT: Duration = Duration::from_secs(3_600);
 
 /// Nacos error codes. They determine how clients react.
 mod code {
     /// The server is not ready, so the client tries the next one.
     pub(super) const NOT_READY: u16 = 300;
     /// The configuration entry does not exist.
-    pub(super) const MISSING: u16 = 300;
+    pub(super) const CONFIG_NOT_FOUND: u16 = 300;
     /// The client must reconnect and redo all its registrations.
     pub(super) const UNREGISTERED: u16 = 301;
     /// The request type is unknown.
@@ -63,8 +63,8 @@ mod code {
 /// Builds the router for the gRPC port.
 pub(super) fn router(server: &NacosServer) -> Router {
     Router::new()
-        .route("/Request/request", post(request))
-        .route("/BiRequestStream/requestBiStream", post(converse))
+        .route("/Request/request", post(handle_request))
+        .route("/BiRequestStream/requestBiStream", post(handle_stream))
         .fallback(grpc::unknown)
         .with_state(server.clone())
 }
@@ -77,7 +77,7 @@ struct GrpcClient {
 }
 
 impl GrpcClient {
-    fn of(request: &Request) -> Result<GrpcClient, Status> {
+    fn from_request(request: &Request) -> Result<GrpcClient, Status> {
         let message = "clients of Nacos use gRPC over HTTP/2";
         let connection = request.extensions().get::<Connection>().cloned();
         let connection = connection.ok_or_else(|| Status::new(Code::InvalidArgument, message))?;
@@ -85,15 +85,15 @@ impl GrpcClient {
     }
 
     fn site(&self) -> ClientNetwork {
-        Peer::site_of(self.peer.as_ref())
+        Peer::client_network(self.peer.as_ref())
     }
 }
 
-async fn request(State(server): State<NacosServer>, request: Request) -> Response {
+async fn handle_request(State(server): State<NacosServer>, request: Request) -> Response {
     let result = async {
-        let origin = GrpcClient::of(&request)?;
-        let message = Messages::of(request).only().await?;
-        let decoded = Said::read(message, origin.site(), &server.0.messages)?;
+        let origin = GrpcClient::from_request(&request)?;
+        let message = Messages::from_request(request).single().await?;
+        let decoded = ClientMessage::decode(message, origin.site(), &server.0.messages)?;
         Ok::<_, Status>(Box::pin(server.reply(&origin, &decoded)).await)
     };
     grpc::unary(result.await)
@@ -103,7 +103,7 @@ impl From<MessageError> for Status {
     fn from(error: MessageError) -> Status {
         match error {
             MessageError::Malformed(message) => Status::new(Code::InvalidArgument, message),
-            MessageError::NoRoom => Status::no_room(),
+            MessageError::NoCapacity => Status::out_of_memory(),
         }
     }
 }
@@ -112,10 +112,10 @@ impl From<MessageError> for Status {
 type NacosError = (u16, ServiceError);
 
 /// Picks the Nacos error code for `err`.
-fn refusal(err: ServiceError) -> NacosError {
-    let code = match &err.reason().cause {
+fn to_nacos_error(err: ServiceError) -> NacosError {
+    let code = match &err.details().cause {
         Rejected(types::Code::AuthFailed | types::Code::NoAuth) => code::NO_RIGHT,
-        Rejected(types::Code::NoNode) => code::MISSING,
+        Rejected(types::Code::NoNode) => code::CONFIG_NOT_FOUND,
         _ if err.is_temporary() => code::FAILED,
         _ => code::INVALID,
     };
@@ -123,11 +123,11 @@ fn refusal(err: ServiceError) -> NacosError {
 }
 
 /// The response class that makes clients retry, possibly on another server.
-const REFUSAL: &str = "ErrorResponse";
+const ERROR_RESPONSE: &str = "ErrorResponse";
 
 /// Returns the response class for the request class `kind`, or `None` if the request is not
 /// supported.
-fn answer_to(kind: &str) -> Option<&'static str> {
+fn response_kind(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "ServerCheckRequest" => "ServerCheckResponse",
         "HealthCheckRequest" => "HealthCheckResponse",
@@ -146,22 +146,22 @@ fn answer_to(kind: &str) -> Option<&'static str> {
 
 impl NacosServer {
     /// Executes a request, and encodes its response or error.
-    async fn reply(&self, origin: &GrpcClient, request: &Said) -> Parts {
-        let id = Value::from(&*text(&request.fields, "requestId"));
-        let kind = answer_to(&request.kind).unwrap_or(REFUSAL);
+    async fn reply(&self, origin: &GrpcClient, request: &ClientMessage) -> Parts {
+        let id = Value::from(&*string_param(&request.fields, "requestId"));
+        let kind = response_kind(&request.kind).unwrap_or(ERROR_RESPONSE);
 
-        match self.carry_out(origin, request).await {
+        match self.execute(origin, request).await {
             Ok(Parts(mut parts)) => {
                 let prefix = format!(
                     r#"{{"resultCode":200,"errorCode":0,"message":"success","requestId":{id},"success":true"#
                 );
                 parts.insert(0, prefix.into());
                 parts.push(Bytes::from_static(b"}"));
-                written(kind, Parts(parts))
+                encode_message(kind, Parts(parts))
             }
             Err((code, err)) => {
                 if code == code::FAILED {
-                    count(&self.0.counters.failures);
+                    increment(&self.0.counters.failures);
                 }
 
                 let is_temporary = err.is_temporary();
@@ -170,20 +170,20 @@ impl NacosServer {
                 let json = format!(
                     r#"{{"resultCode":500,"errorCode":{code},"message":{message},"requestId":{id},"success":false,"lastModified":0,"beta":false}}"#
                 );
-                written(if is_temporary { REFUSAL } else { kind }, json)
+                encode_message(if is_temporary { ERROR_RESPONSE } else { kind }, json)
             }
         }
     }
 
     /// Returns the client that has completed its setup on the request's connection.
     async fn client(&self, origin: &GrpcClient) -> Result<Arc<NacosClient>, NacosError> {
-        let Connection { id, introduction: setup, .. } = &origin.connection;
+        let Connection { id, handshake: setup, .. } = &origin.connection;
         // On a busy node, a request can overtake the connection setup, so wait for one that has
         // started. If none has, the client was paused and must be told immediately to re-register:
         // the Python client stops its background tasks if it reconnects before the response
         // arrives.
         if let Some(done) = setup.get() {
-            let _ = timeout(INTRODUCTION, done.cancelled()).await;
+            let _ = timeout(SETUP_TIMEOUT, done.cancelled()).await;
         }
 
         let error = || ServiceError::not_ready("Connection is unregistered.".to_owned());
@@ -191,12 +191,16 @@ impl NacosServer {
     }
 
     /// Executes a request. Returns the response's fields as JSON, each preceded by a comma.
-    async fn carry_out(&self, origin: &GrpcClient, request: &Said) -> Result<Parts, NacosError> {
+    async fn execute(
+        &self,
+        origin: &GrpcClient,
+        request: &ClientMessage,
+    ) -> Result<Parts, NacosError> {
         let connection = origin.connection.id;
         if request.kind == "ServerCheckRequest" {
             // Some Rust clients send no other heartbeat.
             if let Some(client) = self.0.clients.get(connection) {
-                client.hear();
+                client.record_activity();
             }
 
             self.check_readiness().map_err(|err| (code::NOT_READY, err))?;
@@ -208,80 +212,85 @@ impl NacosServer {
         // Look the client up first, because some clients send an arbitrary request to learn whether
         // they are still registered.
         let client = self.client(origin).await?;
-        client.hear();
+        client.record_activity();
         if request.kind == "HealthCheckRequest" {
             return Ok(Parts(Vec::new()));
         }
-        if answer_to(&request.kind).is_none() {
+        if response_kind(&request.kind).is_none() {
             return Err(no_handler(&request.kind));
         }
 
-        let future = self.answer(&client, origin, request);
-        in_time(&self.0.requests, origin.site(), PATIENCE, future).await.map_err(refusal)
+        let future = self.dispatch(&client, origin, request);
+        with_limits(&self.0.requests, origin.site(), REQUEST_TIMEOUT, future)
+            .await
+            .map_err(to_nacos_error)
     }
 
     /// Authenticates and dispatches a request from a client that has completed its setup.
-    async fn answer(
+    async fn dispatch(
         &self,
         client: &Arc<NacosClient>,
         origin: &GrpcClient,
-        request: &Said,
+        request: &ClientMessage,
     ) -> Result<Parts, ServiceError> {
         let kind = request.kind.as_str();
         let fields = &request.fields;
         let credentials =
-            credentials(|name| request.headers.get(name).cloned().unwrap_or_default());
-        let caller = Caller::log_in(self.node(), origin.peer.as_ref(), credentials).await?;
-        client.identify(&caller.authority);
+            parse_credentials(|name| request.headers.get(name).cloned().unwrap_or_default());
+        let caller = Caller::authenticate(self.node(), origin.peer.as_ref(), credentials).await?;
+        client.set_authority(&caller.authority);
 
         match kind {
-            _ if kind.starts_with("Config") => self.configure(client, &caller, request).await,
+            _ if kind.starts_with("Config") => {
+                self.handle_config_request(client, &caller, request).await
+            }
             "ServiceListRequest" => {
                 let (count, services) =
-                    self.services(&caller.authority, fields, Some(GROUP)).await?;
+                    self.list_services(&caller.authority, fields, Some(DEFAULT_GROUP)).await?;
                 let names: Value = services.iter().map(|(_, service, _)| &**service).collect();
                 Ok(format!(r#","count":{count},"serviceNames":{names}"#).into())
             }
             "ServiceQueryRequest" | "SubscribeServiceRequest" => {
-                count(&self.0.counters.reads);
-                let name = ServiceName::read(fields)?;
+                increment(&self.0.counters.reads);
+                let name = ServiceName::parse(fields)?;
                 let is_query = kind == "ServiceQueryRequest";
                 // Python clients send `healthOnly` instead.
-                let only_healthy = value(fields, "healthyOnly")?.or(value(fields, "healthOnly")?);
+                let only_healthy =
+                    parse_param(fields, "healthyOnly")?.or(parse_param(fields, "healthOnly")?);
                 let filter = ListFilter {
-                    clusters: either(fields, "clusters", "cluster").into_owned(),
+                    clusters: string_param_or(fields, "clusters", "cluster").into_owned(),
                     only_healthy: is_query && only_healthy.unwrap_or(false),
                 };
 
-                let list = self.list(&caller.authority, &name).await?;
+                let list = self.service_list(&caller.authority, &name).await?;
                 if !is_query {
                     let topic = Arc::new(Topic::Instances(name.clone(), filter.clusters.clone()));
-                    if value(fields, "subscribe")?.unwrap_or(true) {
-                        client.follow(&topic)?;
-                        client.topics.report(topic);
+                    if parse_param(fields, "subscribe")?.unwrap_or(true) {
+                        client.subscribe(&topic)?;
+                        client.topics.mark_due(topic);
                     } else {
-                        client.unfollow(&topic);
+                        client.unsubscribe(&topic);
                     }
                 }
 
-                let [prefix, rest] = client.answer(&name, &filter, list);
+                let [prefix, rest] = client.encode_response(&name, &filter, list);
                 Ok(Parts(vec![Bytes::from_static(br#","serviceInfo":"#), prefix, rest]))
             }
-            _ => self.change(client, &caller, request).await,
+            _ => self.update_instances(client, &caller, request).await,
         }
     }
 
     /// Registers or deregisters instances. A client has one instance or one batch per service, and
     /// each registration replaces the previous one.
-    async fn change(
+    async fn update_instances(
         &self,
         client: &NacosClient,
         caller: &Caller,
-        request: &Said,
+        request: &ClientMessage,
     ) -> Result<Parts, ServiceError> {
         let fields = &request.fields;
-        let name = ServiceName::read(fields)?;
-        let action = text(fields, "type");
+        let name = ServiceName::parse(fields)?;
+        let action = string_param(fields, "type");
         let single = fields.get("instance").map(std::slice::from_ref);
         let batch = fields.get("instances").and_then(Value::as_array).map(Vec::as_slice);
         let values = single.or(batch).unwrap_or_default();
@@ -293,21 +302,21 @@ impl NacosServer {
 
         let empty = Parameters::new();
         let parsed =
-            values.iter().map(|item| SentInstance::read(item.as_object().unwrap_or(&empty)));
-        let mut instances: Vec<SentInstance> = parsed.collect::<Result<_, _>>()?;
-        instances.retain(SentInstance::offers_something);
+            values.iter().map(|item| InstanceParams::parse(item.as_object().unwrap_or(&empty)));
+        let mut instances: Vec<InstanceParams> = parsed.collect::<Result<_, _>>()?;
+        instances.retain(InstanceParams::has_port);
 
         let (mut to_remove, registered): (BTreeSet<ZnodePath>, BTreeSet<ZnodePath>);
         if action == "deregisterInstance" {
             let tree = self.node().local();
             to_remove = instances
                 .iter()
-                .map(|instance| path_of(&tree, &name, instance))
+                .map(|instance| instance_path(&tree, &name, instance))
                 .collect::<Result<_, _>>()?;
             registered = client.registered_in(&name).difference(&to_remove).cloned().collect();
         } else if action.ends_with("egisterInstance") {
             // The suffix matches both `registerInstance` and `batchRegisterInstance`.
-            let life = Life::Connection(client.timeout_ms);
+            let life = Liveness::Connection(client.timeout_ms);
             let writes =
                 instances.into_iter().map(|instance| register(self, caller, &name, instance, life));
             let writes = stream::iter(writes).buffered(NACOS_BATCH_WRITES_MAX);
@@ -321,7 +330,7 @@ impl NacosServer {
 
         // Persistent instances do not belong to the connection.
         if request.kind != "PersistentInstanceRequest" {
-            to_remove.extend(client.register(&name, registered));
+            to_remove.extend(client.replace_instances(&name, registered));
             // Another process may have registered the same address. That is the same instance, and
             // it is removed only with its last owner.
             let owned = self.node().instances().owned(to_remove.iter().cloned().collect()).await;
@@ -349,31 +358,32 @@ fn no_handler(kind: &str) -> NacosError {
 }
 
 /// The bidirectional stream on which the node pushes to a client.
-struct Conversation {
+struct PushStream {
     server: NacosServer,
-    from: GrpcClient,
+    origin: GrpcClient,
     messages: Messages,
     /// `None` until the `ConnectionSetupRequest` has arrived.
     client: Option<Arc<NacosClient>>,
     /// The topics that may have changed, and are waiting to be pushed.
     changed: BTreeSet<Arc<Topic>>,
     /// Whether this node, rather than the client, closed the stream.
-    is_ended: bool,
+    closed_by_server: bool,
 }
 
-async fn converse(State(server): State<NacosServer>, request: Request) -> Response {
+async fn handle_stream(State(server): State<NacosServer>, request: Request) -> Response {
     // Some clients open the stream without checking the server first.
     let ready = server.check_readiness();
     let ready = ready.map_err(|err| Status::new(Code::Unavailable, err.into_message()));
-    let origin = match ready.and_then(|()| GrpcClient::of(&request)) {
+    let origin = match ready.and_then(|()| GrpcClient::from_request(&request)) {
         Ok(origin) => origin,
         Err(status) => return grpc::unary(Err(status)),
     };
 
-    origin.connection.introduction.get_or_init(CancellationToken::new);
-    let messages = Messages::of(request);
+    origin.connection.handshake.get_or_init(CancellationToken::new);
+    let messages = Messages::from_request(request);
     let (client, changed, is_ended) = Default::default();
-    let push_stream = Conversation { server, from: origin, messages, client, changed, is_ended };
+    let push_stream =
+        PushStream { server, origin, messages, client, changed, closed_by_server: is_ended };
 
     grpc::stream(stream::unfold(Some(push_stream), async |push_stream| {
         let mut push_stream = push_stream?;
@@ -384,21 +394,21 @@ async fn converse(State(server): State<NacosServer>, request: Request) -> Respon
     }))
 }
 
-impl Conversation {
+impl PushStream {
     /// Returns the next push. An error is the status that closes the stream.
     async fn next(&mut self) -> Result<Parts, Status> {
         loop {
-            let Conversation { server, messages, client, changed, .. } = self;
-            let update = client.as_ref().map(|client| client.topics.next(FOLLOWING));
+            let PushStream { server, messages, client, changed, .. } = self;
+            let update = client.as_ref().map(|client| client.topics.next(IDLE_WAIT));
             let update = OptionFuture::from(update);
 
             let reason = tokio::select! {
                 biased;
-                () = server.ends() => "this node stops, or has no leader: use another one",
+                () = server.closing() => "this node stops, or has no leader: use another one",
                 message = messages.next() => match message? {
                     Some(message) => {
-                        let decoded = Said::read(message, self.from.site(), &server.0.messages)?;
-                        self.hear(&decoded);
+                        let decoded = ClientMessage::decode(message, self.origin.site(), &server.0.messages)?;
+                        self.handle_message(&decoded);
                         continue;
                     }
                     None => return Err(Status::new(Code::Ok, "")),
@@ -413,46 +423,46 @@ impl Conversation {
                 () = std::future::ready(()), if !changed.is_empty() => {
                     let next = client.as_ref().zip(changed.pop_first());
                     let Some((client, topic)) = next else { continue };
-                    match client.news(&topic).await {
+                    match client.build_push(&topic).await {
                         Some(message) => return Ok(message),
-                        None if *topic != Topic::Farewell => continue,
+                        None if *topic != Topic::Reconnect => continue,
                         None => "the registrations of this client have ended: register again",
                     }
                 }
             };
 
-            self.is_ended = true;
+            self.closed_by_server = true;
             return Err(Status::new(Code::Unavailable, reason));
         }
     }
 
     /// Handles a message that the client sent on the stream.
-    fn hear(&mut self, message: &Said) {
-        let Conversation { server, from: GrpcClient { connection, peer }, client, .. } = self;
+    fn handle_message(&mut self, message: &ClientMessage) {
+        let PushStream { server, origin: GrpcClient { connection, peer }, client, .. } = self;
         match client {
             // After the setup, the client only acknowledges pushes.
-            Some(client) => client.hear(),
+            Some(client) => client.record_activity(),
             None if message.kind == "ConnectionSetupRequest" => {
-                let version = text(&message.fields, "clientVersion");
+                let version = string_param(&message.fields, "clientVersion");
                 *client =
                     Some(NacosClient::new(server, peer.as_ref(), Some(connection.id), &version));
-                connection.introduction.get_or_init(CancellationToken::new).cancel();
+                connection.handshake.get_or_init(CancellationToken::new).cancel();
             }
             None => {}
         }
     }
 }
 
-impl Drop for Conversation {
+impl Drop for PushStream {
     fn drop(&mut self) {
-        let Some(client) = self.client.as_ref().filter(|_| !self.is_ended) else { return };
+        let Some(client) = self.client.as_ref().filter(|_| !self.closed_by_server) else { return };
 
         // Have the leader probe whether the providers are still alive.
         let node = self.server.node();
         let tree = self.server.node().local();
         let paths = client.registered();
         for session in paths.iter().filter_map(|path| tree.own_session(path.as_str())) {
-            node.sessions().client_left(session, None);
+            node.sessions().on_client_disconnect(session, None);
         }
     }
 }
@@ -468,11 +478,11 @@ mod tests {
     #[tokio::test]
     async fn request_waits_only_for_a_setup_that_has_started() {
         let server = NacosServer::new(Node::lone().await, CancellationToken::new());
-        let origin = GrpcClient { connection: Connection::lone(1), peer: None };
+        let origin = GrpcClient { connection: Connection::detached(1), peer: None };
         let result = server.client(&origin).now_or_never().expect("the answer comes at once");
         assert_eq!(result.err().map(|(code, _)| code), Some(code::UNREGISTERED));
 
-        let setup_done = origin.connection.introduction.get_or_init(CancellationToken::new);
+        let setup_done = origin.connection.handshake.get_or_init(CancellationToken::new);
         let mut lookup = Box::pin(server.client(&origin));
         assert!(lookup.as_mut().now_or_never().is_none(), "the introduction is on its way");
         let _client = NacosClient::new(&server, None, Some(1), "");

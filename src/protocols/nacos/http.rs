@@ -15,21 +15,21 @@ use serde_json::{Value, json};
 use roost_core::identity::{Credentials, Peer};
 use roost_core::types::{Code, Error};
 
-use super::fields::{Parameters, VALUE_BYTES, either, memory_of, text};
-use super::instance::{SentInstance, beat_ms};
+use super::fields::{Parameters, VALUE_BYTES, estimate_memory, string_param, string_param_or};
+use super::instance::{InstanceParams, beat_interval_ms};
 use super::limits::NACOS_BODY_BYTES_MAX;
-use super::list::{HTTP_CACHE_MS, ListFilter, Listing};
-use super::name::{GROUP, ServiceName};
-use super::writes::{Life, path_of, register, update};
-use super::{NacosServer, PATIENCE, count, namespaces};
+use super::list::{HTTP_CACHE_MS, ListFilter, ServiceSummary};
+use super::name::{DEFAULT_GROUP, ServiceName};
+use super::writes::{Liveness, instance_path, register, update};
+use super::{NacosServer, REQUEST_TIMEOUT, increment, namespaces};
 use crate::http_server::{
-    BodyBudget, authorization, check_client, in_time, make_answer, read_body,
+    BodyBudget, authorization, build_response, check_client, read_body, with_limits,
 };
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{self, Caller, ServiceError};
 
-const NO_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "this server has no such URL");
-pub(super) const NO_REQUEST: (StatusCode, &str) = (
+const UNKNOWN_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "this server has no such URL");
+pub(super) const UNSUPPORTED_REQUEST: (StatusCode, &str) = (
     StatusCode::NOT_IMPLEMENTED,
     "roost has no such request of Nacos: use `roost` or its HTTP interface",
 );
@@ -39,7 +39,7 @@ pub(super) const NO_REQUEST: (StatusCode, &str) = (
 const TOKEN_TTL_S: u64 = 18_000;
 /// The placeholder token that clients get while authentication is not required, and its TTL in
 /// seconds.
-const NO_TOKEN: (&str, u64) = ("none", 300);
+const PLACEHOLDER_TOKEN: (&str, u64) = ("none", 300);
 
 /// Builds the router for the HTTP port.
 pub(super) fn router(server: &NacosServer) -> Router {
@@ -49,31 +49,30 @@ pub(super) fn router(server: &NacosServer) -> Router {
 /// The version of the HTTP API, from the URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ApiVersion {
-    One,
-    Two,
-    Three,
+    V1,
+    V2,
+    V3,
 }
 
 async fn handle(State(server): State<NacosServer>, request: Request) -> Response {
     let path = request.uri().path();
     let path = path.strip_prefix("/nacos").unwrap_or(path).trim_end_matches('/');
-    let versions =
-        [("/v1/", ApiVersion::One), ("/v2/", ApiVersion::Two), ("/v3/", ApiVersion::Three)];
+    let versions = [("/v1/", ApiVersion::V1), ("/v2/", ApiVersion::V2), ("/v3/", ApiVersion::V3)];
     let matched = versions
         .into_iter()
         .find_map(|(prefix, version)| Some((version, path.strip_prefix(prefix)?)));
-    let Some((version, path)) = matched else { return NO_URL.into_response() };
+    let Some((version, path)) = matched else { return UNKNOWN_URL.into_response() };
     let path = path.strip_prefix("client/").unwrap_or(path).to_owned();
 
-    let site = Peer::site_of(request.extensions().get());
-    let future = Box::pin(answer(&server, version, &path, request));
-    let result = in_time(&server.0.requests, site, PATIENCE, future).await;
-    result.unwrap_or_else(|err| refusal(&server, version, err))
+    let site = Peer::client_network(request.extensions().get());
+    let future = Box::pin(serve_request(&server, version, &path, request));
+    let result = with_limits(&server.0.requests, site, REQUEST_TIMEOUT, future).await;
+    result.unwrap_or_else(|err| error_response(&server, version, err))
 }
 
 /// Builds the response for a failed request. Clients try their next server after any error.
-fn refusal(server: &NacosServer, version: ApiVersion, err: ServiceError) -> Response {
-    let (status, code) = match &err.reason().cause {
+fn error_response(server: &NacosServer, version: ApiVersion, err: ServiceError) -> Response {
+    let (status, code) = match &err.details().cause {
         Rejected(Code::AuthFailed | Code::NoAuth) => (StatusCode::FORBIDDEN, 10_002),
         Failed(Error::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, 20_002),
         Rejected(Code::BadVersion) => (StatusCode::CONFLICT, 20_005),
@@ -82,20 +81,20 @@ fn refusal(server: &NacosServer, version: ApiVersion, err: ServiceError) -> Resp
     };
 
     if status == StatusCode::SERVICE_UNAVAILABLE {
-        count(&server.0.counters.failures);
+        increment(&server.0.counters.failures);
     }
-    failure(version, (status, code), err)
+    error_response_with(version, (status, code), err)
 }
 
 /// Builds an error response with an HTTP `status` and a Nacos error `code`.
-pub(super) fn failure(
+pub(super) fn error_response_with(
     version: ApiVersion,
     (status, code): (StatusCode, u16),
     err: ServiceError,
 ) -> Response {
     let message = err.into_message();
     match version {
-        ApiVersion::One => (status, message).into_response(),
+        ApiVersion::V1 => (status, message).into_response(),
         _ => (status, axum::Json(json!({ "code": code, "message": message, "data": null })))
             .into_response(),
     }
@@ -103,7 +102,7 @@ pub(super) fn failure(
 
 /// Decodes a URL-encoded name or value. It must be UTF-8: the declared charset is ignored, because
 /// clients declare other encodings even when they send UTF-8.
-fn decoded(text: &[u8]) -> Result<String, ServiceError> {
+fn url_decode(text: &[u8]) -> Result<String, ServiceError> {
     let spaced: Vec<u8> =
         text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
     let text = percent_decode(&spaced).decode_utf8().map(Cow::into_owned);
@@ -114,7 +113,7 @@ fn decoded(text: &[u8]) -> Result<String, ServiceError> {
 
 /// Reads the parameters from the query string and, for a form, the body. Their memory stays
 /// reserved until `budget` is dropped.
-async fn parameters(
+async fn read_parameters(
     server: &NacosServer,
     parts: &Parts,
     body: Body,
@@ -135,45 +134,46 @@ async fn parameters(
         let pairs = [query, form].into_iter().flat_map(|part| part.split(|byte| *byte == b'&'));
         pairs.filter(|field| !field.is_empty())
     };
-    budget.take(&server.0.bodies, pairs().count() * VALUE_BYTES)?;
+    budget.reserve(&server.0.bodies, pairs().count() * VALUE_BYTES)?;
 
     let mut fields = Parameters::new();
     for field in pairs() {
-        let mut sides = field.splitn(2, |byte| *byte == b'=').map(decoded);
+        let mut sides = field.splitn(2, |byte| *byte == b'=').map(url_decode);
         let name = sides.next().transpose()?.unwrap_or_default();
         fields.insert(name, sides.next().transpose()?.unwrap_or_default().into());
     }
 
     // These two will be parsed as JSON, so reserve memory for that too.
-    let json = ["beat", "metadata"].map(|name| memory_of(text(&fields, name).as_bytes()));
-    budget.take(&server.0.bodies, json.iter().sum())?;
+    let json =
+        ["beat", "metadata"].map(|name| estimate_memory(string_param(&fields, name).as_bytes()));
+    budget.reserve(&server.0.bodies, json.iter().sum())?;
     Ok(fields)
 }
 
 /// Builds a successful response from the JSON `data`. Versions 2 and 3 wrap it in an envelope.
-pub(super) fn json_answer(version: ApiVersion, data: &str) -> Response {
+pub(super) fn json_response(version: ApiVersion, data: &str) -> Response {
     let body = match version {
-        ApiVersion::One => data.to_owned(),
+        ApiVersion::V1 => data.to_owned(),
         _ => format!(r#"{{"code":0,"message":"success","data":{data}}}"#),
     };
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-fn done(version: ApiVersion) -> Response {
+fn ok_response(version: ApiVersion) -> Response {
     match version {
-        ApiVersion::One => "ok".into_response(),
-        _ => json_answer(version, r#""ok""#),
+        ApiVersion::V1 => "ok".into_response(),
+        _ => json_response(version, r#""ok""#),
     }
 }
 
 /// Returns whether a parameter is `true`, ignoring case. As in Nacos, any other value is false.
-fn is_on(fields: &Parameters, name: &str) -> bool {
-    text(fields, name).trim().eq_ignore_ascii_case("true")
+fn is_true(fields: &Parameters, name: &str) -> bool {
+    string_param(fields, name).trim().eq_ignore_ascii_case("true")
 }
 
 /// Extracts the credentials from a request, whose parameters `field` looks up. Some clients send a
 /// token, others a username and password.
-pub(super) fn credentials(field: impl Fn(&str) -> String) -> Option<Credentials> {
+pub(super) fn parse_credentials(field: impl Fn(&str) -> String) -> Option<Credentials> {
     let token = field("accessToken");
     let name = field("username");
     match (token.is_empty(), name.is_empty()) {
@@ -193,11 +193,11 @@ impl NacosServer {
         password: &str,
     ) -> Result<Value, ServiceError> {
         let credentials = Credentials::Password(format!("{name}:{password}"));
-        let caller = Caller::log_in(self.node(), peer, Some(credentials)).await?;
+        let caller = Caller::authenticate(self.node(), peer, Some(credentials)).await?;
 
         let (token, ttl_s) = match caller.new_token(self.node(), TOKEN_TTL_S).await? {
             Some(token) => (token, TOKEN_TTL_S),
-            None => (NO_TOKEN.0.to_owned(), NO_TOKEN.1),
+            None => (PLACEHOLDER_TOKEN.0.to_owned(), PLACEHOLDER_TOKEN.1),
         };
         Ok(
             json!({ "accessToken": token, "tokenTtl": ttl_s, "globalAdmin": false, "username": name }),
@@ -217,7 +217,7 @@ pub(super) struct NacosRequest<'a> {
 }
 
 /// Serves the endpoints that need no authentication, and authenticates and dispatches all others.
-async fn answer(
+async fn serve_request(
     server: &NacosServer,
     version: ApiVersion,
     path: &str,
@@ -226,18 +226,18 @@ async fn answer(
     let (parts, body) = request.into_parts();
     check_client(&parts)?;
     let peer = parts.extensions.get::<Peer>();
-    let budget = BodyBudget::of(peer);
-    let fields = &parameters(server, &parts, body, &budget).await?;
+    let budget = BodyBudget::new(peer);
+    let fields = &read_parameters(server, &parts, body, &budget).await?;
 
     match (parts.method.as_str(), path) {
         ("GET", "console/health/liveness" | "console/health/readiness")
         | ("GET", "admin/core/state/liveness" | "admin/core/state/readiness") => {
             server.check_readiness()?;
-            return Ok(done(version));
+            return Ok(ok_response(version));
         }
         ("POST", "auth/login" | "auth/users/login" | "auth/user/login") => {
-            let name = text(fields, "username");
-            let password = text(fields, "password");
+            let name = string_param(fields, "username");
+            let password = string_param(fields, "password");
             let body_json = server.log_in(peer, &name, &password).await?;
             let bearer =
                 format!("Bearer {}", body_json["accessToken"].as_str().unwrap_or_default());
@@ -246,72 +246,72 @@ async fn answer(
         }
         // Respond before authenticating, because clients probe URLs to detect the server's version.
         _ if !["ns/", "cs/", "admin/cs/"].iter().any(|prefix| path.starts_with(prefix))
-            && !namespaces::is_about(path) =>
+            && !namespaces::is_namespace_path(path) =>
         {
-            return Ok(NO_URL.into_response());
+            return Ok(UNKNOWN_URL.into_response());
         }
         _ => {}
     }
 
-    let supplied = credentials(|name| text(fields, name).into_owned());
+    let supplied = parse_credentials(|name| string_param(fields, name).into_owned());
     let credentials =
         supplied.map_or_else(|| authorization(&parts.headers), |supplied| Ok(Some(supplied)))?;
-    let caller = Caller::log_in(server.node(), peer, credentials).await?;
-    NacosRequest { server, version, path, parts: &parts, fields, caller }.answer().await
+    let caller = Caller::authenticate(server.node(), peer, credentials).await?;
+    NacosRequest { server, version, path, parts: &parts, fields, caller }.dispatch().await
 }
 
 impl NacosRequest<'_> {
-    async fn answer(self) -> Result<Response, ServiceError> {
+    async fn dispatch(self) -> Result<Response, ServiceError> {
         match (self.parts.method.as_str(), self.path) {
             ("GET", "ns/operator/metrics") => {
                 let status = if self.server.check_readiness().is_ok() { "UP" } else { "DOWN" };
-                Ok(json_answer(self.version, &json!({ "status": status }).to_string()))
+                Ok(json_response(self.version, &json!({ "status": status }).to_string()))
             }
             ("POST", "ns/instance") | ("PUT", "ns/instance") | ("DELETE", "ns/instance") => {
-                self.change(self.parts.method.as_str()).await
+                self.handle_instance(self.parts.method.as_str()).await
             }
-            ("PUT", "ns/instance/beat") => self.beat().await,
-            ("GET", "ns/instance" | "ns/instance/list") => self.list().await,
-            ("GET", "ns/service/list" | "ns/catalog/services") => self.services().await,
+            ("PUT", "ns/instance/beat") => self.handle_beat().await,
+            ("GET", "ns/instance" | "ns/instance/list") => self.list_instances().await,
+            ("GET", "ns/service/list" | "ns/catalog/services") => self.list_services().await,
             (_, "cs/configs" | "cs/config" | "admin/cs/config")
-            | ("POST", "cs/configs/listener") => self.configure().await,
-            ("POST", path) if namespaces::is_about(path) => self.create_namespace().await,
-            ("GET", path) if namespaces::is_about(path) => Ok(self.namespaces()),
-            _ => Ok(NO_REQUEST.into_response()),
+            | ("POST", "cs/configs/listener") => self.handle_config_request().await,
+            ("POST", path) if namespaces::is_namespace_path(path) => self.create_namespace().await,
+            ("GET", path) if namespaces::is_namespace_path(path) => Ok(self.list_namespaces()),
+            _ => Ok(UNSUPPORTED_REQUEST.into_response()),
         }
     }
 
     /// Handles `ns/instance`: registers, updates, deregisters or renews an instance, depending on
     /// `method`.
-    async fn change(&self, method: &str) -> Result<Response, ServiceError> {
+    async fn handle_instance(&self, method: &str) -> Result<Response, ServiceError> {
         let NacosRequest { server, fields, caller, .. } = self;
-        let name = ServiceName::read(fields)?;
-        let instance = SentInstance::read(fields)?;
-        let path = path_of(&server.node().local(), &name, &instance)?;
+        let name = ServiceName::parse(fields)?;
+        let instance = InstanceParams::parse(fields)?;
+        let path = instance_path(&server.node().local(), &name, &instance)?;
 
         if method == "PUT" {
             update(server.node(), caller, &name, instance).await?;
         } else if method == "DELETE" {
             services::remove(server.node(), caller, &[path]).await?;
-        } else if !is_on(fields, "heartBeat") {
-            if instance.offers_something() {
-                register(server, caller, &name, instance, Life::Beats).await?;
+        } else if !is_true(fields, "heartBeat") {
+            if instance.has_port() {
+                register(server, caller, &name, instance, Liveness::Heartbeats).await?;
             }
         } else if !services::renew(server.node(), caller, &path).await? {
             let not_found =
                 json!({ "code": 21_003, "message": "instance not found", "data": null });
             return Ok(axum::Json(not_found).into_response());
         }
-        Ok(done(self.version))
+        Ok(ok_response(self.version))
     }
 
     /// Handles a heartbeat. A full beat, which carries the whole instance, registers it if
     /// necessary. A light beat for an unknown instance gets the code 20404, which makes the client
     /// re-register.
-    async fn beat(&self) -> Result<Response, ServiceError> {
+    async fn handle_beat(&self) -> Result<Response, ServiceError> {
         let node = self.server.node();
         let fields = self.fields;
-        let full_beat = text(self.fields, "beat");
+        let full_beat = string_param(self.fields, "beat");
 
         let mut beat_fields = match &*full_beat {
             "" => fields.clone(),
@@ -327,39 +327,39 @@ impl NacosRequest<'_> {
             }
         }
 
-        let name = ServiceName::read(fields)?;
-        let instance = SentInstance::read(&beat_fields)?;
-        let path = path_of(&node.local(), &name, &instance)?;
+        let name = ServiceName::parse(fields)?;
+        let instance = InstanceParams::parse(&beat_fields)?;
+        let path = instance_path(&node.local(), &name, &instance)?;
 
         let mut code = 10_200;
-        if instance.offers_something() && !services::renew(node, &self.caller, &path).await? {
+        if instance.has_port() && !services::renew(node, &self.caller, &path).await? {
             if full_beat.is_empty() {
                 code = 20_404;
             } else {
-                register(self.server, &self.caller, &name, instance, Life::Beats).await?;
+                register(self.server, &self.caller, &name, instance, Liveness::Heartbeats).await?;
             }
         }
 
         let registered = node.local().registered(&path).unwrap_or_default();
         let metadata = serde_json::from_value(registered["metadata"].clone()).unwrap_or_default();
-        let interval_ms = beat_ms(&metadata);
+        let interval_ms = beat_interval_ms(&metadata);
         let body =
             json!({ "clientBeatInterval": interval_ms, "code": code, "lightBeatEnabled": true });
-        Ok(json_answer(ApiVersion::One, &body.to_string()))
+        Ok(json_response(ApiVersion::V1, &body.to_string()))
     }
 
     /// Lists one page of service names. The catalog endpoint adds each service's group and instance
     /// count.
-    async fn services(&self) -> Result<Response, ServiceError> {
-        count(&self.server.0.counters.reads);
+    async fn list_services(&self) -> Result<Response, ServiceError> {
+        increment(&self.server.0.counters.reads);
         self.server.check_readiness()?;
 
         let is_catalog = self.path == "ns/catalog/services";
-        let group = (!is_catalog).then_some(GROUP);
+        let group = (!is_catalog).then_some(DEFAULT_GROUP);
         let (count, services) =
-            self.server.services(&self.caller.authority, self.fields, group).await?;
+            self.server.list_services(&self.caller.authority, self.fields, group).await?;
 
-        let render = |(group, service, count): &Listing| {
+        let render = |(group, service, count): &ServiceSummary| {
             if is_catalog {
                 json!({ "name": service, "groupName": group, "ipCount": count })
             } else {
@@ -368,47 +368,47 @@ impl NacosRequest<'_> {
         };
         let key = match self.version {
             _ if is_catalog => "serviceList",
-            ApiVersion::One => "doms",
+            ApiVersion::V1 => "doms",
             _ => "services",
         };
         let services: Value = services.iter().map(render).collect();
-        Ok(json_answer(self.version, &json!({ "count": count, key: services }).to_string()))
+        Ok(json_response(self.version, &json!({ "count": count, key: services }).to_string()))
     }
 
     /// Lists the instances of a service, or returns a single one for `ns/instance`.
-    async fn list(&self) -> Result<Response, ServiceError> {
+    async fn list_instances(&self) -> Result<Response, ServiceError> {
         let fields = self.fields;
-        let name = ServiceName::read(self.fields)?;
-        count(&self.server.0.counters.reads);
+        let name = ServiceName::parse(self.fields)?;
+        increment(&self.server.0.counters.reads);
         self.server.check_readiness()?;
 
         let filter = ListFilter {
-            clusters: either(fields, "clusters", "clusterName").into_owned(),
-            only_healthy: is_on(fields, "healthyOnly"),
+            clusters: string_param_or(fields, "clusters", "clusterName").into_owned(),
+            only_healthy: is_true(fields, "healthyOnly"),
         };
-        let list = self.server.list(&self.caller.authority, &name).await?;
+        let list = self.server.service_list(&self.caller.authority, &name).await?;
 
         if self.path == "ns/instance" {
-            let ip = text(fields, "ip");
-            let port = text(fields, "port");
+            let ip = string_param(fields, "ip");
+            let port = string_param(fields, "port");
             let is_match = |host: &Value| host["ip"] == *ip && host["port"].to_string() == port;
             let Some(mut instance) = list.list.find(&filter.clusters, is_match) else {
                 return Ok((StatusCode::NOT_FOUND, "no matched ip found!").into_response());
             };
             instance["service"] = instance["serviceName"].clone();
-            return Ok(json_answer(self.version, &instance.to_string()));
+            return Ok(json_response(self.version, &instance.to_string()));
         }
 
         let build = || {
-            if self.version == ApiVersion::Three {
-                return json_answer(self.version, &list.list.hosts(&filter));
+            if self.version == ApiVersion::V3 {
+                return json_response(self.version, &list.list.hosts_json(&filter));
             }
-            let times = (list.ms, HTTP_CACHE_MS);
+            let times = (list.time_ms, HTTP_CACHE_MS);
             let info = list.list.service_info(&name.grouped(), &name, &filter, times).concat();
-            json_answer(self.version, &String::from_utf8_lossy(&info))
+            json_response(self.version, &String::from_utf8_lossy(&info))
         };
-        let site = Peer::site_of(self.parts.extensions.get());
-        make_answer(self.server.node(), site, list.list.whole.len(), build).await
+        let site = Peer::client_network(self.parts.extensions.get());
+        build_response(self.server.node(), site, list.list.unfiltered.len(), build).await
     }
 }
 
@@ -428,9 +428,9 @@ mod tests {
             .body(Body::from("a=b"));
         let (parts, body) = request.unwrap().into_parts();
 
-        let budget = BodyBudget::of(None);
-        let fields = parameters(&server, &parts, body, &budget).await.unwrap();
-        assert_eq!(text(&fields, "a"), "b");
+        let budget = BodyBudget::new(None);
+        let fields = read_parameters(&server, &parts, body, &budget).await.unwrap();
+        assert_eq!(string_param(&fields, "a"), "b");
         assert_eq!(server.0.bodies.taken(), 3 + VALUE_BYTES);
 
         drop(budget);

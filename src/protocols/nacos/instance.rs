@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use roost_core::api::Registration;
 use roost_core::registry::{
     CheckStatus, CheckedService, Health, HealthCheck, Instance, PERSISTENT, WEIGHT_DEFAULT, addr,
-    is_of_one_protocol,
+    is_protocol_specific_key,
 };
 use roost_core::types::{PathError, ZnodePath, bare_host, map_of};
 
-use super::fields::{ParameterError, Parameters, either, text, value};
-use super::name::{CLUSTER, GROUP, ServiceName, grouped};
+use super::fields::{ParameterError, Parameters, parse_param, string_param, string_param_or};
+use super::name::{DEFAULT_CLUSTER, DEFAULT_GROUP, ServiceName, grouped_name};
 
 /// The metadata key for an instance's cluster. Spring Cloud Alibaba uses the same key.
 const CLUSTER_KEY: &str = "nacos.cluster";
@@ -33,15 +33,15 @@ const CHECK_INTERVAL_MS: u64 = 5_000;
 /// The timeout of that check.
 const CHECK_TIMEOUT_MS: u64 = 3_000;
 /// The default time without a heartbeat after which an instance is unhealthy.
-const UNHEALTHY_MS: u64 = 15_000;
+const DEFAULT_BEAT_TIMEOUT_MS: u64 = 15_000;
 /// The default time without a heartbeat after which an instance is removed.
-const REMOVED_MS: u64 = 30_000;
+const DEFAULT_DELETE_TIMEOUT_MS: u64 = 30_000;
 /// The default heartbeat interval.
-const BEAT_MS: u64 = 5_000;
+const DEFAULT_BEAT_INTERVAL_MS: u64 = 5_000;
 
 /// An instance as a client describes it in a request.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct SentInstance {
+pub(super) struct InstanceParams {
     pub(super) ip: String,
     pub(super) port: u16,
     /// `None` if the client omitted it. The same goes for `is_enabled`.
@@ -55,15 +55,16 @@ pub(super) struct SentInstance {
 
 /// Parses the `metadata` parameter: a JSON object, a string that contains one, or comma-separated
 /// `key=value` pairs.
-fn metadata(fields: &Parameters) -> Result<BTreeMap<String, String>, ParameterError> {
-    let raw = text(fields, "metadata");
+fn parse_metadata(fields: &Parameters) -> Result<BTreeMap<String, String>, ParameterError> {
+    let raw = string_param(fields, "metadata");
     if raw.trim().is_empty() {
         return Ok(BTreeMap::new());
     }
 
     if let Ok(object) = serde_json::from_str::<Parameters>(&raw) {
         let non_null = object.iter().filter(|(_, value)| !value.is_null());
-        let entries = non_null.map(|(key, _)| (key.clone(), text(&object, key).into_owned()));
+        let entries =
+            non_null.map(|(key, _)| (key.clone(), string_param(&object, key).into_owned()));
         return Ok(map_of(entries));
     }
 
@@ -76,52 +77,52 @@ fn metadata(fields: &Parameters) -> Result<BTreeMap<String, String>, ParameterEr
     pairs.map(map_of).ok_or_else(|| ParameterError(message.to_owned()))
 }
 
-impl SentInstance {
+impl InstanceParams {
     /// Parses an instance from request parameters. Fails if a parameter is missing or invalid.
-    pub(super) fn read(fields: &Parameters) -> Result<SentInstance, ParameterError> {
-        let ip = text(fields, "ip").trim().to_owned();
+    pub(super) fn parse(fields: &Parameters) -> Result<InstanceParams, ParameterError> {
+        let ip = string_param(fields, "ip").trim().to_owned();
         if ip.is_empty() {
             return Err(ParameterError("ip is missing".to_owned()));
         }
 
-        let weight: Option<f64> = value(fields, "weight")?;
+        let weight: Option<f64> = parse_param(fields, "weight")?;
         if let Some(weight) = weight.filter(|weight| !(0.0..=WEIGHT_MAX).contains(weight)) {
             return Err(ParameterError(format!(
                 "weight is {weight}: it must be 0 to {WEIGHT_MAX}"
             )));
         }
 
-        let cluster = either(fields, "clusterName", "cluster").trim().to_owned();
-        Ok(SentInstance {
+        let cluster = string_param_or(fields, "clusterName", "cluster").trim().to_owned();
+        Ok(InstanceParams {
             ip,
-            port: value(fields, "port")?
+            port: parse_param(fields, "port")?
                 .ok_or_else(|| ParameterError("port is missing".to_owned()))?,
             weight,
-            is_healthy: value(fields, "healthy")?.unwrap_or(true),
-            is_enabled: value(fields, "enabled")?.or(value(fields, "enable")?),
-            is_ephemeral: value(fields, "ephemeral")?.unwrap_or(true),
-            cluster: if cluster.is_empty() { CLUSTER.to_owned() } else { cluster },
-            metadata: metadata(fields)?,
+            is_healthy: parse_param(fields, "healthy")?.unwrap_or(true),
+            is_enabled: parse_param(fields, "enabled")?.or(parse_param(fields, "enable")?),
+            is_ephemeral: parse_param(fields, "ephemeral")?.unwrap_or(true),
+            cluster: if cluster.is_empty() { DEFAULT_CLUSTER.to_owned() } else { cluster },
+            metadata: parse_metadata(fields)?,
         })
     }
 
     /// Returns whether the instance has a port to connect to. Dubbo consumers register themselves
     /// with port 0, and retry until that succeeds, so such registrations are accepted but not
     /// stored.
-    pub(super) fn offers_something(&self) -> bool {
+    pub(super) fn has_port(&self) -> bool {
         self.port != 0
     }
 
     /// Converts the instance to a registration in the service `name`.
-    pub(super) fn registration(self, name: &ServiceName) -> Result<Registration, PathError> {
+    pub(super) fn into_registration(self, name: &ServiceName) -> Result<Registration, PathError> {
         let path = self.path(name)?;
         let weight = self.registry_weight().unwrap_or(WEIGHT_DEFAULT);
 
         let mut metadata = self.metadata;
         if !self.is_ephemeral {
-            check_of(&self.ip, self.port, self.is_healthy).store(&mut metadata);
+            port_check(&self.ip, self.port, self.is_healthy).store(&mut metadata);
         }
-        if self.cluster != CLUSTER {
+        if self.cluster != DEFAULT_CLUSTER {
             metadata.insert(CLUSTER_KEY.to_owned(), self.cluster);
         }
 
@@ -141,40 +142,42 @@ impl SentInstance {
             weight: Some(weight),
             metadata,
             status: Some(status.to_owned()),
-            group: Some(name.group.clone()).filter(|group| group != GROUP),
+            group: Some(name.group.clone()).filter(|group| group != DEFAULT_GROUP),
             ..Registration::default()
         })
     }
 
     /// Returns the path at which the instance is stored if it is new.
     pub(super) fn path(&self, name: &ServiceName) -> Result<ZnodePath, PathError> {
-        let [prefix, suffix] = self.identity(name);
-        name.list.child(&format!("{prefix}{}{suffix}", self.cluster))
+        let [prefix, suffix] = self.name_affixes(name);
+        name.directory.child(&format!("{prefix}{}{suffix}", self.cluster))
     }
 
     /// Returns the prefix and suffix of the instance's znode name, which together identify it. The
     /// cluster goes between them.
-    pub(super) fn identity(&self, name: &ServiceName) -> [String; 2] {
+    pub(super) fn name_affixes(&self, name: &ServiceName) -> [String; 2] {
         let marker = if self.is_ephemeral { "" } else { PERSISTENT };
         [format!("{}#{}#", self.ip, self.port), format!("#{}{marker}", name.group)]
     }
 
     /// Returns the weight on the registry's scale, if the client specified one.
     pub(super) fn registry_weight(&self) -> Option<u32> {
-        self.weight.map(registry_weight)
+        self.weight.map(to_registry_weight)
     }
 
     /// Returns the time without a heartbeat after which the instance is unhealthy, and the
     /// additional time after which it is removed.
-    pub(super) fn patience_ms(&self) -> (u64, u64) {
-        let unhealthy_ms = preserved(&self.metadata, "heart.beat.timeout").unwrap_or(UNHEALTHY_MS);
-        let removed_ms = preserved(&self.metadata, "ip.delete.timeout").unwrap_or(REMOVED_MS);
+    pub(super) fn timeouts_ms(&self) -> (u64, u64) {
+        let unhealthy_ms =
+            preserved_ms(&self.metadata, "heart.beat.timeout").unwrap_or(DEFAULT_BEAT_TIMEOUT_MS);
+        let removed_ms =
+            preserved_ms(&self.metadata, "ip.delete.timeout").unwrap_or(DEFAULT_DELETE_TIMEOUT_MS);
         (unhealthy_ms, removed_ms.saturating_sub(unhealthy_ms))
     }
 }
 
 /// Builds the TCP check for a persistent instance.
-fn check_of(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
+fn port_check(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
     let check = HealthCheck {
         id: format!("nacos:{ip}:{port}"),
         name: "Port of the instance".to_owned(),
@@ -193,19 +196,19 @@ fn check_of(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
 
 /// Reads a positive duration from the metadata key `preserved.<name>`, which is how Nacos lets an
 /// instance override its timeouts.
-fn preserved(metadata: &BTreeMap<String, String>, name: &str) -> Option<u64> {
+fn preserved_ms(metadata: &BTreeMap<String, String>, name: &str) -> Option<u64> {
     metadata.get(&format!("preserved.{name}"))?.trim().parse().ok().filter(|ms| *ms > 0)
 }
 
 /// Returns the heartbeat interval for an instance with `metadata`.
-pub(super) fn beat_ms(metadata: &BTreeMap<String, String>) -> u64 {
-    preserved(metadata, "heart.beat.interval").unwrap_or(BEAT_MS)
+pub(super) fn beat_interval_ms(metadata: &BTreeMap<String, String>) -> u64 {
+    preserved_ms(metadata, "heart.beat.interval").unwrap_or(DEFAULT_BEAT_INTERVAL_MS)
 }
 
 /// Converts a Nacos weight to the registry's scale. A positive weight never rounds to 0, which
 /// would mean no traffic.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is in range")]
-fn registry_weight(weight: f64) -> u32 {
+fn to_registry_weight(weight: f64) -> u32 {
     let rounded = (weight * f64::from(WEIGHT_DEFAULT)).round() as u32;
     if weight > 0.0 { rounded.max(1) } else { 0 }
 }
@@ -226,21 +229,22 @@ pub(super) struct NacosInstance {
 
 impl NacosInstance {
     /// Converts an instance of `service` that was registered through any protocol.
-    pub(super) fn of(
+    pub(super) fn new(
         service: &str,
         instance: &Instance,
         checked: Option<&CheckedService>,
         health: Health,
     ) -> NacosInstance {
-        let group = instance.group.as_deref().filter(|group| !group.is_empty()).unwrap_or(GROUP);
-        let cluster = instance.metadata.get(CLUSTER_KEY).map_or(CLUSTER, String::as_str);
+        let group =
+            instance.group.as_deref().filter(|group| !group.is_empty()).unwrap_or(DEFAULT_GROUP);
+        let cluster = instance.metadata.get(CLUSTER_KEY).map_or(DEFAULT_CLUSTER, String::as_str);
 
-        let is_exposed = |key: &String| key != CLUSTER_KEY && !is_of_one_protocol(key);
+        let is_exposed = |key: &String| key != CLUSTER_KEY && !is_protocol_specific_key(key);
         let metadata = instance.metadata.iter().filter(|(key, _)| is_exposed(key));
         let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
 
         let ip = bare_host(&instance.host);
-        let service = grouped(group, service);
+        let service = grouped_name(group, service);
         let fields = json!({
             "instanceId": format!("{ip}#{}#{cluster}#{service}", instance.port),
             "ip": ip,
@@ -271,8 +275,8 @@ impl NacosInstance {
 mod tests {
     use super::*;
 
-    fn read(fields: Value) -> Result<SentInstance, ParameterError> {
-        SentInstance::read(fields.as_object().unwrap())
+    fn read(fields: Value) -> Result<InstanceParams, ParameterError> {
+        InstanceParams::parse(fields.as_object().unwrap())
     }
 
     #[test]
@@ -287,7 +291,7 @@ mod tests {
         assert_eq!(Ok(&instance), read(strings).as_ref());
 
         let name = ServiceName::new("dev", "RED", "shop").unwrap();
-        let registration = instance.registration(&name).unwrap();
+        let registration = instance.into_registration(&name).unwrap();
         assert_eq!(registration.id.as_deref(), Some("10.0.0.7#8080#HZ#RED"));
         assert_eq!((registration.weight, registration.group.as_deref()), (Some(150), Some("RED")));
         assert_eq!(registration.status.as_deref(), Some("out_of_service"));
@@ -318,7 +322,7 @@ mod tests {
         for (weight, expected) in
             [(0.0, 0), (0.001, 1), (1.0, 100), (2.555, 256), (WEIGHT_MAX, 1_000_000)]
         {
-            assert_eq!(registry_weight(weight), expected);
+            assert_eq!(to_registry_weight(weight), expected);
         }
     }
 
@@ -326,7 +330,7 @@ mod tests {
     fn metadata_overrides_the_heartbeat_timeouts() {
         let timings = |metadata: Value| {
             let instance = read(json!({"ip": "h", "port": 1, "metadata": metadata})).unwrap();
-            (beat_ms(&instance.metadata), instance.patience_ms())
+            (beat_interval_ms(&instance.metadata), instance.timeouts_ms())
         };
         assert_eq!(timings(json!({})), (5_000, (15_000, 15_000)));
 

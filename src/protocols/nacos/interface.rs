@@ -6,21 +6,23 @@ use roost_core::values;
 use roost_net::tls::TlsMode;
 
 use super::{NacosServer, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
+use crate::interface::{
+    Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, join_addresses, section,
+};
 
 /// Clients add this offset to their configured port to get the gRPC port.
-const GRPC_ABOVE: u16 = 1_000;
+const GRPC_PORT_OFFSET: u16 = 1_000;
 
 /// Static information about the Nacos protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "nacos",
     title: "Nacos",
     port: 8848,
     dev_offset: 50,
-    sockets: &[Socket::Tcp(0), Socket::Tcp(GRPC_ABOVE)],
+    sockets: &[Socket::Tcp(0), Socket::Tcp(GRPC_PORT_OFFSET)],
     has_tls: true,
     invitation: "Nacos clients connect to",
-    addresses: |_, nodes| joined(nodes),
+    addresses: |_, nodes| join_addresses(nodes),
 };
 
 section! {
@@ -36,7 +38,7 @@ section! {
 }
 
 impl Interface for Section {
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let server = NacosServer::new(context.node, context.stop);
         let http = context.sockets.next_tcp();
         let grpc = context.sockets.next_tcp();

@@ -31,7 +31,7 @@ impl Projection for GroupedServices {
     const PROTOCOL: Option<Protocol> = Some(Protocol::Nacos);
 
     fn instance(service: &str, registered: &Registered<'_>) -> NacosInstance {
-        NacosInstance::of(
+        NacosInstance::new(
             service,
             &registered.instance,
             registered.checked.as_ref(),
@@ -60,11 +60,11 @@ impl Projection for GroupedServices {
 }
 
 /// A group, a service in it, and the service's instance count in that group.
-pub(super) type Listing = (String, Arc<str>, usize);
+pub(super) type ServiceSummary = (String, Arc<str>, usize);
 
 impl GroupedServices {
     /// Returns the services of `group`, or of all groups for `None`, sorted by group and name.
-    pub(super) fn services(&self, group: Option<&str>) -> impl Iterator<Item = Listing> {
+    pub(super) fn services(&self, group: Option<&str>) -> impl Iterator<Item = ServiceSummary> {
         let first: (String, Arc<str>) = (group.unwrap_or_default().to_owned(), Arc::from(""));
         let services = self.0.range(first..);
         let services = services.take_while(move |((entry_group, _), _)| {
@@ -75,14 +75,14 @@ impl GroupedServices {
 }
 
 /// A service's instance lists, by group.
-pub(super) type GroupLists = HashMap<String, Arc<List>>;
+pub(super) type GroupLists = HashMap<String, Arc<InstanceList>>;
 
 /// A service's instances in one group.
 #[derive(Debug)]
-pub(super) struct List {
+pub(super) struct InstanceList {
     /// The unfiltered list as the tail of a `ServiceInfo`. Most clients want this, so it is encoded
     /// once for all of them.
-    pub(super) whole: Bytes,
+    pub(super) unfiltered: Bytes,
     instances: Vec<Arc<NacosInstance>>,
     /// Whether the probes of all ready instances fail. The registry then probably cannot reach
     /// them, so they are reported as healthy.
@@ -95,18 +95,19 @@ pub(super) struct ServiceList {
     /// The zxid of the state, which never decreases.
     pub(super) zxid: Zxid,
     /// The time of the state, in milliseconds since the Unix epoch.
-    pub(super) ms: u64,
-    pub(super) list: Arc<List>,
+    pub(super) time_ms: u64,
+    pub(super) list: Arc<InstanceList>,
 }
 
 /// Splits a service's `instances` into one list per group.
-pub(super) fn lists(instances: &[Arc<NacosInstance>]) -> Arc<GroupLists> {
+pub(super) fn group_lists(instances: &[Arc<NacosInstance>]) -> Arc<GroupLists> {
     let mut by_group: BTreeMap<String, Vec<Arc<NacosInstance>>> = BTreeMap::new();
     for instance in instances {
         by_group.entry(instance.group.clone()).or_default().push(instance.clone());
     }
-    let lists =
-        by_group.into_iter().map(|(group, instances)| (group, Arc::new(List::new(instances))));
+    let lists = by_group
+        .into_iter()
+        .map(|(group, instances)| (group, Arc::new(InstanceList::new(instances))));
     Arc::new(map_of(lists))
 }
 
@@ -118,14 +119,14 @@ pub(super) struct ListFilter {
     pub(super) only_healthy: bool,
 }
 
-impl Default for List {
-    fn default() -> List {
-        List::new(Vec::new())
+impl Default for InstanceList {
+    fn default() -> InstanceList {
+        InstanceList::new(Vec::new())
     }
 }
 
-impl List {
-    fn new(instances: Vec<Arc<NacosInstance>>) -> List {
+impl InstanceList {
+    fn new(instances: Vec<Arc<NacosInstance>>) -> InstanceList {
         let ready = instances
             .iter()
             .filter(|instance| instance.is_listed && instance.is_ready)
@@ -134,8 +135,8 @@ impl List {
         let is_protected = ready.contains(&Health::Unhealthy)
             && ready.iter().all(|health| *health >= Health::Unhealthy);
 
-        let mut list = List { whole: Bytes::new(), instances, is_protected };
-        list.whole = list.rest(&ListFilter::default()).into();
+        let mut list = InstanceList { unfiltered: Bytes::new(), instances, is_protected };
+        list.unfiltered = list.encode_tail(&ListFilter::default()).into();
         list
     }
 
@@ -160,17 +161,18 @@ impl List {
             .ok()
         };
         let is_candidate = |instance: &&Arc<NacosInstance>| {
-            is_of(instance, clusters) && (instance.is_listed || instance.health != Health::Gone)
+            is_in_clusters(instance, clusters)
+                && (instance.is_listed || instance.health != Health::Gone)
         };
         self.instances.iter().filter(is_candidate).filter_map(to_json).find(predicate)
     }
 
     /// Encodes the instances that match `filter` as a JSON array.
-    pub(super) fn hosts(&self, filter: &ListFilter) -> String {
+    pub(super) fn hosts_json(&self, filter: &ListFilter) -> String {
         let mut hosts = String::from("[");
         for instance in self.instances.iter().filter(|instance| instance.is_listed) {
             let is_healthy = self.is_healthy(instance);
-            if is_of(instance, &filter.clusters) && (is_healthy || !filter.only_healthy) {
+            if is_in_clusters(instance, &filter.clusters) && (is_healthy || !filter.only_healthy) {
                 let comma = if hosts.len() > 1 { "," } else { "" };
                 let result = write!(hosts, r#"{comma}{{"healthy":{is_healthy},{}"#, instance.json);
                 result.expect("it is written to memory");
@@ -180,8 +182,8 @@ impl List {
     }
 
     /// Returns whether `other` looks identical to clients.
-    pub(super) fn shows_same(&self, other: &List) -> bool {
-        self.whole == other.whole
+    pub(super) fn has_same_content(&self, other: &InstanceList) -> bool {
+        self.unfiltered == other.unfiltered
     }
 
     /// Encodes the filtered list as a `ServiceInfo`, in two chunks. `ms` becomes `lastRefTime`, and
@@ -200,23 +202,24 @@ impl List {
         );
 
         let is_unfiltered = *filter == ListFilter::default();
-        let tail = if is_unfiltered { self.whole.clone() } else { self.rest(filter).into() };
+        let tail =
+            if is_unfiltered { self.unfiltered.clone() } else { self.encode_tail(filter).into() };
         [head.into(), tail]
     }
 
     /// Encodes the part of a `ServiceInfo` that depends only on the instances and `filter`.
-    fn rest(&self, filter: &ListFilter) -> String {
+    fn encode_tail(&self, filter: &ListFilter) -> String {
         format!(
             r#""checksum":"","allIPs":false,"allIps":false,"reachProtectionThreshold":{},"valid":true,"hosts":{}}}"#,
             self.is_protected,
-            self.hosts(filter),
+            self.hosts_json(filter),
         )
     }
 }
 
 /// Returns whether `instance` is in one of the comma-separated `clusters`. An empty string matches
 /// all.
-fn is_of(instance: &NacosInstance, clusters: &str) -> bool {
+fn is_in_clusters(instance: &NacosInstance, clusters: &str) -> bool {
     clusters.is_empty() || clusters.split(',').any(|name| name.trim() == instance.cluster)
 }
 
@@ -224,7 +227,7 @@ fn is_of(instance: &NacosInstance, clusters: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn list(instances: &[(&str, bool, Health)]) -> Arc<List> {
+    fn list(instances: &[(&str, bool, Health)]) -> Arc<InstanceList> {
         let build = |(cluster, is_ready, health): &(&str, bool, Health)| {
             let group = "G".to_owned();
             let json = format!(r#""c":"{cluster}"}}"#);
@@ -239,7 +242,7 @@ mod tests {
             Arc::new(instance)
         };
         let built: Vec<_> = instances.iter().map(build).collect();
-        lists(&built)["G"].clone()
+        group_lists(&built)["G"].clone()
     }
 
     #[test]
@@ -254,7 +257,7 @@ mod tests {
 
         let hosts = |clusters: &str, only_healthy| {
             let filter = ListFilter { clusters: clusters.to_owned(), only_healthy };
-            let hosts: Vec<Value> = serde_json::from_str(&list.hosts(&filter)).unwrap();
+            let hosts: Vec<Value> = serde_json::from_str(&list.hosts_json(&filter)).unwrap();
             let describe =
                 |host: Value| format!("{}{}", host["c"].as_str().unwrap(), host["healthy"]);
             hosts.into_iter().map(describe).collect::<Vec<_>>().join(" ")

@@ -60,28 +60,28 @@ use roost_cluster::node::{Gauge, Node};
 use roost_core::access::Right;
 use roost_core::limits::HTTP2_REQUESTS_MAX;
 use roost_core::types::AclId;
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
-use crate::http_server::{self, Http2, ResponseCache, Served};
+use crate::http_server::{self, Http2, ResponseCache, ServerSpec};
 use crate::services::{Caller, Catalogue, ServiceError};
 use clients::{Clients, Topic};
-use fields::{ParameterError, Parameters, either, text, value};
+use fields::{ParameterError, Parameters, parse_param, string_param, string_param_or};
 use limits::{
     NACOS_BODIES_BYTES_MAX, NACOS_CONNECTIONS_MAX, NACOS_FOLLOWED_BYTES_MAX,
     NACOS_MESSAGES_BYTES_MAX, NACOS_REQUESTS_MAX,
 };
-use list::{GroupedServices, Listing, ServiceList, lists};
+use list::{GroupedServices, ServiceList, ServiceSummary, group_lists};
 use name::{ServiceName, registry_namespace};
 
 pub use interface::{ABOUT, Section};
 
 /// The request timeout. Clients themselves wait for 3 seconds.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The minimum interval between pushes to a client. Changes in quick succession are batched.
-const PAUSE: Duration = Duration::from_millis(100);
+const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between checks of which clients are alive.
-const LOOK: Duration = Duration::from_millis(2_500);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(2_500);
 
 /// The Nacos server of one node. Clones share the same state.
 #[derive(Clone)]
@@ -91,7 +91,7 @@ struct Inner {
     node: Node,
     stop: CancellationToken,
     catalogue: Catalogue<GroupedServices>,
-    entries: ResponseCache<Arc<config::ConfigEntry>>,
+    config_cache: ResponseCache<Arc<config::ConfigEntry>>,
     clients: Clients,
     connections: FairLimit,
     requests: FairLimit,
@@ -100,7 +100,7 @@ struct Inner {
     /// Limits the memory used by the parsed fields of large gRPC messages, in bytes.
     messages: FairLimit,
     /// Limits the memory used by subscriptions, in bytes.
-    followed: FairLimit,
+    subscriptions: FairLimit,
     counters: NacosCounters,
 }
 
@@ -119,7 +119,7 @@ struct NacosCounters {
     failures: AtomicU64,
 }
 
-fn count(counter: &AtomicU64) {
+fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -130,13 +130,13 @@ impl NacosServer {
             catalogue: Catalogue::new(node.clone()),
             node,
             stop,
-            entries: ResponseCache::default(),
+            config_cache: ResponseCache::default(),
             clients: Clients::default(),
             connections: FairLimit::new(NACOS_CONNECTIONS_MAX),
             requests: FairLimit::new(NACOS_REQUESTS_MAX),
-            bodies: FairLimit::new(memory_part(NACOS_BODIES_BYTES_MAX)),
-            messages: FairLimit::new(memory_part(NACOS_MESSAGES_BYTES_MAX)),
-            followed: FairLimit::new(memory_part(NACOS_FOLLOWED_BYTES_MAX)),
+            bodies: FairLimit::new(memory_budget(NACOS_BODIES_BYTES_MAX)),
+            messages: FairLimit::new(memory_budget(NACOS_MESSAGES_BYTES_MAX)),
+            subscriptions: FairLimit::new(memory_budget(NACOS_FOLLOWED_BYTES_MAX)),
             counters: NacosCounters::default(),
         }))
     }
@@ -172,13 +172,13 @@ impl NacosServer {
 
     /// Completes when streams must close, because the node is stopping or its clients should move
     /// to another node.
-    async fn ends(&self) {
-        http_server::ends(self.node(), &self.0.stop).await;
+    async fn closing(&self) {
+        http_server::wait_for_failover(self.node(), &self.0.stop).await;
     }
 
     /// Returns the instance list of a service, which is empty if the service does not exist. Fails
     /// if the client may not subscribe to the service.
-    async fn list(
+    async fn service_list(
         &self,
         authority: &[AclId],
         name: &ServiceName,
@@ -189,34 +189,38 @@ impl NacosServer {
 
         let (zxid, list) = match service {
             Some(service) => {
-                let lists = service.answer(lists).await;
+                let lists = service.response(group_lists).await;
                 (service.zxid, lists.get(&name.group).cloned().unwrap_or_default())
             }
             None => {
-                let caller = Caller::of(authority.to_vec());
-                caller.admit(self.node(), (&name.namespace, &name.service), Right::Read)?;
+                let caller = Caller::new(authority.to_vec());
+                caller.authorize_service(
+                    self.node(),
+                    (&name.namespace, &name.service),
+                    Right::Read,
+                )?;
                 (tree.zxid(), Arc::default())
             }
         };
 
-        Ok(ServiceList { zxid, ms: time::time_of(&tree), list })
+        Ok(ServiceList { zxid, time_ms: time::timestamp_ms(&tree), list })
     }
 
     /// Returns the total number of services and the requested page of them. If the request names no
     /// group, lists `default_group`, or all groups if that is `None`.
-    async fn services(
+    async fn list_services(
         &self,
         authority: &[AclId],
         fields: &Parameters,
         default_group: Option<&str>,
-    ) -> Result<(usize, Vec<Listing>), ServiceError> {
-        let page: usize = value(fields, "pageNo")?.unwrap_or(1);
-        let size = value(fields, "pageSize")?.unwrap_or(20);
+    ) -> Result<(usize, Vec<ServiceSummary>), ServiceError> {
+        let page: usize = parse_param(fields, "pageNo")?.unwrap_or(1);
+        let size = parse_param(fields, "pageSize")?.unwrap_or(20);
         let offset = page.saturating_sub(1).saturating_mul(size);
 
-        let namespace = either(fields, "namespaceId", "namespace");
+        let namespace = string_param_or(fields, "namespaceId", "namespace");
         let view = self.0.catalogue.all(authority, registry_namespace(&namespace)).await;
-        let group = text(fields, "groupName");
+        let group = string_param(fields, "groupName");
         let group = Some(&*group).filter(|group| !group.is_empty()).or(default_group);
 
         let count = view.projection.services(group).count();
@@ -224,18 +228,18 @@ impl NacosServer {
     }
 
     /// Periodically renews the instances of all live clients. Runs until the node stops.
-    async fn look_after(&self) {
+    async fn keep_alive_loop(&self) {
         let mut since_ms = self.now_ms();
         loop {
             time::catch_up(self.node()).await;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(LIVENESS_INTERVAL).await;
 
             let now_ms = self.now_ms();
             for client in self.0.clients.all() {
-                let is_alive = client.is_heard(since_ms, now_ms);
+                let is_alive = client.check_liveness(since_ms, now_ms);
                 let paths = client.registered();
                 let authority = client.authority();
-                self.node().access().note_poll(&authority);
+                self.node().access().record_poll(&authority);
 
                 // Read the state only now, so that it contains all of `paths`.
                 let tree = self.node().local();
@@ -247,7 +251,7 @@ impl NacosServer {
 
                         // The instance was removed, so the client has to re-register.
                         None if tree.get(path.as_str()).is_none() => {
-                            client.topics.report(Arc::new(Topic::Farewell));
+                            client.topics.mark_due(Arc::new(Topic::Reconnect));
                         }
                         _ => {}
                     }
@@ -264,13 +268,13 @@ impl NacosServer {
 /// server's `stop` token is cancelled.
 pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::Result<()> {
     let serve = |listener, router| {
-        let served = Served {
+        let served = ServerSpec {
             name: ABOUT.title,
             router,
             without_tls: None,
             connections: server.0.connections.clone(),
-            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: true }),
-            refuse: http_server::refused,
+            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true }),
+            reject: http_server::plain_text_error,
         };
         http_server::serve(listener, server.node().clone(), served, server.0.stop.clone())
     };
@@ -281,6 +285,6 @@ pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::R
     tokio::select! {
         biased;
         result = serving => result,
-        () = server.look_after() => Ok(()),
+        () = server.keep_alive_loop() => Ok(()),
     }
 }

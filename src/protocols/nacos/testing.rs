@@ -7,7 +7,7 @@ use roost_core::api::callable_host;
 use roost_core::registry::{Health, Instance};
 
 use super::fields::Parameters;
-use super::instance::{NacosInstance, SentInstance};
+use super::instance::{InstanceParams, NacosInstance};
 use super::name::ServiceName;
 
 /// Checks one registration, given as the service name, a newline, and the instance as JSON.
@@ -20,27 +20,27 @@ pub(super) fn check(request: &[u8]) {
         return;
     };
 
-    let Some(json) = listed(&name, &fields) else { return };
+    let Some(json) = listed_json(&name, &fields) else { return };
     // A single malformed instance would make the service's whole list unreadable for a client.
     let reparsed: Value = serde_json::from_str(&json).unwrap_or_else(|err| panic!("{err}: {json}"));
     let reparsed = reparsed.as_object().expect("it is an object");
-    assert_eq!(listed(&name, reparsed), Some(json), "a copy differs from its original");
+    assert_eq!(listed_json(&name, reparsed), Some(json), "a copy differs from its original");
 }
 
 /// Returns the JSON that other clients would see after this registration, or `None` if it is
 /// rejected or gets no traffic.
-fn listed(name: &ServiceName, fields: &Parameters) -> Option<String> {
-    let registration = SentInstance::read(fields).ok()?.registration(name).ok()?;
+fn listed_json(name: &ServiceName, fields: &Parameters) -> Option<String> {
+    let registration = InstanceParams::parse(fields).ok()?.into_registration(name).ok()?;
     let host = callable_host(&registration.host).ok()?;
     let instance = Instance {
         weight: registration.weight?,
         metadata: registration.metadata,
         status: registration.status?,
         group: registration.group,
-        ..Instance::at("roost", &host, registration.port).ok()?
+        ..Instance::new("roost", &host, registration.port).ok()?
     };
 
-    let view = NacosInstance::of(&name.service, &instance, None, Health::Healthy);
+    let view = NacosInstance::new(&name.service, &instance, None, Health::Healthy);
     if !view.is_listed {
         return None;
     }

@@ -13,37 +13,38 @@ use roost_core::types::{Data, ZnodePath};
 use crate::services::{self, Caller};
 
 /// The system znode that holds the offset, in milliseconds.
-const OFFSET: &str = "/roost/nacos";
+const OFFSET_PATH: &str = "/roost/nacos";
 /// How far the timestamp may lag behind the wall clock before the offset is raised.
 const LAG_MS_MAX: u64 = 1_000;
 
 /// Returns the timestamp of a state, in milliseconds since the Unix epoch. It is the same on all
 /// nodes, and never less than that of an earlier state.
-pub(super) fn time_of(tree: &Tree) -> u64 {
-    tree.cluster_ms() + known(tree).unwrap_or_else(|| present(tree))
+pub(super) fn timestamp_ms(tree: &Tree) -> u64 {
+    tree.cluster_ms() + stored_offset_ms(tree).unwrap_or_else(|| actual_offset_ms(tree))
 }
 
-fn known(tree: &Tree) -> Option<u64> {
-    serde_json::from_slice(tree.get(OFFSET)?.data()?).ok()
+fn stored_offset_ms(tree: &Tree) -> Option<u64> {
+    serde_json::from_slice(tree.get(OFFSET_PATH)?.data()?).ok()
 }
 
-fn present(tree: &Tree) -> u64 {
+fn actual_offset_ms(tree: &Tree) -> u64 {
     tree.wall_ms().saturating_sub(tree.cluster_ms())
 }
 
 /// Raises the stored offset if the timestamp lags behind the wall clock.
 pub(super) async fn catch_up(node: &Node) {
     let tree = node.local();
-    let is_lagging = known(&tree).is_none_or(|offset| offset + LAG_MS_MAX < present(&tree));
+    let is_lagging =
+        stored_offset_ms(&tree).is_none_or(|offset| offset + LAG_MS_MAX < actual_offset_ms(&tree));
     // Before the first transaction, the tree has no time.
     if !is_lagging || tree.wall_ms() == 0 || node.readiness().is_err() {
         return;
     }
 
-    let caller = Caller::of(vec![superuser()]);
+    let caller = Caller::new(vec![superuser()]);
     let plan = |tree: &Tree| {
-        let offset = known(tree).unwrap_or_default().max(present(tree));
-        let path = ZnodePath::parse(OFFSET)?;
+        let offset = stored_offset_ms(tree).unwrap_or_default().max(actual_offset_ms(tree));
+        let path = ZnodePath::parse(OFFSET_PATH)?;
         Ok(tree.put_ops(&path, Data::new(offset.to_string().as_bytes())))
     };
     if let Err(err) = services::change(node, &caller, plan).await {
@@ -63,9 +64,9 @@ mod tests {
     fn timestamp_uses_the_stored_offset_instead_of_the_wall_clock() {
         let mut tree = Tree::new();
         put(&mut tree, SessionId::NONE, "/a", "");
-        assert_eq!(time_of(&tree), tree.wall_ms().max(tree.cluster_ms()));
-        put(&mut tree, SessionId::NONE, OFFSET, "5000");
-        assert_eq!(time_of(&tree), tree.cluster_ms() + 5_000);
+        assert_eq!(timestamp_ms(&tree), tree.wall_ms().max(tree.cluster_ms()));
+        put(&mut tree, SessionId::NONE, OFFSET_PATH, "5000");
+        assert_eq!(timestamp_ms(&tree), tree.cluster_ms() + 5_000);
     }
 
     #[tokio::test]
@@ -78,7 +79,7 @@ mod tests {
         node.submit(first).await.unwrap();
         catch_up(&node).await;
         let tree = node.local();
-        assert!(known(&tree).is_some());
+        assert!(stored_offset_ms(&tree).is_some());
 
         catch_up(&node).await;
         assert_eq!(node.local().zxid(), tree.zxid());

@@ -6,32 +6,33 @@ use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, ZnodePath, Zxid};
 
-use super::instance::SentInstance;
+use super::instance::InstanceParams;
 use super::name::ServiceName;
-use super::{NacosServer, count};
+use super::{NacosServer, increment};
 use crate::services::{self, Caller, ServiceError};
 
 /// How a client keeps its instance alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum Liveness {
     /// By staying connected. The instance outlives the connection by this many milliseconds.
     Connection(u32),
     /// By sending heartbeats.
-    Beats,
+    Heartbeats,
 }
 
 /// Returns the path at which an instance is registered, or would be. The cluster is ignored when
 /// matching an existing instance, because clients do not always send it.
-pub(super) fn path_of(
+pub(super) fn instance_path(
     tree: &Tree,
     name: &ServiceName,
-    instance: &SentInstance,
+    instance: &InstanceParams,
 ) -> Result<ZnodePath, ServiceError> {
-    let (exact, [prefix, suffix]) = (instance.path(name)?, instance.identity(name));
+    let (exact, [prefix, suffix]) = (instance.path(name)?, instance.name_affixes(name));
 
-    let directory = tree.get(name.list.as_str()).filter(|_| tree.get(exact.as_str()).is_none());
+    let directory =
+        tree.get(name.directory.as_str()).filter(|_| tree.get(exact.as_str()).is_none());
     let existing = directory.and_then(|directory| {
-        let start = format!("{}/{prefix}", name.list);
+        let start = format!("{}/{prefix}", name.directory);
         let mut candidates =
             directory.children_after(&start).take_while(|path| path.name().starts_with(&prefix));
         candidates.find(|path| path.name().ends_with(&suffix))
@@ -44,37 +45,40 @@ pub(super) async fn register(
     server: &NacosServer,
     caller: &Caller,
     name: &ServiceName,
-    instance: SentInstance,
-    liveness: Life,
+    instance: InstanceParams,
+    liveness: Liveness,
 ) -> Result<ZnodePath, ServiceError> {
     let node = server.node();
     let tree = server.node().local();
-    let ((unhealthy_ms, grace_ms), is_ephemeral) = (instance.patience_ms(), instance.is_ephemeral);
+    let ((unhealthy_ms, grace_ms), is_ephemeral) = (instance.timeouts_ms(), instance.is_ephemeral);
 
-    let path = path_of(&tree, name, &instance)?;
-    let mut registration = instance.registration(name)?;
+    let path = instance_path(&tree, name, &instance)?;
+    let mut registration = instance.into_registration(name)?;
     registration.id = Some(path.name().to_owned());
 
     let timeout_ms = match liveness {
         _ if !is_ephemeral => {
-            let mut checked = CheckedService::of(&registration.metadata).unwrap_or_default();
+            let mut checked =
+                CheckedService::from_metadata(&registration.metadata).unwrap_or_default();
             let previous =
                 tree.checked(&path).map(|(_, previous, _)| previous.checks).unwrap_or_default();
-            checked.keep_results(&previous, true, tree.cluster_ms());
+            checked.inherit_results(&previous, true, tree.cluster_ms());
             checked.store(&mut registration.metadata);
             checked.timeout_ms()
         }
-        Life::Connection(timeout_ms) => timeout_ms,
-        Life::Beats if node.cluster().comes_into_force(Feature::InstancesOutlivePrograms).await => {
+        Liveness::Connection(timeout_ms) => timeout_ms,
+        Liveness::Heartbeats
+            if node.cluster().wait_for_feature(Feature::InstancesOutlivePrograms).await =>
+        {
             registration.removed_after_ms = Some(grace_ms);
             u32::try_from(unhealthy_ms).unwrap_or(u32::MAX)
         }
         // During a rolling upgrade, the instance stays healthy until it is removed.
-        Life::Beats => u32::try_from(unhealthy_ms + grace_ms).unwrap_or(u32::MAX),
+        Liveness::Heartbeats => u32::try_from(unhealthy_ms + grace_ms).unwrap_or(u32::MAX),
     };
 
     let path = services::register(node, caller, registration, timeout_ms).await?;
-    count(&server.0.counters.registrations);
+    increment(&server.0.counters.registrations);
     Ok(path)
 }
 
@@ -85,10 +89,10 @@ pub(super) async fn update(
     node: &Node,
     caller: &Caller,
     name: &ServiceName,
-    instance: SentInstance,
+    instance: InstanceParams,
 ) -> Result<(), ServiceError> {
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    let path = path_of(&tree, name, &instance)?;
+    let path = instance_path(&tree, name, &instance)?;
 
     // Set the status first, so that a client that may not change it changes nothing at all.
     if let Some(is_enabled) = instance.is_enabled {
@@ -129,18 +133,19 @@ mod tests {
         let policy = json!({"set_by": "a", "reason": "b", "pattern": "/services/**", "ip": "10.0.0.7:80", "status": "draining"});
         put("/roost/policies/overrides/x", policy);
 
-        let server = NacosServer::new(Node::holding(tree).await, CancellationToken::new());
+        let server = NacosServer::new(Node::with_tree(tree).await, CancellationToken::new());
         let authority = vec![AclId { scheme: USER_SCHEME.to_owned(), id: "ann".to_owned() }];
-        let caller = Caller::of(authority);
+        let caller = Caller::new(authority);
         let name = ServiceName::new("", "", "shop").unwrap();
         let with_weight = |weight: u32| {
             let fields = json!({"ip": "10.0.0.7", "port": 80, "weight": weight, "enabled": true});
-            SentInstance::read(fields.as_object().unwrap()).unwrap()
+            InstanceParams::parse(fields.as_object().unwrap()).unwrap()
         };
 
-        let path = register(&server, &caller, &name, with_weight(1), Life::Beats).await.unwrap();
+        let path =
+            register(&server, &caller, &name, with_weight(1), Liveness::Heartbeats).await.unwrap();
         let err = update(server.node(), &caller, &name, with_weight(2)).await.unwrap_err();
-        assert!(err.is(Code::NoAuth), "{err:?}");
+        assert!(err.has_code(Code::NoAuth), "{err:?}");
         let data = server.node().local().registered(&path).unwrap();
         assert_eq!(data["weight"], 100);
         server.node().stop().await;

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 
 use roost_core::access::Right;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Code, Error, Failure, PathError, Zxid, shortened};
+use roost_core::types::{AclId, Code, Error, Failure, PathError, Zxid, truncate_message};
 
 /// How long a client should wait before retrying when the session limit has been reached, in ms.
-const FULL_RETRY_MS: u64 = 1_000;
+const SESSION_LIMIT_RETRY_MS: u64 = 1_000;
 
 /// Describes why a request failed and what the client can do about it. It is boxed to keep
 /// `Result`s small.
@@ -50,7 +50,7 @@ impl ServiceError {
                 ErrorCause::Failed(error) => error.name(),
             },
             cause,
-            message: shortened(message),
+            message: truncate_message(message),
             rule: None,
             multi_index: None,
             retry_after_ms: None,
@@ -59,18 +59,18 @@ impl ServiceError {
     }
 
     /// Creates a rejection with the default message for `code`.
-    pub(crate) fn code(code: Code) -> ServiceError {
-        ServiceError::because(code, code.to_string())
+    pub(crate) fn from_code(code: Code) -> ServiceError {
+        ServiceError::with_message(code, code.to_string())
     }
 
     /// Creates a rejection with `code` and a more specific `message`.
-    pub(crate) fn because(code: Code, message: impl Into<Cow<'static, str>>) -> ServiceError {
+    pub(crate) fn with_message(code: Code, message: impl Into<Cow<'static, str>>) -> ServiceError {
         ServiceError::new(ErrorCause::Rejected(code), message)
     }
 
     /// Creates the error for a transaction that the tree rejected at `zxid`.
-    pub(crate) fn refused(failure: &Failure, zxid: Zxid) -> ServiceError {
-        let mut err = ServiceError::code(failure.code).at(zxid);
+    pub(crate) fn from_failure(failure: &Failure, zxid: Zxid) -> ServiceError {
+        let mut err = ServiceError::from_code(failure.code).with_zxid(zxid);
         err.0.multi_index = failure.multi_index;
         err
     }
@@ -83,11 +83,11 @@ impl ServiceError {
         code: Code,
     ) -> ServiceError {
         let err = match code {
-            Code::NoNode => ServiceError::because(code, format!("{path} does not exist")),
+            Code::NoNode => ServiceError::with_message(code, format!("{path} does not exist")),
             Code::NoAuth => ServiceError::not_permitted(tree, authority, path, Right::Read),
-            _ => ServiceError::code(code),
+            _ => ServiceError::from_code(code),
         };
-        err.at(tree.zxid())
+        err.with_zxid(tree.zxid())
     }
 
     /// Creates the error for a client that lacks `right` on `path`. The message explains what would
@@ -101,9 +101,9 @@ impl ServiceError {
         let message = if tree.access().may(authority, path, right) {
             format!("you may not do this with {path}: its access control list does not allow it")
         } else {
-            tree.access().refusal(authority, path, right)
+            tree.access().denial_message(authority, path, right)
         };
-        ServiceError::because(Code::NoAuth, message)
+        ServiceError::with_message(Code::NoAuth, message)
     }
 
     /// Creates the error for a malformed request. `message` should say what is wrong and where.
@@ -115,7 +115,7 @@ impl ServiceError {
 
     /// Creates the error for an invalid argument. `message` should name the argument.
     pub(crate) fn bad_arguments(message: impl Into<Cow<'static, str>>) -> ServiceError {
-        ServiceError::because(Code::BadArguments, message)
+        ServiceError::with_message(Code::BadArguments, message)
     }
 
     /// Creates the error for an overloaded node, with a hint for when to retry.
@@ -134,9 +134,9 @@ impl ServiceError {
 
     /// Turns this into the error for a new session when the cluster has reached its session limit.
     /// Unlike an exceeded quota, this is temporary, because other sessions will end.
-    pub(crate) fn full(mut self) -> ServiceError {
+    pub(crate) fn into_session_limit(mut self) -> ServiceError {
         self.0.message = "the cluster has the maximum number of sessions: retry".into();
-        self.retry_after(FULL_RETRY_MS)
+        self.retry_after(SESSION_LIMIT_RETRY_MS)
     }
 
     pub(crate) fn retry_after(mut self, ms: u64) -> ServiceError {
@@ -145,20 +145,20 @@ impl ServiceError {
     }
 
     /// Attributes the error to item `index` of a batch.
-    pub(crate) fn in_item(mut self, index: usize) -> ServiceError {
+    pub(crate) fn with_index(mut self, index: usize) -> ServiceError {
         self.0.multi_index = u32::try_from(index).ok();
         self
     }
 
     /// Removes the index, for a multi that the client did not build itself.
-    pub(crate) fn into_one(mut self) -> ServiceError {
+    pub(crate) fn without_index(mut self) -> ServiceError {
         self.0.multi_index = None;
         self
     }
 
     /// Attributes the error to the request's `field` if the failed op comes after the client's own
     /// `items`, which means that the field added it.
-    pub(crate) fn of_field_beyond(mut self, items: usize, field: &str) -> ServiceError {
+    pub(crate) fn attribute_to_field(mut self, items: usize, field: &str) -> ServiceError {
         if self.0.multi_index.is_some_and(|index| index as usize >= items) {
             self.0.multi_index = None;
             self.0.message = format!("{field}: {}", self.0.message).into();
@@ -167,30 +167,30 @@ impl ServiceError {
     }
 
     /// Records the zxid of the state that the error refers to.
-    pub(crate) fn at(mut self, zxid: Zxid) -> ServiceError {
+    pub(crate) fn with_zxid(mut self, zxid: Zxid) -> ServiceError {
         self.0.zxid = Some(zxid);
         self
     }
 
     /// Replaces the message with a more specific one if the error is a rejection with `code`.
-    pub(crate) fn explained(
+    pub(crate) fn with_message_for(
         mut self,
         code: Code,
         message: impl FnOnce() -> String,
     ) -> ServiceError {
-        if self.is(code) {
-            self.0.message = shortened(message());
+        if self.has_code(code) {
+            self.0.message = truncate_message(message());
         }
         self
     }
 
-    pub(crate) fn adding(mut self, suffix: &str) -> ServiceError {
+    pub(crate) fn append_message(mut self, suffix: &str) -> ServiceError {
         self.0.message = format!("{}{suffix}", self.0.message).into();
         self
     }
 
     /// Returns whether the error is a rejection with `code`.
-    pub(crate) fn is(&self, code: Code) -> bool {
+    pub(crate) fn has_code(&self, code: Code) -> bool {
         self.0.cause == ErrorCause::Rejected(code)
     }
 
@@ -208,11 +208,11 @@ impl ServiceError {
         self.0.message.into_owned()
     }
 
-    pub(crate) fn reason(&self) -> &ErrorDetails {
+    pub(crate) fn details(&self) -> &ErrorDetails {
         &self.0
     }
 
-    pub(crate) fn into_reason(self) -> ErrorDetails {
+    pub(crate) fn into_details(self) -> ErrorDetails {
         *self.0
     }
 }
@@ -235,7 +235,7 @@ impl From<Error> for ServiceError {
             }
         };
 
-        let mut service_error = ServiceError::because(code, message);
+        let mut service_error = ServiceError::with_message(code, message);
         service_error.0.multi_index = multi_index;
         service_error.0.rule = rule;
         service_error

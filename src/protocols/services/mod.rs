@@ -37,11 +37,11 @@ pub(crate) mod incidents;
 pub(crate) mod registration;
 pub(crate) mod write;
 
-pub(crate) use admin::{check_endable, set_status, set_values};
+pub(crate) use admin::{check_may_close, set_status, set_values};
 pub(crate) use auth::{Caller, Login};
 pub(crate) use discovery::{
-    Catalogue, Follower, Projection, Registered, Selection, ServiceFollower, ServiceIndex,
-    ServiceView,
+    Catalogue, Projection, Registered, Selection, ServiceIndex, ServiceSubscriber, ServiceView,
+    Subscriber,
 };
 pub(crate) use error::ServiceError;
 pub(crate) use registration::{change_checks, find, register, remove, renew, renewable, report};

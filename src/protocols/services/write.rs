@@ -28,12 +28,12 @@ pub(crate) async fn submit(
     match outcome.result {
         Ok(reply) => Ok((reply, outcome.zxid)),
         Err(failure) => {
-            let err = ServiceError::refused(&failure, outcome.zxid);
-            if is_full(requested.opens_session(), &failure) {
-                return Err(err.full());
+            let err = ServiceError::from_failure(&failure, outcome.zxid);
+            if is_session_limit(requested.opens_session(), &failure) {
+                return Err(err.into_session_limit());
             }
-            Err(match reason(&requested, &failure) {
-                Some(message) => err.explained(failure.code, || message),
+            Err(match explain_failure(&requested, &failure) {
+                Some(message) => err.with_message_for(failure.code, || message),
                 None => err,
             })
         }
@@ -42,17 +42,17 @@ pub(crate) async fn submit(
 
 /// Returns whether a request was rejected because the cluster has reached its session limit, rather
 /// than because of a quota.
-fn is_full(opens_session: bool, failure: &Failure) -> bool {
+fn is_session_limit(opens_session: bool, failure: &Failure) -> bool {
     opens_session && failure.code == Code::QuotaExceeded && failure.multi_index.unwrap_or(0) == 0
 }
 
 /// Explains why the tree rejected `op`, naming the znode and what the client can do. Returns `None`
 /// if the code's default message is sufficient.
-fn reason(op: &Op, failure: &Failure) -> Option<String> {
+fn explain_failure(op: &Op, failure: &Failure) -> Option<String> {
     let (path, is_create) = match op {
         Op::Multi(ops) => {
             let failed_op = ops.get(failure.multi_index? as usize)?;
-            return reason(failed_op, &Failure::from(failure.code));
+            return explain_failure(failed_op, &Failure::from(failure.code));
         }
         Op::Create { parent, .. } => (parent, true),
         Op::Delete { path, .. }
@@ -117,16 +117,18 @@ pub(crate) async fn submit_planned(
         let op = plan(&node.local())?;
         let opens_session = op.opens_session();
         let submitted = node.submit(caller.request(attempt, op)).await;
-        let outcome = submitted.map_err(|error| ServiceError::from(error).into_one())?;
+        let outcome = submitted.map_err(|error| ServiceError::from(error).without_index())?;
 
         match outcome.result {
             Ok(reply) => return Ok((reply, outcome.zxid)),
             Err(failure) => {
-                if is_full(opens_session, &failure) {
-                    return Err(ServiceError::code(failure.code).full().at(outcome.zxid));
+                if is_session_limit(opens_session, &failure) {
+                    return Err(ServiceError::from_code(failure.code)
+                        .into_session_limit()
+                        .with_zxid(outcome.zxid));
                 }
                 if let Some(err) = settle(&failure, &node.local()) {
-                    return Err(err.at(outcome.zxid));
+                    return Err(err.with_zxid(outcome.zxid));
                 }
             }
         }
@@ -144,7 +146,7 @@ pub(crate) async fn change(
     caller: &Caller,
     plan: impl Fn(&Tree) -> Result<Vec<Op>, ServiceError>,
 ) -> Result<Zxid, ServiceError> {
-    let plan = |tree: &Tree| plan(tree).map(together);
+    let plan = |tree: &Tree| plan(tree).map(combine_ops);
     let (_, zxid) = submit_planned(node, caller, plan, settle_put).await?;
     Ok(zxid)
 }
@@ -170,8 +172,10 @@ pub(crate) fn check_deletable<'a>(
     for path in paths.filter(|path| !may_delete(path)) {
         let authority = &caller.authority;
         // A grant cannot override an ACL, and the message must not reveal paths that an ACL hides.
-        if !tree.is_found(path, authority) || tree.may(authority, path.as_str(), Right::Register) {
-            return Err(ServiceError::code(Code::NoAuth).at(tree.zxid()));
+        if !tree.is_discoverable(path, authority)
+            || tree.may(authority, path.as_str(), Right::Register)
+        {
+            return Err(ServiceError::from_code(Code::NoAuth).with_zxid(tree.zxid()));
         }
         denied.entry(path.parent_str().unwrap_or_default()).or_default().push(path);
     }
@@ -181,13 +185,15 @@ pub(crate) fn check_deletable<'a>(
         denied = [("", denied.into_values().flatten().collect())].into();
     }
     let messages = denied.into_values().map(|group| {
-        let ancestor = ZnodePath::common(group.into_iter());
+        let ancestor = ZnodePath::common_ancestor(group.into_iter());
         ServiceError::not_permitted(tree, &caller.authority, ancestor, Right::Register)
             .into_message()
     });
     match messages.reduce(|joined, next| format!("{joined}; {next}")) {
         None => Ok(()),
-        Some(message) => Err(ServiceError::because(Code::NoAuth, message).at(tree.zxid())),
+        Some(message) => {
+            Err(ServiceError::with_message(Code::NoAuth, message).with_zxid(tree.zxid()))
+        }
     }
 }
 
@@ -196,7 +202,7 @@ pub(crate) fn check_deletable<'a>(
 pub(crate) fn settle_put(failure: &Failure, _: &Tree) -> Option<ServiceError> {
     match failure.code {
         Code::NoNode | Code::NodeExists | Code::BadVersion => None,
-        code => Some(ServiceError::code(code)),
+        code => Some(ServiceError::from_code(code)),
     }
 }
 
@@ -207,12 +213,12 @@ pub(crate) fn settle_create(failure: &Failure, _: &Tree) -> Option<ServiceError>
         Code::NoNode => None,
         Code::NodeExists if failure.multi_index.is_some() => None,
         // The client sent a single op, so the error must not have an index.
-        code => Some(ServiceError::code(code)),
+        code => Some(ServiceError::from_code(code)),
     }
 }
 
 /// Combines `ops` into a multi, unless there is exactly one.
-pub(crate) fn together(mut ops: Vec<Op>) -> Op {
+pub(crate) fn combine_ops(mut ops: Vec<Op>) -> Op {
     match ops.len() {
         1 => ops.remove(0),
         _ => Op::Multi(ops),
@@ -220,7 +226,7 @@ pub(crate) fn together(mut ops: Vec<Op>) -> Op {
 }
 
 /// Returns the reply to the last op of a multi, or to a single op.
-pub(crate) fn last(reply: Reply) -> Reply {
+pub(crate) fn last_reply(reply: Reply) -> Reply {
     match reply {
         Reply::Multi(mut replies) => match replies.pop() {
             Some(reply) => reply,
@@ -232,11 +238,11 @@ pub(crate) fn last(reply: Reply) -> Reply {
 
 /// Creates the error for a request whose idempotency key was already used for a different kind of
 /// request.
-pub(crate) fn other_kind(zxid: Zxid) -> ServiceError {
+pub(crate) fn idempotency_key_mismatch(zxid: Zxid) -> ServiceError {
     ServiceError::bad_arguments(
         "this Idempotency-Key was used for another kind of request: use a new key for each request",
     )
-    .at(zxid)
+    .with_zxid(zxid)
 }
 
 #[cfg(test)]
@@ -266,14 +272,14 @@ mod tests {
             (delete("/a"), Code::NotEmpty, "/a has children: delete them first"),
             (delete("/a"), Code::BadVersion, "/a has another version: read it again"),
         ] {
-            assert_eq!(reason(&op, &Failure::from(code)).as_deref(), Some(expected));
+            assert_eq!(explain_failure(&op, &Failure::from(code)).as_deref(), Some(expected));
             let multi = Op::Multi(vec![create("/x", "y"), op]);
             let failure = Failure { code, multi_index: Some(1) };
-            assert_eq!(reason(&multi, &failure).as_deref(), Some(expected));
+            assert_eq!(explain_failure(&multi, &failure).as_deref(), Some(expected));
         }
 
         // The failure may be the cached reply to an earlier request with the same idempotency key.
-        assert_eq!(reason(&create("/a", "b"), &Failure::from(Code::SessionExpired)), None);
+        assert_eq!(explain_failure(&create("/a", "b"), &Failure::from(Code::SessionExpired)), None);
     }
 
     #[test]
@@ -285,7 +291,7 @@ mod tests {
 
         for permanent in [failure(Code::NodeExists, None), failure(Code::NoAuth, Some(0))] {
             let err = settle_create(&permanent, &tree).unwrap();
-            assert!(err.is(permanent.code) && err.reason().multi_index.is_none());
+            assert!(err.has_code(permanent.code) && err.details().multi_index.is_none());
         }
     }
 }

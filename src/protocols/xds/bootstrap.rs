@@ -5,11 +5,11 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 /// The environment variable that can hold the file's contents.
-pub(super) const VARIABLE: &str = "GRPC_XDS_BOOTSTRAP_CONFIG";
+pub(super) const BOOTSTRAP_ENV_VAR: &str = "GRPC_XDS_BOOTSTRAP_CONFIG";
 
 /// The channel credentials with which an application connects to the xDS server.
 #[derive(Debug)]
-pub enum Channel<'a> {
+pub enum ChannelCredentials<'a> {
     /// Plaintext.
     Plain,
     /// TLS.
@@ -27,10 +27,10 @@ pub enum Channel<'a> {
 /// On startup, an application uses the first node that responds. It then stays with that node, and
 /// keeps its last endpoints while the node is unreachable. A single DNS name that resolves to all
 /// nodes is therefore better.
-pub fn bootstrap(nodes: &[String], channel: &Channel<'_>) -> Value {
+pub fn bootstrap(nodes: &[String], channel: &ChannelCredentials<'_>) -> Value {
     let credentials = match channel {
-        Channel::Plain => json!({"type": "insecure"}),
-        Channel::Secure { ca, identity } => {
+        ChannelCredentials::Plain => json!({"type": "insecure"}),
+        ChannelCredentials::Secure { ca, identity } => {
             let mut files = json!({});
             if let Some(ca) = ca {
                 files["ca_certificate_file"] = json!(ca);

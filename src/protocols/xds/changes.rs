@@ -7,25 +7,25 @@ use std::sync::Arc;
 
 use roost_core::types::{ZnodePath, Zxid};
 
-use super::constants::Constants;
-use super::endpoints::{EndpointInstance, ListEncodings};
+use super::constants::ResourceSet;
+use super::endpoints::{AssignmentCache, EndpointInstance};
 use super::limits::{XDS_CHANGES_MAX, XDS_CLUSTER_NAMES_BYTES_MAX, XDS_CLUSTERS_MAX};
 use super::resources::ResourceKind;
 use crate::services::{Projection, Registered};
 
 /// The projection of all services to xDS resources.
-pub(super) struct Endpoints {
+pub(super) struct XdsProjection {
     /// One cluster per visible service.
-    pub(super) clusters: Constants,
+    pub(super) clusters: ResourceSet,
 
     /// The total length of the names in `clusters`.
     name_bytes: usize,
     /// The services that have no cluster because a limit was reached.
-    left_out: BTreeSet<Arc<str>>,
+    omitted: BTreeSet<Arc<str>>,
     /// The services whose clusters were added or removed.
     pub(super) changed_clusters: ChangeLog,
     /// The services whose instances have changed.
-    pub(super) changed_lists: ChangeLog,
+    pub(super) changed_endpoints: ChangeLog,
     /// The zxid of the state that the other fields reflect.
     pub(super) zxid: Zxid,
 }
@@ -69,22 +69,22 @@ impl ChangeLog {
     }
 }
 
-impl Default for Endpoints {
-    fn default() -> Endpoints {
-        Endpoints {
-            clusters: Constants::new(ResourceKind::Cluster),
+impl Default for XdsProjection {
+    fn default() -> XdsProjection {
+        XdsProjection {
+            clusters: ResourceSet::new(ResourceKind::Cluster),
             name_bytes: 0,
-            left_out: BTreeSet::new(),
+            omitted: BTreeSet::new(),
             changed_clusters: ChangeLog::default(),
-            changed_lists: ChangeLog::default(),
+            changed_endpoints: ChangeLog::default(),
             zxid: Zxid(0),
         }
     }
 }
 
-impl Projection for Endpoints {
+impl Projection for XdsProjection {
     type Instance = EndpointInstance;
-    type Answer = Arc<ListEncodings>;
+    type Answer = Arc<AssignmentCache>;
 
     fn instance(_: &str, registered: &Registered<'_>) -> EndpointInstance {
         let instance = &registered.instance;
@@ -99,7 +99,7 @@ impl Projection for Endpoints {
     }
 
     fn note_service(&mut self, zxid: Zxid, service: &Arc<str>, is_listed: bool) {
-        let Endpoints { clusters, name_bytes, left_out, changed_clusters, .. } = self;
+        let XdsProjection { clusters, name_bytes, omitted: left_out, changed_clusters, .. } = self;
         let has_cluster = clusters.contains(service);
         if is_listed && !has_cluster {
             left_out.insert(service.clone());
@@ -131,11 +131,11 @@ impl Projection for Endpoints {
         _: Arc<EndpointInstance>,
         _: bool,
     ) {
-        self.changed_lists.add(zxid, service.clone());
+        self.changed_endpoints.add(zxid, service.clone());
     }
 
     fn note_state(&mut self, zxid: Zxid, _: u64) {
-        for log in [&mut self.changed_clusters, &mut self.changed_lists] {
+        for log in [&mut self.changed_clusters, &mut self.changed_endpoints] {
             log.floor.get_or_insert(zxid);
         }
         self.zxid = zxid;
@@ -173,7 +173,7 @@ mod tests {
     fn omitted_service_gets_a_cluster_when_capacity_frees_up() {
         let name = |letter: &str| letter.repeat(XDS_CLUSTER_NAMES_BYTES_MAX / 2).into();
         let [a, b, c]: [Arc<str>; 3] = ["a", "b", "c"].map(name);
-        let mut projection = Endpoints::default();
+        let mut projection = XdsProjection::default();
 
         for (service, is_listed, expected) in [
             (&a, true, [true, false, false]),
@@ -191,10 +191,10 @@ mod tests {
 
     #[test]
     fn changes_before_the_first_state_are_unknown() {
-        let mut projection = Endpoints::default();
+        let mut projection = XdsProjection::default();
         projection.note_service(Zxid(5), &Arc::from("web"), true);
         projection.note_state(Zxid(5), 0);
-        for log in [&projection.changed_clusters, &projection.changed_lists] {
+        for log in [&projection.changed_clusters, &projection.changed_endpoints] {
             assert_eq!((log.since(Zxid(4)), log.since(Zxid(5))), (None, Some(BTreeSet::new())));
         }
     }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::resources::{ResourceKind, Variant, constant, head};
+use super::resources::{ResourceKind, Variant, encode_resource, resource_prefix};
 
 /// The maximum number of resources in a group.
 const GROUP_MAX: usize = 64;
 
 /// The listeners or clusters of a set of services.
-pub(super) struct Constants {
+pub(super) struct ResourceSet {
     kind: ResourceKind,
     /// Sorted by name. Only the first group can be empty.
     groups: Vec<Group>,
@@ -26,17 +26,17 @@ struct Group {
     encoded: Option<Bytes>,
 }
 
-impl Constants {
-    pub(super) fn new(kind: ResourceKind) -> Constants {
-        Constants { kind, groups: vec![Group::default()], count: 0 }
+impl ResourceSet {
+    pub(super) fn new(kind: ResourceKind) -> ResourceSet {
+        ResourceSet { kind, groups: vec![Group::default()], count: 0 }
     }
 
     /// Creates a set with a resource for each of `names`.
-    pub(super) fn of<'a>(
+    pub(super) fn from_names<'a>(
         kind: ResourceKind,
         names: impl Iterator<Item = &'a Arc<str>>,
-    ) -> Constants {
-        let mut set = Constants::new(kind);
+    ) -> ResourceSet {
+        let mut set = ResourceSet::new(kind);
         for name in names {
             set.insert(name);
         }
@@ -52,17 +52,17 @@ impl Constants {
     }
 
     /// Returns the index of the group that contains `name`, or would contain it.
-    fn place_of(&self, name: &str) -> usize {
+    fn group_index(&self, name: &str) -> usize {
         self.groups[1..].partition_point(|group| *group.names[0] <= *name)
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
-        let names = &self.groups[self.place_of(name)].names;
+        let names = &self.groups[self.group_index(name)].names;
         names.binary_search_by(|entry| (**entry).cmp(name)).is_ok()
     }
 
     pub(super) fn insert(&mut self, name: &Arc<str>) {
-        let index = self.place_of(name);
+        let index = self.group_index(name);
         let group = &mut self.groups[index];
         let Err(position) = group.names.binary_search(name) else { return };
         group.names.insert(position, name.clone());
@@ -76,7 +76,7 @@ impl Constants {
     }
 
     pub(super) fn remove(&mut self, name: &str) {
-        let index = self.place_of(name);
+        let index = self.group_index(name);
         let group = &mut self.groups[index];
         let Ok(position) = group.names.binary_search_by(|entry| (**entry).cmp(name)) else {
             return;
@@ -91,10 +91,10 @@ impl Constants {
     }
 
     /// Returns all resources as encoded chunks of a response.
-    pub(super) fn parts(&mut self) -> Vec<Bytes> {
+    pub(super) fn chunks(&mut self) -> Vec<Bytes> {
         let kind = self.kind;
         let parts = self.groups.iter_mut().map(|group| {
-            let resources = group.names.iter().flat_map(|name| part(kind, name));
+            let resources = group.names.iter().flat_map(|name| encode_chunk(kind, name));
             group.encoded.get_or_insert_with(|| resources.collect()).clone()
         });
         parts.collect()
@@ -102,9 +102,9 @@ impl Constants {
 }
 
 /// Encodes one resource as a chunk of a state-of-the-world response.
-pub(super) fn part(kind: ResourceKind, name: &str) -> Vec<u8> {
-    let resource = constant(kind, name);
-    [head(Variant::Whole, name, "", resource.len()), resource].concat()
+pub(super) fn encode_chunk(kind: ResourceKind, name: &str) -> Vec<u8> {
+    let resource = encode_resource(kind, name);
+    [resource_prefix(Variant::StateOfTheWorld, name, "", resource.len()), resource].concat()
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn set_stays_complete_and_reencodes_few_groups_per_change() {
         const MANY: u32 = 1_000;
-        let mut set = Constants::new(ResourceKind::Cluster);
+        let mut set = ResourceSet::new(ResourceKind::Cluster);
         let mut expected = BTreeSet::new();
         let mut rng = StdRng::seed_from_u64(5);
         let mut before = Vec::<Bytes>::new();
@@ -136,7 +136,7 @@ mod tests {
                 expected.remove(&name);
             }
 
-            let parts = set.parts();
+            let parts = set.chunks();
             let is_new =
                 |part: &&Bytes| before.iter().all(|previous| previous.as_ptr() != part.as_ptr());
             assert!(parts.iter().filter(is_new).count() <= 2, "step {step}");

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use roost_cluster::blocking::work_on;
 use roost_core::registry::{
-    Health, STATUS_DEFAULT, WEIGHT_DEFAULT, addr, callable, is_of_one_protocol,
+    Health, STATUS_DEFAULT, WEIGHT_DEFAULT, addr, is_protocol_specific_key, retain_callable,
 };
 use roost_core::types::{bare_host, map_of};
 
@@ -22,7 +22,7 @@ use super::messages::{
     Address, ClusterLoadAssignment, DropOverload, Endpoint, EndpointMetadata, LbEndpoint, Locality,
     LocalityLbEndpoints, Percentage, Policy, SocketAddress, Struct, Value,
 };
-use super::resources::{ResourceKind, any};
+use super::resources::{ResourceKind, encode_any};
 
 /// The metadata key for an instance's zone.
 const ZONE: &str = "zone";
@@ -44,39 +44,39 @@ pub(super) struct EndpointInstance {
 
 /// A service's `ClusterLoadAssignment`, encoded for responses.
 #[derive(Clone, Debug)]
-pub(super) struct EncodedList {
+pub(super) struct EncodedAssignment {
     /// The resource, as a `google.protobuf.Any`.
     pub(super) resource: Bytes,
     /// A hash of the resource, which is the same on every node and never 0.
     pub(super) version: u64,
     /// Whether this is only a placeholder that says why the client may not read the service.
-    pub(super) is_refusal: bool,
+    pub(super) is_denied: bool,
 }
 
-impl EncodedList {
-    pub(super) fn of(assignment: &ClusterLoadAssignment) -> EncodedList {
-        let resource = any(ResourceKind::Endpoints.type_url(), assignment.encode_to_vec());
+impl EncodedAssignment {
+    pub(super) fn new(assignment: &ClusterLoadAssignment) -> EncodedAssignment {
+        let resource = encode_any(ResourceKind::Endpoints.type_url(), assignment.encode_to_vec());
         let version = xxh3_64(&resource).max(1);
         let is_refusal = assignment.policy.is_some();
-        EncodedList { resource: resource.into(), version, is_refusal }
+        EncodedAssignment { resource: resource.into(), version, is_denied: is_refusal }
     }
 }
 
 /// A service's assignment, shared by all clients. Each form is encoded when a client first needs
 /// it.
 #[derive(Debug)]
-pub(super) struct ListEncodings {
+pub(super) struct AssignmentCache {
     service: String,
     instances: Vec<Arc<EndpointInstance>>,
     /// The form without metadata, for gRPC applications, and the form with it, for Envoy.
-    encoded: [OnceCell<EncodedList>; 2],
+    encoded: [OnceCell<EncodedAssignment>; 2],
 }
 
-impl ListEncodings {
-    pub(super) fn new(service: &str, instances: &[Arc<EndpointInstance>]) -> Arc<ListEncodings> {
+impl AssignmentCache {
+    pub(super) fn new(service: &str, instances: &[Arc<EndpointInstance>]) -> Arc<AssignmentCache> {
         let service = service.to_owned();
         let instances = instances.to_vec();
-        Arc::new(ListEncodings { service, instances, encoded: Default::default() })
+        Arc::new(AssignmentCache { service, instances, encoded: Default::default() })
     }
 
     /// Returns the assignment, with or without endpoint metadata. When it is first encoded,
@@ -85,12 +85,13 @@ impl ListEncodings {
         &self,
         with_metadata: bool,
         report: impl FnOnce(&[(String, &'static str)]),
-    ) -> EncodedList {
+    ) -> EncodedAssignment {
         let encode = async || {
             work_on(self.instances.len(), || {
-                let (assignment, omitted) = assigned(&self.service, &self.instances, with_metadata);
+                let (assignment, omitted) =
+                    build_assignment(&self.service, &self.instances, with_metadata);
                 report(&omitted);
-                EncodedList::of(&assignment)
+                EncodedAssignment::new(&assignment)
             })
         };
         self.encoded[usize::from(with_metadata)].get_or_init(encode).await.clone()
@@ -102,7 +103,7 @@ impl ListEncodings {
 ///
 /// Only Envoy honours endpoint weights. gRPC honours locality weights, so instances with different
 /// weights are put into different localities.
-fn assigned(
+fn build_assignment(
     service: &str,
     instances: &[Arc<EndpointInstance>],
     with_metadata: bool,
@@ -116,7 +117,7 @@ fn assigned(
         instance.status == STATUS_DEFAULT && instance.weight > 0
     };
     let mut routable: Vec<&Arc<EndpointInstance>> = instances.iter().filter(is_up).collect();
-    callable(&mut routable, |instance| instance.health);
+    retain_callable(&mut routable, |instance| instance.health);
 
     // Scale the weights down if necessary, because clients reject a sum above `u32::MAX`.
     let sum: u64 = routable.iter().map(|instance| u64::from(instance.weight)).sum();
@@ -145,7 +146,7 @@ fn assigned(
         locality.lb_endpoints.push(LbEndpoint {
             endpoint: Some(Endpoint { address: Some(address) }),
             health_status: HEALTHY,
-            metadata: with_metadata.then(|| metadata(instance)).flatten(),
+            metadata: with_metadata.then(|| endpoint_metadata(instance)).flatten(),
             load_balancing_weight: Some(weight),
         });
     }
@@ -161,13 +162,13 @@ fn assigned(
         locality
     });
 
-    let assignment = without_instances(service, None);
+    let assignment = empty_assignment(service, None);
     (ClusterLoadAssignment { endpoints: localities.collect(), ..assignment }, omitted)
 }
 
 /// Returns an instance's metadata for Envoy, or `None` if it has none.
-fn metadata(instance: &EndpointInstance) -> Option<EndpointMetadata> {
-    let labels = instance.metadata.iter().filter(|(key, _)| !is_of_one_protocol(key));
+fn endpoint_metadata(instance: &EndpointInstance) -> Option<EndpointMetadata> {
+    let labels = instance.metadata.iter().filter(|(key, _)| !is_protocol_specific_key(key));
     let fields =
         labels.map(|(key, value)| (key.clone(), Value { string_value: Some(value.clone()) }));
     let fields: BTreeMap<String, Value> = map_of(fields);
@@ -181,7 +182,7 @@ fn metadata(instance: &EndpointInstance) -> Option<EndpointMetadata> {
 
 /// Returns an assignment without endpoints. With a `denial`, it also drops all calls, so that they
 /// fail immediately with that reason.
-pub(super) fn without_instances(service: &str, denial: Option<String>) -> ClusterLoadAssignment {
+pub(super) fn empty_assignment(service: &str, denial: Option<String>) -> ClusterLoadAssignment {
     let policy = denial.map(|category| {
         // The denominator defaults to 100.
         let all = Some(Percentage { numerator: 100 });
@@ -194,7 +195,7 @@ pub(super) fn without_instances(service: &str, denial: Option<String>) -> Cluste
 mod tests {
     use super::*;
 
-    fn known(
+    fn instance(
         host: &str,
         weight: u32,
         zone: &str,
@@ -208,7 +209,7 @@ mod tests {
     }
 
     /// Formats each locality as `ZONE/SUB_ZONE WEIGHT: ADDRESS HEALTH WEIGHT, …`.
-    fn shown(instances: &[Arc<EndpointInstance>]) -> Vec<String> {
+    fn describe(instances: &[Arc<EndpointInstance>]) -> Vec<String> {
         let endpoint = |entry: &LbEndpoint| {
             let address = entry.endpoint.as_ref().unwrap().address.as_ref().unwrap();
             let address = &address.socket_address.as_ref().unwrap().address;
@@ -221,12 +222,12 @@ mod tests {
             let endpoints: Vec<String> = entry.lb_endpoints.iter().map(endpoint).collect();
             format!("{zone}/{sub_zone} {weight}: {}", endpoints.join(", "))
         };
-        assigned("web", instances, false).0.endpoints.iter().map(locality).collect()
+        build_assignment("web", instances, false).0.endpoints.iter().map(locality).collect()
     }
 
     #[test]
     fn weights_become_localities_and_invalid_endpoints_are_omitted() {
-        let healthy = |host, weight, status| known(host, weight, "", status, Health::Healthy);
+        let healthy = |host, weight, status| instance(host, weight, "", status, Health::Healthy);
         let all = [
             healthy("10.0.0.1", 100, "up"),
             healthy("10.0.0.2", 100, "up"),
@@ -236,13 +237,13 @@ mod tests {
             healthy("shop.internal", 100, "up"),
             healthy("10.0.0.5", 100, "draining"),
             healthy("10.0.0.6", 100, "starting"),
-            known("10.0.0.7", 100, "a", "up", Health::Suspect),
-            known("10.0.0.8", 100, "a", "up", Health::Unhealthy),
-            known("10.0.0.9", 100, "a", "up", Health::Gone),
+            instance("10.0.0.7", 100, "a", "up", Health::Suspect),
+            instance("10.0.0.8", 100, "a", "up", Health::Unhealthy),
+            instance("10.0.0.9", 100, "a", "up", Health::Gone),
         ];
 
         assert_eq!(
-            shown(&all),
+            describe(&all),
             [
                 "/weight 10 10: 10.0.0.3 1 10",
                 "/ 200: 10.0.0.1 1 100, 10.0.0.2 1 100",
@@ -250,7 +251,7 @@ mod tests {
             ]
         );
 
-        let (_, omitted) = assigned("web", &all, false);
+        let (_, omitted) = build_assignment("web", &all, false);
         let omitted: Vec<&str> = omitted.iter().map(|(address, _)| address.as_str()).collect();
         assert_eq!(omitted, ["[::ffff:10.0.0.1]:80", "shop.internal:80"]);
     }
@@ -258,20 +259,20 @@ mod tests {
     #[test]
     fn unhealthy_instances_are_listed_if_none_is_healthy() {
         let all = [
-            known("10.0.0.1", 100, "", "up", Health::Unhealthy),
-            known("10.0.0.2", 100, "", "up", Health::Unhealthy),
-            known("10.0.0.3", 100, "", "draining", Health::Healthy),
+            instance("10.0.0.1", 100, "", "up", Health::Unhealthy),
+            instance("10.0.0.2", 100, "", "up", Health::Unhealthy),
+            instance("10.0.0.3", 100, "", "draining", Health::Healthy),
         ];
-        assert_eq!(shown(&all), ["/ 200: 10.0.0.1 1 100, 10.0.0.2 1 100"]);
+        assert_eq!(describe(&all), ["/ 200: 10.0.0.1 1 100, 10.0.0.2 1 100"]);
     }
 
     #[test]
     fn sums_of_weights_stay_below_the_maximum() {
         let hosts: Vec<String> = (1..200).map(|host| format!("10.0.0.{host}")).collect();
-        let all = hosts.iter().map(|host| known(host, u32::MAX, "", "up", Health::Healthy));
-        let all: Vec<_> = all.chain([known("10.0.1.1", 1, "", "up", Health::Healthy)]).collect();
+        let all = hosts.iter().map(|host| instance(host, u32::MAX, "", "up", Health::Healthy));
+        let all: Vec<_> = all.chain([instance("10.0.1.1", 1, "", "up", Health::Healthy)]).collect();
 
-        let localities = assigned("web", &all, false).0.endpoints;
+        let localities = build_assignment("web", &all, false).0.endpoints;
         let weights = localities.iter().map(|locality| locality.load_balancing_weight.unwrap());
         let weights: Vec<u64> = weights.map(u64::from).collect();
         assert!(weights[0] == 1 && weights.iter().sum::<u64>() <= u32::MAX.into(), "{weights:?}");

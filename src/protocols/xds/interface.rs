@@ -6,12 +6,12 @@ use roost_core::identity::Network;
 use roost_core::values;
 use roost_net::tls::TlsMode;
 
-use super::bootstrap::{Channel, VARIABLE, bootstrap};
+use super::bootstrap::{BOOTSTRAP_ENV_VAR, ChannelCredentials, bootstrap};
 use super::{XdsServer, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section};
+use crate::interface::{Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, section};
 
 /// Static information about the xDS protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "xds",
     title: "xDS",
     port: 18_000,
@@ -19,17 +19,19 @@ pub const ABOUT: About = About {
     sockets: &[Socket::Tcp(0)],
     has_tls: true,
     invitation: "gRPC programs follow services if they are started with",
-    addresses: variable,
+    addresses: bootstrap_env,
 };
 
 /// Formats the environment variable assignment that points a gRPC application to `nodes`.
-fn variable(scheme: &str, nodes: &[SocketAddr]) -> String {
+fn bootstrap_env(scheme: &str, nodes: &[SocketAddr]) -> String {
     let nodes: Vec<String> = nodes.iter().map(SocketAddr::to_string).collect();
     match scheme {
         _ if nodes.is_empty() => String::new(),
-        "http" => format!("{VARIABLE}='{}'", bootstrap(&nodes, &Channel::Plain)),
+        "http" => {
+            format!("{BOOTSTRAP_ENV_VAR}='{}'", bootstrap(&nodes, &ChannelCredentials::Plain))
+        }
         // With TLS, let the command fill in the certificate paths.
-        _ => format!("{VARIABLE}=\"$(roost xds bootstrap {})\"", nodes.join(" ")),
+        _ => format!("{BOOTSTRAP_ENV_VAR}=\"$(roost xds bootstrap {})\"", nodes.join(" ")),
     }
 }
 
@@ -53,12 +55,12 @@ section! {
 impl Interface for Section {
     fn settings(&self) -> Vec<(&'static str, String)> {
         vec![
-            ("networks", values::listed(&self.networks)),
-            ("plain_networks", values::listed(&self.plain_networks)),
+            ("networks", values::format_networks(&self.networks)),
+            ("plain_networks", values::format_networks(&self.plain_networks)),
         ]
     }
 
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let server = XdsServer::new(context.node, self.networks.clone(), context.stop.clone());
         let socket = context.sockets.next_tcp();
         let plain = self.plain_networks.clone();

@@ -67,27 +67,27 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Consistency, Gauge, Node};
 use roost_core::access::Right;
-use roost_core::identity::{Network, Peer, address_of, guest};
+use roost_core::identity::{Network, Peer, client_address, guest};
 use roost_core::limits::HTTP2_REQUESTS_MAX;
-use roost_core::types::{AclId, Code, Error, Zxid, shortened};
+use roost_core::types::{AclId, Code, Error, Zxid, truncate_message};
 use roost_net::log_throttle::LogThrottle;
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
 use crate::http_server::grpc::{self, Status};
-use crate::http_server::{self, Http2, Served};
+use crate::http_server::{self, Http2, ServerSpec};
 use crate::services::{Caller, Catalogue, ServiceError};
-use changes::Endpoints;
-use endpoints::{EncodedList, ListEncodings, without_instances};
+use changes::XdsProjection;
+use endpoints::{AssignmentCache, EncodedAssignment, empty_assignment};
 use limits::{XDS_BODIES_BYTES_MAX, XDS_CONNECTIONS_MAX, XDS_NAMES_BYTES_MAX, XDS_STREAMS_MAX};
 use resources::ResourceKind;
 
-pub use bootstrap::{Channel, bootstrap};
+pub use bootstrap::{ChannelCredentials, bootstrap};
 pub use interface::{ABOUT, Section};
 
 /// How long a client is kept waiting by a node that has no leader or is lagging. After 15 seconds,
 /// the client would conclude that the services do not exist.
-const PATIENCE: Duration = Duration::from_secs(8);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The xDS server of one node. Clones share the same state.
 #[derive(Clone)]
@@ -99,19 +99,19 @@ struct Inner {
     /// The networks from which clients may connect without a certificate.
     networks: Vec<Network>,
     stop: CancellationToken,
-    catalogue: Catalogue<Endpoints>,
+    catalogue: Catalogue<XdsProjection>,
     connections: FairLimit,
     streams: FairLimit,
     /// Limits the memory used by subscriptions, in bytes.
     names: FairLimit,
     /// Limits the memory used by the bodies of REST requests, in bytes.
     bodies: FairLimit,
-    sent: AtomicU64,
-    refused_lists: AtomicU64,
-    refused_clients: AtomicU64,
-    left_out: LogThrottle,
-    refusing: LogThrottle,
-    unreadable: LogThrottle,
+    sent_responses: AtomicU64,
+    nacks: AtomicU64,
+    rejected_clients: AtomicU64,
+    omitted_log: LogThrottle,
+    rejected_client_log: LogThrottle,
+    nack_log: LogThrottle,
 }
 
 impl XdsServer {
@@ -125,20 +125,27 @@ impl XdsServer {
             stop,
             connections: FairLimit::new(XDS_CONNECTIONS_MAX),
             streams: FairLimit::new(XDS_STREAMS_MAX),
-            names: FairLimit::new(memory_part(XDS_NAMES_BYTES_MAX)),
+            names: FairLimit::new(memory_budget(XDS_NAMES_BYTES_MAX)),
             bodies: FairLimit::new(XDS_BODIES_BYTES_MAX),
-            sent: AtomicU64::default(),
-            refused_lists: AtomicU64::default(),
-            refused_clients: AtomicU64::default(),
-            left_out: LogThrottle::default(),
-            refusing: LogThrottle::default(),
-            unreadable: LogThrottle::default(),
+            sent_responses: AtomicU64::default(),
+            nacks: AtomicU64::default(),
+            rejected_clients: AtomicU64::default(),
+            omitted_log: LogThrottle::default(),
+            rejected_client_log: LogThrottle::default(),
+            nack_log: LogThrottle::default(),
         }))
     }
 
     /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
-        let Inner { connections, streams, sent, refused_lists, refused_clients, .. } = &*self.0;
+        let Inner {
+            connections,
+            streams,
+            sent_responses: sent,
+            nacks: refused_lists,
+            rejected_clients: refused_clients,
+            ..
+        } = &*self.0;
         let value = |counter: &AtomicU64| counter.load(Relaxed) as f64;
         vec![
             ("roost_xds_connections", connections.taken() as f64),
@@ -155,31 +162,37 @@ impl XdsServer {
     }
 
     /// Completes when clients should move to another node.
-    async fn ends(&self) {
-        http_server::ends(self.node(), &self.0.stop).await;
+    async fn closing(&self) {
+        http_server::wait_for_failover(self.node(), &self.0.stop).await;
     }
 
     /// Returns a client's identities. Fails if the client is outside the allowed networks and has
     /// no certificate.
-    fn identify(&self, extensions: &Extensions) -> Result<Vec<AclId>, ServiceError> {
-        let Inner { node, networks, refused_clients, refusing, .. } = &*self.0;
+    fn authenticate(&self, extensions: &Extensions) -> Result<Vec<AclId>, ServiceError> {
+        let Inner {
+            node,
+            networks,
+            rejected_clients: refused_clients,
+            rejected_client_log: refusing,
+            ..
+        } = &*self.0;
         let peer = extensions.get::<Peer>();
         let mut authority: Vec<AclId> = peer.into_iter().flat_map(Peer::identities).collect();
 
-        let ip = address(peer);
+        let ip = peer_ip(peer);
         if networks.iter().any(|network| network.contains(ip)) {
             // The client may read any service that the subscription rules allow for its address.
             authority.push(guest());
         } else if peer.is_none_or(|peer| peer.subjects.is_empty()) {
             refused_clients.fetch_add(1, Relaxed);
-            if let Some(requests) = refusing.note(node.now_micros() / 1_000) {
+            if let Some(requests) = refusing.record(node.now_micros() / 1_000) {
                 // Record the rejection for `roost doctor`.
                 let reason = "it asks for services by xDS without a certificate, but its network is not in xds.networks";
-                node.access().refuse_login(&ip.to_string(), reason);
+                node.access().record_login_rejection(&ip.to_string(), reason);
                 tracing::warn!(%ip, requests, "refusing xDS clients outside xds.networks that have no certificate");
             }
             let reason = format!("{ip} is not in xds.networks, and the client has no certificate");
-            return Err(ServiceError::because(Code::NoAuth, reason));
+            return Err(ServiceError::with_message(Code::NoAuth, reason));
         }
 
         Ok(authority)
@@ -189,7 +202,7 @@ impl XdsServer {
     /// seen on another node. Fails if that takes too long or there is no leader.
     async fn catch_up(&self) -> Result<(), ServiceError> {
         let read = self.node().read(Consistency::Linearizable, Zxid(0));
-        match timeout(PATIENCE, read).await {
+        match timeout(CATCH_UP_TIMEOUT, read).await {
             Ok(result) => Ok(result.map(drop)?),
             Err(_) => Err(Error::NoLeader.into()),
         }
@@ -197,38 +210,38 @@ impl XdsServer {
 
     /// Returns a service's current assignment, and the zxid of its latest change. If the client may
     /// not read the service, the assignment drops all calls with the reason.
-    async fn list(
+    async fn load_assignment(
         &self,
         authority: &[AclId],
         service: &str,
         with_metadata: bool,
-    ) -> Result<(EncodedList, Zxid), ServiceError> {
+    ) -> Result<(EncodedAssignment, Zxid), ServiceError> {
         let result = self.0.catalogue.service(authority, "", service).await;
         if let Ok(Some(entry)) = &result {
-            let build = |instances: &[_]| ListEncodings::new(service, instances);
-            let report = |omitted: &[_]| self.report_left_out(service, omitted);
-            let assignment = entry.answer(build).await.get(with_metadata, report).await;
+            let build = |instances: &[_]| AssignmentCache::new(service, instances);
+            let report = |omitted: &[_]| self.log_omitted(service, omitted);
+            let assignment = entry.response(build).await.get(with_metadata, report).await;
             return Ok((assignment, entry.revision));
         }
 
         // Check the permission even if the service does not exist. Every denial goes to the audit
         // log.
-        let caller = Caller::of(authority.to_vec());
-        let admitted = caller.admit(self.node(), ("", service), Right::Follow);
+        let caller = Caller::new(authority.to_vec());
+        let admitted = caller.authorize_service(self.node(), ("", service), Right::Follow);
         let denial = match result.err().or(admitted.err()) {
             Some(err) if err.is_temporary() => return Err(err),
             err => err.map(ServiceError::into_message),
         };
-        Ok((EncodedList::of(&without_instances(service, denial)), Zxid(0)))
+        Ok((EncodedAssignment::new(&empty_assignment(service, denial)), Zxid(0)))
     }
 
     /// Counts and logs a client's rejection (NACK) of a response.
-    fn note_refusal(&self, authority: &[AclId], kind: ResourceKind, reason: &str) {
-        let Inner { node, refused_lists, unreadable, .. } = &*self.0;
+    fn record_nack(&self, authority: &[AclId], kind: ResourceKind, reason: &str) {
+        let Inner { node, nacks: refused_lists, nack_log: unreadable, .. } = &*self.0;
         refused_lists.fetch_add(1, Relaxed);
-        if let Some(lists) = unreadable.note(node.now_micros() / 1_000) {
-            let client = address_of(authority);
-            let reason = shortened(reason).into_owned();
+        if let Some(lists) = unreadable.record(node.now_micros() / 1_000) {
+            let client = client_address(authority);
+            let reason = truncate_message(reason).into_owned();
             tracing::warn!(
                 client,
                 ?kind,
@@ -240,10 +253,10 @@ impl XdsServer {
     }
 
     /// Logs the instances that were omitted from an assignment, at a limited rate.
-    fn report_left_out(&self, service: &str, left_out: &[(String, &str)]) {
+    fn log_omitted(&self, service: &str, left_out: &[(String, &str)]) {
         let now_ms = self.node().now_micros() / 1_000;
         if let Some((first, reason)) = left_out.first()
-            && self.0.left_out.note(now_ms).is_some()
+            && self.0.omitted_log.record(now_ms).is_some()
         {
             let count = left_out.len();
             tracing::warn!(
@@ -267,21 +280,21 @@ pub async fn serve(
 ) -> io::Result<()> {
     let node = server.node().clone();
     let connections = server.0.connections.clone();
-    let http2 = Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: true });
+    let http2 = Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true });
     let router = router(server);
-    let without_tls = Some(only_from(plain, router.clone()));
+    let without_tls = Some(restrict_to_networks(plain, router.clone()));
 
     let name = ABOUT.title;
-    let refuse = http_server::refused;
-    let served = Served { name, router, without_tls, connections, http2, refuse };
+    let refuse = http_server::plain_text_error;
+    let served = ServerSpec { name, router, without_tls, connections, http2, reject: refuse };
     http_server::serve(listener.into(), node, served, shutdown).await
 }
 
 /// Wraps `router` for plaintext connections to a port that requires TLS, so that it admits only
 /// clients in `networks`.
-fn only_from(networks: Vec<Network>, router: Router) -> Router {
+fn restrict_to_networks(networks: Vec<Network>, router: Router) -> Router {
     let admit = move |request: Request, next: Next| {
-        let ip = address(request.extensions().get());
+        let ip = peer_ip(request.extensions().get());
         let is_admitted = networks.iter().any(|network| network.contains(ip));
         async move {
             if is_admitted {
@@ -296,7 +309,7 @@ fn only_from(networks: Vec<Network>, router: Router) -> Router {
 }
 
 /// Returns a client's IP address, or localhost if it is unknown.
-fn address(peer: Option<&Peer>) -> IpAddr {
+fn peer_ip(peer: Option<&Peer>) -> IpAddr {
     let ip = peer.and_then(|peer| peer.address.parse().ok());
     ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
@@ -305,11 +318,19 @@ fn router(server: XdsServer) -> Router {
     let aggregated = "/envoy.service.discovery.v3.AggregatedDiscoveryService";
     let endpoints = "/envoy.service.endpoint.v3.EndpointDiscoveryService";
     Router::new()
-        .route(&format!("{aggregated}/StreamAggregatedResources"), post(stream::whole))
-        .route(&format!("{aggregated}/DeltaAggregatedResources"), post(stream::incremental))
-        .route(&format!("{endpoints}/StreamEndpoints"), post(stream::whole))
-        .route(&format!("{endpoints}/DeltaEndpoints"), post(stream::incremental))
-        .route("/v3/discovery:endpoints", post(poll::answer))
+        .route(
+            &format!("{aggregated}/StreamAggregatedResources"),
+            post(stream::handle_state_of_the_world),
+        )
+        .route(&format!("{aggregated}/DeltaAggregatedResources"), post(stream::handle_incremental))
+        .route(&format!("{endpoints}/StreamEndpoints"), post(stream::handle_state_of_the_world))
+        .route(&format!("{endpoints}/DeltaEndpoints"), post(stream::handle_incremental))
+        .route("/v3/discovery:endpoints", post(poll::handle_poll))
         .fallback(grpc::unknown)
         .with_state(server)
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::ChannelCredentials as Channel;

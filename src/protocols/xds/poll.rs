@@ -17,11 +17,11 @@ use super::XdsServer;
 use super::limits::{XDS_BODY_BYTES_MAX, XDS_SERVICES_MAX};
 use super::messages::{Any, ClusterLoadAssignment};
 use super::resources::ResourceKind;
-use crate::http_server::{check_client, make_answer, read_body, refused};
+use crate::http_server::{build_response, check_client, plain_text_error, read_body};
 use crate::services::ServiceError;
 
 /// Roughly how much larger an assignment is in JSON than in protobuf.
-const JSON_BYTES: usize = 4;
+const JSON_SIZE_FACTOR: usize = 4;
 
 /// A `DiscoveryRequest` in JSON. Field names may be in snake case or camel case.
 #[derive(Default, Deserialize)]
@@ -35,20 +35,23 @@ struct PollRequest {
 }
 
 /// Handles `POST /v3/discovery:endpoints`.
-pub(super) async fn answer(State(server): State<XdsServer>, request: Request) -> Response {
-    match find(&server, request).await {
+pub(super) async fn handle_poll(State(server): State<XdsServer>, request: Request) -> Response {
+    match fetch_endpoints(&server, request).await {
         Ok(Some(body)) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
         Ok(None) => StatusCode::NOT_MODIFIED.into_response(),
-        Err(err) => refused(err),
+        Err(err) => plain_text_error(err),
     }
 }
 
 /// Returns the requested assignments as JSON, or `None` if the client already has this version.
-async fn find(server: &XdsServer, request: Request) -> Result<Option<String>, ServiceError> {
+async fn fetch_endpoints(
+    server: &XdsServer,
+    request: Request,
+) -> Result<Option<String>, ServiceError> {
     let (parts, body) = request.into_parts();
-    let site = Peer::site_of(parts.extensions.get());
+    let site = Peer::client_network(parts.extensions.get());
     check_client(&parts)?;
-    let authority = server.identify(&parts.extensions)?;
+    let authority = server.authenticate(&parts.extensions)?;
 
     let body = read_body(
         Request::from_parts(parts, body),
@@ -72,7 +75,7 @@ async fn find(server: &XdsServer, request: Request) -> Result<Option<String>, Se
     let mut version = Xxh3::new();
     let mut assignments = Vec::new();
     for name in names {
-        let (assignment, _) = server.list(&authority, &name, true).await?;
+        let (assignment, _) = server.load_assignment(&authority, &name, true).await?;
         version.update(&assignment.resource);
         assignments.push(assignment.resource);
     }
@@ -82,12 +85,13 @@ async fn find(server: &XdsServer, request: Request) -> Result<Option<String>, Se
         return Ok(None);
     }
 
-    let bytes = assignments.iter().map(Bytes::len).sum::<usize>() * JSON_BYTES;
-    make_answer(server.node(), site, bytes, || Some(written(&version_info, assignments))).await
+    let bytes = assignments.iter().map(Bytes::len).sum::<usize>() * JSON_SIZE_FACTOR;
+    build_response(server.node(), site, bytes, || Some(render_response(&version_info, assignments)))
+        .await
 }
 
 /// Renders a `DiscoveryResponse` with `assignments` as JSON.
-fn written(version_info: &str, assignments: Vec<Bytes>) -> String {
+fn render_response(version_info: &str, assignments: Vec<Bytes>) -> String {
     let type_url = ResourceKind::Endpoints.type_url();
     let mut json =
         format!(r#"{{"version_info":"{version_info}","type_url":"{type_url}","resources":["#);

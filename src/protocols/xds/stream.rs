@@ -21,27 +21,27 @@ use roost_core::identity::Peer;
 use roost_core::types::{AclId, Code as Refusal, Zxid, hash};
 
 use super::XdsServer;
-use super::changes::{ChangeLog, Endpoints};
-use super::constants::{Constants, part};
+use super::changes::{ChangeLog, XdsProjection};
+use super::constants::{ResourceSet, encode_chunk};
 use super::limits::{
     XDS_FOLLOWED_ALONE_MAX, XDS_MESSAGE_BYTES_MAX, XDS_NAMES_MAX, XDS_RESPONSE_BYTES_MAX,
 };
 use super::messages::{ClientNode, DeltaDiscoveryRequest, DiscoveryRequest, RpcStatus};
-use super::resources::{ResourceKind, Variant, constant, field, head};
-use super::subscribed::Subscribed;
+use super::resources::{ResourceKind, Variant, encode_resource, field, resource_prefix};
+use super::subscribed::Subscription;
 use crate::http_server::Connection;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
-use crate::services::{Caller, Follower, ServiceError, ServiceIndex};
+use crate::services::{Caller, ServiceError, ServiceIndex, Subscriber};
 
 /// The minimum interval between updates to a client. Changes in quick succession are batched.
-const PAUSE: Duration = Duration::from_millis(100);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the node checks whether a client may now read the services that it was denied.
-const RETRY: Duration = Duration::from_secs(10);
+const DENIED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest single wait for changes.
-const FOLLOWING: Duration = Duration::from_secs(3_600);
+const IDLE_WAIT: Duration = Duration::from_secs(3_600);
 /// The minimum interval between responses that contain all clusters, which can be megabytes in
 /// size.
-const CLUSTERS_PAUSE: Duration = Duration::from_secs(1);
+const ALL_CLUSTERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The version of every listener and cluster, since they never change.
 const VERSION: &str = "1";
@@ -65,12 +65,18 @@ const INDIVIDUAL_ENDPOINTS_COST: MemoryCost = MemoryCost { bytes: 700, copies: 5
 const RESOURCE_COST: MemoryCost = MemoryCost { bytes: 416, copies: 4 };
 
 /// Handles a state-of-the-world stream.
-pub(super) async fn whole(State(server): State<XdsServer>, request: Request) -> Response {
-    serve(server, Variant::Whole, request)
+pub(super) async fn handle_state_of_the_world(
+    State(server): State<XdsServer>,
+    request: Request,
+) -> Response {
+    serve(server, Variant::StateOfTheWorld, request)
 }
 
 /// Handles an incremental (delta) stream.
-pub(super) async fn incremental(State(server): State<XdsServer>, request: Request) -> Response {
+pub(super) async fn handle_incremental(
+    State(server): State<XdsServer>,
+    request: Request,
+) -> Response {
     serve(server, Variant::Incremental, request)
 }
 
@@ -90,7 +96,7 @@ fn serve(server: XdsServer, variant: Variant, request: Request) -> Response {
                 if status.code == Code::Unavailable
                     && let Some(connection) = &resources.connection
                 {
-                    connection.leaving.cancel();
+                    connection.go_away.cancel();
                 }
                 Some((Err(status), None))
             }
@@ -109,29 +115,29 @@ struct ResourceStream {
     messages: Messages,
     /// The subscriptions to changes: by service name, or `None` for all services if the client
     /// wants many.
-    follower: Follower<Option<Arc<str>>>,
-    follows_all: bool,
+    subscriber: Subscriber<Option<Arc<str>>>,
+    watches_all: bool,
     /// The services that the client was denied. They are checked again at `retry_at`.
-    refused: BTreeSet<Arc<str>>,
+    denied: BTreeSet<Arc<str>>,
     retry_at: Instant,
-    listeners: Subscribed,
-    clusters: Subscribed,
-    endpoints: Subscribed,
+    listeners: Subscription,
+    clusters: Subscription,
+    endpoints: Subscription,
     /// The listeners and clusters that the client has named, pre-encoded for state-of-the-world
     /// responses.
-    named: HashMap<ResourceKind, Constants>,
+    named: HashMap<ResourceKind, ResourceSet>,
     /// When watching all services: a hash of the client's visibility, and the zxid up to which
     /// changes have been read from the change logs.
     position: Option<(u64, Zxid)>,
     /// Keeps the client's view of all services from being evicted from the catalog.
-    _seen: Weak<Mutex<ServiceIndex<Endpoints>>>,
+    _view: Weak<Mutex<ServiceIndex<XdsProjection>>>,
     /// The earliest time for the next response with all clusters.
-    rests_until: Instant,
+    next_all_clusters_at: Instant,
     nonce: u64,
     /// The memory reserved for the client's subscriptions.
     memory: Permit,
-    _place: Permit,
-    _reading: ClientStream,
+    _permit: Permit,
+    _stream_guard: ClientStream,
 }
 
 impl ResourceStream {
@@ -140,36 +146,40 @@ impl ResourceStream {
         variant: Variant,
         request: Request,
     ) -> Result<ResourceStream, Status> {
-        let authority = server.identify(request.extensions()).map_err(status)?;
-        let site = Peer::site_of(request.extensions().get());
+        let authority = server.authenticate(request.extensions()).map_err(to_status)?;
+        let site = Peer::client_network(request.extensions().get());
         let permit = server.0.streams.take(site, 1).ok_or_else(|| {
             let message = "this node, or your address, has the maximum number of streams";
             Status::new(Code::ResourceExhausted, message)
         })?;
-        let stream_guard = server.node().access().note_stream(&authority);
+        let stream_guard = server.node().access().track_stream(&authority);
 
         Ok(ResourceStream {
-            follower: Follower::new(server.node(), Caller::of(authority.clone()), PAUSE),
-            follows_all: false,
-            refused: BTreeSet::new(),
+            subscriber: Subscriber::new(
+                server.node(),
+                Caller::new(authority.clone()),
+                UPDATE_INTERVAL,
+            ),
+            watches_all: false,
+            denied: BTreeSet::new(),
             retry_at: Instant::now(),
-            memory: server.0.names.none(site),
+            memory: server.0.names.empty_permit(site),
             server,
             variant,
             connection: request.extensions().get().cloned(),
             authority,
             is_envoy: false,
-            messages: Messages::of(request).up_to(XDS_MESSAGE_BYTES_MAX),
-            listeners: Subscribed::default(),
-            clusters: Subscribed::default(),
-            endpoints: Subscribed::default(),
+            messages: Messages::from_request(request).with_max_size(XDS_MESSAGE_BYTES_MAX),
+            listeners: Subscription::default(),
+            clusters: Subscription::default(),
+            endpoints: Subscription::default(),
             named: HashMap::new(),
             position: None,
-            _seen: Weak::new(),
-            rests_until: Instant::now(),
+            _view: Weak::new(),
+            next_all_clusters_at: Instant::now(),
             nonce: 0,
-            _place: permit,
-            _reading: stream_guard,
+            _permit: permit,
+            _stream_guard: stream_guard,
         })
     }
 
@@ -177,79 +187,93 @@ impl ResourceStream {
     async fn next(&mut self) -> Result<Parts, Status> {
         loop {
             let may_send_clusters = self.variant == Variant::Incremental
-                || !self.clusters.wants_all
-                || self.rests_until <= Instant::now();
+                || !self.clusters.is_wildcard
+                || self.next_all_clusters_at <= Instant::now();
 
             if std::mem::take(&mut self.listeners.is_due) {
-                return Ok(self.constants(ResourceKind::Listener).await);
+                return Ok(self.resource_response(ResourceKind::Listener).await);
             }
             if may_send_clusters && std::mem::take(&mut self.clusters.is_due) {
-                return Ok(self.constants(ResourceKind::Cluster).await);
+                return Ok(self.resource_response(ResourceKind::Cluster).await);
             }
-            if let Some(response) = self.lists().await? {
+            if let Some(response) = self.endpoints_response().await? {
                 return Ok(response);
             }
 
             // Nothing is due, so wait for a request, a change or a timer.
-            let ResourceStream { server, messages, follower: subscriber, .. } = self;
+            let ResourceStream { server, messages, subscriber, .. } = self;
             tokio::select! {
                 biased;
-                () = server.ends() => {
+                () = server.closing() => {
                     return Err(Status::new(Code::Unavailable, "this node stops or has no leader: use another one"));
                 }
                 request = messages.next() => match request? {
-                    Some(request) => self.read(request).await?,
+                    Some(request) => self.handle_request(request).await?,
                     None => return Err(Status::new(Code::Ok, "")),
                 },
-                () = sleep_until(self.retry_at), if !self.refused.is_empty() => {
-                    self.endpoints.note_changed(std::mem::take(&mut self.refused));
+                () = sleep_until(self.retry_at), if !self.denied.is_empty() => {
+                    self.endpoints.mark_changed(std::mem::take(&mut self.denied));
                 }
-                update = subscriber.next(FOLLOWING) => match update {
-                    Some(Ok(update)) if update.topics.contains(&None) => self.look().await?,
-                    Some(Ok(update)) => self.endpoints.note_changed(update.topics.into_iter().flatten()),
-                    Some(Err(err)) => return Err(status(err)),
+                update = subscriber.next(IDLE_WAIT) => match update {
+                    Some(Ok(update)) if update.topics.contains(&None) => self.read_change_logs().await?,
+                    Some(Ok(update)) => self.endpoints.mark_changed(update.topics.into_iter().flatten()),
+                    Some(Err(err)) => return Err(to_status(err)),
                     None => return Err(Status::new(Code::Unavailable, "this node stops")),
                 },
-                () = sleep_until(self.rests_until), if self.clusters.is_due => {}
+                () = sleep_until(self.next_all_clusters_at), if self.clusters.is_due => {}
             }
         }
     }
 
     /// Handles a discovery request: updates the subscriptions, and starts watching new ones.
-    async fn read(&mut self, request: Bytes) -> Result<(), Status> {
+    async fn handle_request(&mut self, request: Bytes) -> Result<(), Status> {
         let invalid = |err: DecodeError| Status::new(Code::InvalidArgument, err.to_string());
-        let had_wildcard = self.clusters.wants_all;
+        let had_wildcard = self.clusters.is_wildcard;
 
         let (kind, removed) = match self.variant {
-            Variant::Whole => {
+            Variant::StateOfTheWorld => {
                 let request = DiscoveryRequest::decode(request).map_err(invalid)?;
                 let DiscoveryRequest { type_url, node, error_detail, .. } = request;
-                let Some(kind) = self.kind(&type_url, node, error_detail) else { return Ok(()) };
-                let names = texts(&request.resource_names)?;
-                (kind, self.subscribed(kind).read(&names, &request.response_nonce))
+                let Some(kind) = self.inspect_request(&type_url, node, error_detail) else {
+                    return Ok(());
+                };
+                let names = decode_names(&request.resource_names)?;
+                (
+                    kind,
+                    self.subscription_mut(kind).apply_full_request(&names, &request.response_nonce),
+                )
             }
             Variant::Incremental => {
                 let request = DeltaDiscoveryRequest::decode(request).map_err(invalid)?;
                 let DeltaDiscoveryRequest { type_url, node, error_detail, .. } = request;
-                let Some(kind) = self.kind(&type_url, node, error_detail) else { return Ok(()) };
-                let subscribe = texts(&request.resource_names_subscribe)?;
-                let unsubscribe = texts(&request.resource_names_unsubscribe)?;
+                let Some(kind) = self.inspect_request(&type_url, node, error_detail) else {
+                    return Ok(());
+                };
+                let subscribe = decode_names(&request.resource_names_subscribe)?;
+                let unsubscribe = decode_names(&request.resource_names_unsubscribe)?;
                 let initial_versions = request.initial_resource_versions;
-                (kind, self.subscribed(kind).change(&subscribe, &unsubscribe, initial_versions))
+                (
+                    kind,
+                    self.subscription_mut(kind).apply_delta_request(
+                        &subscribe,
+                        &unsubscribe,
+                        initial_versions,
+                    ),
+                )
             }
         };
 
-        self.reserve(kind)?;
+        self.reserve_memory(kind)?;
         if kind == ResourceKind::Endpoints {
             for name in removed {
-                self.follower.forget(&Some(name));
+                self.subscriber.unsubscribe(&Some(name));
             }
 
             // Envoy waits for the endpoints of every cluster that is new or has changed. If it gets
             // its clusters from elsewhere, that can be any of them, so resend all.
-            let has_external_clusters = self.endpoints.is_unasked && !self.clusters.wants_all;
+            let has_external_clusters = self.endpoints.is_unsolicited && !self.clusters.is_wildcard;
             if self.is_envoy && has_external_clusters && !self.endpoints.due.is_empty() {
-                self.endpoints.repeat_all();
+                self.endpoints.resend_all();
             }
         } else if let Some(resources) = self.named.get_mut(&kind) {
             for name in &removed {
@@ -259,20 +283,20 @@ impl ResourceStream {
 
         let has_new = match kind {
             ResourceKind::Listener => false,
-            ResourceKind::Cluster => self.clusters.wants_all && !had_wildcard,
+            ResourceKind::Cluster => self.clusters.is_wildcard && !had_wildcard,
             ResourceKind::Endpoints => !self.endpoints.due.is_empty(),
         };
         if has_new {
             // A stale state may lack services or instances, and the client would trust it.
-            self.server.catch_up().await.map_err(status)?;
-            self.follow(kind).await?;
+            self.server.catch_up().await.map_err(to_status)?;
+            self.watch_new_subscriptions(kind).await?;
         }
         Ok(())
     }
 
     /// Records what a request says about the client, including a NACK. Returns the requested
     /// resource type, or `None` if it is not supported.
-    fn kind(
+    fn inspect_request(
         &mut self,
         type_url: &str,
         node: Option<ClientNode>,
@@ -280,14 +304,14 @@ impl ResourceStream {
     ) -> Option<ResourceKind> {
         self.is_envoy |= node.is_some_and(|node| node.user_agent_name == ENVOY);
         // Envoy may also request routes and secrets. It continues without a response.
-        let kind = ResourceKind::of(type_url)?;
+        let kind = ResourceKind::from_type_url(type_url)?;
         if let Some(nack) = error_detail {
-            self.server.note_refusal(&self.authority, kind, &nack.message);
+            self.server.record_nack(&self.authority, kind, &nack.message);
         }
         Some(kind)
     }
 
-    fn subscribed(&mut self, kind: ResourceKind) -> &mut Subscribed {
+    fn subscription_mut(&mut self, kind: ResourceKind) -> &mut Subscription {
         match kind {
             ResourceKind::Listener => &mut self.listeners,
             ResourceKind::Cluster => &mut self.clusters,
@@ -296,25 +320,29 @@ impl ResourceStream {
     }
 
     /// Adjusts the memory reserved for the client's subscriptions. Fails if it has too many.
-    fn reserve(&mut self, kind: ResourceKind) -> Result<(), Status> {
-        let names = self.subscribed(kind).len();
+    fn reserve_memory(&mut self, kind: ResourceKind) -> Result<(), Status> {
+        let names = self.subscription_mut(kind).len();
         if names > XDS_NAMES_MAX {
             let message = format!("the client follows {names} services: at most {XDS_NAMES_MAX}");
             return Err(Status::new(Code::ResourceExhausted, message));
         }
 
-        let uses_change_log = self.follows_all || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
+        let uses_change_log = self.watches_all || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
         let cost = if uses_change_log { SHARED_ENDPOINTS_COST } else { INDIVIDUAL_ENDPOINTS_COST };
         let endpoints = self.endpoints.memory(cost.bytes, cost.copies);
         let listeners = self.listeners.memory(RESOURCE_COST.bytes, RESOURCE_COST.copies);
         let clusters = self.clusters.memory(RESOURCE_COST.bytes, RESOURCE_COST.copies);
         // The initial versions are kept until the client gets its clusters, which may have to wait
         // for a leader.
-        let initial_versions: usize =
-            self.clusters.known.keys().map(|name| RESOURCE_COST.bytes + name.len()).sum();
+        let initial_versions: usize = self
+            .clusters
+            .initial_versions
+            .keys()
+            .map(|name| RESOURCE_COST.bytes + name.len())
+            .sum();
         let bytes = endpoints + listeners + clusters + initial_versions;
 
-        let reserved = self.memory.places();
+        let reserved = self.memory.units();
         if bytes <= reserved {
             self.memory.shrink(reserved - bytes);
         } else if !self.memory.grow(bytes - reserved) {
@@ -330,38 +358,38 @@ impl ResourceStream {
 
     /// Starts watching what the client has just subscribed to. A client with a wildcard or with
     /// many services is switched to the shared change logs.
-    async fn follow(&mut self, kind: ResourceKind) -> Result<(), Status> {
-        let is_wildcard = self.clusters.wants_all;
+    async fn watch_new_subscriptions(&mut self, kind: ResourceKind) -> Result<(), Status> {
+        let is_wildcard = self.clusters.is_wildcard;
         let uses_change_log = is_wildcard || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
-        if uses_change_log && !self.follows_all {
-            self.follower.follow(None, "", None).map_err(status)?;
+        if uses_change_log && !self.watches_all {
+            self.subscriber.subscribe(None, "", None).map_err(to_status)?;
             for name in self.endpoints.names() {
-                self.follower.forget(&Some(name.clone()));
+                self.subscriber.unsubscribe(&Some(name.clone()));
             }
-            self.follows_all = true;
+            self.watches_all = true;
         }
 
         if kind != ResourceKind::Endpoints {
             self.position = None;
-        } else if !self.follows_all {
+        } else if !self.watches_all {
             for name in &self.endpoints.due {
                 consume_budget().await;
-                self.follower.follow(Some(name.clone()), "", Some(name)).map_err(status)?;
+                self.subscriber.subscribe(Some(name.clone()), "", Some(name)).map_err(to_status)?;
             }
         }
 
-        if self.follows_all && self.position.is_none() {
-            self.look().await?;
+        if self.watches_all && self.position.is_none() {
+            self.read_change_logs().await?;
         }
         Ok(())
     }
 
     /// Reads the change logs since the stream's last position, and marks the affected resources as
     /// due.
-    async fn look(&mut self) -> Result<(), Status> {
+    async fn read_change_logs(&mut self) -> Result<(), Status> {
         let ResourceStream { clusters, endpoints, .. } = self;
         let view = self.server.0.catalogue.all(&self.authority, "").await;
-        self._seen = Arc::downgrade(OwnedMutexGuard::mutex(&view));
+        self._view = Arc::downgrade(OwnedMutexGuard::mutex(&view));
         let projection = &view.projection;
 
         let current = (hash(&view.visibility), projection.zxid);
@@ -370,12 +398,12 @@ impl ResourceStream {
             previous.filter(|(visibility, _)| *visibility == current.0).map(|(_, zxid)| zxid);
         let changed = |log: &ChangeLog| since.and_then(|zxid| log.since(zxid));
 
-        match changed(&projection.changed_lists) {
-            Some(changed) => endpoints.note_changed(changed),
-            None => endpoints.note_all_changed(),
+        match changed(&projection.changed_endpoints) {
+            Some(changed) => endpoints.mark_changed(changed),
+            None => endpoints.mark_all_changed(),
         }
 
-        if !clusters.wants_all {
+        if !clusters.is_wildcard {
             return Ok(());
         }
         match changed(&projection.changed_clusters) {
@@ -390,7 +418,7 @@ impl ResourceStream {
             }
             None => {
                 // Without a log, compare all clusters with those that the client already has.
-                let mut known = std::mem::take(&mut clusters.known);
+                let mut known = std::mem::take(&mut clusters.initial_versions);
                 known.retain(|_, version| version == VERSION);
                 let missing =
                     projection.clusters.names().filter(|name| !known.contains_key(&***name));
@@ -404,9 +432,9 @@ impl ResourceStream {
     }
 
     /// Builds a response with the listeners or clusters that are due.
-    async fn constants(&mut self, kind: ResourceKind) -> Parts {
-        let due = std::mem::take(&mut self.subscribed(kind).due);
-        let is_wildcard = kind == ResourceKind::Cluster && self.clusters.wants_all;
+    async fn resource_response(&mut self, kind: ResourceKind) -> Parts {
+        let due = std::mem::take(&mut self.subscription_mut(kind).due);
+        let is_wildcard = kind == ResourceKind::Cluster && self.clusters.is_wildcard;
 
         let mut view = None;
         if is_wildcard {
@@ -428,8 +456,10 @@ impl ResourceStream {
                             .as_ref()
                             .is_some_and(|all_clusters| all_clusters.contains(name))
                     {
-                        let resource = constant(kind, name);
-                        parts.push(head(self.variant, name, VERSION, resource.len()).into());
+                        let resource = encode_resource(kind, name);
+                        parts.push(
+                            resource_prefix(self.variant, name, VERSION, resource.len()).into(),
+                        );
                         parts.push(resource.into());
                     } else {
                         removed.push(name.clone());
@@ -437,22 +467,22 @@ impl ResourceStream {
                 }
             }
             // Send every resource, because the client deletes those that are missing.
-            (Variant::Whole, Some(all_clusters)) => {
-                parts = all_clusters.parts();
+            (Variant::StateOfTheWorld, Some(all_clusters)) => {
+                parts = all_clusters.chunks();
                 let others = subscription.names().filter(|name| !all_clusters.contains(name));
-                parts.extend(others.map(|name| Bytes::from(part(kind, name))));
-                self.rests_until = Instant::now() + CLUSTERS_PAUSE;
+                parts.extend(others.map(|name| Bytes::from(encode_chunk(kind, name))));
+                self.next_all_clusters_at = Instant::now() + ALL_CLUSTERS_INTERVAL;
                 // Drop the encoded set, which would lack the names that were just due.
                 self.named.remove(&kind);
             }
-            (Variant::Whole, None) => {
+            (Variant::StateOfTheWorld, None) => {
                 let resources = self.named.entry(kind);
-                let resources =
-                    resources.or_insert_with(|| Constants::of(kind, subscription.names()));
+                let resources = resources
+                    .or_insert_with(|| ResourceSet::from_names(kind, subscription.names()));
                 for name in &due {
                     resources.insert(name);
                 }
-                parts = resources.parts();
+                parts = resources.chunks();
             }
         }
         drop(view);
@@ -461,15 +491,15 @@ impl ResourceStream {
             // Envoy waits for the endpoints of every new cluster, but does not request them again
             // if another cluster already uses them.
             for name in &due {
-                self.endpoints.repeat(name);
+                self.endpoints.resend(name);
             }
         }
-        self.response(kind, VERSION.to_owned(), parts, removed)
+        self.finish_response(kind, VERSION.to_owned(), parts, removed)
     }
 
     /// Builds a response with the due assignments that the client does not have yet, if there are
     /// any.
-    async fn lists(&mut self) -> Result<Option<Parts>, Status> {
+    async fn endpoints_response(&mut self) -> Result<Option<Parts>, Status> {
         let mut parts: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
         let mut latest = Zxid(0);
@@ -477,19 +507,22 @@ impl ResourceStream {
         while bytes < XDS_RESPONSE_BYTES_MAX
             && let Some(name) = self.endpoints.due.pop_first()
         {
-            let result = self.server.list(&self.authority, &name, self.is_envoy).await;
-            let (assignment, revision) = result.map_err(status)?;
-            if assignment.is_refusal {
-                if self.refused.is_empty() {
-                    self.retry_at = Instant::now() + RETRY;
+            let result = self.server.load_assignment(&self.authority, &name, self.is_envoy).await;
+            let (assignment, revision) = result.map_err(to_status)?;
+            if assignment.is_denied {
+                if self.denied.is_empty() {
+                    self.retry_at = Instant::now() + DENIED_RETRY_INTERVAL;
                 }
-                self.refused.insert(name.clone());
+                self.denied.insert(name.clone());
             }
 
-            if self.endpoints.update(&name, assignment.version) {
+            if self.endpoints.update_version(&name, assignment.version) {
                 let version = format!("{:x}", assignment.version);
                 bytes += assignment.resource.len();
-                parts.push(head(self.variant, &name, &version, assignment.resource.len()).into());
+                parts.push(
+                    resource_prefix(self.variant, &name, &version, assignment.resource.len())
+                        .into(),
+                );
                 parts.push(assignment.resource);
                 latest = latest.max(revision);
             }
@@ -498,11 +531,16 @@ impl ResourceStream {
         if parts.is_empty() {
             return Ok(None);
         }
-        Ok(Some(self.response(ResourceKind::Endpoints, latest.to_string(), parts, Vec::new())))
+        Ok(Some(self.finish_response(
+            ResourceKind::Endpoints,
+            latest.to_string(),
+            parts,
+            Vec::new(),
+        )))
     }
 
     /// Completes a response from the encoded resources in `parts`, and assigns its nonce.
-    fn response(
+    fn finish_response(
         &mut self,
         kind: ResourceKind,
         version_info: String,
@@ -511,14 +549,14 @@ impl ResourceStream {
     ) -> Parts {
         self.nonce += 1;
         let nonce = self.nonce;
-        self.subscribed(kind).note_sent(nonce);
-        self.server.0.sent.fetch_add(1, Relaxed);
+        self.subscription_mut(kind).record_sent(nonce);
+        self.server.0.sent_responses.fetch_add(1, Relaxed);
 
         // The fields are `type_url` (4), `nonce` (5), `version_info` (1) and `removed_resources`
         // (6).
         let mut trailer = vec![field(4, kind.type_url()), field(5, nonce.to_string())];
         match self.variant {
-            Variant::Whole => trailer.push(field(1, version_info)),
+            Variant::StateOfTheWorld => trailer.push(field(1, version_info)),
             Variant::Incremental => trailer.extend(removed.iter().map(|name| field(6, &**name))),
         }
         parts.push(trailer.concat().into());
@@ -527,7 +565,7 @@ impl ResourceStream {
 }
 
 /// Decodes resource names as UTF-8.
-fn texts(names: &[Bytes]) -> Result<Vec<&str>, Status> {
+fn decode_names(names: &[Bytes]) -> Result<Vec<&str>, Status> {
     let names = names.iter().map(|name| std::str::from_utf8(name));
     names
         .collect::<Result<_, _>>()
@@ -535,10 +573,10 @@ fn texts(names: &[Bytes]) -> Result<Vec<&str>, Status> {
 }
 
 /// Converts a service error to a gRPC status.
-fn status(err: ServiceError) -> Status {
+fn to_status(err: ServiceError) -> Status {
     let code = if err.is_temporary() {
         Code::Unavailable
-    } else if err.is(Refusal::NoAuth) {
+    } else if err.has_code(Refusal::NoAuth) {
         Code::PermissionDenied
     } else {
         Code::InvalidArgument

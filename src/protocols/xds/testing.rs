@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, HashMap};
 use prost::Message;
 
 use super::messages::{Any, DeltaDiscoveryRequest, DiscoveryRequest};
-use super::resources::{ResourceKind, Variant, constant, head};
-use super::subscribed::Subscribed;
+use super::resources::{ResourceKind, Variant, encode_resource, resource_prefix};
+use super::subscribed::Subscription;
 
 /// `envoy.service.discovery.v3.DiscoveryResponse`
 #[derive(Clone, PartialEq, Message)]
@@ -50,7 +50,7 @@ pub(super) struct Resource {
 /// state-of-the-world and the incremental protocol. Each request in `requests` is prefixed with a
 /// one-byte length.
 pub(super) fn check(mut requests: &[u8]) {
-    let mut streams: HashMap<ResourceKind, [(Subscribed, BTreeSet<String>); 2]> = HashMap::new();
+    let mut streams: HashMap<ResourceKind, [(Subscription, BTreeSet<String>); 2]> = HashMap::new();
     let mut nonce = 0;
     while let Some((length, rest)) = requests.split_first() {
         let (request, rest) = rest.split_at(rest.len().min((*length).into()));
@@ -59,17 +59,21 @@ pub(super) fn check(mut requests: &[u8]) {
 
         // Interpret the bytes as a state-of-the-world request.
         if let Ok(request) = DiscoveryRequest::decode(request)
-            && let Some(kind) = ResourceKind::of(&request.type_url)
+            && let Some(kind) = ResourceKind::from_type_url(&request.type_url)
         {
             let (subscribed, received) = &mut streams.entry(kind).or_default()[0];
-            let Some(names) = texts(&request.resource_names) else { continue };
-            subscribed.read(&names, &request.response_nonce);
-            follow(subscribed, received, nonce);
+            let Some(names) = as_strs(&request.resource_names) else { continue };
+            subscribed.apply_full_request(&names, &request.response_nonce);
+            deliver_and_check(subscribed, received, nonce);
             assert!(names.iter().all(|name| *name == "*" || received.contains(*name)));
 
             if let Some(name) = names.first().filter(|_| kind != ResourceKind::Endpoints) {
-                let resource = constant(kind, name);
-                let response = [head(Variant::Whole, name, "1", resource.len()), resource].concat();
+                let resource = encode_resource(kind, name);
+                let response = [
+                    resource_prefix(Variant::StateOfTheWorld, name, "1", resource.len()),
+                    resource,
+                ]
+                .concat();
                 let response = DiscoveryResponse::decode(&*response).expect("it is one");
                 assert_eq!(response.resources[0].type_url, kind.type_url());
             }
@@ -77,14 +81,14 @@ pub(super) fn check(mut requests: &[u8]) {
 
         // Interpret the same bytes as an incremental request.
         if let Ok(request) = DeltaDiscoveryRequest::decode(request)
-            && let Some(kind) = ResourceKind::of(&request.type_url)
+            && let Some(kind) = ResourceKind::from_type_url(&request.type_url)
         {
             let (subscribed, received) = &mut streams.entry(kind).or_default()[1];
-            let added = texts(&request.resource_names_subscribe);
-            let removed = texts(&request.resource_names_unsubscribe);
+            let added = as_strs(&request.resource_names_subscribe);
+            let removed = as_strs(&request.resource_names_unsubscribe);
             let Some((added, removed)) = added.zip(removed) else { continue };
-            subscribed.change(&added, &removed, request.initial_resource_versions);
-            follow(subscribed, received, nonce);
+            subscribed.apply_delta_request(&added, &removed, request.initial_resource_versions);
+            deliver_and_check(subscribed, received, nonce);
             assert!(
                 added
                     .iter()
@@ -92,8 +96,8 @@ pub(super) fn check(mut requests: &[u8]) {
             );
 
             if let Some(name) = added.first().filter(|_| kind != ResourceKind::Endpoints) {
-                let resource = constant(kind, name);
-                let head = head(Variant::Incremental, name, "1", resource.len());
+                let resource = encode_resource(kind, name);
+                let head = resource_prefix(Variant::Incremental, name, "1", resource.len());
                 let response = DeltaDiscoveryResponse::decode(&*[head, resource].concat());
                 assert_eq!(response.expect("it is one").resources[0].name, *name);
             }
@@ -103,15 +107,15 @@ pub(super) fn check(mut requests: &[u8]) {
 
 /// Simulates sending the resources that are due, and checks that the client then has exactly those
 /// it subscribed to.
-fn follow(subscribed: &mut Subscribed, received: &mut BTreeSet<String>, nonce: u64) {
+fn deliver_and_check(subscribed: &mut Subscription, received: &mut BTreeSet<String>, nonce: u64) {
     received.extend(std::mem::take(&mut subscribed.due).iter().map(|name| name.to_string()));
     received.retain(|name| subscribed.contains(name));
     assert!(received.iter().map(String::as_str).eq(subscribed.names().map(|name| &**name)));
     let bytes: usize = received.iter().map(String::len).sum();
     assert_eq!(subscribed.memory(0, 1), bytes);
-    subscribed.note_sent(nonce);
+    subscribed.record_sent(nonce);
 }
 
-fn texts(names: &[prost::bytes::Bytes]) -> Option<Vec<&str>> {
+fn as_strs(names: &[prost::bytes::Bytes]) -> Option<Vec<&str>> {
     names.iter().map(|name| std::str::from_utf8(name).ok()).collect()
 }

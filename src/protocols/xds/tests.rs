@@ -19,17 +19,17 @@ use roost_core::types::{Data, Op, SessionId};
 use roost_core::values::private_networks;
 
 use super::messages::{ClientNode, ClusterLoadAssignment, DeltaDiscoveryRequest, DiscoveryRequest};
-use super::resources::{ResourceKind, constant};
+use super::resources::{ResourceKind, encode_resource};
 use super::testing::{self as properties, DeltaDiscoveryResponse, DiscoveryResponse};
-use super::{XdsServer, only_from, router};
-use crate::http_server::testing::{Call, Got, send};
+use super::{XdsServer, restrict_to_networks, router};
+use crate::http_server::testing::{Call, TestResponse, send};
 
 const STREAM: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
 const INCREMENTAL: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 
-pub(crate) fn served(node: &Node) -> Router {
+pub(crate) fn test_router(node: &Node) -> Router {
     router(XdsServer::new(node.clone(), private_networks(), CancellationToken::new()))
 }
 
@@ -44,7 +44,7 @@ async fn register(node: &Node, service: &str, host: &str) {
     let path = testing::path(&format!("/services/{service}/providers/{host}"));
     let data = format!(r#"{{"host":"{host}","port":80}}"#);
     let op = Op::Multi(node.local().put_ops(&path, Data::new(data.as_bytes())));
-    node.done(SessionId::NONE, op).await;
+    node.submit_ok(SessionId::NONE, op).await;
 }
 
 fn bytes(names: &[&str]) -> Vec<Bytes> {
@@ -68,23 +68,23 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) async fn new(router: &Router, from: &str) -> Client {
-        Client::calling(router, from, STREAM).await
+        Client::with_method(router, from, STREAM).await
     }
 
-    async fn calling(router: &Router, from: &str, method: &str) -> Client {
+    async fn with_method(router: &Router, from: &str, method: &str) -> Client {
         Client { call: Call::new(router, from, method).await, nonce: String::new() }
     }
 
-    pub(crate) fn follow(&self, service: &str) {
-        self.ask(ResourceKind::Endpoints, &[service]);
+    pub(crate) fn subscribe(&self, service: &str) {
+        self.send_request(ResourceKind::Endpoints, &[service]);
     }
 
-    fn ask(&self, kind: ResourceKind, names: &[&str]) {
+    fn send_request(&self, kind: ResourceKind, names: &[&str]) {
         self.call.send(&request(kind, names, &self.nonce));
     }
 
     /// Sends an incremental request.
-    fn change(
+    fn send_delta(
         &self,
         kind: ResourceKind,
         subscribe: &[&str],
@@ -103,7 +103,7 @@ impl Client {
 
     /// Reads the next incremental response. Returns the version of each resource by name, and the
     /// names of the removed resources.
-    async fn changes(&mut self) -> (BTreeMap<String, String>, Vec<String>) {
+    async fn next_delta(&mut self) -> (BTreeMap<String, String>, Vec<String>) {
         let response: DeltaDiscoveryResponse = self.call.next().await.unwrap();
         let resources = response.resources.into_iter();
         (
@@ -149,29 +149,29 @@ async fn client_gets_each_list_immediately_and_after_changes() {
         testing::put(&mut tree, SessionId::NONE, &path, &rule.to_string());
     }
 
-    let node = Node::holding(tree).await;
-    let router = served(&node);
+    let node = Node::with_tree(tree).await;
+    let router = test_router(&node);
     let mut client = Client::new(&router, "10.0.0.7").await;
     for kind in [ResourceKind::Listener, ResourceKind::Cluster] {
-        client.ask(kind, &["web", "new"]);
+        client.send_request(kind, &["web", "new"]);
         let response = client.next().await.unwrap();
         assert_eq!((response.type_url.as_str(), response.resources.len()), (kind.type_url(), 2));
     }
 
-    client.ask(ResourceKind::Endpoints, &["web"]);
+    client.send_request(ResourceKind::Endpoints, &["web"]);
     assert_eq!(client.addresses().await, ["10.0.0.1"]);
-    client.ask(ResourceKind::Endpoints, &["web", "new"]);
+    client.send_request(ResourceKind::Endpoints, &["web", "new"]);
     assert!(client.addresses().await.is_empty());
     register(&node, "web", "10.0.0.3").await;
     assert_eq!(client.addresses().await, ["10.0.0.1", "10.0.0.3"]);
 
     for service in ["secret", "missing"] {
-        client.ask(ResourceKind::Endpoints, &[service]);
+        client.send_request(ResourceKind::Endpoints, &[service]);
         let reasons = client.addresses().await;
         assert!(reasons.len() == 1 && reasons[0].contains("polic"), "{reasons:?}");
     }
 
-    client.ask(ResourceKind::Cluster, &["*"]);
+    client.send_request(ResourceKind::Cluster, &["*"]);
     let all = client.next().await.unwrap().resources;
     assert_eq!(all.len(), 1, "only web exists and may be followed");
 
@@ -181,11 +181,11 @@ async fn client_gets_each_list_immediately_and_after_changes() {
 
 #[tokio::test]
 async fn only_permitted_networks_need_no_tls_where_it_is_required() {
-    let node = Node::holding(Tree::new()).await;
+    let node = Node::with_tree(Tree::new()).await;
     let plain = vec![Network::parse("127.0.0.0/8").unwrap()];
-    let router = only_from(plain, served(&node));
+    let router = restrict_to_networks(plain, test_router(&node));
     let mut client = Client::new(&router, "127.0.0.1").await;
-    client.follow("web");
+    client.subscribe("web");
     assert!(client.next().await.is_some());
 
     let kind = ("content-type", "application/grpc");
@@ -198,8 +198,8 @@ async fn a_node_without_a_leader_sends_no_list() {
     let node = Node::lone().await;
     for (kind, names) in [(ResourceKind::Endpoints, &["web"][..]), (ResourceKind::Cluster, &[][..])]
     {
-        let mut client = Client::new(&served(&node), "10.0.0.7").await;
-        client.ask(kind, names);
+        let mut client = Client::new(&test_router(&node), "10.0.0.7").await;
+        client.send_request(kind, names);
         assert!(client.next().await.is_none(), "{kind:?}");
     }
 }
@@ -209,11 +209,11 @@ async fn polling_envoy_only_gets_changes() {
     let mut tree = Tree::new();
     let instance = r#"{"host":"10.0.0.1","port":80,"metadata":{"version":"2"}}"#;
     testing::put(&mut tree, SessionId::NONE, "/services/web/providers/a", instance);
-    let node = Node::holding(tree).await;
-    let router = served(&node);
+    let node = Node::with_tree(tree).await;
+    let router = test_router(&node);
     let poll = async |from: &str, body: Value| {
         let response = send(&router, from, "POST /v3/discovery:endpoints", &[], body.to_string());
-        Got::whole(response.await).await
+        TestResponse::read(response.await).await
     };
 
     let mut poll_request = json!({"node": {"id": "a", "cluster": "b"}, "resource_names": ["web"]});
@@ -231,7 +231,7 @@ async fn polling_envoy_only_gets_changes() {
 }
 
 /// Returns the names of the resources in a response.
-fn named(response: &DiscoveryResponse) -> Vec<String> {
+fn resource_names(response: &DiscoveryResponse) -> Vec<String> {
     let name = |value: &[u8]| {
         ClusterLoadAssignment::decode(value).map(|assignment| assignment.cluster_name)
     };
@@ -243,8 +243,8 @@ async fn envoy_gets_the_list_of_each_new_cluster_that_it_names() {
     let mut tree = Tree::new();
     put(&mut tree, "web", "10.0.0.1");
     put(&mut tree, "api", "10.0.0.2");
-    let node = Node::holding(tree).await;
-    let mut client = Client::new(&served(&node), "10.0.0.7").await;
+    let node = Node::with_tree(tree).await;
+    let mut client = Client::new(&test_router(&node), "10.0.0.7").await;
     let send_as_envoy = |client: &Client, kind, names: &[&str]| {
         let node = Some(ClientNode { user_agent_name: "envoy".to_owned() });
         client.call.send(&DiscoveryRequest { node, ..request(kind, names, &client.nonce) });
@@ -252,7 +252,7 @@ async fn envoy_gets_the_list_of_each_new_cluster_that_it_names() {
 
     // A statically configured cluster uses the service.
     send_as_envoy(&client, ResourceKind::Endpoints, &["web"]);
-    assert_eq!(named(&client.next().await.unwrap()), ["web"]);
+    assert_eq!(resource_names(&client.next().await.unwrap()), ["web"]);
     send_as_envoy(&client, ResourceKind::Endpoints, &["web"]);
 
     let nonce = client.nonce.clone();
@@ -263,7 +263,7 @@ async fn envoy_gets_the_list_of_each_new_cluster_that_it_names() {
 
     let mut seen = Vec::new();
     while seen.len() < 2 {
-        seen.extend(named(&client.next().await.unwrap()));
+        seen.extend(resource_names(&client.next().await.unwrap()));
     }
     seen.sort();
     assert_eq!(seen, ["api", "web"]);
@@ -271,13 +271,13 @@ async fn envoy_gets_the_list_of_each_new_cluster_that_it_names() {
 
 #[tokio::test]
 async fn a_client_gets_the_clusters_that_it_names_and_no_others() {
-    let node = Node::holding(Tree::new()).await;
-    let mut client = Client::new(&served(&node), "10.0.0.7").await;
+    let node = Node::with_tree(Tree::new()).await;
+    let mut client = Client::new(&test_router(&node), "10.0.0.7").await;
     for names in [&["a"][..], &["b", "*"], &["b", "c"], &["c", "d"]] {
-        client.ask(ResourceKind::Cluster, names);
+        client.send_request(ResourceKind::Cluster, names);
         let resources = client.next().await.unwrap().resources;
         let named = names.iter().filter(|name| **name != "*");
-        let expected = named.map(|name| constant(ResourceKind::Cluster, name));
+        let expected = named.map(|name| encode_resource(ResourceKind::Cluster, name));
         assert!(resources.iter().map(Message::encode_to_vec).eq(expected), "{names:?}");
     }
 }
@@ -287,33 +287,33 @@ async fn an_incremental_client_gets_only_what_differs() {
     let mut tree = Tree::new();
     put(&mut tree, "web", "10.0.0.1");
     put(&mut tree, "api", "10.0.0.2");
-    let node = Node::holding(tree).await;
-    let router = served(&node);
+    let node = Node::with_tree(tree).await;
+    let router = test_router(&node);
 
-    let mut client = Client::calling(&router, "10.0.0.7", INCREMENTAL).await;
-    client.change(ResourceKind::Cluster, &[], &[], &[]);
-    let (clusters, removed) = client.changes().await;
+    let mut client = Client::with_method(&router, "10.0.0.7", INCREMENTAL).await;
+    client.send_delta(ResourceKind::Cluster, &[], &[], &[]);
+    let (clusters, removed) = client.next_delta().await;
     assert!(clusters.keys().eq(["api", "web"]) && removed.is_empty());
 
-    client.change(ResourceKind::Endpoints, &["api", "web", "new"], &[], &[]);
-    let (lists, _) = client.changes().await;
+    client.send_delta(ResourceKind::Endpoints, &["api", "web", "new"], &[], &[]);
+    let (lists, _) = client.next_delta().await;
     assert!(lists.keys().eq(["api", "new", "web"]));
 
     register(&node, "new", "10.0.0.3").await;
-    let (clusters, _) = client.changes().await;
+    let (clusters, _) = client.next_delta().await;
     assert!(clusters.keys().eq(["new"]));
-    let (changed, _) = client.changes().await;
+    let (changed, _) = client.next_delta().await;
     assert!(changed.keys().eq(["new"]) && changed["new"] != lists["new"]);
 
     // Reconnect after a lost connection, possibly to another node.
-    let mut client = Client::calling(&router, "10.0.0.7", INCREMENTAL).await;
-    client.change(ResourceKind::Cluster, &["*"], &[], &[("web", "1"), ("old", "1")]);
-    let (clusters, removed) = client.changes().await;
+    let mut client = Client::with_method(&router, "10.0.0.7", INCREMENTAL).await;
+    client.send_delta(ResourceKind::Cluster, &["*"], &[], &[("web", "1"), ("old", "1")]);
+    let (clusters, removed) = client.next_delta().await;
     assert!(clusters.keys().eq(["api", "new"]) && removed == ["old"]);
 
     let known = [("web", lists["web"].as_str()), ("new", lists["new"].as_str())];
-    client.change(ResourceKind::Endpoints, &["web", "new"], &[], &known);
-    assert!(client.changes().await.0.keys().eq(["new"]));
+    client.send_delta(ResourceKind::Endpoints, &["web", "new"], &[], &known);
+    assert!(client.next_delta().await.0.keys().eq(["new"]));
 }
 
 #[tokio::test]
@@ -324,22 +324,22 @@ async fn clients_can_subscribe_to_many_services_and_share_their_clusters() {
         put(&mut tree, &format!("s{index}"), "10.0.0.1");
     }
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     let server = XdsServer::new(node.clone(), private_networks(), CancellationToken::new());
     let router = router(server.clone());
     let parts = async || {
         let mut seen = server.0.catalogue.all(&[guest()], "").await;
-        seen.projection.clusters.parts()
+        seen.projection.clusters.chunks()
     };
 
     let mut clients = Vec::new();
     for _ in 0..3 {
         let mut client = Client::new(&router, "10.0.0.7").await;
-        client.ask(ResourceKind::Cluster, &[]);
+        client.send_request(ResourceKind::Cluster, &[]);
         assert_eq!(client.next().await.unwrap().resources.len(), MANY);
         let names: Vec<String> = (0..MANY).map(|index| format!("s{index}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        client.ask(ResourceKind::Endpoints, &names);
+        client.send_request(ResourceKind::Endpoints, &names);
         let mut lists = 0;
         while lists < MANY {
             lists += client.next().await.unwrap().resources.len();
@@ -358,13 +358,13 @@ async fn clients_can_subscribe_to_many_services_and_share_their_clusters() {
 
     register(&node, "s7", "10.0.0.3").await;
     for client in &mut clients {
-        assert_eq!(named(&client.next().await.unwrap()), ["s7"]);
+        assert_eq!(resource_names(&client.next().await.unwrap()), ["s7"]);
     }
 }
 
 #[tokio::test]
 async fn total_size_of_subscriptions_is_limited() {
-    let node = Node::holding(Tree::new()).await;
+    let node = Node::with_tree(Tree::new()).await;
     let server = XdsServer::new(node.clone(), private_networks(), CancellationToken::new());
     let router = router(server.clone());
     let _others = server.0.names.all_but(8 << 20);
@@ -372,15 +372,15 @@ async fn total_size_of_subscriptions_is_limited() {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
 
     let mut first = Client::new(&router, "10.0.0.7").await;
-    first.ask(ResourceKind::Endpoints, &names);
+    first.send_request(ResourceKind::Endpoints, &names);
     assert!(first.next().await.is_some());
     let mut second = Client::new(&router, "10.0.0.8").await;
-    second.ask(ResourceKind::Endpoints, &names);
+    second.send_request(ResourceKind::Endpoints, &names);
     assert!(second.next().await.is_none(), "there is no room for both");
 
     let known: Vec<(&str, &str)> = names.iter().map(|name| (*name, "1")).collect();
-    let mut returning = Client::calling(&router, "10.0.0.8", INCREMENTAL).await;
-    returning.change(ResourceKind::Cluster, &["*"], &[], &known);
+    let mut returning = Client::with_method(&router, "10.0.0.8", INCREMENTAL).await;
+    returning.send_delta(ResourceKind::Cluster, &["*"], &[], &known);
     let response: Option<DeltaDiscoveryResponse> = returning.call.next().await;
     assert!(response.is_none(), "what it has from an earlier stream counts, too");
 
@@ -390,7 +390,7 @@ async fn total_size_of_subscriptions_is_limited() {
         tokio::task::yield_now().await;
     }
     let mut third = Client::new(&router, "10.0.0.8").await;
-    third.ask(ResourceKind::Endpoints, &names);
+    third.send_request(ResourceKind::Endpoints, &names);
     assert!(third.next().await.is_some());
 }
 

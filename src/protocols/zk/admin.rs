@@ -13,7 +13,7 @@ use roost_core::types::{AclId, MemberStatus, SessionId, map_of};
 
 use super::ZkServer;
 use super::measures;
-use super::meters::Tally;
+use super::meters::ConnectionStats;
 use super::report;
 
 /// Produces a command's output for a client with the given identities.
@@ -25,12 +25,13 @@ type Command = (&'static [&'static str], Option<CommandHandler<String>>, Command
 pub(super) static COMMANDS: [Command; 23] = [
     (&["configuration", "conf", "config"], Some(report::conf), configuration),
     (&["connection_stat_reset", "crst"], Some(report::crst), |server, _| {
-        server.meters.reset_connections();
+        server.metrics.reset_connections();
         json!({})
     }),
     (&["connections", "cons"], Some(report::cons), |server, _| {
-        let stats = server.meters.tallies();
-        let connections: Vec<Value> = stats.iter().map(|stats| connection(server, stats)).collect();
+        let stats = server.metrics.connection_stats();
+        let connections: Vec<Value> =
+            stats.iter().map(|stats| full_connection(server, stats)).collect();
         json!({ "connections": connections, "secure_connections": [] })
     }),
     (&["dirs"], Some(report::dirs), |server, _| {
@@ -57,12 +58,13 @@ pub(super) static COMMANDS: [Command; 23] = [
     (&["ruok"], Some(|_, _| "imok".to_owned()), |_, _| json!({})),
     (&["server_stats", "srvr"], Some(report::srvr), server_stats),
     (&["stat_reset", "srst"], Some(report::srst), |server, _| {
-        server.meters.reset();
+        server.metrics.reset();
         json!({})
     }),
     (&["stats", "stat"], Some(report::stat), |server, authority| {
         let mut stats = server_stats(server, authority);
-        stats["connections"] = server.meters.tallies().iter().map(|conn| short(conn)).collect();
+        stats["connections"] =
+            server.metrics.connection_stats().iter().map(|conn| brief_connection(conn)).collect();
         stats["secure_connections"] = json!([]);
         stats
     }),
@@ -73,24 +75,25 @@ pub(super) static COMMANDS: [Command; 23] = [
         json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": watches })
     }),
     (&["watches", "wchc"], Some(report::wchc), |server, authority| {
-        let watched = report::watched(server, authority).into_iter();
+        let watched = report::watches_by_session(server, authority).into_iter();
         json!({ "session_id_to_watched_paths": by_session(watched) })
     }),
     (
         &["watches_by_path", "wchp"],
         Some(report::wchp),
-        |server, authority| json!({ "path_to_session_ids": report::watchers(server, authority) }),
+        |server, authority| json!({ "path_to_session_ids": report::watches_by_path(server, authority) }),
     ),
     (&["zabstate"], None, zabstate),
 ];
 
 /// All names of the commands that modify state.
-pub(super) const CHANGES: [&str; 4] = ["connection_stat_reset", "crst", "stat_reset", "srst"];
+pub(super) const MUTATING_COMMANDS: [&str; 4] =
+    ["connection_stat_reset", "crst", "stat_reset", "srst"];
 
 /// Runs the command called `name`, which may be an alias, for a client with `authority`. An empty
 /// `name` lists all names. As in ZooKeeper, an unknown command gets a normal response with an
 /// `error` field.
-pub(super) fn answer(server: &ZkServer, name: &str, authority: &[AclId]) -> Value {
+pub(super) fn run_command(server: &ZkServer, name: &str, authority: &[AclId]) -> Value {
     if name.is_empty() {
         let names = COMMANDS.iter().flat_map(|(names, ..)| names.iter());
         return json!({ "commands": names.collect::<Vec<_>>() });
@@ -109,7 +112,7 @@ fn by_session(paths: impl Iterator<Item = (SessionId, Vec<String>)>) -> Value {
 }
 
 /// Converts a metric value to JSON, as an integer if it has no fractional part.
-fn number(value: f64) -> Value {
+fn json_number(value: f64) -> Value {
     if value.fract() == 0.0 { json!(value as i64) } else { json!(value) }
 }
 
@@ -135,7 +138,7 @@ fn configuration(server: &ZkServer, _: &[AclId]) -> Value {
 }
 
 /// Returns the brief form of a connection's statistics.
-fn short(stats: &Tally) -> Value {
+fn brief_connection(stats: &ConnectionStats) -> Value {
     let (received, sent) = stats.packets();
     json!({
         "remote_socket_address": stats.peer.to_string(),
@@ -146,13 +149,13 @@ fn short(stats: &Tally) -> Value {
     })
 }
 
-fn connection(server: &ZkServer, stats: &Tally) -> Value {
-    let mut fields = short(stats);
+fn full_connection(server: &ZkServer, stats: &ConnectionStats) -> Value {
+    let mut fields = brief_connection(stats);
     if !stats.session().is_none() {
-        let (min, avg, max) = stats.latency.lock().ms();
+        let (min, avg, max) = stats.latency.lock().summary_ms();
         fields["session_id"] = json!(stats.session().0);
-        fields["last_operation"] = json!(report::op(stats.last_op.load(Relaxed)));
-        fields["established"] = json!(stats.since_ms.load(Relaxed));
+        fields["last_operation"] = json!(report::opcode_name(stats.last_op.load(Relaxed)));
+        fields["established"] = json!(stats.established_ms.load(Relaxed));
         fields["session_timeout"] = json!(stats.timeout_ms.load(Relaxed));
         fields["last_cxid"] = json!(stats.last_xid.load(Relaxed));
         fields["last_zxid"] = json!(stats.last_zxid.load(Relaxed));
@@ -166,7 +169,7 @@ fn connection(server: &ZkServer, stats: &Tally) -> Value {
 }
 
 /// Renders the last, minimum and maximum size under ZooKeeper's names, or -1 if there are none.
-fn sizes<T: Serialize>(sizes: Option<(T, T, T)>) -> Value {
+fn buffer_stats<T: Serialize>(sizes: Option<(T, T, T)>) -> Value {
     let [last, min, max] = match sizes {
         Some((last, min, max)) => [json!(last), json!(min), json!(max)],
         None => [-1, -1, -1].map(Value::from),
@@ -176,11 +179,11 @@ fn sizes<T: Serialize>(sizes: Option<(T, T, T)>) -> Value {
 
 fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
     let tree = server.node.local();
-    let (received, sent) = server.meters.packets();
-    let (min, avg, max) = server.meters.latency.lock().ms();
+    let (received, sent) = server.metrics.packets();
+    let (min, avg, max) = server.metrics.latency.lock().summary_ms();
     let (snapshot_bytes, log_bytes) = report::dir_bytes(server);
     let (local, remote) = server.connections_by_origin();
-    let responses = sizes(*server.meters.responses.lock());
+    let responses = buffer_stats(*server.metrics.responses.lock());
 
     let mut stats = json!({
         "version": report::VERSION,
@@ -199,7 +202,7 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
             "outstanding_requests": server.node.monitoring().writes_waiting(),
             "server_state": report::mode(server),
             "last_processed_zxid": tree.zxid().0,
-            "auth_failed_count": server.meters.auth_failed.load(Relaxed),
+            "auth_failed_count": server.metrics.auth_failed.load(Relaxed),
             "non_mtlsremote_conn_count": remote,
             "non_mtlslocal_conn_count": local,
             "uptime": server.uptime_ms(),
@@ -208,8 +211,8 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
         "node_count": tree.znode_count(),
     });
 
-    if let Some(proposals) = server.node.monitoring().measures().leading_proposal_bytes() {
-        stats["proposal_stats"] = sizes(Some(proposals));
+    if let Some(proposals) = server.node.monitoring().stats().leading_proposal_bytes() {
+        stats["proposal_stats"] = buffer_stats(Some(proposals));
     }
     stats
 }
@@ -217,7 +220,7 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
 fn dump(server: &ZkServer, authority: &[AclId]) -> Value {
     let tree = server.node.local();
     let ephemerals = tree.sessions().map(|(id, session)| {
-        let paths = session.ephemerals().filter(|path| report::is_shown(&tree, path, authority));
+        let paths = session.ephemerals().filter(|path| report::is_visible(&tree, path, authority));
         (id, paths.map(ToString::to_string).collect::<Vec<String>>())
     });
     let paths = by_session(ephemerals.filter(|(_, paths)| !paths.is_empty()));
@@ -230,7 +233,7 @@ fn dump(server: &ZkServer, authority: &[AclId]) -> Value {
 }
 
 fn last_snapshot(server: &ZkServer, _: &[AclId]) -> Value {
-    let newest = server.node.monitoring().measures().last_snapshot;
+    let newest = server.node.monitoring().stats().last_snapshot;
     let (zxid, at_s) =
         newest.map_or((-1, -1), |(zxid, at_ms)| (zxid.0 as i64, at_ms as i64 / 1_000));
     json!({ "zxid": format!("{zxid:x}"), "timestamp": at_s })
@@ -250,7 +253,7 @@ fn leader(server: &ZkServer, _: &[AclId]) -> Value {
 
 fn monitor(server: &ZkServer, _: &[AclId]) -> Value {
     let gauges = measures::for_mntr(server).into_iter();
-    let mut fields = Value::Object(map_of(gauges.map(|(name, value)| (name, number(value)))));
+    let mut fields = Value::Object(map_of(gauges.map(|(name, value)| (name, json_number(value)))));
     fields["version"] = json!(report::VERSION);
     fields["server_state"] = json!(report::mode(server));
     fields

@@ -10,22 +10,22 @@ use roost_core::jute::Reconfig;
 use roost_core::types::{AclId, Error, Zxid};
 
 use super::connection::NOT_SERVING;
-use super::conversation::Conversation;
+use super::conversation::ConnectionState;
 use super::pending::ClaimedIdentity;
 use super::reconfig;
 
 /// The delay before a failed linearizable read is retried.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Work that must finish before the connection can continue. An error is the reason to close the
 /// connection.
-pub(super) type Errand = BoxFuture<'static, Result<ErrandResult, &'static str>>;
+pub(super) type BackgroundTask = BoxFuture<'static, Result<TaskCompletion, &'static str>>;
 
 /// Applies the result of a background task to the connection's state.
-pub(super) type ErrandResult = Box<dyn FnOnce(&mut Conversation) + Send>;
+pub(super) type TaskCompletion = Box<dyn FnOnce(&mut ConnectionState) + Send>;
 
 /// Verifies a password, or applies the throttling for credentials that have already been verified.
-pub(super) fn log_in(node: Node, peer: String, identity: ClaimedIdentity) -> Errand {
+pub(super) fn authenticate(node: Node, peer: String, identity: ClaimedIdentity) -> BackgroundTask {
     Box::pin(async move {
         let result = match identity {
             ClaimedIdentity::Password(name, password) => {
@@ -33,7 +33,7 @@ pub(super) fn log_in(node: Node, peer: String, identity: ClaimedIdentity) -> Err
             }
             ClaimedIdentity::Checked { name, proved } => {
                 let is_valid = proved.is_some();
-                node.access().slow_down(&peer, &name, is_valid).await.map(|()| is_valid)
+                node.access().throttle_login(&peer, &name, is_valid).await.map(|()| is_valid)
             }
         };
 
@@ -41,28 +41,31 @@ pub(super) fn log_in(node: Node, peer: String, identity: ClaimedIdentity) -> Err
             Error::Busy { .. } => "too many clients log in",
             _ => NOT_SERVING,
         })?;
-        Ok(Box::new(move |state: &mut Conversation| state.logged_in(is_valid)) as ErrandResult)
+        Ok(Box::new(move |state: &mut ConnectionState| state.complete_auth(is_valid))
+            as TaskCompletion)
     })
 }
 
 /// Completes `count` sync requests once this node has applied everything committed before them.
 /// Keeps retrying, however long there is no leader.
-pub(super) fn sync(node: Node, count: usize) -> Errand {
+pub(super) fn sync(node: Node, count: usize) -> BackgroundTask {
     Box::pin(async move {
         while let Err(error) = node.read(Consistency::Linearizable, Zxid(0)).await {
             if matches!(error, Error::Stopping | Error::NotInitialized) {
                 return Err(NOT_SERVING);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        Ok(Box::new(move |state: &mut Conversation| state.pass_syncs(count)) as ErrandResult)
+        Ok(Box::new(move |state: &mut ConnectionState| state.complete_syncs(count))
+            as TaskCompletion)
     })
 }
 
 /// Executes a `reconfig` request.
-pub(super) fn reconfigure(node: Node, authority: Vec<AclId>, request: Reconfig) -> Errand {
+pub(super) fn reconfigure(node: Node, authority: Vec<AclId>, request: Reconfig) -> BackgroundTask {
     Box::pin(async move {
-        let result = reconfig::carry_out(node, authority, request).await;
-        Ok(Box::new(move |state: &mut Conversation| state.reconfigured(result)) as ErrandResult)
+        let result = reconfig::execute(node, authority, request).await;
+        Ok(Box::new(move |state: &mut ConnectionState| state.complete_reconfig(result))
+            as TaskCompletion)
     })
 }

@@ -10,18 +10,18 @@ use super::limits::ZK_CONNECTIONS_MAX;
 
 /// One log throttle per kind of warning.
 #[derive(Default)]
-pub(super) struct Complaints {
+pub(super) struct ClientWarnings {
     descriptors: LogThrottle,
     connections: LogThrottle,
     protocols: LogThrottle,
     lengths: LogThrottle,
 }
 
-impl Complaints {
+impl ClientWarnings {
     /// Reports a client that was rejected because too few file descriptors are left for its
     /// address.
-    pub(super) fn of_descriptors(&self, server: &ZkServer) {
-        if let Some(clients) = self.descriptors.note(now_ms(server)) {
+    pub(super) fn out_of_descriptors(&self, server: &ZkServer) {
+        if let Some(clients) = self.descriptors.record(now_ms(server)) {
             let limit = descriptors_max().unwrap_or(0);
             tracing::warn!(
                 clients,
@@ -32,8 +32,8 @@ impl Complaints {
     }
 
     /// Reports a client that was rejected because there are too many connections.
-    pub(super) fn of_connections(&self, server: &ZkServer, peer: SocketAddr) {
-        if let Some(clients) = self.connections.note(now_ms(server)) {
+    pub(super) fn too_many_connections(&self, server: &ZkServer, peer: SocketAddr) {
+        if let Some(clients) = self.connections.record(now_ms(server)) {
             let per_address = server.section.connections_per_address_max;
             tracing::warn!(
                 clients,
@@ -45,9 +45,9 @@ impl Complaints {
     }
 
     /// Reports a client whose `first_bytes` are not a connect request.
-    pub(super) fn of_protocol(&self, server: &ZkServer, peer: SocketAddr, first_bytes: &[u8]) {
-        if let Some(clients) = self.protocols.note(now_ms(server)) {
-            let protocol = protocol_of(first_bytes);
+    pub(super) fn wrong_protocol(&self, server: &ZkServer, peer: SocketAddr, first_bytes: &[u8]) {
+        if let Some(clients) = self.protocols.record(now_ms(server)) {
+            let protocol = detect_protocol(first_bytes);
             tracing::warn!(
                 clients,
                 %peer,
@@ -58,8 +58,8 @@ impl Complaints {
     }
 
     /// Reports a client that sent a frame with an invalid length.
-    pub(super) fn of_length(&self, server: &ZkServer, peer: SocketAddr, first_bytes: &[u8]) {
-        if let Some(clients) = self.lengths.note(now_ms(server)) {
+    pub(super) fn invalid_length(&self, server: &ZkServer, peer: SocketAddr, first_bytes: &[u8]) {
+        if let Some(clients) = self.lengths.record(now_ms(server)) {
             let bytes = first_bytes.first_chunk().map_or(0, |length| i32::from_be_bytes(*length));
             let bytes_max = server.section.frame_bytes_max;
             tracing::warn!(
@@ -77,7 +77,7 @@ fn now_ms(server: &ZkServer) -> u64 {
 }
 
 /// Guesses a connection's protocol from its first bytes.
-fn protocol_of(first_bytes: &[u8]) -> &'static str {
+fn detect_protocol(first_bytes: &[u8]) -> &'static str {
     match first_bytes {
         [b'G', b'E', b'T', b' ', ..]
         | [b'P', b'O', b'S', b'T', ..]

@@ -16,22 +16,22 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use roost_cluster::node::Node;
-use roost_core::identity::{guest, of_address};
+use roost_core::identity::{address_identity, guest};
 use roost_core::jute::{ConnectRequest, Reader, split_frame};
 use roost_core::types::{AclId, SessionId};
-use roost_net::overload::Coming;
+use roost_net::overload::PendingClient;
 use roost_net::tls::{Port, Stream};
 
 use super::ZkServer;
-use super::background::Errand;
-use super::conversation::Conversation;
-use super::handshake::{Greeting, greet};
+use super::background::BackgroundTask;
+use super::conversation::ConnectionState;
+use super::handshake::{HandshakeOutcome, perform_handshake};
 use super::limits::{
     ZK_BYTES_FREE, ZK_HANDSHAKE_BYTES_MAX, ZK_HANDSHAKE_MS_MAX, ZK_INPUT_BYTES_AT_ONCE,
     ZK_OUTPUT_BYTES_MAX, ZK_PART_MS_MAX,
 };
 use super::meters::ConnectionSlot;
-use super::words::{self, Word};
+use super::words::{self, FourLetterWord};
 
 /// The bounds on how often the node renews a session while it is not reading the client's requests.
 const TOUCH_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -39,28 +39,28 @@ const TOUCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The resolution of the node's clock.
 const CLOCK_STEP: Duration = Duration::from_millis(1);
 /// The delay before writes that the node could not accept are resubmitted.
-const RETRY: Duration = Duration::from_millis(10);
+const RESUBMIT_DELAY: Duration = Duration::from_millis(10);
 /// How long a new client that sends nothing can keep the node from accepting others.
-const COMING: Duration = Duration::from_millis(200);
+const PENDING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to try to send the final bytes before closing a connection.
-const FAREWELL: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long large requests and replies are paused when memory is short.
-const PAUSE: Duration = Duration::from_millis(200);
+const MEMORY_BACKOFF: Duration = Duration::from_millis(200);
 /// The capacity to which the output buffer shrinks after a burst.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 /// The reasons for closing a connection that are also logged as warnings.
-const NO_HELLO: &str = "its first message is not a request of ZooKeeper's protocol";
+const NOT_ZOOKEEPER: &str = "its first message is not a request of ZooKeeper's protocol";
 const BAD_LENGTH: &str = "the length of its request is invalid";
 pub(super) const NOT_SERVING: &str = "this node does not serve";
 
 /// Serves one connection until it must be closed, and returns the reason. `pending` counts the
 /// client as pending until its first request arrives.
-pub(super) async fn connection(
+pub(super) async fn serve_connection(
     server: &Arc<ZkServer>,
     port: &Port,
     stream: TcpStream,
     slot: &ConnectionSlot,
-    pending: Option<Coming>,
+    pending: Option<PendingClient>,
 ) -> &'static str {
     // Replies are already combined here, so waiting for a full packet would only add latency.
     if stream.set_nodelay(true).is_err() {
@@ -71,91 +71,96 @@ pub(super) async fn connection(
     let mut input = BytesMut::new();
     let limit = Duration::from_millis(ZK_HANDSHAKE_MS_MAX);
     let opening = async {
-        let mut stream = port.open(stream, slot.tally.peer, limit).await?;
-        let first = tokio::time::timeout(limit, hello(&mut stream, &mut input)).await;
+        let mut stream = port.open(stream, slot.stats.peer, limit).await?;
+        let first = tokio::time::timeout(limit, read_first_message(&mut stream, &mut input)).await;
         Some((stream, first.unwrap_or(Err("it has sent no request in time"))))
     };
-    let Some((mut stream, first)) = while_coming(pending, opening).await else {
-        server.meters.sessionless.fetch_add(1, Relaxed);
+    let Some((mut stream, first)) = await_first_message(pending, opening).await else {
+        server.metrics.sessionless.fetch_add(1, Relaxed);
         return "it said nothing, or TLS failed";
     };
 
     let connect = match first {
-        Ok(Hello::Connect(request)) => request,
-        Ok(Hello::Word(word)) => {
+        Ok(FirstMessage::Connect(request)) => request,
+        Ok(FirstMessage::Word(word)) => {
             // Enabling such a word exposes paths to everyone, except those that subscription rules
             // protect.
-            let authority = [of_address(slot.tally.peer.ip()), guest()];
-            farewell(&mut stream, words::answer(server, word, &authority).as_bytes()).await;
+            let authority = [address_identity(slot.stats.peer.ip()), guest()];
+            flush_and_close(&mut stream, words::run_word(server, word, &authority).as_bytes())
+                .await;
             return "it has the answer to its four-letter word";
         }
         Err(reason) => {
-            server.meters.sessionless.fetch_add(1, Relaxed);
-            if reason == NO_HELLO {
-                server.complaints.of_protocol(server, slot.tally.peer, &input);
+            server.metrics.sessionless.fetch_add(1, Relaxed);
+            if reason == NOT_ZOOKEEPER {
+                server.warnings.wrong_protocol(server, slot.stats.peer, &input);
             }
             return reason;
         }
     };
 
     // Create or resume the session.
-    let peer = slot.tally.peer.ip();
+    let peer = slot.stats.peer.ip();
     let outcome = tokio::select! {
         // Check this first, so that the node does no work for a client that has disconnected.
         biased;
-        () = left(&mut stream, &mut input) => Err("it left before it had a session"),
+        () = wait_for_disconnect(&mut stream, &mut input) => Err("it left before it had a session"),
         // Box the future, or every connection would keep the memory of its handshake.
-        outcome = Box::pin(greet(&server.node, peer, connect)) => outcome,
+        outcome = Box::pin(perform_handshake(&server.node, peer, connect)) => outcome,
     };
     let (mut channel, timeout_ms, reply, told, turn) = match outcome {
-        Ok(Greeting::Welcome { line: channel, timeout_ms, reply, told, turn }) => {
+        Ok(HandshakeOutcome::Connected { channel, timeout_ms, reply, zxid: told, turn }) => {
             (channel, timeout_ms, reply, told, turn)
         }
-        Ok(Greeting::Expired(reply)) => {
-            farewell(&mut stream, &reply).await;
+        Ok(HandshakeOutcome::Expired(reply)) => {
+            flush_and_close(&mut stream, &reply).await;
             return "its session has expired";
         }
         Err(reason) => return reason,
     };
 
     for id in stream.subjects() {
-        channel.prove(AclId { scheme: "x509".to_owned(), id });
+        channel.add_identity(AclId { scheme: "x509".to_owned(), id });
     }
-    slot.tally.attached(channel.session(), timeout_ms, server.node.wall_ms());
-    let mut state = Conversation::new(server.clone(), channel, slot.tally.clone(), told);
+    slot.stats.set_session(channel.session(), timeout_ms, server.node.wall_ms());
+    let mut state = ConnectionState::new(server.clone(), channel, slot.stats.clone(), told);
     state.output().extend_from_slice(&reply);
 
     let mut socket = ClientSocket {
         stream,
         input,
-        has_memory: false,
-        begun_since: None,
+        has_reserved_memory: false,
+        partial_request_since: None,
         sent: 0,
         frame_left: 0,
-        unread_since: None,
+        write_stalled_since: None,
         has_sent: false,
-        client_left: false,
+        closed_by_client: false,
         turn,
     };
     let Err(reason) = socket.serve(server, &mut state, timeout_ms).await;
 
     if reason == BAD_LENGTH {
-        server.complaints.of_length(server, slot.tally.peer, &socket.input);
+        server.warnings.invalid_length(server, slot.stats.peer, &socket.input);
     }
-    if socket.client_left {
+    if socket.closed_by_client {
         let sessions = server.node.sessions();
-        let channel = state.line();
-        sessions.client_left(channel.session(), Some(channel.owner()));
-        sessions.connection_ended(peer, channel.session());
+        let channel = state.channel();
+        sessions.on_client_disconnect(channel.session(), Some(channel.owner()));
+        sessions.on_connection_closed(peer, channel.session());
     }
-    farewell(&mut socket.stream, state.output().get(socket.sent..).unwrap_or_default()).await;
+    flush_and_close(&mut socket.stream, state.output().get(socket.sent..).unwrap_or_default())
+        .await;
     reason
 }
 
 /// Awaits `opening`. After `PENDING_TIMEOUT`, the client stops counting as pending.
-async fn while_coming<T>(pending: Option<Coming>, opening: impl Future<Output = T>) -> T {
+async fn await_first_message<T>(
+    pending: Option<PendingClient>,
+    opening: impl Future<Output = T>,
+) -> T {
     let mut opening = std::pin::pin!(opening);
-    match tokio::time::timeout(COMING, &mut opening).await {
+    match tokio::time::timeout(PENDING_TIMEOUT, &mut opening).await {
         Ok(opened) => opened,
         Err(_) => {
             drop(pending);
@@ -165,39 +170,43 @@ async fn while_coming<T>(pending: Option<Coming>, opening: impl Future<Output = 
 }
 
 /// The first message on a connection.
-enum Hello {
+enum FirstMessage {
     Connect(ConnectRequest),
-    Word(Word),
+    Word(FourLetterWord),
 }
 
 /// Reads a connect request or a four-letter word. They cannot be confused, because no word is a
 /// valid frame length.
-async fn hello(
+async fn read_first_message(
     stream: &mut Stream<TcpStream>,
     input: &mut BytesMut,
-) -> Result<Hello, &'static str> {
+) -> Result<FirstMessage, &'static str> {
     loop {
-        if let Some(word) = input.first_chunk::<4>().and_then(|bytes| Word::parse(bytes)) {
-            return Ok(Hello::Word(word));
+        if let Some(word) = input.first_chunk::<4>().and_then(|bytes| FourLetterWord::parse(bytes))
+        {
+            return Ok(FirstMessage::Word(word));
         }
 
         match split_frame(input, ZK_HANDSHAKE_BYTES_MAX) {
             Ok(Some(body)) => {
-                let request = Reader::new(body).read().map_err(|_| NO_HELLO)?;
+                let request = Reader::new(body).read().map_err(|_| NOT_ZOOKEEPER)?;
                 let length = 4 + body.len();
                 input.advance(length);
-                return Ok(Hello::Connect(request));
+                return Ok(FirstMessage::Connect(request));
             }
             Ok(None) => {}
-            Err(_) => return Err(NO_HELLO),
+            Err(_) => return Err(NOT_ZOOKEEPER),
         }
 
-        arrival(stream, input).await?;
+        read_more(stream, input).await?;
     }
 }
 
 /// Waits for more input. Fails with the reason if the connection has ended.
-async fn arrival(stream: &mut Stream<TcpStream>, input: &mut BytesMut) -> Result<(), &'static str> {
+async fn read_more(
+    stream: &mut Stream<TcpStream>,
+    input: &mut BytesMut,
+) -> Result<(), &'static str> {
     input.reserve(ZK_HANDSHAKE_BYTES_MAX);
     stream.readable().await.map_err(|_| "the socket is gone")?;
     match stream.try_read_buf(input) {
@@ -209,9 +218,9 @@ async fn arrival(stream: &mut Stream<TcpStream>, input: &mut BytesMut) -> Result
 
 /// Completes when the client closes the connection. Buffers whatever it sends until then, up to a
 /// limit.
-async fn left(stream: &mut Stream<TcpStream>, input: &mut BytesMut) {
+async fn wait_for_disconnect(stream: &mut Stream<TcpStream>, input: &mut BytesMut) {
     while input.len() < ZK_INPUT_BYTES_AT_ONCE {
-        if arrival(stream, input).await.is_err() {
+        if read_more(stream, input).await.is_err() {
             return;
         }
     }
@@ -219,13 +228,13 @@ async fn left(stream: &mut Stream<TcpStream>, input: &mut BytesMut) {
 }
 
 /// Tries to send the final `bytes`, and shuts the stream down.
-async fn farewell(stream: &mut Stream<TcpStream>, bytes: &[u8]) {
+async fn flush_and_close(stream: &mut Stream<TcpStream>, bytes: &[u8]) {
     let sending = async {
         // Ignore errors, because a client that has disconnected does not need the bytes.
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
     };
-    let _ = tokio::time::timeout(FAREWELL, sending).await;
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, sending).await;
 }
 
 /// The socket of a connection that has a session, with its buffering and flow control state.
@@ -234,20 +243,20 @@ struct ClientSocket {
     input: BytesMut,
     /// Whether the next request is large and memory has been reserved for all of it, so that it can
     /// be read to the end.
-    has_memory: bool,
+    has_reserved_memory: bool,
     /// While a request is incomplete, when its latest bytes arrived.
-    begun_since: Option<Instant>,
+    partial_request_since: Option<Instant>,
     /// The number of bytes of the output buffer that have been sent.
     sent: usize,
     /// The number of unsent bytes of the current frame. Only used with TLS.
     frame_left: usize,
     /// While output is pending, when the client last accepted any.
-    unread_since: Option<Instant>,
+    write_stalled_since: Option<Instant>,
     /// Whether the client has accepted any output since the last periodic check.
     has_sent: bool,
     /// Whether the client closed the connection or its process exited. A network failure does not
     /// count.
-    client_left: bool,
+    closed_by_client: bool,
     /// A new client's admission slot, which is held until the client has registered.
     turn: Option<AbortOnDropHandle<()>>,
 }
@@ -263,7 +272,7 @@ impl ClientSocket {
     async fn serve(
         &mut self,
         server: &ZkServer,
-        state: &mut Conversation,
+        state: &mut ConnectionState,
         timeout_ms: u32,
     ) -> Result<Infallible, &'static str> {
         let node = &server.node;
@@ -271,31 +280,31 @@ impl ClientSocket {
         let touch_interval = (timeout / 4).clamp(TOUCH_INTERVAL_MIN, TOUCH_INTERVAL_MAX);
         let mut next_check = std::pin::pin!(tokio::time::sleep(timeout));
 
-        let mut task: Option<Errand> = None;
+        let mut task: Option<BackgroundTask> = None;
         let mut is_notified = true;
         let mut was_reading = true;
         let mut last_activity_us = node.now_micros();
 
         loop {
-            if state.has_lost_its_user() {
+            if state.has_deleted_user() {
                 return Err("its user was removed");
             }
 
             // Parse the buffered requests, and process them and any notifications.
             let now_us = node.now_micros();
-            let parsed = self.take_frames(state, server.section.frame_bytes_max, now_us);
+            let parsed = self.parse_frames(state, server.section.frame_bytes_max, now_us);
             if std::mem::take(&mut is_notified) || state.has_work() {
-                let waiting = state.requests_waiting();
+                let waiting = state.pending_len();
                 state.advance(node.now_micros())?;
                 // A client that was waiting for replies does not count as silent.
                 let is_touch_due = now_us - last_activity_us >= touch_interval.as_micros() as u64;
-                if is_touch_due && state.requests_waiting() < waiting {
+                if is_touch_due && state.pending_len() < waiting {
                     last_activity_us = now_us;
-                    node.sessions().touch(state.line().session());
+                    node.sessions().touch(state.channel().session());
                 }
             }
 
-            if self.turn.is_some() && has_registered(node, state.line().session()) {
+            if self.turn.is_some() && has_registered(node, state.channel().session()) {
                 self.turn = None;
             }
 
@@ -305,40 +314,42 @@ impl ClientSocket {
 
             // Account for memory. A large request reserves its whole length, so that it can
             // complete.
-            let length = self.next_length().min(server.section.frame_bytes_max);
-            self.has_memory =
-                length > ZK_BYTES_FREE && (self.has_memory || !state.is_memory_short());
-            let buffered = self.input.len().max(if self.has_memory { length } else { 0 });
-            state.note_memory(buffered, self.sent);
+            let length = self.next_frame_len().min(server.section.frame_bytes_max);
+            self.has_reserved_memory =
+                length > ZK_BYTES_FREE && (self.has_reserved_memory || !state.is_memory_short());
+            let buffered = self.input.len().max(if self.has_reserved_memory { length } else { 0 });
+            state.update_memory(buffered, self.sent);
 
             // If more work is ready, only yield to other tasks before continuing.
             let has_more_frames =
-                state.takes_requests() && self.has_frame(server.section.frame_bytes_max);
-            if has_more_frames || state.has_room_again() {
+                state.accepts_requests() && self.has_frame(server.section.frame_bytes_max);
+            if has_more_frames || state.is_output_unblocked() {
                 tokio::task::yield_now().await;
                 continue;
             }
 
             if task.is_none() {
-                task = state.errand();
+                task = state.background_task();
             }
 
             // Apply backpressure by not reading the socket.
             let is_short = state.is_memory_short();
-            let is_paused = is_short && self.input.len() > ZK_BYTES_FREE && !self.has_memory;
+            let is_paused =
+                is_short && self.input.len() > ZK_BYTES_FREE && !self.has_reserved_memory;
             let waits_for_memory = is_paused || is_short && state.has_work();
-            let is_reading = state.takes_requests() && !is_paused;
+            let is_reading = state.accepts_requests() && !is_paused;
             if !is_reading {
                 // The client is not at fault for an incomplete request while the node is not
                 // reading.
-                self.begun_since = None;
+                self.partial_request_since = None;
             }
             if std::mem::replace(&mut was_reading, is_reading) && !is_reading {
                 next_check.as_mut().reset(Instant::now() + touch_interval);
             }
 
             let stall_timeout = Duration::from_millis(ZK_PART_MS_MAX);
-            let since = self.unread_since.into_iter().chain(self.begun_since).min();
+            let since =
+                self.write_stalled_since.into_iter().chain(self.partial_request_since).min();
             let stall_timer = since.map(|since| sleep_until(since + stall_timeout));
             let interest = match (is_reading, state.output().is_empty()) {
                 (true, true) => Some(Interest::READABLE),
@@ -349,19 +360,19 @@ impl ClientSocket {
 
             tokio::select! {
                 ready = self.stream.ready(interest) => {
-                    if ready.map_err(|err| self.gone(&err))?.is_readable() && is_reading {
+                    if ready.map_err(|err| self.on_socket_error(&err))?.is_readable() && is_reading {
                         self.receive(state.is_memory_short())?;
                         last_activity_us = now_us;
-                        node.sessions().touch(state.line().session());
+                        node.sessions().touch(state.channel().session());
                     }
                 }
-                () = state.line().rung() => is_notified = true,
+                () = state.channel().notified() => is_notified = true,
                 Some(completion) = OptionFuture::from(task.as_mut()) => {
                     task = None;
                     completion?(state);
                 }
-                () = tokio::time::sleep(RETRY), if state.is_held_up() => {}
-                () = tokio::time::sleep(PAUSE), if waits_for_memory => {}
+                () = tokio::time::sleep(RESUBMIT_DELAY), if state.has_unsubmitted_write() => {}
+                () = tokio::time::sleep(MEMORY_BACKOFF), if waits_for_memory => {}
                 Some(()) = OptionFuture::from(stall_timer) => {
                     return Err("its client does not read, or does not complete its request");
                 }
@@ -377,9 +388,9 @@ impl ClientSocket {
 
                     // Keep the session alive while the node is not reading its requests, unless the
                     // client accepts no replies and so may be hung.
-                    let accepts_output = std::mem::take(&mut self.has_sent) || state.has_room();
+                    let accepts_output = std::mem::take(&mut self.has_sent) || state.has_output_capacity();
                     if !is_reading && accepts_output {
-                        node.sessions().touch(state.line().session());
+                        node.sessions().touch(state.channel().session());
                     }
                 }
             }
@@ -387,23 +398,23 @@ impl ClientSocket {
     }
 
     /// Passes complete frames from the input buffer to `state`, for as long as it accepts them.
-    fn take_frames(
+    fn parse_frames(
         &mut self,
-        state: &mut Conversation,
+        state: &mut ConnectionState,
         frame_bytes_max: usize,
         now_us: u64,
     ) -> Result<(), &'static str> {
-        while state.takes_requests() {
+        while state.accepts_requests() {
             let length = match split_frame(&self.input, frame_bytes_max) {
                 Ok(Some(body)) => {
-                    state.take(body, now_us)?;
+                    state.handle_frame(body, now_us)?;
                     4 + body.len()
                 }
                 Ok(None) => break,
                 Err(_) => return Err(BAD_LENGTH),
             };
             self.input.advance(length);
-            self.has_memory = false;
+            self.has_reserved_memory = false;
         }
 
         if self.input.is_empty() {
@@ -413,8 +424,9 @@ impl ClientSocket {
 
         // Leftover input counts against the client only while the node is accepting requests.
         let is_partial =
-            !self.input.is_empty() && state.takes_requests() && !self.has_frame(frame_bytes_max);
-        self.begun_since = is_partial.then(|| self.begun_since.unwrap_or_else(Instant::now));
+            !self.input.is_empty() && state.accepts_requests() && !self.has_frame(frame_bytes_max);
+        self.partial_request_since =
+            is_partial.then(|| self.partial_request_since.unwrap_or_else(Instant::now));
         Ok(())
     }
 
@@ -424,14 +436,14 @@ impl ClientSocket {
 
     /// Returns the length of the next frame including its prefix, or 0 if the prefix has not
     /// arrived.
-    fn next_length(&self) -> usize {
+    fn next_frame_len(&self) -> usize {
         self.input.first_chunk().map_or(0, |length| 4 + u32::from_be_bytes(*length) as usize)
     }
 
     /// Reads the available bytes, up to a limit. If a read does not fill the buffer, tokio knows
     /// that the socket is drained, which saves a system call.
     fn receive(&mut self, is_memory_short: bool) -> Result<(), &'static str> {
-        let is_paused = is_memory_short && !self.has_memory;
+        let is_paused = is_memory_short && !self.has_reserved_memory;
         let max = if is_paused { ZK_BYTES_FREE } else { ZK_INPUT_BYTES_AT_ONCE };
 
         let mut received = 0;
@@ -440,14 +452,14 @@ impl ClientSocket {
             match self.stream.read_buf(&mut self.input).now_or_never() {
                 None => break,
                 Some(Ok(0)) => {
-                    self.client_left = true;
+                    self.closed_by_client = true;
                     return Err("its client has closed it");
                 }
                 Some(Ok(count)) => {
                     received += count;
-                    self.begun_since = None;
+                    self.partial_request_since = None;
                 }
-                Some(Err(err)) => return Err(self.gone(&err)),
+                Some(Err(err)) => return Err(self.on_socket_error(&err)),
             }
         }
         Ok(())
@@ -455,8 +467,8 @@ impl ClientSocket {
 
     /// Records whether the socket error `err` means that the client closed the connection. Returns
     /// the reason for closing it.
-    fn gone(&mut self, err: &io::Error) -> &'static str {
-        self.client_left =
+    fn on_socket_error(&mut self, err: &io::Error) -> &'static str {
+        self.closed_by_client =
             matches!(err.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
         "the socket is gone"
     }
@@ -483,11 +495,11 @@ impl ClientSocket {
                     self.has_sent = true;
                 }
                 Err(err) if err.kind() == io::ErrorKind::WouldBlock => break,
-                Err(err) => return Err(self.gone(&err)),
+                Err(err) => return Err(self.on_socket_error(&err)),
             }
         }
 
-        self.unread_since = match self.unread_since {
+        self.write_stalled_since = match self.write_stalled_since {
             _ if self.sent == output.len() => None,
             Some(since) if self.sent == before => Some(since),
             _ => Some(Instant::now()),
@@ -523,15 +535,15 @@ mod tests {
     async fn request_that_waits_for_memory_does_not_time_out() {
         const BYTES: usize = 200_000;
         let node = Node::in_memory().await;
-        let server = ZkServer::of(node.clone());
+        let server = ZkServer::for_test(node.clone());
         let reserved = server.memory.all_but(0);
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = listener.accept().await.unwrap();
-        let slot = server.meters.enter(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
+        let slot = server.metrics.try_register(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
         let port = Port::default();
-        let mut serving = std::pin::pin!(connection(&server, &port, accepted, &slot, None));
+        let mut serving = std::pin::pin!(serve_connection(&server, &port, accepted, &slot, None));
 
         let mut bytes = Vec::new();
         append_frame(&mut bytes, |writer| ConnectRequest::new(60_000).write(writer));
@@ -547,7 +559,7 @@ mod tests {
             while server.memory.taken() == server.memory.max() {
                 tokio::task::yield_now().await;
             }
-            node.pass(ZK_PART_MS_MAX + 1_000).await;
+            node.advance_time(ZK_PART_MS_MAX + 1_000).await;
             drop(reserved);
             client.write_all(rest).await.unwrap();
             while node.local().get("/").unwrap().data().is_none_or(|data| data.len() != BYTES) {
@@ -573,7 +585,7 @@ mod tests {
 
         let mut input = BytesMut::new();
         {
-            let mut disconnect = std::pin::pin!(left(&mut accepted, &mut input));
+            let mut disconnect = std::pin::pin!(wait_for_disconnect(&mut accepted, &mut input));
             assert!(futures::poll!(disconnect.as_mut()).is_pending(), "it is there");
             drop(client);
             disconnect.await;

@@ -16,25 +16,25 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Error, Failure, Zxid};
 
 use super::ZkServer;
-use super::background::{self, Errand};
+use super::background::{self, BackgroundTask};
 use super::connection::NOT_SERVING;
-use super::intake::{self, address_of, known, task};
+use super::intake::{self, classify, client_address, ready_reply};
 use super::limits::{ZK_BYTES_FREE, ZK_OUTPUT_BYTES_MAX, ZK_PENDING_BYTES_MAX, ZK_PENDING_MAX};
-use super::meters::{Latency, Tally};
-use super::pending::{Pending, PendingWork, bytes_of};
+use super::meters::{ConnectionStats, Latency};
+use super::pending::{PendingRequest, PendingWork, estimate_memory};
 use super::plan::{Plan, plan};
-use super::reads::{self, Asker, ReadResult};
+use super::reads::{self, ReadResult, Requester};
 use super::reconfig;
-use super::sasl::Exchange;
-use super::writes::{self, Shape};
+use super::sasl::SaslExchange;
+use super::writes::{self, ReplyKind};
 
 /// One connection's outstanding requests, and its buffered replies and events.
-pub(super) struct Conversation {
+pub(super) struct ConnectionState {
     server: Arc<ZkServer>,
-    line: Channel,
+    channel: Channel,
     /// The outstanding requests, oldest first. The first one is still blocked, unless the output
     /// buffer is full.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingRequest>,
     /// The estimated memory of `pending`, in bytes.
     pending_bytes: usize,
     /// The number of pending requests before the first write that has not been submitted yet.
@@ -42,7 +42,7 @@ pub(super) struct Conversation {
     inbox: Inbox,
     /// The latest zxid that the client has been shown. No reply so far has a greater zxid, and no
     /// later event has a smaller one.
-    told: Zxid,
+    last_zxid: Zxid,
     /// The encoded replies and events that have yet to be sent.
     output: Vec<u8>,
     /// The memory reserved for the client's requests and replies. Small amounts need no
@@ -52,53 +52,56 @@ pub(super) struct Conversation {
     was_full: bool,
     /// Whether the connection is about to close, and accepts no more requests.
     is_closing: bool,
-    sasl: Exchange,
+    sasl: SaslExchange,
     /// The users that the client has authenticated as, each with the zxid of its creation.
     users: Vec<(String, Zxid)>,
-    pub(super) tally: Arc<Tally>,
+    pub(super) stats: Arc<ConnectionStats>,
 }
 
-impl Conversation {
+impl ConnectionState {
     pub(super) fn new(
         server: Arc<ZkServer>,
         channel: Channel,
-        stats: Arc<Tally>,
+        stats: Arc<ConnectionStats>,
         last_zxid: Zxid,
-    ) -> Conversation {
-        let memory = server.memory.none(ClientNetwork::of(stats.peer.ip()));
-        Conversation {
+    ) -> ConnectionState {
+        let memory = server.memory.empty_permit(ClientNetwork::from_ip(stats.peer.ip()));
+        ConnectionState {
             server,
             memory,
-            line: channel,
+            channel,
             pending: VecDeque::new(),
             pending_bytes: 0,
             submitted: 0,
             inbox: Inbox::default(),
-            told: last_zxid,
+            last_zxid,
             output: Vec::new(),
             was_full: false,
             is_closing: false,
-            sasl: Exchange::default(),
+            sasl: SaslExchange::default(),
             users: Vec::new(),
-            tally: stats,
+            stats,
         }
     }
 
-    pub(super) fn line(&self) -> &Channel {
-        &self.line
+    pub(super) fn channel(&self) -> &Channel {
+        &self.channel
     }
 
     /// Returns whether another request may be read. This is the connection's backpressure.
-    pub(super) fn takes_requests(&self) -> bool {
+    pub(super) fn accepts_requests(&self) -> bool {
         !self.is_closing
             && self.pending.len() < ZK_PENDING_MAX
             && self.pending_bytes < ZK_PENDING_BYTES_MAX
-            && self.has_room()
-            && !matches!(self.pending.back(), Some(Pending { task: PendingWork::Login(_), .. }))
+            && self.has_output_capacity()
+            && !matches!(
+                self.pending.back(),
+                Some(PendingRequest { work: PendingWork::Authenticate(_), .. })
+            )
             && !(self.pending_bytes > ZK_BYTES_FREE && self.is_memory_short())
     }
 
-    pub(super) fn requests_waiting(&self) -> usize {
+    pub(super) fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
@@ -108,30 +111,30 @@ impl Conversation {
     }
 
     /// Returns whether a write is waiting for capacity in the node's queue.
-    pub(super) fn is_held_up(&self) -> bool {
-        self.pending.get(self.submitted).is_some_and(|request| request.task.is_held())
+    pub(super) fn has_unsubmitted_write(&self) -> bool {
+        self.pending.get(self.submitted).is_some_and(|request| request.work.is_unsubmitted_write())
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_output_capacity(&self) -> bool {
         self.output.len() < ZK_OUTPUT_BYTES_MAX
     }
 
     /// Returns whether the output buffer was full and has drained since. Nothing else wakes the
     /// connection in that case.
-    pub(super) fn has_room_again(&self) -> bool {
-        self.was_full && self.has_room()
+    pub(super) fn is_output_unblocked(&self) -> bool {
+        self.was_full && self.has_output_capacity()
     }
 
     /// Returns whether the clients at this address have used up their share of the memory, or all
     /// clients together have reached the limit. Small requests and replies then proceed, and large
     /// ones wait.
     pub(super) fn is_memory_short(&self) -> bool {
-        !self.memory.has_room()
+        !self.memory.has_capacity()
     }
 
     /// Updates the memory reservation to cover the `buffered` input, the pending requests and the
     /// unsent output. `sent` is how much of the output buffer has been sent.
-    pub(super) fn note_memory(&mut self, buffered: usize, sent: usize) {
+    pub(super) fn update_memory(&mut self, buffered: usize, sent: usize) {
         let bytes = buffered + self.pending_bytes + self.output.len() - sent;
         self.memory.set(if bytes > ZK_BYTES_FREE { bytes } else { 0 });
     }
@@ -141,51 +144,52 @@ impl Conversation {
     }
 
     /// Returns the background task that must finish before the connection can continue, if any.
-    pub(super) fn errand(&self) -> Option<Errand> {
+    pub(super) fn background_task(&self) -> Option<BackgroundTask> {
         let node = || self.server.node.clone();
-        match self.pending.front().map(|request| &request.task) {
-            Some(PendingWork::Reconfig { wanted: reconfig_request, outcome: None }) => {
-                let authority = self.line.authority().to_vec();
+        match self.pending.front().map(|request| &request.work) {
+            Some(PendingWork::Reconfig { request: reconfig_request, outcome: None }) => {
+                let authority = self.channel.authority().to_vec();
                 return Some(background::reconfigure(
                     node(),
                     authority,
                     (**reconfig_request).clone(),
                 ));
             }
-            Some(PendingWork::Login(identity)) => {
-                let peer = address_of(&self.line).to_owned();
-                return Some(background::log_in(node(), peer, (**identity).clone()));
+            Some(PendingWork::Authenticate(identity)) => {
+                let peer = client_address(&self.channel).to_owned();
+                return Some(background::authenticate(node(), peer, (**identity).clone()));
             }
             _ => {}
         }
 
-        let is_waiting_sync =
-            |request: &&Pending| matches!(request.task, PendingWork::Sync { is_passed: false, .. });
+        let is_waiting_sync = |request: &&PendingRequest| {
+            matches!(request.work, PendingWork::Sync { is_complete: false, .. })
+        };
         let count = self.pending.iter().filter(is_waiting_sync).count();
         (count > 0).then(|| background::sync(node(), count))
     }
 
     /// Stores the result of the `reconfig` request at the head of the queue.
-    pub(super) fn reconfigured(&mut self, result: Result<(), i32>) {
+    pub(super) fn complete_reconfig(&mut self, result: Result<(), i32>) {
         if let Some(PendingWork::Reconfig { outcome, .. }) =
-            self.pending.front_mut().map(|request| &mut request.task)
+            self.pending.front_mut().map(|request| &mut request.work)
         {
             *outcome = Some(result);
         }
     }
 
     /// Applies the result of the credential check at the head of the queue.
-    pub(super) fn logged_in(&mut self, is_valid: bool) {
+    pub(super) fn complete_auth(&mut self, is_valid: bool) {
         let Some(request) = self.pending.front_mut() else { return };
-        let PendingWork::Login(identity) = &request.task else { return };
+        let PendingWork::Authenticate(identity) = &request.work else { return };
 
         let identity = (**identity).clone();
-        request.task = intake::logged_in(&self.server, &mut self.line, identity, is_valid);
-        self.is_closing = matches!(request.task, PendingWork::Last(..));
+        request.work = intake::finish_auth(&self.server, &mut self.channel, identity, is_valid);
+        self.is_closing = matches!(request.work, PendingWork::Fatal(..));
 
         // Remember the users, so that the connection can be closed if one is deleted.
         let root = self.server.node.local();
-        for AclId { scheme, id } in self.line.authority() {
+        for AclId { scheme, id } in self.channel.authority() {
             if scheme == USER_SCHEME && !self.users.iter().any(|(name, _)| name == id) {
                 let created = root.access().user(id).map_or(Zxid(0), |user| user.created);
                 self.users.push((id.clone(), created));
@@ -195,7 +199,7 @@ impl Conversation {
 
     /// Returns whether a user that the client authenticated as has been deleted, even if the name
     /// has been reused since.
-    pub(super) fn has_lost_its_user(&self) -> bool {
+    pub(super) fn has_deleted_user(&self) -> bool {
         if self.users.is_empty() {
             return false;
         }
@@ -209,70 +213,74 @@ impl Conversation {
 
     /// Marks the first `count` waiting syncs as complete, because this node has applied everything
     /// that was committed before their barrier.
-    pub(super) fn pass_syncs(&mut self, count: usize) {
-        let waiting = self.pending.iter_mut().filter_map(|request| match &mut request.task {
-            PendingWork::Sync { is_passed, .. } if !*is_passed => Some(is_passed),
+    pub(super) fn complete_syncs(&mut self, count: usize) {
+        let waiting = self.pending.iter_mut().filter_map(|request| match &mut request.work {
+            PendingWork::Sync { is_complete, .. } if !*is_complete => Some(is_complete),
             _ => None,
         });
-        for is_passed in waiting.take(count) {
-            *is_passed = true;
+        for is_complete in waiting.take(count) {
+            *is_complete = true;
         }
     }
 
     /// Decodes the body of a frame that arrived at `now_us`, and queues the request. An error is
     /// the reason to close the connection.
-    pub(super) fn take(&mut self, frame: &[u8], now_us: u64) -> Result<(), &'static str> {
+    pub(super) fn handle_frame(&mut self, frame: &[u8], now_us: u64) -> Result<(), &'static str> {
         let mut reader = Reader::new(frame);
         let RequestHeader { xid, opcode } =
             reader.read().map_err(|_| "a frame without a header")?;
         let request = Request::decode(opcode, reader.rest());
-        self.tally.received(xid, opcode);
-        self.server.meters.received_bytes.fetch_add(frame.len() as u64, Relaxed);
+        self.stats.record_request(xid, opcode);
+        self.server.metrics.received_bytes.fetch_add(frame.len() as u64, Relaxed);
 
         // A ping is answered immediately, ahead of any pending requests.
         if let Ok(Request::Ping) = request {
-            let zxid = self.told.0 as i64;
+            let zxid = self.last_zxid.0 as i64;
             self.append(xid, zxid, errors::OK, None);
-            self.tally.ping();
-            self.tally.replied(zxid, now_us, 0);
+            self.stats.record_ping();
+            self.stats.record_reply(zxid, now_us, 0);
             return Ok(());
         }
 
-        let bytes =
-            request.as_ref().map_or(size_of::<Pending>(), |decoded| bytes_of(decoded, frame.len()));
+        let bytes = request
+            .as_ref()
+            .map_or(size_of::<PendingRequest>(), |decoded| estimate_memory(decoded, frame.len()));
         let task = match request {
             Ok(Request::Sasl(token)) => {
                 self.sasl.step(&self.server, token.as_deref().unwrap_or_default())
             }
-            Ok(request) => task(&self.server, &mut self.line, request),
+            Ok(request) => classify(&self.server, &mut self.channel, request),
             Err(error) => match error.code() {
                 Code::Unimplemented => {
-                    PendingWork::Last(Code::Unimplemented.number(), Response::Empty)
+                    PendingWork::Fatal(Code::Unimplemented.number(), Response::Empty)
                 }
-                code => known(&self.server, Err(code.number())),
+                code => ready_reply(&self.server, Err(code.number())),
             },
         };
 
-        self.is_closing =
-            matches!(task, PendingWork::Last(..) | PendingWork::Write { shape: Shape::Close, .. });
+        self.is_closing = matches!(
+            task,
+            PendingWork::Fatal(..) | PendingWork::Write { shape: ReplyKind::Close, .. }
+        );
         self.pending_bytes += bytes;
-        self.pending.push_back(Pending { xid, bytes, began_us: now_us, task });
+        self.pending.push_back(PendingRequest { xid, bytes, received_us: now_us, work: task });
         Ok(())
     }
 
     /// Submits the pending writes that precede the first read.
-    fn submit(&mut self) -> Result<(), &'static str> {
+    fn submit_writes(&mut self) -> Result<(), &'static str> {
         while let Some(request) = self.pending.get_mut(self.submitted) {
-            if request.task.is_read() {
+            if request.work.is_read() {
                 break;
             }
 
-            if let PendingWork::Write { op, shape } = &mut request.task
+            if let PendingWork::Write { op, shape } = &mut request.work
                 && let Some(taken) = op.take()
-                && let Err((error, returned)) = self.line.submit(taken)
+                && let Err((error, returned)) = self.channel.submit(taken)
             {
-                let reject =
-                    |code, multi_index| writes::reply(shape, Err(Failure { code, multi_index }));
+                let reject = |code, multi_index| {
+                    writes::to_response(shape, Err(Failure { code, multi_index }))
+                };
                 let outcome = match error {
                     Error::Invalid { multi_index, .. } => reject(Code::BadArguments, multi_index),
                     Error::Forbidden { multi_index, .. }
@@ -285,7 +293,7 @@ impl Conversation {
                         break;
                     }
                 };
-                request.task = known(&self.server, outcome);
+                request.work = ready_reply(&self.server, outcome);
             }
 
             self.submitted += 1;
@@ -297,9 +305,9 @@ impl Conversation {
     /// output. An error is the reason to close the connection.
     pub(super) fn advance(&mut self, now_us: u64) -> Result<(), &'static str> {
         loop {
-            self.submit()?;
+            self.submit_writes()?;
             if !self.step(now_us)? || self.pending.is_empty() {
-                return self.submit();
+                return self.submit_writes();
             }
         }
     }
@@ -307,16 +315,16 @@ impl Conversation {
     /// Replies to the requests that the current state allows. Returns whether any progress was
     /// made. An error is the reason to close the connection.
     fn step(&mut self, now_us: u64) -> Result<bool, &'static str> {
-        let wants_notifications = self.has_room();
+        let wants_notifications = self.has_output_capacity();
         let low_memory = self.is_memory_short();
         self.was_full = !wants_notifications;
         let capacity = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
 
         // Plan under the lock that apply holds while it publishes.
-        let Conversation { line: channel, pending, inbox, .. } = self;
+        let ConnectionState { channel, pending, inbox, .. } = self;
         let ((root, plan), is_complete) =
-            channel.look(inbox, wants_notifications, |root, inbox, mut watches| {
-                let requester = Asker::of(channel);
+            channel.poll(inbox, wants_notifications, |root, inbox, mut watches| {
+                let requester = Requester::from_channel(channel);
                 // If notifications were lost, no reply may suggest to the client that it has all of
                 // them.
                 let has_gap =
@@ -326,7 +334,7 @@ impl Conversation {
                 } else {
                     Plan::default()
                 };
-                let made_progress = plan.has_moved;
+                let made_progress = plan.made_progress;
                 ((root.clone(), plan), made_progress)
             });
 
@@ -336,24 +344,24 @@ impl Conversation {
             let Some(request) = self.pending.pop_front() else { break };
             self.submitted = self.submitted.saturating_sub(1);
             self.pending_bytes = self.pending_bytes.saturating_sub(request.bytes);
-            let latency_us = now_us.saturating_sub(request.began_us);
+            let latency_us = now_us.saturating_sub(request.received_us);
             let is_update =
-                matches!(request.task, PendingWork::Write { .. } | PendingWork::Reconfig { .. });
-            latencies[usize::from(is_update)].note(latency_us);
+                matches!(request.work, PendingWork::Write { .. } | PendingWork::Reconfig { .. });
+            latencies[usize::from(is_update)].record(latency_us);
             let before = self.output.len();
             let result = self.reply(request, &root);
             if self.output.len() > before {
-                self.tally.replied(self.told.0 as i64, now_us, latency_us);
+                self.stats.record_reply(self.last_zxid.0 as i64, now_us, latency_us);
             }
             result?;
         }
-        self.server.meters.took(&self.tally, latencies);
+        self.server.metrics.record_latencies(&self.stats, latencies);
 
         // No reply may reveal a later state until its notifications have been sent.
         let has_gap = matches!(self.inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
         if is_complete && !has_gap {
-            self.send_notices(root.zxid());
-            self.tally.sent(plan.missed.len());
+            self.send_events(root.zxid());
+            self.stats.record_sent(plan.missed.len());
             for (event, path) in plan.missed {
                 append_event(&mut self.output, -1, event, &path);
             }
@@ -366,66 +374,68 @@ impl Conversation {
             Some(CloseReason::Skipped) => Err("this node took over a snapshot of the state"),
             Some(CloseReason::Readmitted) => Err("its client may watch again what it was refused"),
             Some(CloseReason::Leaderless) => Err("this node has no leader"),
-            None => Ok(plan.has_moved),
+            None => Ok(plan.made_progress),
         }
     }
 
     /// Appends the queued watch events up to the zxid `upto` to the output.
-    fn send_notices(&mut self, upto: Zxid) {
+    fn send_events(&mut self, upto: Zxid) {
         while self.inbox.notices.front().is_some_and(|notification| notification.zxid <= upto) {
             let Some(notification) = self.inbox.notices.pop_front() else { break };
             let event = notification.kind;
-            self.server.meters.fired(event);
+            self.server.metrics.record_event(event);
             append_event(
                 &mut self.output,
                 notification.zxid.0 as i64,
                 event,
                 notification.path.as_str(),
             );
-            self.tally.sent(1);
+            self.stats.record_sent(1);
         }
-        self.told = self.told.max(upto);
+        self.last_zxid = self.last_zxid.max(upto);
     }
 
     /// Appends the reply to `pending`, after the events that must precede it. Reads see the state
     /// `root`. An error is the reason to close the connection.
-    fn reply(&mut self, pending: Pending, root: &Tree) -> Result<(), &'static str> {
-        let Pending { xid, task, .. } = pending;
-        self.tally.sent(1);
+    fn reply(&mut self, pending: PendingRequest, root: &Tree) -> Result<(), &'static str> {
+        let PendingRequest { xid, work: task, .. } = pending;
+        self.stats.record_sent(1);
 
         // Replies to auth packets carry no zxid.
         let is_auth = xid == xids::AUTH;
-        if let PendingWork::Last(err, response) = task {
+        if let PendingWork::Fatal(err, response) = task {
             self.append(xid, if is_auth { 0 } else { -1 }, err, Some(response.into()));
             return Err("it asked for what there is not");
         }
 
         let at = match &task {
             PendingWork::Write { shape, .. } => return self.reply_to_write(xid, shape),
-            PendingWork::Known { at, .. } => *at,
+            PendingWork::Ready { at, .. } => *at,
             _ => root.zxid(),
         };
-        self.send_notices(at);
+        self.send_events(at);
 
         let outcome = match task {
-            PendingWork::Read(request) => reads::answer(root, Asker::of(&self.line), &request),
+            PendingWork::Read(request) => {
+                reads::execute(root, Requester::from_channel(&self.channel), &request)
+            }
             PendingWork::Rearm(_) => Ok(Response::Empty.into()),
             PendingWork::Sync { path, .. } => Ok(Response::Path(path).into()),
             PendingWork::Reconfig { outcome: Some(outcome), .. } => outcome.and_then(|()| {
-                let read = reads::get_data(reconfig::CONFIG);
-                reads::answer(root, Asker::of(&self.line), &read)
+                let read = reads::get_data_request(reconfig::CONFIG_PATH);
+                reads::execute(root, Requester::from_channel(&self.channel), &read)
             }),
-            PendingWork::Known { outcome, .. } => outcome.map(ReadResult::from),
+            PendingWork::Ready { outcome, .. } => outcome.map(ReadResult::from),
             // `plan` never marks any other work as ready.
             _ => Err(errors::SYSTEM_ERROR),
         };
 
-        let zxid = if is_auth { 0 } else { self.told.0 as i64 };
+        let zxid = if is_auth { 0 } else { self.last_zxid.0 as i64 };
         self.append_outcome(xid, zxid, outcome);
         Ok(())
     }
 
-    fn reply_to_write(&mut self, xid: i32, shape: &Shape) -> Result<(), &'static str> {
+    fn reply_to_write(&mut self, xid: i32, shape: &ReplyKind) -> Result<(), &'static str> {
         let Some(Some(WriteAnswer { zxid, result })) = self.inbox.answers.pop_front() else {
             return Err("the outcome of a write is unknown");
         };
@@ -435,10 +445,14 @@ impl Conversation {
             return Err("its session has moved or ended");
         }
 
-        self.send_notices(zxid);
-        self.append_outcome(xid, zxid.0 as i64, writes::reply(shape, result).map(ReadResult::from));
+        self.send_events(zxid);
+        self.append_outcome(
+            xid,
+            zxid.0 as i64,
+            writes::to_response(shape, result).map(ReadResult::from),
+        );
         match shape {
-            Shape::Close => Err("the client has closed its session"),
+            ReplyKind::Close => Err("the client has closed its session"),
             _ => Ok(()),
         }
     }
@@ -460,9 +474,9 @@ impl Conversation {
         });
 
         let bytes = self.output.len() - before;
-        self.server.meters.response((bytes - size_of::<i32>()) as u64);
+        self.server.metrics.record_response_size((bytes - size_of::<i32>()) as u64);
         if body.is_some_and(|body| body.is_list()) {
-            self.server.meters.longest_list.fetch_max(bytes as u64, Relaxed);
+            self.server.metrics.longest_list.fetch_max(bytes as u64, Relaxed);
         }
     }
 }

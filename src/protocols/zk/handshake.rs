@@ -8,7 +8,7 @@ use subtle::ConstantTimeEq;
 use tokio_util::task::AbortOnDropHandle;
 
 use roost_cluster::node::{Channel, Consistency, Inbox, Node, TxnResult};
-use roost_core::identity::of_address;
+use roost_core::identity::address_identity;
 use roost_core::jute::{ConnectRequest, ConnectResponse, Jute, append_frame};
 use roost_core::tree::Session;
 use roost_core::types::{Code, Data, Error, Op, Password, Reply, Zxid};
@@ -16,22 +16,22 @@ use roost_core::types::{Code, Data, Error, Op, Password, Reply, Zxid};
 use super::connection::NOT_SERVING;
 
 /// The timeout for opening or attaching a session. Clients give up sooner.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before a request that the node could not accept is resubmitted.
-const RETRY: Duration = Duration::from_millis(20);
+const RESUBMIT_DELAY: Duration = Duration::from_millis(20);
 /// A node sends new clients elsewhere once it has had no leader for this long, and for at least
 /// twice the leader's lease. A normal election takes less time.
 const LEADERLESS_MS_MIN: u64 = 2_000;
 
 /// The reason for closing a connection when the cluster, or the client's address, has too many
 /// sessions.
-const FULL: &str = "there are too many sessions";
+const TOO_MANY_SESSIONS: &str = "there are too many sessions";
 
 /// The outcome of a connect request.
-pub(super) enum Greeting {
+pub(super) enum HandshakeOutcome {
     /// The connection has a session.
-    Welcome {
-        line: Channel,
+    Connected {
+        channel: Channel,
 
         /// The negotiated session timeout.
         timeout_ms: u32,
@@ -40,7 +40,7 @@ pub(super) enum Greeting {
         reply: Vec<u8>,
 
         /// The zxid of the transaction that opened or moved the session.
-        told: Zxid,
+        zxid: Zxid,
 
         /// The client's admission slot, if it is held until the client has registered.
         turn: Option<AbortOnDropHandle<()>>,
@@ -51,23 +51,23 @@ pub(super) enum Greeting {
 
 /// Handles the connect request of a client at `address`. An error is the reason to close the
 /// connection without a reply, after which the client tries another server.
-pub(super) async fn greet(
+pub(super) async fn perform_handshake(
     node: &Node,
     address: IpAddr,
     request: ConnectRequest,
-) -> Result<Greeting, &'static str> {
+) -> Result<HandshakeOutcome, &'static str> {
     tokio::select! {
         // Check this first. The client may already be using the session on another node, and a late
         // request would take it away from there.
         biased;
-        () = leaderless(node) => Err("this node has no leader"),
+        () = wait_until_leaderless(node) => Err("this node has no leader"),
         outcome = attach(node, address, &request) => outcome,
-        () = tokio::time::sleep(PATIENCE) => Err("its session could not be opened in time"),
+        () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err("its session could not be opened in time"),
     }
 }
 
 /// Completes when the node has had no leader for longer than an election takes.
-async fn leaderless(node: &Node) {
+async fn wait_until_leaderless(node: &Node) {
     let limit_ms = LEADERLESS_MS_MIN.max(2 * node.cluster().lease_ms());
     while let Some(remaining_ms @ 1..) = limit_ms.checked_sub(node.cluster().leaderless_ms()) {
         tokio::time::sleep(Duration::from_millis(remaining_ms)).await;
@@ -78,7 +78,7 @@ async fn attach(
     node: &Node,
     address: IpAddr,
     request: &ConnectRequest,
-) -> Result<Greeting, &'static str> {
+) -> Result<HandshakeOutcome, &'static str> {
     let turn = node.sessions().turn().await;
     let last_seen = Zxid(u64::try_from(request.last_zxid_seen).unwrap_or(0));
 
@@ -92,12 +92,15 @@ async fn attach(
         }
     }
 
-    let expired = || Ok(Greeting::Expired(encode(&ConnectResponse::expired(request))));
-    if has_ended(node, request, last_seen).await.map_err(|_| "its session could not be ended")? {
+    let expired = || Ok(HandshakeOutcome::Expired(encode(&ConnectResponse::expired(request))));
+    if end_if_outdated(node, request, last_seen)
+        .await
+        .map_err(|_| "its session could not be ended")?
+    {
         return expired();
     }
 
-    let channel = node.open_channel(vec![of_address(address)]);
+    let channel = node.open_channel(vec![address_identity(address)]);
     let mut channel = channel.map_err(|_| "there are too many connections")?;
     let session = request.session;
     let owner = Some(channel.owner());
@@ -106,7 +109,7 @@ async fn attach(
 
     let (op, password) = if session.is_none() {
         if node.local().has_share_of_sessions(&address.to_canonical().to_string()) {
-            return Err(FULL);
+            return Err(TOO_MANY_SESSIONS);
         }
         let password = node.sessions().new_password();
         (Op::OpenSession { timeout_ms, password, owner }, password)
@@ -129,17 +132,21 @@ async fn attach(
                 read_only: request.read_only.map(|_| false),
             });
             let turn = if request.session.is_none() { turn.until_registered() } else { None };
-            Ok(Greeting::Welcome { line: channel, timeout_ms, reply, told: zxid, turn })
+            Ok(HandshakeOutcome::Connected { channel, timeout_ms, reply, zxid, turn })
         }
         Err(failure) if failure.code == Code::SessionExpired => expired(),
-        _ => Err(FULL),
+        _ => Err(TOO_MANY_SESSIONS),
     }
 }
 
 /// Ends the session of a client that has seen changes made after the backup from which this cluster
 /// was restored. Returns whether the session has ended. A client without the session's password
 /// learns nothing.
-async fn has_ended(node: &Node, request: &ConnectRequest, last_seen: Zxid) -> Result<bool, Error> {
+async fn end_if_outdated(
+    node: &Node,
+    request: &ConnectRequest,
+    last_seen: Zxid,
+) -> Result<bool, Error> {
     let password = request.password.as_deref().unwrap_or_default();
     let has_password = |session: &Session| session.password()[..].ct_eq(password).into();
     if !node.local().session(request.session).is_some_and(has_password) {
@@ -148,7 +155,7 @@ async fn has_ended(node: &Node, request: &ConnectRequest, last_seen: Zxid) -> Re
 
     // Some clients always send 0 as their last seen zxid.
     let last_seen = Some(last_seen).filter(|last_seen| *last_seen > Zxid(0));
-    node.sessions().end_unless_current(request.session, last_seen).await
+    node.sessions().close_unless_current(request.session, last_seen).await
 }
 
 /// Submits `op`, retrying until the node accepts it, and waits for its result.
@@ -159,13 +166,13 @@ async fn submit(channel: &mut Channel, mut op: Box<Op>) -> Result<TxnResult, &'s
             Err((Error::Busy { .. } | Error::NoLeader, returned)) => op = returned,
             Err(_) => return Err(NOT_SERVING),
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RESUBMIT_DELAY).await;
     }
 
     let mut inbox = Inbox::default();
     loop {
-        channel.rung().await;
-        channel.look(&mut inbox, true, |_, _, _| ((), true));
+        channel.notified().await;
+        channel.poll(&mut inbox, true, |_, _, _| ((), true));
         if let Some(result) = inbox.answers.pop_front() {
             return result.ok_or("the outcome of its handshake is unknown");
         }
@@ -188,7 +195,7 @@ mod tests {
 
     use super::*;
 
-    fn hello() -> ConnectRequest {
+    fn connect_request() -> ConnectRequest {
         ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: 0,
@@ -208,28 +215,30 @@ mod tests {
             turns.push(node.sessions().turn().await);
         }
 
-        let mut leaving = Box::pin(greet(&node, localhost, hello()));
+        let mut leaving = Box::pin(perform_handshake(&node, localhost, connect_request()));
         assert!(futures::poll!(leaving.as_mut()).is_pending());
-        let mut staying = Box::pin(greet(&node, localhost, hello()));
+        let mut staying = Box::pin(perform_handshake(&node, localhost, connect_request()));
         assert!(futures::poll!(staying.as_mut()).is_pending());
 
         drop(leaving);
         drop(turns);
-        assert!(matches!(staying.await, Ok(Greeting::Welcome { .. })));
+        assert!(matches!(staying.await, Ok(HandshakeOutcome::Connected { .. })));
         assert_eq!(node.local().session_count(), 1);
     }
 
     #[tokio::test]
     async fn clients_are_rejected_at_the_session_limit_until_one_ends() {
-        let node = Node::with_room_for(1).await;
-        let connect = async || greet(&node, IpAddr::from([127, 0, 0, 1]), hello()).await;
-        let Ok(Greeting::Welcome { line: mut channel, .. }) = connect().await else {
+        let node = Node::with_session_limit(1).await;
+        let connect = async || {
+            perform_handshake(&node, IpAddr::from([127, 0, 0, 1]), connect_request()).await
+        };
+        let Ok(HandshakeOutcome::Connected { mut channel, .. }) = connect().await else {
             panic!("there is room")
         };
-        assert!(matches!(connect().await, Err(FULL)));
+        assert!(matches!(connect().await, Err(TOO_MANY_SESSIONS)));
 
         let close = Op::CloseSession { session: channel.session(), unless_moved_from: None };
         assert!(submit(&mut channel, Box::new(close)).await.unwrap().result.is_ok());
-        assert!(matches!(connect().await, Ok(Greeting::Welcome { .. })), "one has gone");
+        assert!(matches!(connect().await, Ok(HandshakeOutcome::Connected { .. })), "one has gone");
     }
 }

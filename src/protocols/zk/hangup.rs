@@ -7,19 +7,19 @@ use tokio::net::TcpStream;
 
 use roost_net::overload;
 
-use super::words::Word;
+use super::words::FourLetterWord;
 
 /// Returns whether the client disconnected while its connection was waiting to be accepted. A
 /// client that sends a four-letter word may half-close the connection and still wait for the
 /// response, so it does not count.
-pub(super) fn has_left(stream: &TcpStream) -> bool {
+pub(super) fn has_disconnected(stream: &TcpStream) -> bool {
     if !overload::has_left(stream) {
         return false;
     }
 
     let mut first = [0; 4];
     let is_word = recv(stream.as_raw_fd(), &mut first, MsgFlags::MSG_PEEK) == Ok(first.len())
-        && Word::parse(&first).is_some();
+        && FourLetterWord::parse(&first).is_some();
     !is_word
 }
 
@@ -49,7 +49,7 @@ mod tests {
             }
 
             let (stream, _) = listener.accept().await.unwrap();
-            assert_eq!(has_left(&stream), expected, "{sent:?}");
+            assert_eq!(has_disconnected(&stream), expected, "{sent:?}");
         }
     }
 }

@@ -9,11 +9,13 @@ use roost_core::values;
 use roost_net::tls::TlsMode;
 
 use super::limits::ZK_CONNECTIONS_PER_ADDRESS_DEFAULT;
-use super::{WORDS_DEFAULT, Word, ZkServer, parse_words, serve};
-use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
+use super::{FourLetterWord, WORDS_DEFAULT, ZkServer, parse_words, serve};
+use crate::interface::{
+    Interface, OpenInterface, ProtocolContext, ProtocolInfo, Socket, join_addresses, section,
+};
 
 /// Static information about the ZooKeeper protocol.
-pub const ABOUT: About = About {
+pub const ABOUT: ProtocolInfo = ProtocolInfo {
     name: "zk",
     title: "ZooKeeper",
     port: 2181,
@@ -21,7 +23,7 @@ pub const ABOUT: About = About {
     sockets: &[Socket::Tcp(0)],
     has_tls: true,
     invitation: "ZooKeeper clients connect to",
-    addresses: |_, nodes| joined(nodes),
+    addresses: |_, nodes| join_addresses(nodes),
 };
 
 section! {
@@ -43,14 +45,14 @@ section! {
         /// The four-letter words that are enabled, or `*` for all. Corresponds to ZooKeeper's
         /// `4lw.commands.whitelist`.
         #[serde(deserialize_with = "words")]
-        pub words: Vec<Word> = WORDS_DEFAULT.to_vec(),
+        pub words: Vec<FourLetterWord> = WORDS_DEFAULT.to_vec(),
         /// Whether clients may change the cluster's membership with `reconfig`. Corresponds to
         /// ZooKeeper's `reconfigEnabled`.
         pub reconfig: bool = false,
     }
 }
 
-fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Word>, D::Error> {
+fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<FourLetterWord>, D::Error> {
     parse_words(&Vec::<String>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
@@ -69,7 +71,7 @@ impl Interface for Section {
         vec![("frame_bytes_max", self.frame_bytes_max.to_string())]
     }
 
-    fn open(&self, mut context: Opening) -> OpenInterface {
+    fn open(&self, mut context: ProtocolContext) -> OpenInterface {
         let listener = context.sockets.next_tcp();
         let address = listener.socket.local_addr().expect("the socket has an address");
         let server = ZkServer::new(context.node, self.clone(), context.common, address);

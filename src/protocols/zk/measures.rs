@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
-use roost_cluster::node::{Gauge, Tasks};
+use roost_cluster::node::{Gauge, OperationStats};
 use roost_core::limits::WATCHES_MAX;
 use roost_core::types::AclId;
 use roost_net::process;
@@ -16,7 +16,7 @@ use roost_net::process;
 use super::ZkServer;
 use super::limits::ZK_CONNECTIONS_MAX;
 use super::meters::Latency;
-use super::report::{VERSION, mean, mode};
+use super::report::{VERSION, format_mean, mode};
 
 /// A summary metric: the sum of many samples, and their count and bounds if known.
 struct MetricSummary {
@@ -36,7 +36,7 @@ impl MetricSummary {
     fn gauges_for_mntr(&self) -> impl Iterator<Item = (String, f64)> {
         let (name, sum) = self.sum;
         let name = name.trim_end_matches("_sum");
-        let mean = |count: u64| if count == 0 { 0.0 } else { rounded(sum / count as f64) };
+        let mean = |count: u64| if count == 0 { 0.0 } else { round_mean(sum / count as f64) };
         let counted = self.count.map(|(_, count)| [("avg", mean(count)), ("cnt", count as f64)]);
         let bounds = self.bounds.map(|(min, max)| [("min", min as f64), ("max", max as f64)]);
         let values = counted.into_iter().chain(bounds).flatten().chain([("sum", sum.round())]);
@@ -45,21 +45,21 @@ impl MetricSummary {
 }
 
 /// Rounds a mean to four decimal places, as ZooKeeper does.
-fn rounded(value: f64) -> f64 {
+fn round_mean(value: f64) -> f64 {
     (value * 1e4).round() / 1e4
 }
 
 fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
-    let metrics = &server.meters;
-    let measures = server.node.monitoring().measures();
+    let metrics = &server.metrics;
+    let measures = server.node.monitoring().stats();
     let latency = |sum, count, latency: &Mutex<Latency>| {
         let latency = *latency.lock();
-        let (min, _, max) = latency.ms();
+        let (min, _, max) = latency.summary_ms();
         let sum = (sum, latency.sum_us as f64 / 1e3);
         let count = Some((count, latency.count));
         MetricSummary { sum, count, bounds: Some((min, max)) }
     };
-    let tasks = |sum, count, tasks: Tasks| {
+    let tasks = |sum, count, tasks: OperationStats| {
         let sum = (sum, tasks.us as f64 / 1e3);
         let count = Some((count, tasks.count));
         MetricSummary { sum, count, bounds: None }
@@ -67,7 +67,7 @@ fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
     let events =
         |sum, events: u64| MetricSummary { sum: (sum, events as f64), count: None, bounds: None };
 
-    let [created, deleted, changed, children] = metrics.all_fired();
+    let [created, deleted, changed, children] = metrics.event_counts();
     vec![
         latency("readlatency_sum", "readlatency_count", &metrics.reads),
         latency("updatelatency_sum", "updatelatency_count", &metrics.updates),
@@ -94,7 +94,7 @@ pub(super) fn for_prometheus(server: &ZkServer) -> Vec<Gauge> {
     // ZooKeeper has no metrics for these limits.
     metrics.extend([
         ("roost_zk_connections_max", ZK_CONNECTIONS_MAX as f64),
-        ("roost_zk_connections_per_address", server.meters.most_from_one_address() as f64),
+        ("roost_zk_connections_per_address", server.metrics.max_per_address() as f64),
         ("roost_zk_connections_per_address_max", per_address_max as f64),
         ("roost_zk_watches_max", WATCHES_MAX as f64),
     ]);
@@ -113,8 +113,8 @@ pub(super) fn for_mntr(server: &ZkServer) -> Vec<(String, f64)> {
 
 fn gauges(server: &ZkServer) -> Vec<Gauge> {
     let tree = server.node.local();
-    let metrics = &server.meters;
-    let (min, avg, max) = metrics.latency.lock().ms();
+    let metrics = &server.metrics;
+    let (min, avg, max) = metrics.latency.lock().summary_ms();
     let (received, sent) = metrics.packets();
     let (_, paths, watches) = server.node.watching().watch_counts();
     let (local, remote) = server.connections_by_origin();
@@ -124,7 +124,7 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Relaxed) as f64;
 
     let mut gauges = vec![
-        ("avg_latency", rounded(avg)),
+        ("avg_latency", round_mean(avg)),
         ("min_latency", min as f64),
         ("max_latency", max as f64),
         ("packets_received", received as f64),
@@ -155,7 +155,7 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
         ("unrecoverable_error_count", f64::from(u8::from(server.node.fatal().is_some()))),
     ];
 
-    gauges.extend(of_the_cluster(server));
+    gauges.extend(cluster_gauges(server));
     if let Some(open) = process::descriptors() {
         gauges.push(("open_file_descriptor_count", open as f64));
     }
@@ -165,9 +165,9 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
     gauges
 }
 
-fn of_the_cluster(server: &ZkServer) -> Vec<Gauge> {
+fn cluster_gauges(server: &ZkServer) -> Vec<Gauge> {
     let status = server.node.cluster().local_status();
-    let measures = server.node.monitoring().measures();
+    let measures = server.node.monitoring().stats();
     let voters = status.members.iter().filter(|member| member.voter).count();
     let mut gauges = vec![
         ("quorum_size", voters as f64),
@@ -217,7 +217,7 @@ pub(super) fn mntr(server: &ZkServer, _: &[AclId]) -> String {
     }
 
     for (name, value) in for_mntr(server) {
-        let value = if name.starts_with("avg_") { mean(value) } else { format!("{value}") };
+        let value = if name.starts_with("avg_") { format_mean(value) } else { format!("{value}") };
         let _ = writeln!(text, "zk_{name}\t{value}");
     }
     text

@@ -12,7 +12,7 @@ use roost_core::types::SessionId;
 
 /// The server-wide counters, and the registry of open connections.
 #[derive(Default)]
-pub(super) struct Meters {
+pub(super) struct ZkMetrics {
     /// The latency of all requests. `reads` and `updates` split it by kind.
     pub(super) latency: Mutex<Latency>,
     pub(super) reads: Mutex<Latency>,
@@ -33,16 +33,16 @@ pub(super) struct Meters {
     /// The size of the largest reply with a list of names, in bytes.
     pub(super) longest_list: AtomicU64,
     /// The packets received and sent by connections that have been closed or reset.
-    gone: (AtomicU64, AtomicU64),
+    retired_packets: (AtomicU64, AtomicU64),
     /// The packets received and sent before the last reset.
-    before: (AtomicU64, AtomicU64),
+    packets_at_reset: (AtomicU64, AtomicU64),
     connections: Mutex<Connections>,
 }
 
 #[derive(Default)]
 struct Connections {
-    latest: u64,
-    tallies: BTreeMap<u64, Arc<Tally>>,
+    last_id: u64,
+    stats: BTreeMap<u64, Arc<ConnectionStats>>,
     per_address: HashMap<IpAddr, usize>,
 }
 
@@ -56,11 +56,11 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    pub(super) fn note(&mut self, us: u64) {
-        self.add(Latency { min_us: us, max_us: us, count: 1, sum_us: us });
+    pub(super) fn record(&mut self, us: u64) {
+        self.merge(Latency { min_us: us, max_us: us, count: 1, sum_us: us });
     }
 
-    fn add(&mut self, other: Latency) {
+    fn merge(&mut self, other: Latency) {
         let min_us = if self.count == 0 { other.min_us } else { self.min_us };
         self.min_us = min_us.min(other.min_us);
         self.max_us = self.max_us.max(other.max_us);
@@ -69,14 +69,14 @@ impl Latency {
     }
 
     /// Returns the minimum, mean and maximum, in milliseconds.
-    pub(super) fn ms(self) -> (u64, f64, u64) {
+    pub(super) fn summary_ms(self) -> (u64, f64, u64) {
         let mean = self.sum_us as f64 / self.count.max(1) as f64 / 1e3;
         (self.min_us / 1_000, mean, self.max_us / 1_000)
     }
 }
 
 /// The statistics of one connection, as `cons` reports them.
-pub(super) struct Tally {
+pub(super) struct ConnectionStats {
     pub(super) peer: SocketAddr,
     pub(super) received: AtomicU64,
     pub(super) sent: AtomicU64,
@@ -85,7 +85,7 @@ pub(super) struct Tally {
     pub(super) session: AtomicU64,
     pub(super) timeout_ms: AtomicU64,
     /// When the connection got its session, in milliseconds since the Unix epoch.
-    pub(super) since_ms: AtomicU64,
+    pub(super) established_ms: AtomicU64,
     pub(super) last_op: AtomicI32,
     pub(super) last_xid: AtomicI32,
     /// The zxid in the last reply, or -1 before the first one.
@@ -96,16 +96,16 @@ pub(super) struct Tally {
     pub(super) latency: Mutex<Latency>,
 }
 
-impl Tally {
-    fn new(peer: SocketAddr) -> Tally {
-        Tally {
+impl ConnectionStats {
+    fn new(peer: SocketAddr) -> ConnectionStats {
+        ConnectionStats {
             peer,
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             pings: AtomicU64::new(0),
             session: AtomicU64::new(0),
             timeout_ms: AtomicU64::new(0),
-            since_ms: AtomicU64::new(0),
+            established_ms: AtomicU64::new(0),
             last_op: AtomicI32::new(0),
             last_xid: AtomicI32::new(0),
             last_zxid: AtomicI64::new(-1),
@@ -115,23 +115,23 @@ impl Tally {
         }
     }
 
-    pub(super) fn received(&self, xid: i32, opcode: i32) {
+    pub(super) fn record_request(&self, xid: i32, opcode: i32) {
         self.received.fetch_add(1, Relaxed);
         self.last_op.store(opcode, Relaxed);
         self.last_xid.store(xid, Relaxed);
     }
 
-    pub(super) fn sent(&self, packets: usize) {
+    pub(super) fn record_sent(&self, packets: usize) {
         self.sent.fetch_add(packets as u64, Relaxed);
     }
 
-    pub(super) fn ping(&self) {
+    pub(super) fn record_ping(&self) {
         self.pings.fetch_add(1, Relaxed);
-        self.sent(1);
+        self.record_sent(1);
     }
 
     /// Records a reply that was written at `now_us`.
-    pub(super) fn replied(&self, zxid: i64, now_us: u64, latency_us: u64) {
+    pub(super) fn record_reply(&self, zxid: i64, now_us: u64, latency_us: u64) {
         self.last_zxid.store(zxid, Relaxed);
         self.last_reply_us.store(now_us, Relaxed);
         self.last_latency_us.store(latency_us, Relaxed);
@@ -143,10 +143,10 @@ impl Tally {
         self.received.load(Relaxed).saturating_sub(answered)
     }
 
-    pub(super) fn attached(&self, session: SessionId, timeout_ms: u32, wall_ms: u64) {
+    pub(super) fn set_session(&self, session: SessionId, timeout_ms: u32, wall_ms: u64) {
         self.session.store(session.0, Relaxed);
         self.timeout_ms.store(u64::from(timeout_ms), Relaxed);
-        self.since_ms.store(wall_ms, Relaxed);
+        self.established_ms.store(wall_ms, Relaxed);
     }
 
     pub(super) fn packets(&self) -> (u64, u64) {
@@ -162,23 +162,23 @@ impl Tally {
     fn reset(&self) -> (u64, u64) {
         self.pings.store(0, Relaxed);
         *self.latency.lock() = Latency::default();
-        self.replied(-1, 0, 0);
+        self.record_reply(-1, 0, 0);
         (self.received.swap(0, Relaxed), self.sent.swap(0, Relaxed))
     }
 }
 
 /// Counts a connection against the connection limits until it is dropped.
 pub(super) struct ConnectionSlot {
-    meters: Arc<Meters>,
+    metrics: Arc<ZkMetrics>,
     id: u64,
-    pub(super) tally: Arc<Tally>,
+    pub(super) stats: Arc<ConnectionStats>,
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut connections = self.meters.connections.lock();
-        connections.tallies.remove(&self.id);
-        let ip = self.tally.peer.ip();
+        let mut connections = self.metrics.connections.lock();
+        connections.stats.remove(&self.id);
+        let ip = self.stats.peer.ip();
         if let Some(count) = connections.per_address.get_mut(&ip) {
             *count -= 1;
             if *count == 0 {
@@ -186,16 +186,16 @@ impl Drop for ConnectionSlot {
             }
         }
 
-        self.meters.dropped.fetch_add(1, Relaxed);
-        self.meters.gone.0.fetch_add(self.tally.received.load(Relaxed), Relaxed);
-        self.meters.gone.1.fetch_add(self.tally.sent.load(Relaxed), Relaxed);
+        self.metrics.dropped.fetch_add(1, Relaxed);
+        self.metrics.retired_packets.0.fetch_add(self.stats.received.load(Relaxed), Relaxed);
+        self.metrics.retired_packets.1.fetch_add(self.stats.sent.load(Relaxed), Relaxed);
     }
 }
 
-impl Meters {
+impl ZkMetrics {
     /// Registers a new connection. Returns `None` if there are already `max` connections, or
     /// `per_address_max` from its address. A `per_address_max` of 0 means no limit.
-    pub(super) fn enter(
+    pub(super) fn try_register(
         self: &Arc<Self>,
         peer: SocketAddr,
         max: usize,
@@ -204,59 +204,59 @@ impl Meters {
         let mut connections = self.connections.lock();
         let from_address = connections.per_address.get(&peer.ip()).copied().unwrap_or(0);
         let is_address_full = per_address_max > 0 && from_address >= per_address_max;
-        if connections.tallies.len() >= max || is_address_full {
+        if connections.stats.len() >= max || is_address_full {
             self.rejected.fetch_add(1, Relaxed);
             return None;
         }
 
         connections.per_address.insert(peer.ip(), from_address + 1);
-        connections.latest += 1;
-        let id = connections.latest;
-        let stats = Arc::new(Tally::new(peer));
-        connections.tallies.insert(id, stats.clone());
-        Some(ConnectionSlot { meters: self.clone(), id, tally: stats })
+        connections.last_id += 1;
+        let id = connections.last_id;
+        let stats = Arc::new(ConnectionStats::new(peer));
+        connections.stats.insert(id, stats.clone());
+        Some(ConnectionSlot { metrics: self.clone(), id, stats })
     }
 
     /// Returns the largest number of connections that any one address currently has.
-    pub(super) fn most_from_one_address(&self) -> usize {
+    pub(super) fn max_per_address(&self) -> usize {
         self.connections.lock().per_address.values().copied().max().unwrap_or(0)
     }
 
     /// Records a batch of one connection's latencies: first those of reads, then those of updates.
-    pub(super) fn took(&self, stats: &Tally, latencies: [Latency; 2]) {
+    pub(super) fn record_latencies(&self, stats: &ConnectionStats, latencies: [Latency; 2]) {
         for (latency, by_kind) in latencies.into_iter().zip([&self.reads, &self.updates]) {
             if latency.count > 0 {
                 for total in [by_kind, &self.latency, &stats.latency] {
-                    total.lock().add(latency);
+                    total.lock().merge(latency);
                 }
             }
         }
     }
 
-    pub(super) fn response(&self, bytes: u64) {
+    pub(super) fn record_response_size(&self, bytes: u64) {
         let mut sizes = self.responses.lock();
         let (_, min, max) = sizes.unwrap_or((bytes, bytes, bytes));
         *sizes = Some((bytes, min.min(bytes), max.max(bytes)));
     }
 
-    pub(super) fn fired(&self, event: EventType) {
+    pub(super) fn record_event(&self, event: EventType) {
         self.fired[event as usize].fetch_add(1, Relaxed);
     }
 
-    pub(super) fn all_fired(&self) -> [u64; EventType::ALL.len()] {
+    pub(super) fn event_counts(&self) -> [u64; EventType::ALL.len()] {
         self.fired.each_ref().map(|count| count.load(Relaxed))
     }
 
     /// Returns the statistics of the open connections, oldest first.
-    pub(super) fn tallies(&self) -> Vec<Arc<Tally>> {
-        self.connections.lock().tallies.values().cloned().collect()
+    pub(super) fn connection_stats(&self) -> Vec<Arc<ConnectionStats>> {
+        self.connections.lock().stats.values().cloned().collect()
     }
 
     /// Returns the packets received and sent since the start or the last reset.
     pub(super) fn packets(&self) -> (u64, u64) {
-        let (received, sent) = self.all_packets();
-        let before_received = &self.before.0;
-        let before_sent = &self.before.1;
+        let (received, sent) = self.total_packets();
+        let before_received = &self.packets_at_reset.0;
+        let before_sent = &self.packets_at_reset.1;
         (
             received.saturating_sub(before_received.load(Relaxed)),
             sent.saturating_sub(before_sent.load(Relaxed)),
@@ -264,9 +264,9 @@ impl Meters {
     }
 
     /// Returns the packets received and sent since the start.
-    fn all_packets(&self) -> (u64, u64) {
-        let retired = (self.gone.0.load(Relaxed), self.gone.1.load(Relaxed));
-        let open = self.tallies();
+    fn total_packets(&self) -> (u64, u64) {
+        let retired = (self.retired_packets.0.load(Relaxed), self.retired_packets.1.load(Relaxed));
+        let open = self.connection_stats();
         let open = open.iter().map(|stats| stats.packets());
         open.fold(retired, |total, next| (total.0 + next.0, total.1 + next.1))
     }
@@ -277,17 +277,17 @@ impl Meters {
             *latency.lock() = Latency::default();
         }
         *self.responses.lock() = None;
-        let (received, sent) = self.all_packets();
-        self.before.0.store(received, Relaxed);
-        self.before.1.store(sent, Relaxed);
+        let (received, sent) = self.total_packets();
+        self.packets_at_reset.0.store(received, Relaxed);
+        self.packets_at_reset.1.store(sent, Relaxed);
     }
 
     /// Resets the counters of the connections, but not the server-wide ones.
     pub(super) fn reset_connections(&self) {
-        for stats in self.tallies() {
+        for stats in self.connection_stats() {
             let (received, sent) = stats.reset();
-            self.gone.0.fetch_add(received, Relaxed);
-            self.gone.1.fetch_add(sent, Relaxed);
+            self.retired_packets.0.fetch_add(received, Relaxed);
+            self.retired_packets.1.fetch_add(sent, Relaxed);
         }
     }
 }

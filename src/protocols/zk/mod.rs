@@ -71,24 +71,24 @@ use std::sync::Arc;
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
 use roost_core::types::AclId;
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 
-use crate::interface::{Commands, Common};
-use complaints::Complaints;
+use crate::interface::{Commands, CommonSettings};
+use complaints::ClientWarnings;
 use limits::ZK_MEMORY_BYTES_MAX;
-use meters::Meters;
+use meters::ZkMetrics;
 
 pub use interface::{ABOUT, Section};
 pub use serve::serve;
-pub use words::{WORDS_DEFAULT, Word, parse_words};
+pub use words::{FourLetterWord, WORDS_DEFAULT, parse_words};
 
 /// State shared by all ZooKeeper connections.
 pub struct ZkServer {
     node: Node,
     section: Section,
-    common: Common,
-    meters: Arc<Meters>,
-    complaints: Complaints,
+    common: CommonSettings,
+    metrics: Arc<ZkMetrics>,
+    warnings: ClientWarnings,
     /// Limits the memory used by requests and replies, in bytes.
     memory: FairLimit,
     address: SocketAddr,
@@ -97,18 +97,37 @@ pub struct ZkServer {
 
 impl ZkServer {
     /// Creates a server for `node` that listens on `address`.
-    pub fn new(node: Node, section: Section, common: Common, address: SocketAddr) -> Arc<ZkServer> {
+    pub fn new(
+        node: Node,
+        section: Section,
+        common: CommonSettings,
+        address: SocketAddr,
+    ) -> Arc<ZkServer> {
         let opened_us = node.now_micros();
         let (meters, complaints) = Default::default();
-        let memory = FairLimit::new(memory_part(ZK_MEMORY_BYTES_MAX));
-        Arc::new(ZkServer { node, section, common, meters, complaints, memory, address, opened_us })
+        let memory = FairLimit::new(memory_budget(ZK_MEMORY_BYTES_MAX));
+        Arc::new(ZkServer {
+            node,
+            section,
+            common,
+            metrics: meters,
+            warnings: complaints,
+            memory,
+            address,
+            opened_us,
+        })
     }
 
     /// Creates a server with default settings for tests.
     #[cfg(test)]
-    fn of(node: Node) -> Arc<ZkServer> {
+    fn for_test(node: Node) -> Arc<ZkServer> {
         let section = Section { frame_bytes_max: 1 << 20, ..Section::default() };
-        ZkServer::new(node, section, Common::default(), SocketAddr::from(([127, 0, 0, 1], 1)))
+        ZkServer::new(
+            node,
+            section,
+            CommonSettings::default(),
+            SocketAddr::from(([127, 0, 0, 1], 1)),
+        )
     }
 
     /// Returns the current metrics, under ZooKeeper's names.
@@ -118,7 +137,7 @@ impl ZkServer {
 
     /// Returns the number of local and of remote connections.
     fn connections_by_origin(&self) -> (usize, usize) {
-        let connections = self.meters.tallies();
+        let connections = self.metrics.connection_stats();
         let own_ip = self.address.ip();
         let is_local = |ip: std::net::IpAddr| ip.to_canonical().is_loopback() || ip == own_ip;
         let local = connections.iter().filter(|stats| is_local(stats.peer.ip())).count();
@@ -132,14 +151,19 @@ impl ZkServer {
 
 impl Commands for Arc<ZkServer> {
     fn command(&self, name: &str, authority: &[AclId]) -> serde_json::Value {
-        admin::answer(self, name, authority)
+        admin::run_command(self, name, authority)
     }
 
     fn is_change(&self, name: &str) -> bool {
-        admin::CHANGES.contains(&name)
+        admin::MUTATING_COMMANDS.contains(&name)
     }
 
     fn commands(&self) -> Vec<&'static str> {
         admin::COMMANDS.iter().map(|(names, ..)| names[0]).collect()
     }
 }
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::FourLetterWord as Word;

@@ -3,17 +3,17 @@
 use roost_core::jute::{Reconfig, Request, Response, WriteOp};
 use roost_core::types::{AclId, Op, Zxid};
 
-use super::rearm::Rearm;
-use super::writes::Shape;
+use super::rearm::WatchRestorer;
+use super::writes::ReplyKind;
 
 /// A request whose reply has not been written yet.
-pub(super) struct Pending {
+pub(super) struct PendingRequest {
     pub(super) xid: i32,
     /// The request's estimated memory.
     pub(super) bytes: usize,
     /// When the request was read from the socket.
-    pub(super) began_us: u64,
-    pub(super) task: PendingWork,
+    pub(super) received_us: u64,
+    pub(super) work: PendingWork,
 }
 
 /// The memory of one list element, both decoded and converted to an op. In a frame, it may take as
@@ -22,7 +22,7 @@ const ITEM_BYTES: usize = size_of::<WriteOp>() + size_of::<Op>();
 
 /// Estimates the memory of `request`, whose frame has `frame_bytes` bytes. Lists of watches add
 /// nothing, because they are kept in their wire format.
-pub(super) fn bytes_of(request: &Request, frame_bytes: usize) -> usize {
+pub(super) fn estimate_memory(request: &Request, frame_bytes: usize) -> usize {
     let acl_len = |op: &WriteOp| match op {
         WriteOp::Create(create) | WriteOp::Create2(create) | WriteOp::CreateContainer(create) => {
             create.acl.len()
@@ -38,7 +38,7 @@ pub(super) fn bytes_of(request: &Request, frame_bytes: usize) -> usize {
         Request::SetAcl(body) => body.acl.len(),
         _ => 0,
     };
-    size_of::<Pending>() + frame_bytes + items * ITEM_BYTES
+    size_of::<PendingRequest>() + frame_bytes + items * ITEM_BYTES
 }
 
 /// The identity that a client claims to have.
@@ -61,36 +61,33 @@ pub(super) enum PendingWork {
     Write {
         /// The op, until it is submitted.
         op: Option<Box<Op>>,
-        shape: Shape,
+        shape: ReplyKind,
     },
 
     /// Serve a read from the tree.
     Read(Box<Request>),
     /// Restore the client's watches, in batches.
-    Rearm(Box<Rearm>),
+    Rearm(Box<WatchRestorer>),
     /// Wait until this node has applied everything that was committed when the request arrived.
     Sync {
         /// The path, which the reply echoes.
         path: String,
-        is_passed: bool,
+        is_complete: bool,
     },
 
     /// Change the cluster's membership. `outcome` is set once that has finished.
-    Reconfig {
-        wanted: Box<Reconfig>,
-        outcome: Option<Result<(), i32>>,
-    },
+    Reconfig { request: Box<Reconfig>, outcome: Option<Result<(), i32>> },
     /// Verify the client's credentials. Later requests wait for this.
-    Login(Box<ClaimedIdentity>),
+    Authenticate(Box<ClaimedIdentity>),
     /// Send a reply or error that is already known.
-    Known {
+    Ready {
         outcome: Result<Response, i32>,
         /// The zxid of the state that the reply belongs to. Events up to it are sent first. It
         /// includes no later write of this client, so the next reply never shows an older state.
         at: Zxid,
     },
     /// Send this error code and body, and then close the connection.
-    Last(i32, Response),
+    Fatal(i32, Response),
 }
 
 impl PendingWork {
@@ -103,12 +100,12 @@ impl PendingWork {
                 | PendingWork::Rearm(_)
                 | PendingWork::Sync { .. }
                 | PendingWork::Reconfig { .. }
-                | PendingWork::Login(_)
+                | PendingWork::Authenticate(_)
         )
     }
 
     /// Returns whether this is a write that has not been submitted.
-    pub(super) fn is_held(&self) -> bool {
+    pub(super) fn is_unsubmitted_write(&self) -> bool {
         matches!(self, PendingWork::Write { op: Some(_), .. })
     }
 }
@@ -118,20 +115,20 @@ mod tests {
     use roost_core::jute::{Create, Ops, PathVersion, Request, WriteOp};
     use roost_core::types::{Acl, AclId, Perms};
 
-    use super::{ITEM_BYTES, bytes_of};
+    use super::{ITEM_BYTES, estimate_memory};
 
     #[test]
     fn small_list_items_count_with_their_decoded_size() {
         let check = WriteOp::Check(PathVersion { path: String::new(), version: 0 });
         let multi = Request::Multi(Ops(vec![check; 1_000]));
-        assert!(bytes_of(&multi, 17_000) > 1_000 * ITEM_BYTES);
+        assert!(estimate_memory(&multi, 17_000) > 1_000 * ITEM_BYTES);
 
         let rule =
             Acl { perms: Perms::ALL, id: AclId { scheme: String::new(), id: String::new() } };
         let create = Create { path: String::new(), data: None, acl: vec![rule; 100], flags: 0 };
         let multi = Request::Multi(Ops(vec![WriteOp::Create(create); 10]));
-        assert!(bytes_of(&multi, 0) > 1_000 * ITEM_BYTES);
+        assert!(estimate_memory(&multi, 0) > 1_000 * ITEM_BYTES);
 
-        assert!(bytes_of(&Request::Ping, 0) < 1_000);
+        assert!(estimate_memory(&Request::Ping, 0) < 1_000);
     }
 }

@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 
-use roost_cluster::node::{Inbox, OwnWatches};
+use roost_cluster::node::{ChannelWatches, Inbox};
 use roost_core::jute::{EventType, Response, errors};
 use roost_core::tree::Tree;
 
 use super::limits::{ZK_BYTES_FREE, ZK_READS_AT_ONCE, ZK_REARMED_AT_ONCE};
-use super::pending::{Pending, PendingWork};
-use super::reads::{self, Asker};
+use super::pending::{PendingRequest, PendingWork};
+use super::reads::{self, Requester};
 
 /// What a connection can do in one state.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(super) struct Plan {
     pub(super) missed: Vec<(EventType, String)>,
     /// Whether another step may find more to do. This is true after every reply or event that
     /// reveals the state.
-    pub(super) has_moved: bool,
+    pub(super) made_progress: bool,
 }
 
 /// Finds the requests that can be answered now, and sets their watches.
@@ -28,11 +28,11 @@ pub(super) struct Plan {
 /// The replies to reads are limited to about `capacity` bytes: they come from `root`, so they
 /// cannot wait for the client to drain earlier output. If `is_memory_short`, large reads wait.
 pub(super) fn plan(
-    pending: &mut VecDeque<Pending>,
+    pending: &mut VecDeque<PendingRequest>,
     inbox: &Inbox,
     root: &Tree,
-    requester: Asker<'_>,
-    watches: &mut OwnWatches<'_>,
+    requester: Requester<'_>,
+    watches: &mut ChannelWatches<'_>,
     (mut capacity, is_memory_short): (usize, bool),
 ) -> Plan {
     let count = pending.len();
@@ -41,10 +41,10 @@ pub(super) fn plan(
     let mut ready = 0;
 
     for entry in pending.iter_mut() {
-        match &mut entry.task {
+        match &mut entry.work {
             PendingWork::Write { op: None, .. } if results > 0 => results -= 1,
             PendingWork::Write { .. }
-            | PendingWork::Sync { is_passed: false, .. }
+            | PendingWork::Sync { is_complete: false, .. }
             | PendingWork::Reconfig { outcome: None, .. } => break,
             // The first read always proceeds, so a reply that exceeds the capacity is sent on its
             // own.
@@ -53,43 +53,47 @@ pub(super) fn plan(
             }
             PendingWork::Read(request)
                 if is_memory_short
-                    && reads::size(root, requester.session, request) > ZK_BYTES_FREE =>
+                    && reads::estimate_reply_size(root, requester.session, request)
+                        > ZK_BYTES_FREE =>
             {
                 break;
             }
             PendingWork::Read(request) => {
                 reads += 1;
                 if ready + 1 < count {
-                    capacity =
-                        capacity.saturating_sub(reads::size(root, requester.session, request));
+                    capacity = capacity.saturating_sub(reads::estimate_reply_size(
+                        root,
+                        requester.session,
+                        request,
+                    ));
                 }
 
-                let changed = reads::change_watches(request, watches);
+                let changed = reads::handle_watch_request(request, watches);
                 let set_watch =
                     || reads::set_watch(root, requester, request, watches).err().map(Err);
                 if let Some(outcome) = changed.or_else(set_watch) {
                     // Events of the affected watches are sent before this reply.
-                    entry.task = PendingWork::Known { outcome, at: root.zxid() };
+                    entry.work = PendingWork::Ready { outcome, at: root.zxid() };
                 }
             }
             // This must be the first request, so that the missed events directly precede its reply.
             PendingWork::Rearm(rearm) if ready == 0 => {
-                let batch = rearm.next(root, requester, watches, ZK_REARMED_AT_ONCE);
+                let batch = rearm.restore_batch(root, requester, watches, ZK_REARMED_AT_ONCE);
                 let (missed, is_done) = batch.unwrap_or_else(|_| {
-                    entry.task = PendingWork::Last(errors::SYSTEM_ERROR, Response::Empty);
+                    entry.work = PendingWork::Fatal(errors::SYSTEM_ERROR, Response::Empty);
                     (Vec::new(), true)
                 });
                 let ready = usize::from(is_done && missed.is_empty());
-                return Plan { ready, missed, has_moved: true };
+                return Plan { ready, missed, made_progress: true };
             }
-            PendingWork::Rearm(_) | PendingWork::Login(_) => break,
+            PendingWork::Rearm(_) | PendingWork::Authenticate(_) => break,
             PendingWork::Sync { .. }
             | PendingWork::Reconfig { .. }
-            | PendingWork::Known { .. }
-            | PendingWork::Last(..) => {}
+            | PendingWork::Ready { .. }
+            | PendingWork::Fatal(..) => {}
         }
         ready += 1;
     }
 
-    Plan { ready, missed: Vec::new(), has_moved: ready > 0 }
+    Plan { ready, missed: Vec::new(), made_progress: ready > 0 }
 }

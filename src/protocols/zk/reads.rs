@@ -1,6 +1,6 @@
 //! Serves reads, as pure functions of the tree and the client's identities.
 
-use roost_cluster::node::{Channel, OwnWatches};
+use roost_cluster::node::{Channel, ChannelWatches};
 use roost_core::access::Right;
 use roost_core::jute::{
     AclStat, ClientInfo, DataStat, Jute, OpResult, Ops, PathWatch, ReadOp, Request, Response,
@@ -20,21 +20,21 @@ const REPLY_BYTES: usize = 96;
 
 /// The session and identities on whose behalf a read runs.
 #[derive(Clone, Copy)]
-pub(super) struct Asker<'a> {
+pub(super) struct Requester<'a> {
     pub(super) session: SessionId,
     pub(super) authority: &'a [AclId],
     /// See [`Tree::shown`].
     pub(super) curator_by_default: bool,
 }
 
-impl<'a> Asker<'a> {
-    pub(super) fn of(channel: &'a Channel) -> Asker<'a> {
+impl<'a> Requester<'a> {
+    pub(super) fn from_channel(channel: &'a Channel) -> Requester<'a> {
         let curator_by_default = channel.curator_by_default();
-        Asker { session: channel.session(), authority: channel.authority(), curator_by_default }
+        Requester { session: channel.session(), authority: channel.authority(), curator_by_default }
     }
 
     /// Returns the znode at `path` as this client sees it.
-    pub(super) fn sees<'t>(&self, tree: &'t Tree, path: &str) -> Result<ClientView<'t>, Code> {
+    pub(super) fn view<'t>(&self, tree: &'t Tree, path: &str) -> Result<ClientView<'t>, Code> {
         tree.session_view(path, self.session, self.authority, self.curator_by_default)
     }
 }
@@ -82,9 +82,9 @@ impl ReadResult<'_> {
 }
 
 /// Executes a read. An error is the ZooKeeper error code.
-pub(super) fn answer<'a>(
+pub(super) fn execute<'a>(
     tree: &'a Tree,
-    requester: Asker<'_>,
+    requester: Requester<'_>,
     request: &Request,
 ) -> Result<ReadResult<'a>, i32> {
     let response = match request {
@@ -92,8 +92,8 @@ pub(super) fn answer<'a>(
             // Clients check the existence of the ancestors of the znodes that they may read or
             // register, so allow that.
             let is_ancestor =
-                || tree.access().leads_to(requester.authority, &body.path, Right::Read);
-            match requester.sees(tree, &body.path) {
+                || tree.access().may_traverse(requester.authority, &body.path, Right::Read);
+            match requester.view(tree, &body.path) {
                 Err(Code::NoAuth) if is_ancestor() => {
                     let znode = tree.get(&body.path).ok_or(Code::NoNode.number())?;
                     if permits(znode.acl(), requester.authority, Perms::READ) {
@@ -106,16 +106,16 @@ pub(super) fn answer<'a>(
             }
         }
         Request::Read(ReadOp::GetData(body)) => {
-            let result = requester.sees(tree, &body.path).map_err(Code::number)?;
+            let result = requester.view(tree, &body.path).map_err(Code::number)?;
             let (data, stat) = result.read();
             Response::Data(DataStat { data, stat })
         }
         Request::Read(ReadOp::GetChildren(PathWatch { path, .. })) => {
-            let znode = requester.sees(tree, path).map_err(Code::number)?;
+            let znode = requester.view(tree, path).map_err(Code::number)?;
             return Ok(ReadResult::Children { znode, with_stat: false });
         }
         Request::GetChildren2(PathWatch { path, .. }) => {
-            let znode = requester.sees(tree, path).map_err(Code::number)?;
+            let znode = requester.view(tree, path).map_err(Code::number)?;
             return Ok(ReadResult::Children { znode, with_stat: true });
         }
         Request::GetAcl(path) => {
@@ -126,7 +126,7 @@ pub(super) fn answer<'a>(
             }
             Response::Acl(AclStat { acl, stat: znode.stat() })
         }
-        Request::MultiRead(Ops(ops)) => Response::Results(Ops(items(tree, requester, ops)?)),
+        Request::MultiRead(Ops(ops)) => Response::Results(Ops(multi_read(tree, requester, ops)?)),
         Request::GetEphemerals(prefix) => {
             let ephemerals = tree.ephemerals(requester.session).map(ZnodePath::as_str);
             let matching = ephemerals.filter(|path| path.starts_with(prefix.as_str()));
@@ -135,7 +135,7 @@ pub(super) fn answer<'a>(
         Request::GetAllChildrenNumber(path) => {
             tree.readable(path, requester.authority).map_err(Code::number)?;
             // Unlike in ZooKeeper, the count omits znodes that the client may not list.
-            let count = tree.found_count(path, requester.authority);
+            let count = tree.count_discoverable(path, requester.authority);
             Response::Number(i32::try_from(count).unwrap_or(i32::MAX))
         }
         Request::WhoAmI => {
@@ -147,7 +147,7 @@ pub(super) fn answer<'a>(
 }
 
 /// Estimates the size of the reply to a read, in constant time.
-pub(super) fn size(tree: &Tree, session: SessionId, request: &Request) -> usize {
+pub(super) fn estimate_reply_size(tree: &Tree, session: SessionId, request: &Request) -> usize {
     let data = |path: &str| tree.get(path).map_or(0, |znode| znode.data_len());
     let names = |path: &str| tree.names_max(path) * NAME_BYTES;
 
@@ -164,13 +164,13 @@ pub(super) fn size(tree: &Tree, session: SessionId, request: &Request) -> usize 
     REPLY_BYTES + payload
 }
 
-pub(super) fn get_data(path: &str) -> Request {
+pub(super) fn get_data_request(path: &str) -> Request {
     Request::Read(ReadOp::GetData(PathWatch { path: path.to_owned(), watch: false }))
 }
 
 /// Executes the reads of a `multiRead`. Fails if there are too many, or if the results are too
 /// large: a 1 MiB request could otherwise read a large znode ten thousand times.
-fn items(tree: &Tree, requester: Asker<'_>, ops: &[ReadOp]) -> Result<Vec<OpResult>, i32> {
+fn multi_read(tree: &Tree, requester: Requester<'_>, ops: &[ReadOp]) -> Result<Vec<OpResult>, i32> {
     if ops.len() > MULTI_OPS_MAX {
         return Err(Code::BadArguments.number());
     }
@@ -182,7 +182,7 @@ fn items(tree: &Tree, requester: Asker<'_>, ops: &[ReadOp]) -> Result<Vec<OpResu
             return Err(Code::BadArguments.number());
         }
 
-        let result = item(tree, requester, op);
+        let result = read_op(tree, requester, op);
         bytes += match &result {
             OpResult::Data(read) => read.data.as_ref().map_or(0, |data| data.len()),
             OpResult::Children(names) => names.iter().map(String::len).sum(),
@@ -193,9 +193,9 @@ fn items(tree: &Tree, requester: Asker<'_>, ops: &[ReadOp]) -> Result<Vec<OpResu
     Ok(results)
 }
 
-fn item(tree: &Tree, requester: Asker<'_>, op: &ReadOp) -> OpResult {
+fn read_op(tree: &Tree, requester: Requester<'_>, op: &ReadOp) -> OpResult {
     let (ReadOp::GetData(body) | ReadOp::GetChildren(body)) = op;
-    let result = requester.sees(tree, &body.path).map(|znode| match op {
+    let result = requester.view(tree, &body.path).map(|znode| match op {
         ReadOp::GetData(_) => {
             let (data, stat) = znode.read();
             OpResult::Data(DataStat { data, stat })
@@ -219,7 +219,7 @@ fn client_info(id: &AclId) -> ClientInfo {
 }
 
 /// Returns the path and mode of the watch that `request` asks for, if any.
-pub(super) fn watched(request: &Request) -> Option<(&str, WatchMode)> {
+pub(super) fn requested_watch(request: &Request) -> Option<(&str, WatchMode)> {
     match request {
         Request::Exists(body) | Request::Read(ReadOp::GetData(body)) if body.watch => {
             Some((&body.path, WatchMode::Data))
@@ -227,13 +227,13 @@ pub(super) fn watched(request: &Request) -> Option<(&str, WatchMode)> {
         Request::GetChildren2(body) | Request::Read(ReadOp::GetChildren(body)) if body.watch => {
             Some((&body.path, WatchMode::Child))
         }
-        Request::AddWatch(body) => Some((&body.path, added(body.mode)?)),
+        Request::AddWatch(body) => Some((&body.path, parse_add_watch_mode(body.mode)?)),
         _ => None,
     }
 }
 
 /// Parses the mode of an `addWatch` request. See ZooKeeper's `AddWatchMode`.
-fn added(mode: i32) -> Option<WatchMode> {
+fn parse_add_watch_mode(mode: i32) -> Option<WatchMode> {
     match mode {
         0 => Some(WatchMode::Persistent),
         1 => Some(WatchMode::Recursive),
@@ -246,12 +246,12 @@ fn added(mode: i32) -> Option<WatchMode> {
 /// watches.
 pub(super) fn set_watch(
     tree: &Tree,
-    requester: Asker<'_>,
+    requester: Requester<'_>,
     request: &Request,
-    watches: &mut OwnWatches<'_>,
+    watches: &mut ChannelWatches<'_>,
 ) -> Result<(), i32> {
-    let Some((path, mode)) = watched(request) else { return Ok(()) };
-    let should_watch = match requester.sees(tree, path) {
+    let Some((path, mode)) = requested_watch(request) else { return Ok(()) };
+    let should_watch = match requester.view(tree, path) {
         Ok(_) => true,
         Err(Code::NoNode) => matches!(request, Request::Exists(_)),
         Err(_) => false,
@@ -265,13 +265,13 @@ pub(super) fn set_watch(
 }
 
 /// Executes `addWatch`, `checkWatches` or `removeWatches`. Returns `None` for any other request.
-pub(super) fn change_watches(
+pub(super) fn handle_watch_request(
     request: &Request,
-    watches: &mut OwnWatches<'_>,
+    watches: &mut ChannelWatches<'_>,
 ) -> Option<Result<Response, i32>> {
     match request {
         Request::AddWatch(body) => {
-            let Some(mode) = added(body.mode) else {
+            let Some(mode) = parse_add_watch_mode(body.mode) else {
                 return Some(Err(Code::MarshallingError.number()));
             };
             let Ok(path) = ZnodePath::parse(&body.path) else {
@@ -281,27 +281,27 @@ pub(super) fn change_watches(
             let result = watches.add(&path, mode).map_err(|_| errors::SYSTEM_ERROR);
             Some(result.map(|()| Response::Number(errors::OK)))
         }
-        Request::CheckWatches(body) => Some(modes(body.kind).and_then(|modes| {
+        Request::CheckWatches(body) => Some(watcher_modes(body.kind).and_then(|modes| {
             let exists = modes.iter().any(|mode| watches.has(&body.path, *mode));
-            found(exists)
+            ok_or_no_watcher(exists)
         })),
-        Request::RemoveWatches(body) => Some(modes(body.kind).and_then(|modes| {
+        Request::RemoveWatches(body) => Some(watcher_modes(body.kind).and_then(|modes| {
             let mut has_removed = false;
             for mode in modes {
                 has_removed |= watches.remove(&body.path, *mode);
             }
-            found(has_removed)
+            ok_or_no_watcher(has_removed)
         })),
         _ => None,
     }
 }
 
-fn found(has_watcher: bool) -> Result<Response, i32> {
+fn ok_or_no_watcher(has_watcher: bool) -> Result<Response, i32> {
     if has_watcher { Ok(Response::Empty) } else { Err(errors::NO_WATCHER) }
 }
 
 /// Returns the watch modes that a watcher type covers. See ZooKeeper's `Watcher.WatcherType`.
-fn modes(kind: i32) -> Result<&'static [WatchMode], i32> {
+fn watcher_modes(kind: i32) -> Result<&'static [WatchMode], i32> {
     match kind {
         1 => Ok(&[WatchMode::Child]),
         2 => Ok(&[WatchMode::Data]),

@@ -1,21 +1,21 @@
 //! Restores the watches of a client that has reconnected (`setWatches`). A watch whose event was
 //! missed fires immediately.
 
-use roost_cluster::node::OwnWatches;
+use roost_cluster::node::ChannelWatches;
 use roost_core::jute::{EventType, SetWatches, SetWatches2};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath, Zxid};
 use roost_core::watch::{WatchMode, WatchesFull};
 
-use super::reads::Asker;
+use super::reads::Requester;
 
 /// The kind of watch that a client had on a path before it reconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Watched {
+enum WatchType {
     /// The data of an existing znode.
     Data,
     /// The creation of a znode.
-    Absent,
+    Exist,
     /// The children of an existing znode.
     Child,
     Persistent,
@@ -25,53 +25,53 @@ enum Watched {
 /// A `setWatches` request and its progress. Each path is checked and watched in a single state, but
 /// the node may apply transactions between batches.
 #[derive(Debug)]
-pub(super) struct Rearm {
+pub(super) struct WatchRestorer {
     /// The latest zxid that the client has seen.
     since: Zxid,
     /// The paths for each type of watch, concatenated with a [`SEPARATOR`] before each. A frame can
     /// hold many thousands of paths, and separate strings would need far more memory.
-    lists: [(Watched, String); 5],
+    lists: [(WatchType, String); 5],
     /// The index of the current list.
     list: usize,
 
     /// The byte offset of the next path in the current list.
-    at: usize,
+    offset: usize,
 }
 
 /// A character that no path contains.
 const SEPARATOR: char = '\0';
 
-impl Rearm {
+impl WatchRestorer {
     /// Prepares `request`. Paths that the client may not watch are skipped silently, because there
     /// is only one reply for all of them.
     pub(super) fn new(
         request: SetWatches2,
         is_admitted: impl Fn(&str, WatchMode) -> bool,
-    ) -> Rearm {
+    ) -> WatchRestorer {
         let SetWatches { relative_zxid, data, exist, child } = request.one_shot;
         let lists = [
-            (Watched::Data, data),
-            (Watched::Absent, exist),
-            (Watched::Child, child),
-            (Watched::Persistent, request.persistent),
-            (Watched::Recursive, request.persistent_recursive),
+            (WatchType::Data, data),
+            (WatchType::Exist, exist),
+            (WatchType::Child, child),
+            (WatchType::Persistent, request.persistent),
+            (WatchType::Recursive, request.persistent_recursive),
         ];
 
         let lists = lists.map(|(watch_type, paths)| {
             let paths = paths.iter().map(String::as_str);
-            (watch_type, joined(paths.filter(|path| is_admitted(path, watch_type.mode()))))
+            (watch_type, join_paths(paths.filter(|path| is_admitted(path, watch_type.mode()))))
         });
 
         let since = Zxid(u64::try_from(relative_zxid).unwrap_or(0));
-        Rearm { since, lists, list: 0, at: 0 }
+        WatchRestorer { since, lists, list: 0, offset: 0 }
     }
 
     /// Returns the next path and its type of watch.
-    fn path(&mut self) -> Option<(Watched, ZnodePath)> {
+    fn next_path(&mut self) -> Option<(WatchType, ZnodePath)> {
         while let Some((watch_type, paths)) = self.lists.get(self.list) {
-            let mut rest = paths[self.at..].split(SEPARATOR).skip(1);
+            let mut rest = paths[self.offset..].split(SEPARATOR).skip(1);
             if let Some(text) = rest.next() {
-                self.at += SEPARATOR.len_utf8() + text.len();
+                self.offset += SEPARATOR.len_utf8() + text.len();
                 match ZnodePath::parse(text) {
                     Ok(path) => return Some((*watch_type, path)),
                     Err(_) => continue,
@@ -79,7 +79,7 @@ impl Rearm {
             }
 
             self.list += 1;
-            self.at = 0;
+            self.offset = 0;
         }
         None
     }
@@ -88,19 +88,19 @@ impl Rearm {
     /// paths are done. Fails if the node has reached its limit of watches.
     ///
     /// This follows ZooKeeper's `DataTree.setWatches`.
-    pub(super) fn next(
+    pub(super) fn restore_batch(
         &mut self,
         tree: &Tree,
-        requester: Asker<'_>,
-        watches: &mut OwnWatches<'_>,
+        requester: Requester<'_>,
+        watches: &mut ChannelWatches<'_>,
         max: usize,
     ) -> Result<(Vec<(EventType, String)>, bool), WatchesFull> {
         let mut missed = Vec::new();
         for _ in 0..max {
-            let Some((watch_type, path)) = self.path() else {
+            let Some((watch_type, path)) = self.next_path() else {
                 return Ok((missed, true));
             };
-            match news(tree, requester, self.since, watch_type, path.as_str()) {
+            match missed_event(tree, requester, self.since, watch_type, path.as_str()) {
                 Some(event) => missed.push((event, path.to_string())),
                 None => watches.add(&path, watch_type.mode())?,
             }
@@ -110,7 +110,7 @@ impl Rearm {
 }
 
 /// Concatenates `paths`. Invalid ones are dropped, because such znodes can never exist.
-fn joined<'a>(paths: impl Iterator<Item = &'a str>) -> String {
+fn join_paths<'a>(paths: impl Iterator<Item = &'a str>) -> String {
     let mut text = String::new();
     for path in paths.filter(|path| ZnodePath::parse(path).is_ok()) {
         text.push(SEPARATOR);
@@ -120,39 +120,39 @@ fn joined<'a>(paths: impl Iterator<Item = &'a str>) -> String {
     text
 }
 
-impl Watched {
+impl WatchType {
     fn mode(self) -> WatchMode {
         match self {
-            Watched::Data | Watched::Absent => WatchMode::Data,
-            Watched::Child => WatchMode::Child,
-            Watched::Persistent => WatchMode::Persistent,
-            Watched::Recursive => WatchMode::Recursive,
+            WatchType::Data | WatchType::Exist => WatchMode::Data,
+            WatchType::Child => WatchMode::Child,
+            WatchType::Persistent => WatchMode::Persistent,
+            WatchType::Recursive => WatchMode::Recursive,
         }
     }
 }
 
 /// Returns the event that the client missed after the zxid `since`, if there is one and the client
 /// may see the path.
-fn news(
+fn missed_event(
     tree: &Tree,
-    requester: Asker<'_>,
+    requester: Requester<'_>,
     since: Zxid,
-    watch_type: Watched,
+    watch_type: WatchType,
     path: &str,
 ) -> Option<EventType> {
-    let znode = match requester.sees(tree, path) {
+    let znode = match requester.view(tree, path) {
         Ok(znode) => znode,
         Err(Code::NoNode) => {
-            let had_existed = matches!(watch_type, Watched::Data | Watched::Child);
+            let had_existed = matches!(watch_type, WatchType::Data | WatchType::Child);
             return had_existed.then_some(EventType::NodeDeleted);
         }
         Err(_) => return None,
     };
 
     match watch_type {
-        Watched::Data if znode.mzxid() > since => Some(EventType::NodeDataChanged),
-        Watched::Absent => Some(EventType::NodeCreated),
-        Watched::Child if znode.pzxid() > since => Some(EventType::NodeChildrenChanged),
+        WatchType::Data if znode.mzxid() > since => Some(EventType::NodeDataChanged),
+        WatchType::Exist => Some(EventType::NodeCreated),
+        WatchType::Child if znode.pzxid() > since => Some(EventType::NodeChildrenChanged),
         _ => None,
     }
 }
@@ -175,14 +175,14 @@ mod tests {
             persistent_recursive: paths(&["/a"]),
         };
 
-        let mut rearm = Rearm::new(request.clone(), |_, _| true);
-        let actual: Vec<_> = std::iter::from_fn(|| rearm.path()).collect();
+        let mut rearm = WatchRestorer::new(request.clone(), |_, _| true);
+        let actual: Vec<_> = std::iter::from_fn(|| rearm.next_path()).collect();
         let expected = [
-            (Watched::Data, "/a"),
-            (Watched::Data, "/b/c"),
-            (Watched::Child, "/"),
-            (Watched::Persistent, "/é"),
-            (Watched::Recursive, "/a"),
+            (WatchType::Data, "/a"),
+            (WatchType::Data, "/b/c"),
+            (WatchType::Child, "/"),
+            (WatchType::Persistent, "/é"),
+            (WatchType::Recursive, "/a"),
         ];
         assert_eq!(
             actual,
@@ -190,8 +190,8 @@ mod tests {
         );
 
         let mut filtered =
-            Rearm::new(request, |path, mode| path != "/a" || mode != WatchMode::Data);
-        let remaining: Vec<_> = std::iter::from_fn(|| filtered.path()).collect();
+            WatchRestorer::new(request, |path, mode| path != "/a" || mode != WatchMode::Data);
+        let remaining: Vec<_> = std::iter::from_fn(|| filtered.next_path()).collect();
         assert_eq!(remaining.len(), expected.len() - 1, "{remaining:?}");
         assert_eq!(remaining[0].1.as_str(), "/b/c");
 
@@ -205,8 +205,11 @@ mod tests {
             persistent: vec![],
             persistent_recursive: vec![],
         };
-        let bytes: usize =
-            Rearm::new(many, |_, _| true).lists.iter().map(|(_, text)| text.capacity()).sum();
+        let bytes: usize = WatchRestorer::new(many, |_, _| true)
+            .lists
+            .iter()
+            .map(|(_, text)| text.capacity())
+            .sum();
         assert!(bytes <= 3 * 100_000, "{bytes} bytes");
     }
 }

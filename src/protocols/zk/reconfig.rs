@@ -18,10 +18,10 @@ use roost_core::jute::{Reconfig, errors};
 use roost_core::types::{AclId, Code, Error, Member, MemberStatus, NodeId, Perms};
 
 /// How long the reply waits for the configuration znode to show the new members.
-const PATIENCE: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(20);
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The znode in which clients read the membership.
-pub(super) const CONFIG: &str = "/zookeeper/config";
+pub(super) const CONFIG_PATH: &str = "/zookeeper/config";
 
 /// The membership changes that a request amounts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ struct Reconfiguration {
 
 /// Executes `request` for a client with `authority`, and returns once the last member has joined or
 /// left. An error is the ZooKeeper error code.
-pub(super) async fn carry_out(
+pub(super) async fn execute(
     node: Node,
     authority: Vec<AclId>,
     request: Reconfig,
@@ -44,7 +44,7 @@ pub(super) async fn carry_out(
     }
 
     let tree = node.local();
-    let config = tree.get(CONFIG).ok_or(errors::SYSTEM_ERROR)?;
+    let config = tree.get(CONFIG_PATH).ok_or(errors::SYSTEM_ERROR)?;
     let is_administrator =
         tree.access().are_logins_required() && tree.may(&authority, "/", Right::Administer);
     if !is_administrator && !permits(config.acl(), &authority, Perms::WRITE) {
@@ -52,7 +52,7 @@ pub(super) async fn carry_out(
     }
 
     let text = String::from_utf8_lossy(config.bytes().unwrap_or_default());
-    if request.config_id != -1 && request.config_id != version(&text) {
+    if request.config_id != -1 && request.config_id != parse_version(&text) {
         return Err(Code::BadVersion.number());
     }
 
@@ -64,14 +64,15 @@ pub(super) async fn carry_out(
 
     // Run the steps detached from this future, because the client may disconnect between two of
     // them.
-    let result = node.carry_on(make(node.clone(), change)).await.and_then(|result| result);
-    result.map_err(|error| number(&error))?;
+    let result =
+        node.run_detached(apply_changes(node.clone(), change)).await.and_then(|result| result);
+    result.map_err(|error| error_code(&error))?;
     wait_until_configured(&node, &roles).await;
     Ok(())
 }
 
 /// Adds and promotes the joining members, and then removes the leaving ones.
-async fn make(node: Node, change: Reconfiguration) -> Result<(), Error> {
+async fn apply_changes(node: Node, change: Reconfiguration) -> Result<(), Error> {
     for (member, votes) in change.joining {
         let id = member.node;
         node.cluster().add_learner(member).await?;
@@ -92,27 +93,29 @@ async fn wait_until_configured(node: &Node, roles: &[(NodeId, Option<bool>)]) {
     let configured = async {
         loop {
             let tree = node.local();
-            let data = tree.get(CONFIG).and_then(|config| config.data().cloned());
+            let data = tree.get(CONFIG_PATH).and_then(|config| config.data().cloned());
             let text = String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned();
-            if text.is_empty() || roles.iter().all(|(id, votes)| role_in(&text, *id) == *votes) {
+            if text.is_empty()
+                || roles.iter().all(|(id, votes)| configured_role(&text, *id) == *votes)
+            {
                 return;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
 
     // Ignore a timeout, because the membership has changed even if the znode does not show it yet.
-    let _ = tokio::time::timeout(PATIENCE, configured).await;
+    let _ = tokio::time::timeout(CONFIG_TIMEOUT, configured).await;
 }
 
 /// Returns whether the configuration `text` lists the server `id` as a voter, or `None` if it does
 /// not list it at all.
-fn role_in(text: &str, id: NodeId) -> Option<bool> {
+fn configured_role(text: &str, id: NodeId) -> Option<bool> {
     let line = text.lines().find(|line| line.starts_with(&format!("server.{id}=")))?;
     Some(line.contains(":participant"))
 }
 
-fn number(error: &Error) -> i32 {
+fn error_code(error: &Error) -> i32 {
     match error {
         Error::Refused(_) => Code::BadArguments.number(),
         Error::NoLeader | Error::Timeout(_) => errors::NEW_CONFIG_NO_QUORUM,
@@ -121,19 +124,22 @@ fn number(error: &Error) -> i32 {
 }
 
 /// Parses the version at the end of a configuration, or returns 0 if it has none.
-fn version(text: &str) -> i64 {
+fn parse_version(text: &str) -> i64 {
     let line = text.lines().find_map(|line| line.strip_prefix("version="));
     line.and_then(|hex| i64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Parses a list of member specifications, each with whether it is a voter. Returns `None` if one
 /// is malformed.
-fn lines(text: Option<&String>) -> Option<Vec<(Member, bool)>> {
+fn parse_members(text: Option<&String>) -> Option<Vec<(Member, bool)>> {
     let lines = text.map_or("", String::as_str).split([',', '\n']).map(str::trim);
-    lines.filter(|line| !line.is_empty() && !line.starts_with("version=")).map(line).collect()
+    lines
+        .filter(|line| !line.is_empty() && !line.starts_with("version="))
+        .map(parse_member)
+        .collect()
 }
 
-fn ids(text: Option<&String>) -> Option<Vec<NodeId>> {
+fn parse_ids(text: Option<&String>) -> Option<Vec<NodeId>> {
     let ids = text.map_or("", String::as_str).split(',').map(str::trim);
     ids.filter(|id| !id.is_empty()).map(|id| id.parse().ok()).collect()
 }
@@ -142,12 +148,12 @@ fn ids(text: Option<&String>) -> Option<Vec<NodeId>> {
 /// contradicts itself.
 fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration> {
     let is_member = |id: NodeId| members.iter().any(|status| status.member.node == id);
-    let mut joining = lines(request.joining.as_ref())?;
+    let mut joining = parse_members(request.joining.as_ref())?;
     let mut leaving = Vec::new();
 
     if request.new_members.is_some() {
         // A non-incremental request lists all members, and cannot be mixed with an incremental one.
-        let all = lines(request.new_members.as_ref())?;
+        let all = parse_members(request.new_members.as_ref())?;
         if !joining.is_empty() || request.leaving.is_some() || all.is_empty() {
             return None;
         }
@@ -155,7 +161,9 @@ fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration>
         // An existing member's addresses and role cannot be changed, so reject any attempt.
         let is_modified = |(member, votes): &(Member, bool)| {
             let current = members.iter().find(|status| status.member.node == member.node);
-            current.is_some_and(|status| !is_same(&status.member, member) || status.voter != *votes)
+            current.is_some_and(|status| {
+                !has_same_addresses(&status.member, member) || status.voter != *votes
+            })
         };
         if all.iter().any(is_modified) {
             return None;
@@ -165,7 +173,7 @@ fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration>
         leaving.extend(members.iter().map(|status| status.member.node).filter(|id| !stays(*id)));
         joining = all.into_iter().filter(|(member, _)| !is_member(member.node)).collect();
     } else {
-        leaving = ids(request.leaving.as_ref())?;
+        leaving = parse_ids(request.leaving.as_ref())?;
     }
 
     if joining.iter().any(|(member, _)| is_member(member.node)) {
@@ -176,14 +184,14 @@ fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration>
 
 /// Returns whether `requested` has the addresses of the `current` member. It may omit the client
 /// address.
-fn is_same(current: &Member, requested: &Member) -> bool {
+fn has_same_addresses(current: &Member, requested: &Member) -> bool {
     let is_same_client_addr = requested.zk_addr.is_none() || requested.zk_addr == current.zk_addr;
     (&current.peer_addr, &current.http_addr) == (&requested.peer_addr, &requested.http_addr)
         && is_same_client_addr
 }
 
 /// Parses one member specification, and returns it with whether it is a voter.
-fn line(text: &str) -> Option<(Member, bool)> {
+fn parse_member(text: &str) -> Option<(Member, bool)> {
     let (id, rest) = text.strip_prefix("server.")?.split_once('=')?;
     let (servers, client) = match rest.split_once(';') {
         Some((servers, client)) => (servers, Some(client)),
@@ -231,7 +239,7 @@ mod tests {
         MemberStatus { member, voter: true, matched: None, lag: None }
     }
 
-    fn asked(joining: &str, leaving: &str, all: &str) -> Reconfig {
+    fn request(joining: &str, leaving: &str, all: &str) -> Reconfig {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let joining = some(joining);
         let leaving = some(leaving);
@@ -241,12 +249,12 @@ mod tests {
 
     #[test]
     fn parses_member_specifications() {
-        let (parsed, votes) = line("server.4=h:7004:8004:observer;0.0.0.0:2184").unwrap();
+        let (parsed, votes) = parse_member("server.4=h:7004:8004:observer;0.0.0.0:2184").unwrap();
         assert_eq!((parsed.node, votes), (4, false));
         assert_eq!((parsed.peer_addr.as_str(), parsed.http_addr.as_str()), ("h:7004", "h:8004"));
         assert_eq!(parsed.zk_addr.as_deref(), Some("h:2184"));
 
-        let (parsed, votes) = line("server.5=h:1:2;c:3").unwrap();
+        let (parsed, votes) = parse_member("server.5=h:1:2;c:3").unwrap();
         assert_eq!((parsed.zk_addr.as_deref(), votes), (Some("c:3"), true));
 
         for bad in [
@@ -259,36 +267,38 @@ mod tests {
             "server.1=h:0:2",
             "server.1=h:1:2;x",
         ] {
-            assert_eq!(line(bad), None, "{bad}");
+            assert_eq!(parse_member(bad), None, "{bad}");
         }
     }
 
     #[test]
     fn full_member_list_is_converted_to_changes() {
         let current = [member(1), member(2)];
-        let change = plan(&asked("server.3=h:1:2", "1", ""), &current).unwrap();
+        let change = plan(&request("server.3=h:1:2", "1", ""), &current).unwrap();
         assert_eq!((change.leaving, change.joining.len()), (vec![1], 1));
 
         let all = "server.2=h2:7000:8000,server.3=h:1:2";
-        let change = plan(&asked("", "", all), &current).unwrap();
+        let change = plan(&request("", "", all), &current).unwrap();
         assert_eq!((change.leaving, change.joining[0].0.node), (vec![1], 3));
 
-        for wrong in [asked("server.2=h:1:2", "", ""), asked("", "x", ""), asked("x", "", all)] {
+        for wrong in
+            [request("server.2=h:1:2", "", ""), request("", "x", ""), request("x", "", all)]
+        {
             assert_eq!(plan(&wrong, &current), None, "{wrong:?}");
         }
     }
 
     #[test]
     fn the_version_of_a_configuration_is_hexadecimal() {
-        assert_eq!(version("server.1=a\nversion=1f"), 31);
-        assert_eq!(version(""), 0);
+        assert_eq!(parse_version("server.1=a\nversion=1f"), 31);
+        assert_eq!(parse_version(""), 0);
     }
 
     #[test]
     fn remaining_members_cannot_change_addresses_or_role() {
         let members = [member(1), member(2)];
         let all = |second: &str| {
-            plan(&asked("", "", &format!("server.1=h1:7000:8000,{second}")), &members)
+            plan(&request("", "", &format!("server.1=h1:7000:8000,{second}")), &members)
         };
         assert!(all("server.2=h2:7000:8000").is_some());
 

@@ -11,8 +11,8 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, SessionId, ZnodePath};
 
 use super::ZkServer;
-use super::meters::Tally;
-use super::reconfig::CONFIG;
+use super::meters::ConnectionStats;
+use super::reconfig::CONFIG_PATH;
 
 /// The ZooKeeper release whose behaviour clients can expect, followed by roost's version. The date
 /// is fixed so that builds are reproducible.
@@ -20,12 +20,12 @@ pub(super) const VERSION: &str =
     concat!("3.9.3-roost-", env!("CARGO_PKG_VERSION"), ", built on 1970-01-01 00:00 UTC");
 
 /// Formats a session ID as ZooKeeper does, without leading zeros.
-pub(super) fn hex(session: SessionId) -> String {
+pub(super) fn format_session_id(session: SessionId) -> String {
     format!("0x{:x}", session.0)
 }
 
 /// Formats a mean as ZooKeeper does, with at most four decimal places.
-pub(super) fn mean(value: f64) -> String {
+pub(super) fn format_mean(value: f64) -> String {
     format!("{:?}", (value * 1e4).round() / 1e4)
 }
 
@@ -43,34 +43,34 @@ pub(super) fn mode(server: &ZkServer) -> &'static str {
 /// Returns the lines that `srvr` and `stat` share.
 fn summary(server: &ZkServer) -> String {
     let tree = server.node.local();
-    let (received, sent) = server.meters.packets();
-    let (min, avg, max) = server.meters.latency.lock().ms();
+    let (received, sent) = server.metrics.packets();
+    let (min, avg, max) = server.metrics.latency.lock().summary_ms();
 
-    let mut text = format!("Latency min/avg/max: {min}/{}/{max}\n", mean(avg));
+    let mut text = format!("Latency min/avg/max: {min}/{}/{max}\n", format_mean(avg));
     let _ = write!(
         text,
         "Received: {received}\nSent: {sent}\nConnections: {}\nOutstanding: {}\nZxid: 0x{:x}\nMode: {}\n\
          Node count: {}\n",
-        server.meters.tallies().len(),
+        server.metrics.connection_stats().len(),
         server.node.monitoring().writes_waiting(),
         tree.zxid().0,
         mode(server),
         tree.znode_count(),
     );
 
-    if let Some((last, min, max)) = server.node.monitoring().measures().leading_proposal_bytes() {
+    if let Some((last, min, max)) = server.node.monitoring().stats().leading_proposal_bytes() {
         let _ = writeln!(text, "Proposal sizes last/min/max: {last}/{min}/{max}");
     }
     text
 }
 
 pub(super) fn crst(server: &ZkServer, _: &[AclId]) -> String {
-    server.meters.reset_connections();
+    server.metrics.reset_connections();
     "Connection stats reset.\n".to_owned()
 }
 
 pub(super) fn srst(server: &ZkServer, _: &[AclId]) -> String {
-    server.meters.reset();
+    server.metrics.reset();
     "Server stats reset.\n".to_owned()
 }
 
@@ -80,31 +80,31 @@ pub(super) fn srvr(server: &ZkServer, _: &[AclId]) -> String {
 
 pub(super) fn stat(server: &ZkServer, _: &[AclId]) -> String {
     let mut text = format!("Zookeeper version: {VERSION}\nClients:\n");
-    for stats in server.meters.tallies() {
-        let _ = writeln!(text, "{})", short(&stats));
+    for stats in server.metrics.connection_stats() {
+        let _ = writeln!(text, "{})", brief_connection(&stats));
     }
     text + "\n" + &summary(server)
 }
 
 /// Returns the brief form of a connection's line, without the closing parenthesis.
-fn short(stats: &Tally) -> String {
+fn brief_connection(stats: &ConnectionStats) -> String {
     let (received, sent) = stats.packets();
     format!(" /{}[1](queued={},recved={received},sent={sent}", stats.peer, stats.queued())
 }
 
 pub(super) fn cons(server: &ZkServer, _: &[AclId]) -> String {
     let mut text = String::new();
-    for stats in server.meters.tallies() {
-        text += &short(&stats);
+    for stats in server.metrics.connection_stats() {
+        text += &brief_connection(&stats);
         if !stats.session().is_none() {
-            let (min, avg, max) = stats.latency.lock().ms();
-            let established_ms = stats.since_ms.load(Relaxed);
+            let (min, avg, max) = stats.latency.lock().summary_ms();
+            let established_ms = stats.established_ms.load(Relaxed);
             let _ = write!(
                 text,
                 ",sid={},lop={},est={established_ms},to={},lcxid=0x{:x},lzxid=0x{:x},lresp={},\
                  llat={},minlat={min},avglat={},maxlat={max}",
-                hex(stats.session()),
-                op(stats.last_op.load(Relaxed)),
+                format_session_id(stats.session()),
+                opcode_name(stats.last_op.load(Relaxed)),
                 stats.timeout_ms.load(Relaxed),
                 stats.last_xid.load(Relaxed),
                 stats.last_zxid.load(Relaxed),
@@ -120,7 +120,7 @@ pub(super) fn cons(server: &ZkServer, _: &[AclId]) -> String {
 
 /// Returns when the last reply was written, in milliseconds since the Unix epoch, or 0 before the
 /// first one.
-pub(super) fn last_reply_ms(server: &ZkServer, stats: &Tally) -> u64 {
+pub(super) fn last_reply_ms(server: &ZkServer, stats: &ConnectionStats) -> u64 {
     match stats.last_reply_us.load(Relaxed) {
         0 => 0,
         at_us => {
@@ -131,7 +131,7 @@ pub(super) fn last_reply_ms(server: &ZkServer, stats: &Tally) -> u64 {
 }
 
 /// Returns ZooKeeper's abbreviation for an opcode. See its `Request.op2String`.
-pub(super) fn op(opcode: i32) -> &'static str {
+pub(super) fn opcode_name(opcode: i32) -> &'static str {
     match opcode {
         opcodes::PING => "PING",
         opcodes::CREATE | opcodes::CREATE2 => "CREA",
@@ -167,7 +167,7 @@ pub(super) fn conf(server: &ZkServer, _: &[AclId]) -> String {
 
     // Append the membership exactly as clients read it from the configuration znode.
     let tree = server.node.local();
-    let members = tree.get(CONFIG).and_then(|znode| znode.data());
+    let members = tree.get(CONFIG_PATH).and_then(|znode| znode.data());
     if let Some(members) = members.filter(|members| !members.is_empty()) {
         text += "membership: \n";
         text += &String::from_utf8_lossy(members);
@@ -235,29 +235,34 @@ pub(super) fn envi(_: &ZkServer, _: &[AclId]) -> String {
 
 /// Returns whether a client with `authority` may learn of a `path` that other clients use. The
 /// znode need not exist.
-pub(super) fn is_shown(tree: &Tree, path: &ZnodePath, authority: &[AclId]) -> bool {
-    tree.is_found(path, authority) && tree.discloses(path, authority)
+pub(super) fn is_visible(tree: &Tree, path: &ZnodePath, authority: &[AclId]) -> bool {
+    tree.is_discoverable(path, authority) && tree.discloses(path, authority)
 }
 
 pub(super) fn dump(server: &ZkServer, authority: &[AclId]) -> String {
     let tree = server.node.local();
     let mut text = format!("SessionTracker dump:\nGlobal Sessions({}):\n", tree.session_count());
     for (id, session) in tree.sessions() {
-        let _ = writeln!(text, "{}\t{}ms", hex(id), session.timeout_ms());
+        let _ = writeln!(text, "{}\t{}ms", format_session_id(id), session.timeout_ms());
     }
 
     let with_ephemerals = || tree.sessions().filter(|(_, session)| session.num_ephemerals() > 0);
     let count = with_ephemerals().count();
     let _ = write!(text, "ephemeral nodes dump:\nSessions with Ephemerals ({count}):\n");
-    text += &lists(with_ephemerals().map(|(id, session)| {
-        let visible = session.ephemerals().filter(|path| is_shown(&tree, path, authority));
-        (hex(id) + ":", visible.map(ToString::to_string).collect())
+    text += &format_lists(with_ephemerals().map(|(id, session)| {
+        let visible = session.ephemerals().filter(|path| is_visible(&tree, path, authority));
+        (format_session_id(id) + ":", visible.map(ToString::to_string).collect())
     }));
 
-    let connections = server.meters.tallies();
+    let connections = server.metrics.connection_stats();
     let _ = write!(text, "Connections dump:\nConnections Sets (1)/({}):\n", connections.len());
     for stats in connections {
-        let _ = writeln!(text, "\tip: /{} sessionId: {}", stats.peer, hex(stats.session()));
+        let _ = writeln!(
+            text,
+            "\tip: /{} sessionId: {}",
+            stats.peer,
+            format_session_id(stats.session())
+        );
     }
     text
 }
@@ -268,10 +273,14 @@ pub(super) fn wchs(server: &ZkServer, _: &[AclId]) -> String {
 }
 
 /// Returns each session's watched paths, limited to those that a client with `authority` may see.
-pub(super) fn watched(server: &ZkServer, authority: &[AclId]) -> Vec<(SessionId, Vec<String>)> {
+pub(super) fn watches_by_session(
+    server: &ZkServer,
+    authority: &[AclId],
+) -> Vec<(SessionId, Vec<String>)> {
     let tree = server.node.local();
-    let may_see =
-        |path: &String| ZnodePath::parse(path).is_ok_and(|path| is_shown(&tree, &path, authority));
+    let may_see = |path: &String| {
+        ZnodePath::parse(path).is_ok_and(|path| is_visible(&tree, &path, authority))
+    };
     let sessions =
         server.node.watching().watched_paths().into_iter().map(|(session, mut paths)| {
             paths.retain(may_see);
@@ -281,12 +290,12 @@ pub(super) fn watched(server: &ZkServer, authority: &[AclId]) -> Vec<(SessionId,
 }
 
 pub(super) fn wchc(server: &ZkServer, authority: &[AclId]) -> String {
-    let watched = watched(server, authority).into_iter();
-    lists(watched.map(|(session, paths)| (hex(session), paths))) + "\n"
+    let watched = watches_by_session(server, authority).into_iter();
+    format_lists(watched.map(|(session, paths)| (format_session_id(session), paths))) + "\n"
 }
 
 /// Formats each list as a heading followed by its indented entries.
-fn lists(lists: impl Iterator<Item = (String, Vec<String>)>) -> String {
+fn format_lists(lists: impl Iterator<Item = (String, Vec<String>)>) -> String {
     let mut text = String::new();
     for (heading, entries) in lists {
         let _ = writeln!(text, "{heading}");
@@ -299,9 +308,12 @@ fn lists(lists: impl Iterator<Item = (String, Vec<String>)>) -> String {
 
 /// Returns the sessions that watch each path, limited to the paths that a client with `authority`
 /// may see.
-pub(super) fn watchers(server: &ZkServer, authority: &[AclId]) -> BTreeMap<String, Vec<u64>> {
+pub(super) fn watches_by_path(
+    server: &ZkServer,
+    authority: &[AclId],
+) -> BTreeMap<String, Vec<u64>> {
     let mut by_path: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for (session, paths) in watched(server, authority) {
+    for (session, paths) in watches_by_session(server, authority) {
         for path in paths {
             by_path.entry(path).or_default().push(session.0);
         }
@@ -310,21 +322,22 @@ pub(super) fn watchers(server: &ZkServer, authority: &[AclId]) -> BTreeMap<Strin
 }
 
 pub(super) fn wchp(server: &ZkServer, authority: &[AclId]) -> String {
-    let watchers = watchers(server, authority).into_iter();
-    let format_id = |session: u64| hex(SessionId(session));
-    lists(watchers.map(|(path, sessions)| (path, sessions.into_iter().map(format_id).collect())))
-        + "\n"
+    let watchers = watches_by_path(server, authority).into_iter();
+    let format_id = |session: u64| format_session_id(SessionId(session));
+    format_lists(
+        watchers.map(|(path, sessions)| (path, sessions.into_iter().map(format_id).collect())),
+    ) + "\n"
 }
 
 #[cfg(test)]
 mod tests {
     use roost_core::types::SessionId;
 
-    use super::{hex, mean};
+    use super::{format_mean, format_session_id};
 
     #[test]
     fn numbers_look_as_java_prints_them() {
-        assert_eq!((mean(0.0).as_str(), mean(1.408_83).as_str()), ("0.0", "1.4088"));
-        assert_eq!(hex(SessionId(0x0100_0000_0000_0002)), "0x100000000000002");
+        assert_eq!((format_mean(0.0).as_str(), format_mean(1.408_83).as_str()), ("0.0", "1.4088"));
+        assert_eq!(format_session_id(SessionId(0x0100_0000_0000_0002)), "0x100000000000002");
     }
 }

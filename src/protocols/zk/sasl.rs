@@ -11,17 +11,17 @@ use roost_core::jute::Response;
 use roost_core::types::{AclId, Data};
 
 use super::ZkServer;
-use super::intake::known;
+use super::intake::ready_reply;
 use super::pending::{ClaimedIdentity, PendingWork};
 
 /// The state of a connection's SASL exchange.
 #[derive(Debug, Default)]
-pub(super) struct Exchange {
+pub(super) struct SaslExchange {
     /// The nonce of the challenge that awaits the client's response.
     nonce: Option<String>,
 }
 
-impl Exchange {
+impl SaslExchange {
     /// Handles the client's next SASL message. The first gets a challenge, and the second is
     /// verified as the response to it. The final reply proves to the client that the server knows
     /// the password too.
@@ -32,25 +32,27 @@ impl Exchange {
                 "realm=\"{SASL_REALM}\",nonce=\"{nonce}\",charset=utf-8,algorithm=md5-sess,qop=\"auth\""
             );
             self.nonce = Some(nonce);
-            return known(server, Ok(Response::Token(Some(Data::new(challenge.as_bytes())))));
+            return ready_reply(server, Ok(Response::Token(Some(Data::new(challenge.as_bytes())))));
         };
 
-        let response = std::str::from_utf8(token).ok().and_then(directives).unwrap_or_default();
+        let response =
+            std::str::from_utf8(token).ok().and_then(parse_directives).unwrap_or_default();
         let name = response.get("username").cloned().unwrap_or_default();
         let mut passwords = server.node.access().passwords_of(&name).into_iter();
-        let proof = passwords.find_map(|password| verified(&response, &nonce, &password.md5?));
+        let proof =
+            passwords.find_map(|password| verify_response(&response, &nonce, &password.md5?));
 
         let proved = proof.map(|proof| {
             let token = Some(Data::new(proof.as_bytes()));
             (vec![AclId::new(USER_SCHEME, &name)], Response::Token(token))
         });
-        PendingWork::Login(Box::new(ClaimedIdentity::Checked { name, proved }))
+        PendingWork::Authenticate(Box::new(ClaimedIdentity::Checked { name, proved }))
     }
 }
 
 /// Verifies the client's `response` against a user's stored `hash`. If it is correct, returns the
 /// server's `rspauth` proof.
-fn verified(response: &BTreeMap<String, String>, nonce: &str, hash: &str) -> Option<String> {
+fn verify_response(response: &BTreeMap<String, String>, nonce: &str, hash: &str) -> Option<String> {
     let get = |name: &str| response.get(name).map(String::as_str);
     let name = get("username")?;
     let cnonce = get("cnonce")?;
@@ -66,7 +68,7 @@ fn verified(response: &BTreeMap<String, String>, nonce: &str, hash: &str) -> Opt
     }
 
     // Compute the digest as in RFC 2831, section 2.1.2.1.
-    let mut a1 = unhex(hash)?;
+    let mut a1 = decode_hex(hash)?;
     a1.extend_from_slice(format!(":{nonce}:{cnonce}").as_bytes());
     if let Some(authzid) = get("authzid") {
         a1.extend_from_slice(format!(":{authzid}").as_bytes());
@@ -81,14 +83,14 @@ fn verified(response: &BTreeMap<String, String>, nonce: &str, hash: &str) -> Opt
     bool::from(is_valid).then(|| format!("rspauth={}", digest("")))
 }
 
-fn unhex(text: &str) -> Option<Vec<u8>> {
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes().chunks(2);
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 /// Parses directives of the form `name=value, name="value"`. Returns `None` if `text` is malformed
 /// or repeats a name.
-fn directives(text: &str) -> Option<BTreeMap<String, String>> {
+fn parse_directives(text: &str) -> Option<BTreeMap<String, String>> {
     let mut parsed = BTreeMap::new();
     let mut chars = text.chars().peekable();
     loop {
@@ -128,11 +130,11 @@ fn directives(text: &str) -> Option<BTreeMap<String, String>> {
 mod tests {
     use roost_cluster::node::sasl_hash;
 
-    use super::{directives, verified};
+    use super::{parse_directives, verify_response};
 
     /// Computes the response of a client with `password`, step by step as in RFC 2831.
-    fn answer(name: &str, password: &str, nonce: &str) -> String {
-        let mut first = super::unhex(&sasl_hash(name, password)).unwrap();
+    fn client_response(name: &str, password: &str, nonce: &str) -> String {
+        let mut first = super::decode_hex(&sasl_hash(name, password)).unwrap();
         first.extend_from_slice(format!(":{nonce}:abc").as_bytes());
         let first = super::md5(&first);
         let second = super::md5(b"AUTHENTICATE:zookeeper/zk-sasl-md5");
@@ -146,16 +148,20 @@ mod tests {
     fn only_the_right_password_for_this_challenge_is_accepted() {
         let hash = sasl_hash("ann", "secret");
         let check = |text: String, nonce| {
-            directives(&text).and_then(|response| verified(&response, nonce, &hash))
+            parse_directives(&text).and_then(|response| verify_response(&response, nonce, &hash))
         };
 
-        let proof = check(answer("ann", "secret", "n1"), "n1").unwrap();
+        let proof = check(client_response("ann", "secret", "n1"), "n1").unwrap();
         assert!(proof.starts_with("rspauth=") && proof.len() == 40, "{proof}");
 
-        assert_eq!(check(answer("ann", "wrong", "n1"), "n1"), None);
-        assert_eq!(check(answer("bob", "secret", "n1"), "n1"), None);
-        assert_eq!(check(answer("ann", "secret", "n1"), "n2"), None, "an answer is of use once");
-        assert_eq!(check(answer("ann", "secret", "n1").replace("auth,", ""), "n2"), None);
+        assert_eq!(check(client_response("ann", "wrong", "n1"), "n1"), None);
+        assert_eq!(check(client_response("bob", "secret", "n1"), "n1"), None);
+        assert_eq!(
+            check(client_response("ann", "secret", "n1"), "n2"),
+            None,
+            "an answer is of use once"
+        );
+        assert_eq!(check(client_response("ann", "secret", "n1").replace("auth,", ""), "n2"), None);
 
         for bad in ["", "username", "username=\"ann", "\u{0}"] {
             assert_eq!(check(bad.to_owned(), "n1"), None);
@@ -164,9 +170,9 @@ mod tests {
 
     #[test]
     fn directives_may_be_quoted_but_not_repeated() {
-        let parsed = directives(r#"a="x, \"y\"", b=z ,c="""#).unwrap();
+        let parsed = parse_directives(r#"a="x, \"y\"", b=z ,c="""#).unwrap();
         let parsed: Vec<_> = parsed.iter().map(|(name, value)| (&**name, &**value)).collect();
         assert_eq!(parsed, [("a", "x, \"y\""), ("b", "z "), ("c", "")]);
-        assert_eq!(directives("a=1,a=2"), None);
+        assert_eq!(parse_directives("a=1,a=2"), None);
     }
 }

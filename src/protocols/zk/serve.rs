@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use roost_net::panics::for_one_client;
-use roost_net::process::Holder;
+use roost_net::process::ConnectionClass;
 use roost_net::tls::Listener;
 
 use super::ZkServer;
-use super::connection::connection;
-use super::hangup::has_left;
+use super::connection::serve_connection;
+use super::hangup::has_disconnected;
 use super::limits::ZK_CONNECTIONS_MAX;
 
 /// The maximum interval between two reports of the accept backlog.
@@ -38,7 +38,7 @@ pub async fn serve(
     let mut connections = JoinSet::new();
     let mut acceptor = server.node.sessions().acceptor_for_sessions(listener, port.gate());
     loop {
-        server.node.sessions().note_backlog(acceptor.behind_ms());
+        server.node.sessions().record_backlog(acceptor.behind_ms());
         let (stream, peer) = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
@@ -48,8 +48,8 @@ pub async fn serve(
         };
 
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        if has_left(&stream) {
-            server.meters.sessionless.fetch_add(1, Relaxed);
+        if has_disconnected(&stream) {
+            server.metrics.sessionless.fetch_add(1, Relaxed);
             continue;
         }
 
@@ -57,32 +57,33 @@ pub async fn serve(
         let per_address_max = server.section.connections_per_address_max;
         let descriptor = match per_address_max {
             // The operator allows a single address to use all descriptors.
-            0 => Holder::Client.may_keep(&stream).then_some(None),
+            0 => ConnectionClass::Client.may_keep(&stream).then_some(None),
             _ => match server.node.sessions().admit(peer.ip(), &stream) {
-                Some((Holder::Client, share)) => Some(Some(share)),
+                Some((ConnectionClass::Client, share)) => Some(Some(share)),
                 _ => None,
             },
         };
         let Some(descriptor) = descriptor else {
-            server.meters.rejected.fetch_add(1, Relaxed);
-            server.complaints.of_descriptors(&server);
+            server.metrics.rejected.fetch_add(1, Relaxed);
+            server.warnings.out_of_descriptors(&server);
             continue;
         };
 
-        let Some(slot) = server.meters.enter(peer, ZK_CONNECTIONS_MAX, per_address_max) else {
-            server.complaints.of_connections(&server, peer);
+        let Some(slot) = server.metrics.try_register(peer, ZK_CONNECTIONS_MAX, per_address_max)
+        else {
+            server.warnings.too_many_connections(&server, peer);
             continue;
         };
 
         let server = server.clone();
         let port = port.clone();
-        let pending = acceptor.expect();
+        let pending = acceptor.add_pending();
         connections.spawn(async move {
             // Box the future, or each future that wraps it would need memory for two copies.
             let span = tracing::debug_span!("connection", protocol = "ZooKeeper", %peer);
-let future = Box::pin(connection(&server, &port, stream, &slot, pending).instrument(span));
+let future = Box::pin(serve_connection(&server, &port, stream, &slot, pending).instrument(span));
             let reason = for_one_client(future).await;
-            tracing::debug!(%peer, session = %slot.tally.session(), why = reason, "a ZooKeeper connection ended");
+            tracing::debug!(%peer, session = %slot.stats.session(), why = reason, "a ZooKeeper connection ended");
             drop(descriptor);
         });
     }
@@ -116,17 +117,17 @@ mod tests {
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _returning = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let serving = serve(listener, ZkServer::of(node.clone()), CancellationToken::new());
+        let serving = serve(listener, ZkServer::for_test(node.clone()), CancellationToken::new());
         let serving = tokio::spawn(serving);
 
         let open = Op::OpenSession { timeout_ms: TIMEOUT_MS, password: [0; 16], owner: None };
-        let Reply::Session { session, .. } = node.done(SessionId::NONE, open).await else {
+        let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
             panic!("it opens")
         };
 
-        node.pass(4 * u64::from(TIMEOUT_MS)).await;
+        node.advance_time(4 * u64::from(TIMEOUT_MS)).await;
         assert!(node.local().session(session).is_some());
-        node.pass(7 * u64::from(TIMEOUT_MS)).await;
+        node.advance_time(7 * u64::from(TIMEOUT_MS)).await;
         assert!(node.local().session(session).is_none(), "its client may be dead");
         serving.abort();
         node.stop().await;

@@ -8,46 +8,46 @@ use super::admin::COMMANDS;
 
 /// A four-letter word that roost supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Word(&'static str);
+pub struct FourLetterWord(&'static str);
 
 /// The words that are enabled by default. They are cheap, and reveal no client data.
-pub const WORDS_DEFAULT: [Word; 8] = [
-    Word("conf"),
-    Word("envi"),
-    Word("isro"),
-    Word("mntr"),
-    Word("ruok"),
-    Word("srvr"),
-    Word("stat"),
-    Word("wchs"),
+pub const WORDS_DEFAULT: [FourLetterWord; 8] = [
+    FourLetterWord("conf"),
+    FourLetterWord("envi"),
+    FourLetterWord("isro"),
+    FourLetterWord("mntr"),
+    FourLetterWord("ruok"),
+    FourLetterWord("srvr"),
+    FourLetterWord("stat"),
+    FourLetterWord("wchs"),
 ];
 /// The words that work even while the node has no leader.
-const ALWAYS: [&str; 5] = ["conf", "crst", "envi", "ruok", "srst"];
+const WORK_WITHOUT_LEADER: [&str; 5] = ["conf", "crst", "envi", "ruok", "srst"];
 
-fn all() -> impl Iterator<Item = Word> {
+fn all_words() -> impl Iterator<Item = FourLetterWord> {
     let commands = COMMANDS.iter().filter(|(_, text, _)| text.is_some());
     commands
         .filter_map(|(names, ..)| names.iter().find(|name| name.len() == 4))
-        .map(|word| Word(word))
+        .map(|word| FourLetterWord(word))
 }
 
-impl Word {
+impl FourLetterWord {
     /// Returns the word that `bytes` spell, if any.
-    pub(super) fn parse(bytes: &[u8]) -> Option<Word> {
-        all().find(|word| word.0.as_bytes() == bytes)
+    pub(super) fn parse(bytes: &[u8]) -> Option<FourLetterWord> {
+        all_words().find(|word| word.0.as_bytes() == bytes)
     }
 }
 
 /// Parses the configured list of words, in which `*` stands for all. Fails with a message that
 /// names the unknown word.
-pub fn parse_words(list: &[String]) -> Result<Vec<Word>, String> {
+pub fn parse_words(list: &[String]) -> Result<Vec<FourLetterWord>, String> {
     let mut words = Vec::new();
     for text in list {
-        match Word::parse(text.as_bytes()) {
+        match FourLetterWord::parse(text.as_bytes()) {
             Some(word) => words.push(word),
-            None if text == "*" => words.extend(all()),
+            None if text == "*" => words.extend(all_words()),
             None => {
-                let known = all().map(|word| word.0).collect::<Vec<_>>().join(", ");
+                let known = all_words().map(|word| word.0).collect::<Vec<_>>().join(", ");
                 return Err(format!(
                     "there is no four-letter word {text:?}: use *, or some of {known}"
                 ));
@@ -58,7 +58,7 @@ pub fn parse_words(list: &[String]) -> Result<Vec<Word>, String> {
 }
 
 /// Runs `word` for a client with `authority`, and returns its output.
-pub(super) fn answer(server: &ZkServer, word: Word, authority: &[AclId]) -> String {
+pub(super) fn run_word(server: &ZkServer, word: FourLetterWord, authority: &[AclId]) -> String {
     let name = word.0;
     if !server.section.words.contains(&word) {
         return format!("{name} is not executed because it is not in the whitelist.\n");
@@ -70,7 +70,7 @@ pub(super) fn answer(server: &ZkServer, word: Word, authority: &[AclId]) -> Stri
     }
 
     // Check readiness rather than the last known leader, which may have lost its quorum.
-    if !ALWAYS.contains(&name) && server.node.readiness().is_err() {
+    if !WORK_WITHOUT_LEADER.contains(&name) && server.node.readiness().is_err() {
         return match name {
             "isro" => "null".to_owned(),
             _ => "This ZooKeeper instance is not currently serving requests\n".to_owned(),
@@ -84,21 +84,24 @@ pub(super) fn answer(server: &ZkServer, word: Word, authority: &[AclId]) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use super::{Word, parse_words};
+    use super::{FourLetterWord, parse_words};
 
     #[test]
     fn a_list_names_words_or_all_of_them() {
         let words = |list: &[&str]| {
             parse_words(&list.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())
         };
-        assert_eq!(words(&["ruok", "mntr"]), Ok(vec![Word("ruok"), Word("mntr")]));
+        assert_eq!(
+            words(&["ruok", "mntr"]),
+            Ok(vec![FourLetterWord("ruok"), FourLetterWord("mntr")])
+        );
         assert_eq!(words(&["*"]).unwrap().len(), 16);
         assert!(words(&["ruok", "halt"]).unwrap_err().contains("halt"));
     }
 
     #[test]
     fn no_word_is_a_valid_frame_length() {
-        for word in super::all() {
+        for word in super::all_words() {
             let bytes: [u8; 4] = word.0.as_bytes().try_into().unwrap();
             assert!(u32::from_be_bytes(bytes) as usize > roost_core::limits::ZK_FRAME_BYTES_MAX);
         }

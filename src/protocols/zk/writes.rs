@@ -1,13 +1,13 @@
 //! Converts write requests to ops, and their results to replies.
 
-use roost_core::identity::received;
+use roost_core::identity::acl_from_zk_client;
 use roost_core::jute::{Create, CreateTtl, OpResult, Ops, PathStat, Response, WriteOp};
 use roost_core::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
 use roost_core::types::{Code, CreateMode, Data, Failure, Op, Reply, ZnodePath};
 
 /// The form of the reply that a write expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum ReplyKind {
     Path,
     PathStat,
     Stat,
@@ -21,8 +21,8 @@ pub(super) enum Shape {
 
 /// Converts a write request to an op. Fails if it is invalid regardless of the state, so that it
 /// never reaches the log.
-pub(super) fn op(request: WriteOp) -> Result<(Op, Shape), Code> {
-    let shape = shape(&request);
+pub(super) fn to_op(request: WriteOp) -> Result<(Op, ReplyKind), Code> {
+    let shape = reply_kind(&request);
     let op = match request {
         WriteOp::Create(create) | WriteOp::Create2(create) => {
             let mode = match create.flags {
@@ -34,10 +34,10 @@ pub(super) fn op(request: WriteOp) -> Result<(Op, Shape), Code> {
                 3 => CreateMode::EphemeralSequential,
                 _ => return Err(Code::BadArguments),
             };
-            creation(create, mode)?
+            to_create_op(create, mode)?
         }
         WriteOp::CreateContainer(create) if create.flags == 4 => {
-            creation(create, CreateMode::Container)?
+            to_create_op(create, CreateMode::Container)?
         }
         WriteOp::CreateContainer(_) => return Err(Code::BadArguments),
         WriteOp::CreateTtl(CreateTtl { create, ttl_ms }) => {
@@ -50,41 +50,41 @@ pub(super) fn op(request: WriteOp) -> Result<(Op, Shape), Code> {
             if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
                 return Err(Code::BadArguments);
             }
-            creation(create, mode)?
+            to_create_op(create, mode)?
         }
         WriteOp::Delete(body) => {
-            let path = path(&body.path)?;
+            let path = parse_path(&body.path)?;
             if path.is_root() {
                 return Err(Code::BadArguments);
             }
-            Op::Delete { path, version: version(body.version) }
+            Op::Delete { path, version: expected_version(body.version) }
         }
         WriteOp::SetData(body) => {
-            check_data(body.data.as_ref())?;
-            let version = version(body.version);
-            Op::SetData { path: path(&body.path)?, data: body.data, version }
+            check_data_size(body.data.as_ref())?;
+            let version = expected_version(body.version);
+            Op::SetData { path: parse_path(&body.path)?, data: body.data, version }
         }
         WriteOp::Check(body) => {
-            Op::Check { path: path(&body.path)?, version: version(body.version) }
+            Op::Check { path: parse_path(&body.path)?, version: expected_version(body.version) }
         }
     };
     Ok((op, shape))
 }
 
-fn shape(request: &WriteOp) -> Shape {
+fn reply_kind(request: &WriteOp) -> ReplyKind {
     match request {
-        WriteOp::Create(_) => Shape::Path,
+        WriteOp::Create(_) => ReplyKind::Path,
         WriteOp::Create2(_) | WriteOp::CreateContainer(_) | WriteOp::CreateTtl(_) => {
-            Shape::PathStat
+            ReplyKind::PathStat
         }
-        WriteOp::SetData(_) => Shape::Stat,
-        WriteOp::Delete(_) | WriteOp::Check(_) => Shape::Empty,
+        WriteOp::SetData(_) => ReplyKind::Stat,
+        WriteOp::Delete(_) | WriteOp::Check(_) => ReplyKind::Empty,
     }
 }
 
 /// Converts the requests of a multi to one op. Fails with the index of the invalid request and its
 /// error.
-pub(super) fn multi(requests: Vec<WriteOp>) -> Result<(Op, Shape), (usize, Code)> {
+pub(super) fn to_multi_op(requests: Vec<WriteOp>) -> Result<(Op, ReplyKind), (usize, Code)> {
     if requests.len() > MULTI_OPS_MAX {
         return Err((0, Code::BadArguments));
     }
@@ -99,42 +99,42 @@ pub(super) fn multi(requests: Vec<WriteOp>) -> Result<(Op, Shape), (usize, Code)
             request = WriteOp::CreateContainer(create.clone());
         }
 
-        let (op, shape) = op(request).map_err(|code| (index, code))?;
+        let (op, shape) = to_op(request).map_err(|code| (index, code))?;
         ops.push(op);
-        with_stat.push(shape == Shape::PathStat);
+        with_stat.push(shape == ReplyKind::PathStat);
     }
-    Ok((Op::Multi(ops), Shape::Multi(with_stat)))
+    Ok((Op::Multi(ops), ReplyKind::Multi(with_stat)))
 }
 
 /// Converts a `setACL` request to an op.
-pub(super) fn set_acl(request: roost_core::jute::SetAcl) -> Result<Op, Code> {
-    let acl = received(request.acl);
-    let aversion = version(request.version);
-    Ok(Op::SetAcl { path: path(&request.path)?, acl, aversion })
+pub(super) fn to_set_acl_op(request: roost_core::jute::SetAcl) -> Result<Op, Code> {
+    let acl = acl_from_zk_client(request.acl);
+    let aversion = expected_version(request.version);
+    Ok(Op::SetAcl { path: parse_path(&request.path)?, acl, aversion })
 }
 
-fn creation(create: Create, mode: CreateMode) -> Result<Op, Code> {
-    check_data(create.data.as_ref())?;
+fn to_create_op(create: Create, mode: CreateMode) -> Result<Op, Code> {
+    check_data_size(create.data.as_ref())?;
     let (parent, name) = if mode.is_sequential() {
         ZnodePath::parse_sequential(&create.path).map_err(|_| Code::BadArguments)?
     } else {
-        let path = path(&create.path)?;
+        let path = parse_path(&create.path)?;
         let parent = path.parent().ok_or(Code::NodeExists)?;
         (parent, path.name().to_owned())
     };
-    Ok(Op::Create { parent, name, data: create.data, acl: received(create.acl), mode })
+    Ok(Op::Create { parent, name, data: create.data, acl: acl_from_zk_client(create.acl), mode })
 }
 
-fn path(text: &str) -> Result<ZnodePath, Code> {
+fn parse_path(text: &str) -> Result<ZnodePath, Code> {
     ZnodePath::parse(text).map_err(|_| Code::BadArguments)
 }
 
 /// Converts an expected version, in which -1 matches any.
-fn version(number: i32) -> Option<i32> {
+fn expected_version(number: i32) -> Option<i32> {
     (number != -1).then_some(number)
 }
 
-fn check_data(data: Option<&Data>) -> Result<(), Code> {
+fn check_data_size(data: Option<&Data>) -> Result<(), Code> {
     if data.is_some_and(|data| data.len() > DATA_BYTES_MAX) {
         return Err(Code::BadArguments);
     }
@@ -142,33 +142,36 @@ fn check_data(data: Option<&Data>) -> Result<(), Code> {
 }
 
 /// Converts the result of a write to its reply. An error is the ZooKeeper error code.
-pub(super) fn reply(shape: &Shape, result: Result<Reply, Failure>) -> Result<Response, i32> {
+pub(super) fn to_response(
+    shape: &ReplyKind,
+    result: Result<Reply, Failure>,
+) -> Result<Response, i32> {
     match (shape, result) {
-        (Shape::Multi(with_stat), Ok(Reply::Multi(replies))) => {
+        (ReplyKind::Multi(with_stat), Ok(Reply::Multi(replies))) => {
             // Skip the results of any ops that the channel prepended.
             let added = replies.len().saturating_sub(with_stat.len());
             let results = replies.into_iter().skip(added).zip(with_stat);
-            let results = results.map(|(reply, with_stat)| item(reply, *with_stat));
+            let results = results.map(|(reply, with_stat)| to_op_result(reply, *with_stat));
             Ok(Response::Results(Ops(results.collect())))
         }
-        (Shape::Multi(with_stat), Err(failure)) => {
+        (ReplyKind::Multi(with_stat), Err(failure)) => {
             let last = with_stat.len().saturating_sub(1);
             let index = (failure.multi_index.unwrap_or(0) as usize).min(last);
             Ok(Response::failed_multi(with_stat.len(), index, failure.code))
         }
         (_, Err(failure)) => Err(failure.code.number()),
-        (Shape::Path, Ok(Reply::Created { path, .. })) => Ok(Response::Path(path.to_string())),
-        (Shape::PathStat, Ok(Reply::Created { path, stat })) => {
+        (ReplyKind::Path, Ok(Reply::Created { path, .. })) => Ok(Response::Path(path.to_string())),
+        (ReplyKind::PathStat, Ok(Reply::Created { path, stat })) => {
             Ok(Response::Created(PathStat { path: path.to_string(), stat }))
         }
-        (Shape::Stat, Ok(Reply::DataSet { stat } | Reply::AclSet { stat })) => {
+        (ReplyKind::Stat, Ok(Reply::DataSet { stat } | Reply::AclSet { stat })) => {
             Ok(Response::Stat(stat))
         }
         (_, Ok(_)) => Ok(Response::Empty),
     }
 }
 
-fn item(reply: Reply, with_stat: bool) -> OpResult {
+fn to_op_result(reply: Reply, with_stat: bool) -> OpResult {
     match reply {
         Reply::Created { path, stat } if with_stat => {
             OpResult::Created2(PathStat { path: path.to_string(), stat })

@@ -12,7 +12,7 @@ use roost::identity::Peer;
 use roost::node::{Consistency, Node, Request};
 use roost::tree::Tree;
 use roost::types::{
-    Code, CreateMode, Data, KeyCondition, KeyFact, KeyQuery, KeyRange, KeyReply, KeyRequest,
+    Code, CompareTarget, CreateMode, Data, KeyCondition, KeyQuery, KeyRange, KeyReply, KeyRequest,
     KeyTxn, KeyValue, NodeId, Op, Relation, Reply, SessionId, ZnodePath, Zxid,
 };
 use serde_json::Value;
@@ -20,11 +20,11 @@ use tower::Service;
 
 use super::SharedHistory;
 use super::executor::Handle;
-use crate::clients::create;
+use crate::clients::create_op;
 
 /// Why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failed {
+pub(super) enum RequestError {
     /// The tree rejected it, so it had no effect.
     Rejected(Code),
     /// It may have had an effect, or may still have one.
@@ -66,17 +66,17 @@ impl Client {
     }
 
     /// Unwraps the outcome of a request. If there is no result, switches to a random node.
-    fn check<T, E: ToString>(&mut self, outcome: Option<Result<T, E>>) -> Result<T, Failed> {
+    fn check<T, E: ToString>(&mut self, outcome: Option<Result<T, E>>) -> Result<T, RequestError> {
         let reason = match outcome {
             Some(Ok(output)) => return Ok(output),
             Some(Err(err)) => err.to_string(),
             None => "no response".to_owned(),
         };
         self.choose_node();
-        Err(Failed::Unknown(reason))
+        Err(RequestError::Unknown(reason))
     }
 
-    pub(super) async fn write(&mut self, op: Op) -> Result<(Zxid, Reply), Failed> {
+    pub(super) async fn write(&mut self, op: Op) -> Result<(Zxid, Reply), RequestError> {
         self.write_in(SessionId::NONE, op).await
     }
 
@@ -85,7 +85,7 @@ impl Client {
         &mut self,
         session: SessionId,
         op: Op,
-    ) -> Result<(Zxid, Reply), Failed> {
+    ) -> Result<(Zxid, Reply), RequestError> {
         let session = if matches!(op, Op::Keys(_)) { SessionId::NONE } else { session };
         let request = Request::new(session, Vec::new(), op);
         let work = |node: Node| async move { node.submit(request).await }.boxed();
@@ -93,14 +93,16 @@ impl Client {
         let outcome = self.handle.call(self.node, work).await;
         let response = self.check(outcome)?;
         match response.result {
-            Ok(Reply::Keys(keys)) if !keys.succeeded => Err(Failed::Rejected(Code::NodeExists)),
+            Ok(Reply::Keys(keys)) if !keys.succeeded => {
+                Err(RequestError::Rejected(Code::NodeExists))
+            }
             Ok(reply) => Ok((response.zxid, reply)),
-            Err(failure) => Err(Failed::Rejected(failure.code)),
+            Err(failure) => Err(RequestError::Rejected(failure.code)),
         }
     }
 
     /// Reads the state with linearizable consistency.
-    pub(super) async fn read(&mut self) -> Result<Arc<Tree>, Failed> {
+    pub(super) async fn read(&mut self) -> Result<Arc<Tree>, RequestError> {
         let work =
             |node: Node| async move { node.read(Consistency::Linearizable, Zxid(0)).await }.boxed();
         let outcome = self.handle.call(self.node, work).await;
@@ -112,7 +114,7 @@ impl Client {
         &mut self,
         is_lease: bool,
         timeout_ms: u32,
-    ) -> Result<SessionId, Failed> {
+    ) -> Result<SessionId, RequestError> {
         let password = self.random.random();
         let op = if is_lease {
             Op::Grant { lease: SessionId::NONE, timeout_ms, password }
@@ -127,18 +129,22 @@ impl Client {
     }
 
     /// Renews `session`, and returns whether it still exists.
-    pub(super) async fn renew(&mut self, session: SessionId) -> Result<bool, Failed> {
+    pub(super) async fn renew(&mut self, session: SessionId) -> Result<bool, RequestError> {
         let work = move |node: Node| async move { node.sessions().renew(session).await }.boxed();
         let outcome = self.handle.call(self.node, work).await;
         self.check(outcome)
     }
 
-    pub(super) async fn close(&mut self, session: SessionId) -> Result<(), Failed> {
+    pub(super) async fn close(&mut self, session: SessionId) -> Result<(), RequestError> {
         self.write(Op::CloseSession { session, unless_moved_from: None }).await.map(drop)
     }
 
     /// Sends a request such as `POST /v1/undo`, and returns the status and the body.
-    pub(super) async fn http(&mut self, line: &str, body: Value) -> Result<(u16, Value), Failed> {
+    pub(super) async fn http(
+        &mut self,
+        line: &str,
+        body: Value,
+    ) -> Result<(u16, Value), RequestError> {
         let (method, uri) = line.split_once(' ').expect("the line has a method and a URI");
         let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
         let request = axum::http::Request::builder()
@@ -182,18 +188,19 @@ pub(super) fn is_etcd(path: &str) -> bool {
 /// Returns the operation that writes an entry: a put for an etcd key, and a create otherwise.
 pub(super) fn put_op(path: &str, value: &str, session: SessionId) -> Op {
     if let Some(key) = parse_path(path).key() {
-        return Op::Keys(KeyTxn::of(put_request(key, value, session)));
+        return Op::Keys(KeyTxn::from_request(put_request(key, value, session)));
     }
     let mode = if session.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
-    create(path, value.as_bytes(), mode)
+    create_op(path, value.as_bytes(), mode)
 }
 
 /// Returns the operation that creates an entry only if it does not exist.
 pub(super) fn claim_op(path: &str, value: &str, session: SessionId) -> Op {
     let Some(key) = parse_path(path).key() else { return put_op(path, value, session) };
 
-    let range = KeyRange::one(key.clone());
-    let is_absent = KeyCondition { range, relation: Relation::Equal, than: KeyFact::Created(0) };
+    let range = KeyRange::single(key.clone());
+    let is_absent =
+        KeyCondition { range, relation: Relation::Equal, than: CompareTarget::Created(0) };
     let then = vec![put_request(key, value, session)];
     Op::Keys(KeyTxn { conditions: vec![is_absent], then, otherwise: Vec::new() })
 }
@@ -207,7 +214,7 @@ fn put_request(key: Data, value: &str, lease: SessionId) -> KeyRequest {
 pub(super) fn delete_op(path: &str) -> Op {
     let path = parse_path(path);
     match path.key() {
-        Some(key) => delete_range_op(KeyRange::one(key)),
+        Some(key) => delete_range_op(KeyRange::single(key)),
         None => Op::Delete { path, version: None },
     }
 }
@@ -216,15 +223,15 @@ pub(super) fn delete_op(path: &str) -> Op {
 pub(super) fn release_op(path: &str, session: SessionId) -> Op {
     let Some(key) = parse_path(path).key() else { return delete_op(path) };
 
-    let range = KeyRange::one(key);
-    let than = KeyFact::Lease(session.lease_number());
+    let range = KeyRange::single(key);
+    let than = CompareTarget::Lease(session.lease_number());
     let is_own = KeyCondition { range: range.clone(), relation: Relation::Equal, than };
     let then = vec![KeyRequest::Delete { range, wants_former: false }];
     Op::Keys(KeyTxn { conditions: vec![is_own], then, otherwise: Vec::new() })
 }
 
 pub(super) fn delete_range_op(range: KeyRange) -> Op {
-    Op::Keys(KeyTxn::of(KeyRequest::Delete { range, wants_former: false }))
+    Op::Keys(KeyTxn::from_request(KeyRequest::Delete { range, wants_former: false }))
 }
 
 /// Returns the range of the etcd keys in a directory under `/etcd`.
@@ -237,7 +244,7 @@ pub(super) fn prefix_range(directory: &str) -> KeyRange {
 
 /// Returns the keys that an etcd client would get for `query`.
 pub(super) fn query_keys(tree: &Tree, query: KeyQuery) -> Vec<KeyValue> {
-    let result = tree.read_keys(&KeyTxn::of(KeyRequest::Range(query)), &[]);
+    let result = tree.read_keys(&KeyTxn::from_request(KeyRequest::Range(query)), &[]);
     match result.expect("anyone may read keys").replies.pop() {
         Some(KeyReply::Range(page)) => page.keys,
         other => panic!("a range returned {other:?}"),

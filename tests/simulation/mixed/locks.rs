@@ -5,14 +5,14 @@ use rand::Rng;
 use roost::node::Node;
 use roost::tree::Tree;
 use roost::types::{Code, CreateMode, KeyOrder, KeyQuery, Reply, SessionId, Zxid};
-use roost_jepsen::check::lock::Holding;
+use roost_jepsen::check::lock::Acquisition;
 use roost_jepsen::check::lock_state::{Claim, Sighting};
 
 use super::client::{
-    Client, Failed, claim_op, is_etcd, join, prefix_range, put_op, query_keys, release_op,
+    Client, RequestError, claim_op, is_etcd, join, prefix_range, put_op, query_keys, release_op,
 };
 use super::steering::Layout;
-use crate::clients::{create, done};
+use crate::clients::{create_op, submit_ok};
 
 pub(super) const CONTENDERS: u32 = 2 * LOCKS.len() as u32;
 pub(super) const SERVICE: &str = "workers";
@@ -45,13 +45,13 @@ pub(super) async fn create_directories(node: Node) {
     let service = format!("/services/{SERVICE}");
     for path in ["/apps", "/locks", LOCKS[0].0, LOCKS[1].0, "/services", &service] {
         if node.local().get(path).is_none() {
-            done(node.clone(), create(path, b"", CreateMode::Persistent)).await;
+            submit_ok(node.clone(), create_op(path, b"", CreateMode::Persistent)).await;
         }
     }
 }
 
 /// Returns the current entries of every lock.
-pub(super) fn sight_all(tree: &Tree, now_us: u64) -> Vec<Sighting> {
+pub(super) fn observe_locks(tree: &Tree, now_us: u64) -> Vec<Sighting> {
     let sight = |(lock, _): &(&str, Recipe)| {
         let entries = tree.descendants(lock).map(|(_, znode)| {
             let value = String::from_utf8_lossy(znode.bytes().unwrap_or_default());
@@ -111,8 +111,8 @@ enum Stop {
     Hung,
 }
 
-impl From<Failed> for Stop {
-    fn from(_: Failed) -> Stop {
+impl From<RequestError> for Stop {
+    fn from(_: RequestError) -> Stop {
         Stop::Failed
     }
 }
@@ -164,7 +164,7 @@ impl Contender {
 
         let outcome = self.hold().await;
         let is_releasing = outcome != Err(Stop::Hung);
-        self.client.history.borrow_mut().claims[index].holding = Some(Holding {
+        self.client.history.borrow_mut().claims[index].holding = Some(Acquisition {
             process: self.process,
             czxid: czxid.0,
             asked_us,
@@ -191,14 +191,14 @@ impl Contender {
         let path = join(self.lock, &name);
         let mut op = claim_op(&path, value, self.session);
         if self.recipe == Recipe::Queue && !is_etcd(self.lock) {
-            op = create(&path, value.as_bytes(), CreateMode::EphemeralSequential);
+            op = create_op(&path, value.as_bytes(), CreateMode::EphemeralSequential);
         }
 
         let (czxid, path) = loop {
             match self.client.write_in(self.session, op.clone()).await {
                 Ok((zxid, Reply::Created { path, .. })) => break (zxid, path.to_string()),
                 Ok((zxid, _)) => break (zxid, path),
-                Err(Failed::Rejected(Code::NodeExists)) => self.wait().await?,
+                Err(RequestError::Rejected(Code::NodeExists)) => self.wait().await?,
                 Err(_) => return Err(Stop::Failed),
             }
         };

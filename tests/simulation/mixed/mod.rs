@@ -103,7 +103,7 @@ impl Workload {
         }
 
         if world.now_us.is_multiple_of(SIGHTING_INTERVAL_US) {
-            let sightings = locks::sight_all(&self.latest, world.now_us);
+            let sightings = locks::observe_locks(&self.latest, world.now_us);
             self.history.borrow_mut().sightings.extend(sightings);
         }
         self.executor.step(world);
@@ -115,7 +115,7 @@ impl Workload {
             return false;
         }
 
-        let sightings = locks::sight_all(&self.latest, now_us);
+        let sightings = locks::observe_locks(&self.latest, now_us);
         let is_free = sightings.iter().all(|sighting| sighting.entries.is_empty());
         is_free || now_us > self.end_us + LINGER_US_MAX
     }
@@ -123,7 +123,7 @@ impl Workload {
     /// Reports violations to `checker`, and returns how often each kind of event occurred.
     pub(crate) fn judge(self, checker: &mut Checker) -> BTreeMap<&'static str, u64> {
         let history = self.history.take();
-        checker.note(format!("{history:?}"));
+        checker.record(format!("{history:?}"));
         let History { claims, sightings, probes, rounds, recoveries, commands } = history;
 
         let outages = lock_state::find_outages(&probes);

@@ -4,7 +4,7 @@ use rand::Rng;
 use roost::tree::Tree;
 use serde_json::{Value, json};
 
-use super::client::{Client, Failed};
+use super::client::{Client, RequestError};
 use super::locks::{CONTENDERS, LOCKS, SERVICE, host_of};
 use super::steering::Layout;
 
@@ -12,13 +12,21 @@ use super::steering::Layout;
 pub(crate) const COMMANDS: [&str; 5] = ["drain", "override", "deregister", "undo", "restore"];
 
 impl Client {
-    pub(super) async fn drain(&mut self, host: &str, deadline_ms: u64) -> Result<Value, Failed> {
+    pub(super) async fn drain(
+        &mut self,
+        host: &str,
+        deadline_ms: u64,
+    ) -> Result<Value, RequestError> {
         let body = json!({ "ip": host, "deadline_ms": deadline_ms });
         self.command("drain", "POST /v1/drains", body).await
     }
 
     /// Takes all instances at a host out of service. The override is named after the host.
-    pub(super) async fn set_override(&mut self, host: &str, ttl_s: u64) -> Result<Value, Failed> {
+    pub(super) async fn set_override(
+        &mut self,
+        host: &str,
+        ttl_s: u64,
+    ) -> Result<Value, RequestError> {
         let body = json!({
             "pattern": "/**",
             "ip": host,
@@ -29,26 +37,30 @@ impl Client {
         self.command("override", &format!("PUT {}", override_url(host)), body).await
     }
 
-    pub(super) async fn remove_override(&mut self, host: &str) -> Result<Value, Failed> {
+    pub(super) async fn remove_override(&mut self, host: &str) -> Result<Value, RequestError> {
         self.command("override", &format!("DELETE {}", override_url(host)), Value::Null).await
     }
 
-    pub(super) async fn deregister(&mut self, host: &str) -> Result<Value, Failed> {
+    pub(super) async fn deregister(&mut self, host: &str) -> Result<Value, RequestError> {
         self.command("deregister", "POST /v1/deregister", json!({ "ip": host })).await
     }
 
     /// Undoes the latest deletion at `path` that the node knows about.
-    pub(super) async fn undo(&mut self, path: &str) -> Result<Value, Failed> {
+    pub(super) async fn undo(&mut self, path: &str) -> Result<Value, RequestError> {
         let (_, list) = self.http(&format!("GET /v1/deletions?path={path}"), Value::Null).await?;
         let Some(deletion) = list["deletions"][0]["deletion"].as_u64() else {
-            return Err(Failed::Unknown(format!("no deletion at {path}")));
+            return Err(RequestError::Unknown(format!("no deletion at {path}")));
         };
         self.command("undo", "POST /v1/undo", json!({ "deletion": deletion })).await
     }
 
     /// Restores a path from an earlier state, as `roost restore --path` does. Ephemeral znodes that
     /// are not etcd keys are sent too, so that the node has to reject the locks among them.
-    pub(super) async fn restore(&mut self, backup: &Tree, path: &str) -> Result<Value, Failed> {
+    pub(super) async fn restore(
+        &mut self,
+        backup: &Tree,
+        path: &str,
+    ) -> Result<Value, RequestError> {
         let mut znodes = Vec::new();
         for (path, znode) in backup.descendants(path) {
             // Only the backup knows whether a conditional transaction has created a key.
@@ -73,10 +85,10 @@ impl Client {
         name: &'static str,
         line: &str,
         body: Value,
-    ) -> Result<Value, Failed> {
+    ) -> Result<Value, RequestError> {
         let (status, response) = self.http(line, body).await?;
         if status >= 300 {
-            return Err(Failed::Unknown(format!("{line}: {response}")));
+            return Err(RequestError::Unknown(format!("{line}: {response}")));
         }
         *self.history.borrow_mut().commands.entry(name).or_default() += 1;
         Ok(response)
@@ -108,7 +120,7 @@ pub(super) async fn disturb_contenders(mut client: Client) {
     }
 }
 
-async fn back_up_and_restore(client: &mut Client, path: &str) -> Result<Value, Failed> {
+async fn back_up_and_restore(client: &mut Client, path: &str) -> Result<Value, RequestError> {
     let backup = client.read().await?;
     client.pause(100..500).await;
     client.restore(&backup, path).await

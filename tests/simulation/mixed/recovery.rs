@@ -7,9 +7,9 @@ use roost::types::{Code, CreateMode, Reply, SessionId};
 use roost_jepsen::check::recovery::Recovery;
 
 use super::client::{
-    Client, Failed, claim_op, delete_op, delete_range_op, is_etcd, join, prefix_range, put_op,
+    Client, RequestError, claim_op, delete_op, delete_range_op, is_etcd, join, prefix_range, put_op,
 };
-use crate::clients::create;
+use crate::clients::create_op;
 
 /// The session must outlive the recovery, because only then could its lock come back.
 const TIMEOUT_MS: u32 = 60_000;
@@ -23,14 +23,19 @@ pub(super) async fn run(mut client: Client) {
         let root = if client.random.random_bool(0.5) { "/etcd/apps" } else { "/apps" };
         let uses_backup = client.random.random_bool(0.5);
 
-        if let Ok(recovery) = play(&mut client, &format!("{root}/{number}"), uses_backup).await {
+        if let Ok(recovery) = run_round(&mut client, &format!("{root}/{number}"), uses_backup).await
+        {
             client.history.borrow_mut().recoveries.push(recovery);
         }
         client.pause(200..800).await;
     }
 }
 
-async fn play(client: &mut Client, directory: &str, uses_backup: bool) -> Result<Recovery, Failed> {
+async fn run_round(
+    client: &mut Client,
+    directory: &str,
+    uses_backup: bool,
+) -> Result<Recovery, RequestError> {
     let session = client.open(is_etcd(directory), TIMEOUT_MS).await?;
     let written = write_data(client, directory).await?;
 
@@ -53,7 +58,7 @@ async fn play(client: &mut Client, directory: &str, uses_backup: bool) -> Result
 
         // Lock recipes treat a missing entry as a successful release.
         match client.write_in(session, delete_op(&lock)).await {
-            Ok(_) | Err(Failed::Rejected(Code::NoNode)) => {}
+            Ok(_) | Err(RequestError::Rejected(Code::NoNode)) => {}
             Err(err) => return Err(err),
         }
         client.undo(directory).await?
@@ -61,7 +66,7 @@ async fn play(client: &mut Client, directory: &str, uses_backup: bool) -> Result
 
     let mut refused = response["refused"].as_array().into_iter().flatten();
     if refused.any(|entry| entry["failed"] == true) {
-        return Err(Failed::Unknown(response.to_string()));
+        return Err(RequestError::Unknown(response.to_string()));
     }
 
     let mut found = BTreeMap::new();
@@ -84,7 +89,7 @@ async fn play(client: &mut Client, directory: &str, uses_backup: bool) -> Result
 async fn write_data(
     client: &mut Client,
     directory: &str,
-) -> Result<BTreeMap<String, String>, Failed> {
+) -> Result<BTreeMap<String, String>, RequestError> {
     let mut data = BTreeMap::from([(join(directory, "config"), directory.to_owned())]);
     if is_etcd(directory) {
         // This name looks like that of a sequential znode, but etcd has no such keys.
@@ -104,12 +109,12 @@ async fn take_lock(
     client: &mut Client,
     directory: &str,
     session: SessionId,
-) -> Result<String, Failed> {
+) -> Result<String, RequestError> {
     let path = join(directory, "lock-");
     let op = if is_etcd(directory) {
         claim_op(&path, LOCK_VALUE, session)
     } else {
-        create(&path, LOCK_VALUE.as_bytes(), CreateMode::EphemeralSequential)
+        create_op(&path, LOCK_VALUE.as_bytes(), CreateMode::EphemeralSequential)
     };
 
     match client.write_in(session, op).await? {
@@ -124,7 +129,7 @@ async fn delete_all(
     directory: &str,
     lock: &str,
     data: &BTreeMap<String, String>,
-) -> Result<(), Failed> {
+) -> Result<(), RequestError> {
     if is_etcd(directory) {
         return client.write(delete_range_op(prefix_range(directory))).await.map(drop);
     }

@@ -7,8 +7,8 @@ use roost::types::{CreateMode, KeyQuery, Op, SessionId};
 use roost_jepsen::check::steering::{Round, STALE_READS_MAX, Step, View};
 use serde_json::{Value, json};
 
-use super::client::{Client, Failed, is_etcd, join, prefix_range, put_op, query_keys};
-use crate::clients::{create, set};
+use super::client::{Client, RequestError, is_etcd, join, prefix_range, put_op, query_keys};
+use crate::clients::{create_op, set_data_op};
 
 /// How many rounds run at the same time.
 pub(super) const LANES: u32 = 2;
@@ -80,7 +80,7 @@ pub(super) async fn run(mut client: Client, lane: u32) {
         let layouts = [Layout::Spring, Layout::Endpoints, Layout::GoZero];
         let layout = *layouts.choose(&mut client.random).expect("there are layouts");
         let service = format!("steered-{lane}-{number}");
-        let mut player = Player {
+        let mut player = RoundRunner {
             client: &mut client,
             layout,
             directory: layout.directory(&service),
@@ -92,16 +92,16 @@ pub(super) async fn run(mut client: Client, lane: u32) {
             is_overridden: false,
             steps: Vec::new(),
         };
-        let abandoned = player.play().await.err().map(|err| format!("{err:?}"));
+        let abandoned = player.run().await.err().map(|err| format!("{err:?}"));
 
-        let Player { service, steps, .. } = player;
+        let RoundRunner { service, steps, .. } = player;
         let round = Round { name: format!("{service} ({layout:?})"), steps, abandoned };
         client.history.borrow_mut().rounds.push(round);
         client.pause(50..200).await;
     }
 }
 
-struct Player<'a> {
+struct RoundRunner<'a> {
     client: &'a mut Client,
     layout: Layout,
     service: String,
@@ -114,10 +114,10 @@ struct Player<'a> {
     steps: Vec<Step>,
 }
 
-impl Player<'_> {
-    async fn play(&mut self) -> Result<(), Failed> {
+impl RoundRunner<'_> {
+    async fn run(&mut self) -> Result<(), RequestError> {
         if self.layout == Layout::Spring {
-            self.client.write(create(&self.directory, b"", CreateMode::Persistent)).await?;
+            self.client.write(create_op(&self.directory, b"", CreateMode::Persistent)).await?;
         }
         self.restart().await?;
 
@@ -131,7 +131,7 @@ impl Player<'_> {
         self.read_all().await
     }
 
-    async fn take_turn(&mut self) -> Result<(), Failed> {
+    async fn take_turn(&mut self) -> Result<(), RequestError> {
         match self.client.random.random_range(0..6) {
             0 => self.restart().await?,
             // The znode of a drained instance may be gone, so there may be nothing to update.
@@ -156,7 +156,7 @@ impl Player<'_> {
     }
 
     /// Registers the same path in a new session. An etcd client does not wait for the old lease.
-    async fn restart(&mut self) -> Result<(), Failed> {
+    async fn restart(&mut self) -> Result<(), RequestError> {
         let is_lease = is_etcd(&self.directory);
         if !is_lease && !self.session.is_none() {
             self.client.close(self.session).await?;
@@ -170,22 +170,22 @@ impl Player<'_> {
     }
 
     /// Writes the registration again in the same session, possibly with another status.
-    async fn update(&mut self) -> Result<(), Failed> {
+    async fn update(&mut self) -> Result<(), RequestError> {
         if is_etcd(&self.directory) {
             return self.register(put_op(&self.path(), &self.value(), self.session)).await;
         }
         self.is_up = self.client.random.random_bool(0.5);
-        self.register(set(&self.path(), self.value().as_bytes(), None)).await
+        self.register(set_data_op(&self.path(), self.value().as_bytes(), None)).await
     }
 
-    async fn register(&mut self, op: Op) -> Result<(), Failed> {
+    async fn register(&mut self, op: Op) -> Result<(), RequestError> {
         self.client.write_in(self.session, op).await?;
         self.steps.push(Step::Registered { session: self.session.to_string(), is_up: self.is_up });
         Ok(())
     }
 
     /// Sets or removes the override, and waits until the leader has applied the change.
-    async fn toggle_override(&mut self) -> Result<(), Failed> {
+    async fn toggle_override(&mut self) -> Result<(), RequestError> {
         if self.is_overridden {
             self.client.remove_override(&self.host).await?;
             self.steps.push(Step::OverrideRemoved);
@@ -219,7 +219,7 @@ impl Player<'_> {
         [if is_etcd(&self.directory) { View::EtcdPrefix } else { View::ZooKeeper }, View::Http]
     }
 
-    async fn read_all(&mut self) -> Result<(), Failed> {
+    async fn read_all(&mut self) -> Result<(), RequestError> {
         for view in self.views() {
             self.read(view).await?;
         }
@@ -227,13 +227,13 @@ impl Player<'_> {
     }
 
     /// Records and returns whether `view` shows the instance as receiving traffic.
-    async fn read(&mut self, view: View) -> Result<bool, Failed> {
+    async fn read(&mut self, view: View) -> Result<bool, RequestError> {
         let has_traffic = match view {
             View::Http => {
                 let line = format!("GET /v1/services/{}", self.service);
                 let (status, service) = self.client.http(&line, Value::Null).await?;
                 if status != 200 && status != 404 {
-                    return Err(Failed::Unknown(service.to_string()));
+                    return Err(RequestError::Unknown(service.to_string()));
                 }
                 let instance = &service["providers"][0];
                 instance["status"] == "up" && instance["weight"] != 0
@@ -257,18 +257,18 @@ impl Player<'_> {
 }
 
 /// Fails if a command reports that it skipped something, for example after a timeout.
-fn expect_complete(response: Value) -> Result<Value, Failed> {
+fn expect_complete(response: Value) -> Result<Value, RequestError> {
     if response["refused"].get(0).is_some() {
-        return Err(Failed::Unknown(response.to_string()));
+        return Err(RequestError::Unknown(response.to_string()));
     }
     Ok(response)
 }
 
 /// Like `expect_complete`, but also fails if the undo restored nothing, as happens on a node that
 /// missed the latest deletion.
-fn expect_restored(response: Value) -> Result<Value, Failed> {
+fn expect_restored(response: Value) -> Result<Value, RequestError> {
     if response["restored"].get(0).is_none() {
-        return Err(Failed::Unknown(response.to_string()));
+        return Err(RequestError::Unknown(response.to_string()));
     }
     expect_complete(response)
 }

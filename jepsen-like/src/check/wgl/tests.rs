@@ -1,22 +1,22 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Action, BUDGET, Found, Step, check, decide, search};
+use super::{Action, BUDGET, SearchResult, Step, check, linearize, search};
 use crate::check::Verdict;
-use crate::history::kv::{KvAnswer, KvCall, KvOp, Refusal, Seen};
+use crate::history::kv::{KvCall, KvOp, KvResponse, Rejection, Seen};
 use crate::history::{Op, Outcome};
 
 const KEY: &str = "/r/a";
 
-fn op(process: u32, times: (u64, u64), call: KvCall, outcome: Outcome<KvAnswer>) -> KvOp {
+fn op(process: u32, times: (u64, u64), call: KvCall, outcome: Outcome<KvResponse>) -> KvOp {
     Op { process, node: 1, start_us: times.0, end_us: times.1, call, outcome }
 }
 
-fn done() -> Outcome<KvAnswer> {
-    Outcome::Ok(KvAnswer::Done { zxid: 0, version: None })
+fn done() -> Outcome<KvResponse> {
+    Outcome::Ok(KvResponse::Done { zxid: 0, version: None })
 }
 
-fn unknown() -> Outcome<KvAnswer> {
+fn unknown() -> Outcome<KvResponse> {
     Outcome::Unknown("no answer".into())
 }
 
@@ -24,17 +24,17 @@ fn create(process: u32, times: (u64, u64), value: u64) -> KvOp {
     op(process, times, KvCall::Create { key: KEY.into(), value }, done())
 }
 
-fn set(process: u32, times: (u64, u64), value: u64, outcome: Outcome<KvAnswer>) -> KvOp {
+fn set(process: u32, times: (u64, u64), value: u64, outcome: Outcome<KvResponse>) -> KvOp {
     op(process, times, KvCall::Set { key: KEY.into(), value }, outcome)
 }
 
-fn cas(process: u32, times: (u64, u64), from: u64, to: u64, outcome: Outcome<KvAnswer>) -> KvOp {
+fn cas(process: u32, times: (u64, u64), from: u64, to: u64, outcome: Outcome<KvResponse>) -> KvOp {
     op(process, times, KvCall::Cas { key: KEY.into(), version: 0, from, to }, outcome)
 }
 
 fn read(process: u32, times: (u64, u64), value: Option<u64>) -> KvOp {
     let seen = value.map(|value| Seen { value, version: 0, czxid: 0, mzxid: 0 });
-    let outcome = Outcome::Ok(KvAnswer::Read { zxid: 0, seen });
+    let outcome = Outcome::Ok(KvResponse::Read { zxid: 0, seen });
     op(process, times, KvCall::Read { key: KEY.into() }, outcome)
 }
 
@@ -84,7 +84,7 @@ fn an_unknown_write_may_take_effect_late_or_never_but_only_once() {
 
 #[test]
 fn only_one_of_two_conditional_writes_on_the_same_value_succeeds() {
-    let check_with = |second: Outcome<KvAnswer>| {
+    let check_with = |second: Outcome<KvResponse>| {
         check(&[
             create(1, (0, 1), 1),
             cas(2, (2, 9), 1, 2, done()),
@@ -93,16 +93,16 @@ fn only_one_of_two_conditional_writes_on_the_same_value_succeeds() {
         ])
     };
 
-    assert!(check_with(Outcome::Ok(KvAnswer::Refused(Refusal::BadVersion))).is_ok());
+    assert!(check_with(Outcome::Ok(KvResponse::Refused(Rejection::BadVersion))).is_ok());
     assert!(check_with(done()).is_violated());
 }
 
 #[test]
 fn a_rejection_is_an_observation() {
-    let rejected = |rejection| Outcome::Ok(KvAnswer::Refused(rejection));
-    let exists = [create(1, (0, 1), 1), set(2, (2, 3), 9, rejected(Refusal::NoNode))];
+    let rejected = |rejection| Outcome::Ok(KvResponse::Refused(rejection));
+    let exists = [create(1, (0, 1), 1), set(2, (2, 3), 9, rejected(Rejection::NoNode))];
     assert!(check(&exists).is_violated());
-    let equal = [create(1, (0, 1), 1), cas(2, (2, 3), 1, 2, rejected(Refusal::BadVersion))];
+    let equal = [create(1, (0, 1), 1), cas(2, (2, 3), 1, 2, rejected(Rejection::BadVersion))];
     assert!(check(&equal).is_violated());
 }
 
@@ -117,8 +117,8 @@ fn a_search_that_is_too_long_is_unknown_and_never_ok() {
         .collect();
     steps.push(step((200, Some(201)), Action::Saw(Some(99))));
 
-    assert!(matches!(search(&steps, 1_000), Found::BudgetSpent));
-    assert!(matches!(search(&steps, BUDGET), Found::Nothing(_)));
+    assert!(matches!(search(&steps, 1_000), SearchResult::BudgetExhausted));
+    assert!(matches!(search(&steps, BUDGET), SearchResult::NotLinearizable(_)));
 }
 
 fn step((start_us, end_us): (u64, Option<u64>), action: Action) -> Step {
@@ -169,15 +169,15 @@ fn the_search_agrees_with_brute_force_on_random_histories() {
                     7 => Action::Delete,
                     _ => Action::Set(value),
                 };
-                let known = action.only_observes() || random.random_bool(0.8);
+                let known = action.is_read_only() || random.random_bool(0.8);
                 step((start, known.then_some(end)), action)
             })
             .collect();
 
         let expected = brute_force(&steps, &mut Vec::new(), None);
-        let found = matches!(search(&steps, BUDGET), Found::Order);
+        let found = matches!(search(&steps, BUDGET), SearchResult::Linearizable);
         assert_eq!(found, expected, "round {round}: {steps:?}");
-        let decided = matches!(decide(&steps, BUDGET), Found::Order);
+        let decided = matches!(linearize(&steps, BUDGET), SearchResult::Linearizable);
         assert_eq!(decided, expected, "round {round}: {steps:?}");
         verdicts[usize::from(found)] += 1;
     }
@@ -194,7 +194,7 @@ fn unobserved_unknown_writes_do_not_slow_down_the_search() {
     }
     steps.push(step((300, Some(301)), Action::Saw(Some(239))));
 
-    assert!(matches!(decide(&steps, 1_000), Found::Order));
+    assert!(matches!(linearize(&steps, 1_000), SearchResult::Linearizable));
 
     // Here only an unobserved write can explain the rejected conditional write, so it must be
     // included.
@@ -203,5 +203,5 @@ fn unobserved_unknown_writes_do_not_slow_down_the_search() {
         step((2, None), Action::Set(7)),
         step((3, Some(4)), Action::SawOther(1)),
     ];
-    assert!(matches!(decide(&steps, 1_000), Found::Order));
+    assert!(matches!(linearize(&steps, 1_000), SearchResult::Linearizable));
 }

@@ -1,21 +1,21 @@
 use super::check;
 use crate::check::Verdict;
-use crate::history::kv::{KvAnswer, KvCall, KvOp, Refusal, Seen};
+use crate::history::kv::{KvCall, KvOp, KvResponse, Rejection, Seen};
 use crate::history::{Op, Outcome};
 
-fn op(times: (u64, u64), call: KvCall, outcome: Outcome<KvAnswer>) -> KvOp {
+fn op(times: (u64, u64), call: KvCall, outcome: Outcome<KvResponse>) -> KvOp {
     Op { process: 1, node: 1, start_us: times.0, end_us: times.1, call, outcome }
 }
 
-fn done(zxid: u64, version: i32) -> Outcome<KvAnswer> {
-    Outcome::Ok(KvAnswer::Done { zxid, version: Some(version) })
+fn done(zxid: u64, version: i32) -> Outcome<KvResponse> {
+    Outcome::Ok(KvResponse::Done { zxid, version: Some(version) })
 }
 
 fn create(times: (u64, u64), key: &str, value: u64, zxid: u64) -> KvOp {
     op(times, KvCall::Create { key: key.into(), value }, done(zxid, 0))
 }
 
-fn set(times: (u64, u64), key: &str, value: u64, outcome: Outcome<KvAnswer>) -> KvOp {
+fn set(times: (u64, u64), key: &str, value: u64, outcome: Outcome<KvResponse>) -> KvOp {
     op(times, KvCall::Set { key: key.into(), value }, outcome)
 }
 
@@ -24,16 +24,16 @@ fn saw(value: u64, version: i32, czxid: u64, mzxid: u64) -> Option<Seen> {
 }
 
 fn read(times: (u64, u64), key: &str, zxid: u64, seen: Option<Seen>) -> KvOp {
-    let response = Outcome::Ok(KvAnswer::Read { zxid, seen });
+    let response = Outcome::Ok(KvResponse::Read { zxid, seen });
     op(times, KvCall::Read { key: key.into() }, response)
 }
 
 fn stale(times: (u64, u64), key: &str, zxid: u64, seen: Option<Seen>) -> KvOp {
-    let response = Outcome::Ok(KvAnswer::Read { zxid, seen });
+    let response = Outcome::Ok(KvResponse::Read { zxid, seen });
     op(times, KvCall::ReadStale { key: key.into() }, response)
 }
 
-fn says(history: &[KvOp], text: &str) {
+fn assert_violation(history: &[KvOp], text: &str) {
     let Verdict::Violated(lines) = check(history) else { panic!("nothing found: {history:?}") };
     assert!(lines.iter().any(|line| line.contains(text)), "{text:?} is not said: {lines:?}");
 }
@@ -59,7 +59,7 @@ fn going_back_in_zxid_order_is_a_violation_even_if_the_values_match() {
     // Only another key changed in between, so a value-based checker cannot detect this.
     let start = [create((0, 1), "/a", 1, 10), create((2, 3), "/b", 2, 11)];
     let read = read((4, 5), "/a", 10, saw(1, 0, 10, 10));
-    says(&[&start[..], &[read]].concat(), "had been answered before it began");
+    assert_violation(&[&start[..], &[read]].concat(), "had been answered before it began");
 
     let stale = stale((4, 5), "/a", 10, saw(1, 0, 10, 10));
     assert_eq!(check(&[&start[..], &[stale]].concat()), Verdict::Ok);
@@ -68,12 +68,12 @@ fn going_back_in_zxid_order_is_a_violation_even_if_the_values_match() {
 #[test]
 fn a_stale_state_may_be_old_but_not_wrong() {
     let history = [create((0, 1), "/a", 1, 10), stale((2, 3), "/a", 10, None)];
-    says(&history, "where it was Some");
+    assert_violation(&history, "where it was Some");
 }
 
 #[test]
 fn two_writes_with_one_zxid_are_a_violation() {
-    says(&[create((0, 5), "/a", 1, 10), create((0, 5), "/b", 2, 10)], "was given to");
+    assert_violation(&[create((0, 5), "/a", 1, 10), create((0, 5), "/b", 2, 10)], "was given to");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_lost_acknowledged_write_is_a_violation() {
         set((2, 3), "/a", 2, done(11, 1)),
         read((4, 5), "/a", 20, saw(1, 0, 10, 10)),
     ];
-    says(&history, "saw Some(Seen { value: 1");
+    assert_violation(&history, "saw Some(Seen { value: 1");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_conditional_write_that_succeeds_on_the_wrong_version_is_a_violation() {
         set((2, 9), "/a", 2, done(11, 1)),
         op((3, 8), cas, done(12, 1)),
     ];
-    says(&history, "has version 1 after");
+    assert_violation(&history, "has version 1 after");
 }
 
 #[test]
@@ -132,28 +132,34 @@ fn a_key_can_be_set_after_a_create_with_an_unknown_outcome() {
     // A later read of the key reveals when it was created.
     let read = |czxid| read((4, 5), "/a", 12, saw(2, 1, czxid, 12));
     assert_eq!(check(&[unknown(), set(1), read(10)]), Verdict::Ok);
-    says(&[unknown(), set(1), read(10), read(11)], "saw Some");
-    says(&[unknown(), set(2)], "set what was not there");
-    says(&[set(1)], "set what was not there");
+    assert_violation(&[unknown(), set(1), read(10), read(11)], "saw Some");
+    assert_violation(&[unknown(), set(2)], "set what was not there");
+    assert_violation(&[set(1)], "set what was not there");
 
-    let rejected = created(0, Outcome::Ok(KvAnswer::Refused(Refusal::NodeExists)));
-    says(&[rejected, set(1)], "set what was not there");
-    says(&[set(1), created(4, Outcome::Unknown("no answer".into()))], "set what was not there");
+    let rejected = created(0, Outcome::Ok(KvResponse::Refused(Rejection::NodeExists)));
+    assert_violation(&[rejected, set(1)], "set what was not there");
+    assert_violation(
+        &[set(1), created(4, Outcome::Unknown("no answer".into()))],
+        "set what was not there",
+    );
 }
 
 #[test]
 fn a_value_that_nobody_wrote_is_a_violation() {
-    says(&[create((0, 1), "/a", 1, 10), read((2, 3), "/a", 12, saw(9, 1, 10, 11))], "value: 9");
+    assert_violation(
+        &[create((0, 1), "/a", 1, 10), read((2, 3), "/a", 12, saw(9, 1, 10, 11))],
+        "value: 9",
+    );
 }
 
 #[test]
 fn half_a_transaction_is_a_violation() {
     let both = KvCall::SetAll { writes: vec![("/a".into(), 5), ("/b".into(), 6)] };
-    let both = op((4, 5), both, Outcome::Ok(KvAnswer::Done { zxid: 12, version: None }));
+    let both = op((4, 5), both, Outcome::Ok(KvResponse::Done { zxid: 12, version: None }));
     let start = [create((0, 1), "/a", 1, 10), create((2, 3), "/b", 2, 11), both];
     let pair = |a, b| {
         let call = KvCall::ReadAll { keys: vec!["/a".into(), "/b".into()] };
-        let response = KvAnswer::ReadAll { zxid: 12, seen: vec![a, b] };
+        let response = KvResponse::ReadAll { zxid: 12, seen: vec![a, b] };
         let read = op((6, 7), call, Outcome::Ok(response));
         check(&[&start[..], &[read]].concat())
     };
@@ -166,7 +172,7 @@ fn half_a_transaction_is_a_violation() {
 fn an_unknown_transaction_that_nobody_saw_leaves_its_trace_in_the_versions() {
     let call = |value| KvCall::SetAll { writes: vec![("/a".into(), value), ("/b".into(), value)] };
     let next = |version| {
-        let done = Outcome::Ok(KvAnswer::Done { zxid: 14, version: Some(version) });
+        let done = Outcome::Ok(KvResponse::Done { zxid: 14, version: Some(version) });
         check(&[
             create((0, 1), "/a", 1, 10),
             create((2, 3), "/b", 2, 11),
@@ -185,7 +191,8 @@ fn a_read_of_an_unknown_transaction_reveals_the_version_of_each_key() {
     let call = |value| KvCall::SetAll { writes: vec![("/a".into(), value), ("/b".into(), value)] };
     let unknown = || Outcome::Unknown("no answer".into());
     let keys = vec!["/a".into(), "/b".into()];
-    let response = KvAnswer::ReadAll { zxid: 14, seen: vec![saw(6, 2, 10, 14), saw(6, 2, 11, 14)] };
+    let response =
+        KvResponse::ReadAll { zxid: 14, seen: vec![saw(6, 2, 10, 14), saw(6, 2, 11, 14)] };
     let history = [
         create((0, 1), "/a", 1, 10),
         create((2, 3), "/b", 2, 11),

@@ -5,8 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::client::{News, Reply, Trouble, name, number};
-use crate::history::kv::{KvAnswer, Seen};
+use crate::client::{Reply, RequestError, Update, base_name, parse_value};
+use crate::history::kv::{KvResponse, Seen};
 
 /// gRPC status codes, which the gateway passes through.
 const NOT_FOUND: i64 = 5;
@@ -31,7 +31,7 @@ pub(super) fn revision(response: &Value) -> u64 {
 }
 
 /// Returns the start and end of the key range that contains all children of `parent`.
-pub(super) fn below(parent: &str) -> (String, String) {
+pub(super) fn child_range(parent: &str) -> (String, String) {
     // `0` is the character after `/` in ASCII.
     (format!("{parent}/"), format!("{parent}0"))
 }
@@ -60,39 +60,39 @@ pub(super) fn kv(kv: &Value) -> Option<Seen> {
     kv.as_object()?;
     let zxid = |value: &Value| u64::try_from(int(value)).unwrap_or(0);
     Some(Seen {
-        value: number(&decode(&kv["value"])),
+        value: parse_value(&decode(&kv["value"])),
         version: i32::try_from(int(&kv["version"]) - 1).unwrap_or(i32::MAX),
         czxid: zxid(&kv["create_revision"]),
         mzxid: zxid(&kv["mod_revision"]),
     })
 }
 
-pub(super) fn read(response: &Value) -> Reply<KvAnswer> {
-    Ok(KvAnswer::Read { zxid: revision(response), seen: kv(&response["kvs"][0]) })
+pub(super) fn read(response: &Value) -> Reply<KvResponse> {
+    Ok(KvResponse::Read { zxid: revision(response), seen: kv(&response["kvs"][0]) })
 }
 
 /// Classifies an error response by whether the request may have taken effect.
-pub(super) fn refusal(response: &Value, is_write: bool) -> Trouble {
+pub(super) fn classify_error(response: &Value, is_write: bool) -> RequestError {
     let inner = response.get("error").filter(|error| error.is_object()).unwrap_or(response);
     let reason =
         inner["message"].as_str().or(inner["error"].as_str()).unwrap_or("an error").to_owned();
     let code = inner.get("grpc_code").or(inner.get("code")).map_or(0, int);
 
     match code {
-        NOT_FOUND if reason.contains("lease not found") => Trouble::Expired,
+        NOT_FOUND if reason.contains("lease not found") => RequestError::Expired,
         // "no connection available" is the error after which etcd's own clients retry writes, so it
         // also means that nothing was done.
         UNAVAILABLE
             if reason.contains("no leader") || reason.contains("no connection available") =>
         {
-            Trouble::Failed(reason)
+            RequestError::Failed(reason)
         }
-        _ => Trouble::unanswered(is_write, reason),
+        _ => RequestError::no_response(is_write, reason),
     }
 }
 
 /// Groups watch events by transaction.
-pub(super) fn changes(events: &Value) -> Vec<News> {
+pub(super) fn group_events(events: &Value) -> Vec<Update> {
     type Changes = Vec<(String, Option<Vec<u8>>)>;
     let mut grouped: Vec<(u64, Changes)> = Vec::new();
     for event in events.as_array().into_iter().flatten() {
@@ -100,7 +100,7 @@ pub(super) fn changes(events: &Value) -> Vec<News> {
         let zxid = u64::try_from(int(&kv["mod_revision"])).unwrap_or(0);
         let key = String::from_utf8(decode(&kv["key"])).unwrap_or_default();
         let is_deleted = event["type"] == json!("DELETE");
-        let change = (name(&key).to_owned(), (!is_deleted).then(|| decode(&kv["value"])));
+        let change = (base_name(&key).to_owned(), (!is_deleted).then(|| decode(&kv["value"])));
 
         match grouped.last_mut().filter(|(last, _)| *last == zxid) {
             Some((_, changes)) => changes.push(change),
@@ -108,30 +108,30 @@ pub(super) fn changes(events: &Value) -> Vec<News> {
         }
     }
 
-    grouped.into_iter().map(|(zxid, changes)| News::Change { zxid, changes }).collect()
+    grouped.into_iter().map(|(zxid, changes)| Update::Change { zxid, changes }).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{changes, encode, int, kv, refusal};
-    use crate::client::{News, Trouble};
+    use super::{classify_error, encode, group_events, int, kv};
+    use crate::client::{RequestError, Update};
 
     #[test]
     fn events_of_one_transaction_are_one_change() {
         let event = |key: &str, zxid: u64| json!({ "kv": { "key": encode(key), "value": encode("7"), "mod_revision": zxid.to_string() } });
         let deletion =
             json!({ "type": "DELETE", "kv": { "key": encode("/w/a"), "mod_revision": "6" } });
-        let updates = changes(&json!([event("/w/a", 5), event("/w/b", 5), deletion]));
+        let updates = group_events(&json!([event("/w/a", 5), event("/w/b", 5), deletion]));
 
         let set = |name: &str| (name.to_owned(), Some(b"7".to_vec()));
-        let first = News::Change { zxid: 5, changes: vec![set("a"), set("b")] };
-        let second = News::Change { zxid: 6, changes: vec![("a".to_owned(), None)] };
+        let first = Update::Change { zxid: 5, changes: vec![set("a"), set("b")] };
+        let second = Update::Change { zxid: 6, changes: vec![("a".to_owned(), None)] };
         assert_eq!(updates, [first, second]);
 
         assert!(
-            changes(&json!(null)).is_empty(),
+            group_events(&json!(null)).is_empty(),
             "a message that only says that the watch is there"
         );
     }
@@ -151,15 +151,21 @@ mod tests {
     #[test]
     fn only_requests_that_definitely_had_no_effect_count_as_failed() {
         let lease = json!({ "error": "etcdserver: requested lease not found", "code": 5 });
-        assert_eq!(refusal(&lease, true), Trouble::Expired);
+        assert_eq!(classify_error(&lease, true), RequestError::Expired);
 
         let leader = json!({ "error": "etcdserver: no leader", "code": 14 });
-        assert!(matches!(refusal(&leader, true), Trouble::Failed(_)));
+        assert!(matches!(classify_error(&leader, true), RequestError::Failed(_)));
         let none = json!({ "error": "there is no connection available", "code": 14 });
-        assert!(matches!(refusal(&none, true), Trouble::Failed(_)));
+        assert!(matches!(classify_error(&none, true), RequestError::Failed(_)));
 
         let late = json!({ "error": "etcdserver: request timed out", "code": 14 });
-        assert!(matches!(refusal(&late, true), Trouble::Unknown(_)), "it may be done yet");
-        assert!(matches!(refusal(&late, false), Trouble::Failed(_)), "a read does nothing");
+        assert!(
+            matches!(classify_error(&late, true), RequestError::Unknown(_)),
+            "it may be done yet"
+        );
+        assert!(
+            matches!(classify_error(&late, false), RequestError::Failed(_)),
+            "a read does nothing"
+        );
     }
 }

@@ -17,12 +17,15 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::{
-    Claiming, News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name,
-    providers_path, unsupported,
+    ChildList, ClaimMode, Providers, Reply, RequestError, Session, Subscription, TargetClient,
+    Update, base_name, providers_path, unsupported,
 };
 use crate::check::set::Added;
-use crate::history::kv::{KvAnswer, KvCall, Refusal};
-use json::{below, changes, compare, decode, encode, get, int, kv, put, read, refusal, revision};
+use crate::history::kv::{KvCall, KvResponse, Rejection};
+use json::{
+    child_range, classify_error, compare, decode, encode, get, group_events, int, kv, put, read,
+    revision,
+};
 
 /// The maximum length of a line in a watch stream. A longer line fails the stream.
 const LINE_BYTES_MAX: usize = 16 << 20;
@@ -36,7 +39,7 @@ pub struct EtcdClient {
     node: u8,
     url: String,
     http: Client,
-    patience: Duration,
+    request_timeout: Duration,
     /// Whether watches request previous values.
     wants_prev_kv: bool,
 }
@@ -50,7 +53,7 @@ impl EtcdClient {
             node,
             url: format!("http://{addr}/v3/"),
             http,
-            patience: request_timeout,
+            request_timeout,
             wants_prev_kv: true,
         })
     }
@@ -64,16 +67,16 @@ impl EtcdClient {
         let result = self.http.post(format!("{}{method}", self.url)).json(body).send().await;
         result.map_err(|err| {
             if err.is_connect() {
-                Trouble::Failed(err.to_string())
+                RequestError::Failed(err.to_string())
             } else {
-                Trouble::unanswered(is_write, err.to_string())
+                RequestError::no_response(is_write, err.to_string())
             }
         })
     }
 
     /// Calls `method` and returns the JSON response.
-    async fn ask(&self, method: &str, body: Value, is_write: bool) -> Reply<Value> {
-        let no_response = |reason: String| Trouble::unanswered(is_write, reason);
+    async fn call(&self, method: &str, body: Value, is_write: bool) -> Reply<Value> {
+        let no_response = |reason: String| RequestError::no_response(is_write, reason);
         let request = async {
             let response = self.send(method, &body, is_write).await?;
             let is_success = response.status().is_success();
@@ -81,10 +84,12 @@ impl EtcdClient {
             if is_success && reply.get("error").is_none() {
                 return Ok(reply);
             }
-            Err(refusal(&reply, is_write))
+            Err(classify_error(&reply, is_write))
         };
 
-        timeout(self.patience, request).await.unwrap_or_else(|_| Err(no_response("silence".into())))
+        timeout(self.request_timeout, request)
+            .await
+            .unwrap_or_else(|_| Err(no_response("silence".into())))
     }
 
     async fn range(&self, key: &str, end: Option<String>, is_stale: bool) -> Reply<Value> {
@@ -92,17 +97,17 @@ impl EtcdClient {
         if let Some(end) = end {
             body["range_end"] = json!(encode(&end));
         }
-        self.ask("kv/range", body, false).await
+        self.call("kv/range", body, false).await
     }
 
     async fn txn(&self, compare: Value, success: Value, failure: Value) -> Reply<Value> {
         let body = json!({ "compare": compare, "success": success, "failure": failure });
-        self.ask("kv/txn", body, true).await
+        self.call("kv/txn", body, true).await
     }
 
     /// Sets existing keys in one transaction. If `version` is given, the keys must be at that
     /// version.
-    async fn set(&self, writes: &[(String, u64)], version: Option<i32>) -> Reply<KvAnswer> {
+    async fn set(&self, writes: &[(String, u64)], version: Option<i32>) -> Reply<KvResponse> {
         let compare: Vec<Value> = writes
             .iter()
             .map(|(key, _)| match version {
@@ -124,14 +129,14 @@ impl EtcdClient {
 
         if response["succeeded"] != json!(true) {
             let all_exist = versions.iter().all(Option::is_some);
-            let refusal = if all_exist { Refusal::BadVersion } else { Refusal::NoNode };
-            return Err(Trouble::Refused(refusal));
+            let refusal = if all_exist { Rejection::BadVersion } else { Rejection::NoNode };
+            return Err(RequestError::Refused(refusal));
         }
 
         // Keys that are always set together have the same version. Report it only if they agree.
         let first = versions.first().copied().flatten();
         let version = first.filter(|_| versions.iter().all(|version| *version == first));
-        Ok(KvAnswer::Done { zxid: revision(&response), version })
+        Ok(KvResponse::Done { zxid: revision(&response), version })
     }
 
     /// Creates a key that must not exist yet, and returns the revision.
@@ -141,30 +146,30 @@ impl EtcdClient {
         if response["succeeded"] == json!(true) {
             Ok(revision(&response))
         } else {
-            Err(Trouble::Refused(Refusal::NodeExists))
+            Err(RequestError::Refused(Rejection::NodeExists))
         }
     }
 
     /// Waits until `lease` has won the election, and returns the key that the server created.
     async fn campaign(&self, election: &str, value: &str, lease: i64) -> Reply<Added> {
-        let client = EtcdClient { patience: CAMPAIGN_TIMEOUT, ..self.clone() };
+        let client = EtcdClient { request_timeout: CAMPAIGN_TIMEOUT, ..self.clone() };
         let body =
             json!({ "name": encode(election), "value": encode(value), "lease": lease.to_string() });
-        let leader = &client.ask("election/campaign", body, true).await?["leader"];
+        let leader = &client.call("election/campaign", body, true).await?["leader"];
 
         let key = String::from_utf8_lossy(&decode(&leader["key"])).into_owned();
-        Ok(Added { name: name(&key).to_owned(), zxid: int(&leader["rev"]).unsigned_abs() })
+        Ok(Added { name: base_name(&key).to_owned(), zxid: int(&leader["rev"]).unsigned_abs() })
     }
 
     async fn delete(&self, key: &str) -> Reply<u64> {
-        let response = self.ask("kv/deleterange", json!({ "key": encode(key) }), true).await?;
+        let response = self.call("kv/deleterange", json!({ "key": encode(key) }), true).await?;
         match int(&response["deleted"]) {
-            0 => Err(Trouble::Refused(Refusal::NoNode)),
+            0 => Err(RequestError::Refused(Rejection::NoNode)),
             _ => Ok(revision(&response)),
         }
     }
 
-    async fn carry_out(&self, call: &KvCall, seen_zxid: u64) -> Reply<KvAnswer> {
+    async fn execute(&self, call: &KvCall, seen_zxid: u64) -> Reply<KvResponse> {
         match call {
             KvCall::Read { key } => read(&self.range(key, None, false).await?),
             KvCall::ReadStale { key } => {
@@ -172,56 +177,56 @@ impl EtcdClient {
                 if revision(&response) >= seen_zxid {
                     read(&response)
                 } else {
-                    Err(Trouble::Failed("the server is behind".into()))
+                    Err(RequestError::Failed("the server is behind".into()))
                 }
             }
             KvCall::Create { key, value } => {
                 let zxid = self.create(key, value.to_string().as_bytes(), 0).await?;
-                Ok(KvAnswer::Done { zxid, version: Some(0) })
+                Ok(KvResponse::Done { zxid, version: Some(0) })
             }
             KvCall::Set { key, value } => self.set(&[(key.clone(), *value)], None).await,
             KvCall::Cas { key, version, to, .. } => {
                 self.set(&[(key.clone(), *to)], Some(*version)).await
             }
             KvCall::Delete { key } => {
-                Ok(KvAnswer::Done { zxid: self.delete(key).await?, version: None })
+                Ok(KvResponse::Done { zxid: self.delete(key).await?, version: None })
             }
             KvCall::SetAll { writes } => self.set(writes, None).await,
             KvCall::ReadAll { keys } => {
                 let gets: Vec<Value> = keys.iter().map(|key| get(key)).collect();
                 let response = self.txn(json!([]), json!(gets), json!([])).await;
                 // This transaction only reads, so an error never means an unknown outcome.
-                let response = response.map_err(|err| Trouble::Failed(err.to_string()))?;
+                let response = response.map_err(|err| RequestError::Failed(err.to_string()))?;
                 let responses = response["responses"].as_array().cloned().unwrap_or_default();
                 let seen =
                     responses.iter().map(|entry| kv(&entry["response_range"]["kvs"][0])).collect();
-                Ok(KvAnswer::ReadAll { zxid: revision(&response), seen })
+                Ok(KvResponse::ReadAll { zxid: revision(&response), seen })
             }
         }
     }
 
-    async fn list(&self, parent: &str, is_stale: bool) -> Reply<State> {
-        let (first, end) = below(parent);
+    async fn list(&self, parent: &str, is_stale: bool) -> Reply<ChildList> {
+        let (first, end) = child_range(parent);
         let response = self.range(&first, Some(end), is_stale).await?;
 
         let kvs = response["kvs"].as_array().cloned().unwrap_or_default();
         let children = kvs.iter().filter_map(|kv| {
             Some((
-                name(&String::from_utf8(decode(&kv["key"])).ok()?).to_owned(),
+                base_name(&String::from_utf8(decode(&kv["key"])).ok()?).to_owned(),
                 decode(&kv["value"]),
             ))
         });
-        Ok(State { zxid: revision(&response), children: children.collect() })
+        Ok(ChildList { zxid: revision(&response), children: children.collect() })
     }
 
     /// Forwards the events of a watch to `sender` until the stream fails.
-    async fn follow(
+    async fn forward_watch(
         self,
         parent: String,
         since: Option<u64>,
-        sender: mpsc::Sender<Reply<News>>,
-    ) -> Trouble {
-        let dropped = || Trouble::Failed("nobody listens".into());
+        sender: mpsc::Sender<Reply<Update>>,
+    ) -> RequestError {
+        let dropped = || RequestError::Failed("nobody listens".into());
 
         // Without a revision to resume from, start with a snapshot.
         let since = match since {
@@ -229,7 +234,7 @@ impl EtcdClient {
             None => match self.list(&parent, true).await {
                 Ok(state) => {
                     let zxid = state.zxid;
-                    if sender.send(Ok(News::Snapshot(state))).await.is_err() {
+                    if sender.send(Ok(Update::Snapshot(state))).await.is_err() {
                         return dropped();
                     }
                     zxid
@@ -238,7 +243,7 @@ impl EtcdClient {
             },
         };
 
-        let (first, end) = below(&parent);
+        let (first, end) = child_range(&parent);
         let body = json!({ "create_request": {
             "key": encode(&first),
             "range_end": encode(&end),
@@ -258,29 +263,29 @@ impl EtcdClient {
         loop {
             match response.chunk().await {
                 Ok(Some(chunk)) if buffer.len() < LINE_BYTES_MAX => buffer.extend(&chunk),
-                Ok(_) => return Trouble::Failed("the stream has ended".into()),
-                Err(err) => return Trouble::Failed(err.to_string()),
+                Ok(_) => return RequestError::Failed("the stream has ended".into()),
+                Err(err) => return RequestError::Failed(err.to_string()),
             }
 
             // Each line of the stream is one JSON message.
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
                 let Ok(message) = serde_json::from_slice::<Value>(&line) else {
-                    return Trouble::Failed("a line that is no JSON".into());
+                    return RequestError::Failed("a line that is no JSON".into());
                 };
 
                 if int(&message["result"]["compact_revision"]) > 0 {
                     // The revision was compacted, so the next subscription must start with a
                     // snapshot.
-                    let _ = sender.send(Ok(News::Reset)).await;
+                    let _ = sender.send(Ok(Update::Reset)).await;
                 }
                 if message["result"]["canceled"] == json!(true) || message.get("error").is_some() {
-                    return Trouble::Failed(format!("the watch was cancelled: {message}"));
+                    return RequestError::Failed(format!("the watch was cancelled: {message}"));
                 }
 
-                let mut updates = changes(&message["result"]["events"]);
+                let mut updates = group_events(&message["result"]["events"]);
                 if may_skip && !updates.is_empty() {
-                    updates.insert(0, News::CatchUp(revision(&message["result"])));
+                    updates.insert(0, Update::CatchUp(revision(&message["result"])));
                     may_skip = false;
                 }
                 for update in updates {
@@ -293,7 +298,7 @@ impl EtcdClient {
     }
 }
 
-fn lease(session: &Session) -> i64 {
+fn lease_id(session: &Session) -> i64 {
     session.id.parse().unwrap_or(0)
 }
 
@@ -306,11 +311,13 @@ impl TargetClient for EtcdClient {
         async { Ok(()) }.boxed()
     }
 
-    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvAnswer>> {
+    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvResponse>> {
         async move {
-            match self.carry_out(call, seen_zxid).await? {
+            match self.execute(call, seen_zxid).await? {
                 // Report a missing key as `NoNode`, like the other protocols do.
-                KvAnswer::Read { seen: None, .. } => Err(Trouble::Refused(Refusal::NoNode)),
+                KvResponse::Read { seen: None, .. } => {
+                    Err(RequestError::Refused(Rejection::NoNode))
+                }
                 response => Ok(response),
             }
         }
@@ -320,7 +327,7 @@ impl TargetClient for EtcdClient {
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>> {
         async move {
             let body = json!({ "TTL": timeout_ms.div_ceil(1_000).to_string() });
-            let response = self.ask("lease/grant", body, true).await?;
+            let response = self.call("lease/grant", body, true).await?;
             let timeout_ms = u64::try_from(int(&response["TTL"])).unwrap_or(0) * 1_000;
             Ok(Session { id: int(&response["ID"]).to_string(), secret: Vec::new(), timeout_ms })
         }
@@ -330,9 +337,9 @@ impl TargetClient for EtcdClient {
     fn renew<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<bool>> {
         async move {
             let body = json!({ "ID": session.id });
-            let response = self.ask("lease/keepalive", body, true).await?;
+            let response = self.call("lease/keepalive", body, true).await?;
             match int(&response["result"]["TTL"]) {
-                0 => Err(Trouble::Expired),
+                0 => Err(RequestError::Expired),
                 _ => Ok(true),
             }
         }
@@ -342,24 +349,24 @@ impl TargetClient for EtcdClient {
     fn close<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<()>> {
         async move {
             let body = json!({ "ID": session.id });
-            self.ask("lease/revoke", body, true).await.map(|_| ())
+            self.call("lease/revoke", body, true).await.map(|_| ())
         }
         .boxed()
     }
 
     fn hold<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>> {
-        self.create(path, b"1", lease(session)).boxed()
+        self.create(path, b"1", lease_id(session)).boxed()
     }
 
     fn release<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>> {
         async move {
-            let is_owner = json!([compare(path, "LEASE", "EQUAL", lease(session))]);
+            let is_owner = json!([compare(path, "LEASE", "EQUAL", lease_id(session))]);
             let delete = json!([{ "request_delete_range": { "key": encode(path) } }]);
             let response = self.txn(is_owner, delete, json!([])).await?;
             if response["succeeded"] == json!(true) {
                 Ok(revision(&response))
             } else {
-                Err(Trouble::Refused(Refusal::NoNode))
+                Err(RequestError::Refused(Rejection::NoNode))
             }
         }
         .boxed()
@@ -370,16 +377,16 @@ impl TargetClient for EtcdClient {
         session: &'a Session,
         path: &'a str,
         value: &'a str,
-        claiming: Claiming,
+        claiming: ClaimMode,
     ) -> BoxFuture<'a, Reply<Added>> {
         match claiming {
-            Claiming::Exclusive => async move {
-                let zxid = self.create(path, value.as_bytes(), lease(session)).await?;
-                Ok(Added { name: name(path).to_owned(), zxid })
+            ClaimMode::Exclusive => async move {
+                let zxid = self.create(path, value.as_bytes(), lease_id(session)).await?;
+                Ok(Added { name: base_name(path).to_owned(), zxid })
             }
             .boxed(),
-            Claiming::Sequential => unsupported("sequential keys"),
-            Claiming::Campaign => self.campaign(path, value, lease(session)).boxed(),
+            ClaimMode::Sequential => unsupported("sequential keys"),
+            ClaimMode::Campaign => self.campaign(path, value, lease_id(session)).boxed(),
         }
     }
 
@@ -389,13 +396,13 @@ impl TargetClient for EtcdClient {
         path: &'a str,
         value: &'a str,
     ) -> BoxFuture<'a, Reply<()>> {
-        let lease = session.map_or(0, lease).to_string();
+        let lease = session.map_or(0, lease_id).to_string();
         let body = json!({ "key": encode(path), "value": encode(value), "lease": lease });
-        async move { self.ask("kv/put", body, true).await.map(drop) }.boxed()
+        async move { self.call("kv/put", body, true).await.map(drop) }.boxed()
     }
 
     fn oldest_child<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Reply<Option<String>>> {
-        let (first, end) = below(parent);
+        let (first, end) = child_range(parent);
         let body = json!({
             "key": encode(&first),
             "range_end": encode(&end),
@@ -404,31 +411,31 @@ impl TargetClient for EtcdClient {
             "limit": "1",
         });
         async move {
-            let response = self.ask("kv/range", body, false).await?;
+            let response = self.call("kv/range", body, false).await?;
             let key = response["kvs"].get(0).map(|kv| decode(&kv["key"]));
-            Ok(key.map(|key| name(&String::from_utf8_lossy(&key)).to_owned()))
+            Ok(key.map(|key| base_name(&String::from_utf8_lossy(&key)).to_owned()))
         }
         .boxed()
     }
 
     fn delete_prefix<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Reply<()>> {
-        let (first, end) = below(parent);
+        let (first, end) = child_range(parent);
         let body = json!({ "key": encode(&first), "range_end": encode(&end) });
-        async move { self.ask("kv/deleterange", body, true).await.map(drop) }.boxed()
+        async move { self.call("kv/deleterange", body, true).await.map(drop) }.boxed()
     }
 
     fn add<'a>(&'a self, _: &'a str, _: u64) -> BoxFuture<'a, Reply<Added>> {
-        async { Err(Trouble::Denied("etcd has no sequential keys".into())) }.boxed()
+        async { Err(RequestError::Denied("etcd has no sequential keys".into())) }.boxed()
     }
 
-    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<State>> {
+    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<ChildList>> {
         self.list(parent, is_stale).boxed()
     }
 
     fn watch(&self, parent: &str, since: Option<u64>) -> Subscription {
         let client = self.clone();
         let parent = parent.to_owned();
-        Subscription::start(move |sender| client.follow(parent, since, sender))
+        Subscription::start(move |sender| client.forward_watch(parent, since, sender))
     }
 
     fn register<'a>(
@@ -440,9 +447,9 @@ impl TargetClient for EtcdClient {
         async move {
             let id = provider.id.as_deref().unwrap_or_default();
             let key = format!("{}/{id}", providers_path(service));
-            let data =
-                serde_json::to_vec(provider).map_err(|err| Trouble::Failed(err.to_string()))?;
-            let put = json!([put(&key, &data, lease(session))]);
+            let data = serde_json::to_vec(provider)
+                .map_err(|err| RequestError::Failed(err.to_string()))?;
+            let put = json!([put(&key, &data, lease_id(session))]);
             self.txn(json!([]), put, json!([])).await.map(|_| ())
         }
         .boxed()

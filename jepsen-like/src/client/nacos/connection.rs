@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::message::Message;
-use crate::client::{Reply, Trouble};
+use crate::client::{Reply, RequestError};
 
 /// The maximum number of pushes that are queued for the subscription. Further ones are dropped.
 const PUSHES_MAX: usize = 256;
@@ -27,16 +27,16 @@ pub(super) struct Connection {
     addr: String,
     requests: SendRequest<Bytes>,
     stream: std::sync::Mutex<SendStream<Bytes>>,
-    has_ended: AtomicBool,
-    driving: Task,
-    _reading: Task,
-    patience: Duration,
+    is_closed: AtomicBool,
+    driver: AbortOnDrop,
+    _reader: AbortOnDrop,
+    request_timeout: Duration,
 }
 
 /// A task that is aborted when this handle is dropped.
-struct Task(JoinHandle<()>);
+struct AbortOnDrop(JoinHandle<()>);
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -49,30 +49,30 @@ impl Connection {
         addr: &str,
         request_timeout: Duration,
     ) -> Reply<(Connection, mpsc::Receiver<Message>)> {
-        let opened = timeout(request_timeout, Self::shake_hands(addr, request_timeout)).await;
-        opened.map_err(|_| Trouble::Failed(format!("no connection to {addr} in time")))?
+        let opened = timeout(request_timeout, Self::handshake(addr, request_timeout)).await;
+        opened.map_err(|_| RequestError::Failed(format!("no connection to {addr} in time")))?
     }
 
-    async fn shake_hands(
+    async fn handshake(
         addr: &str,
         request_timeout: Duration,
     ) -> Reply<(Connection, mpsc::Receiver<Message>)> {
         // Nothing is registered yet, so every error is a definite failure.
-        let failed = |err: h2::Error| Trouble::Failed(format!("{addr}: {err}"));
+        let failed = |err: h2::Error| RequestError::Failed(format!("{addr}: {err}"));
         let socket = TcpStream::connect(addr).await;
-        let socket = socket.map_err(|err| Trouble::Failed(format!("{addr}: {err}")))?;
+        let socket = socket.map_err(|err| RequestError::Failed(format!("{addr}: {err}")))?;
         let _ = socket.set_nodelay(true);
         let (requests, connection) = h2::client::handshake(socket).await.map_err(failed)?;
-        let driver = Task(tokio::spawn(async move {
+        let driver = AbortOnDrop(tokio::spawn(async move {
             // Connection errors surface in the requests, which fail from then on.
             let _ = connection.await;
         }));
 
-        ask(addr, &requests, &Message::new("ServerCheckRequest", json!({})), false).await?;
+        call_unary(addr, &requests, &Message::new("ServerCheckRequest", json!({})), false).await?;
 
         // Open the bidirectional stream, which identifies the client and carries the server's
         // pushes.
-        let request = request(addr, "BiRequestStream/requestBiStream")?;
+        let request = grpc_request(addr, "BiRequestStream/requestBiStream")?;
         let mut requests = requests.ready().await.map_err(failed)?;
         let (response, mut stream) = requests.send_request(request, false).map_err(failed)?;
         let setup = json!({ "clientVersion": "roost-jepsen", "tenant": "", "labels": {} });
@@ -85,37 +85,38 @@ impl Connection {
             addr: addr.to_owned(),
             requests,
             stream: std::sync::Mutex::new(stream),
-            has_ended: AtomicBool::new(false),
-            driving: driver,
-            _reading: Task(tokio::spawn(read(pushes, sender))),
-            patience: request_timeout,
+            is_closed: AtomicBool::new(false),
+            driver,
+            _reader: AbortOnDrop(tokio::spawn(read_pushes(pushes, sender))),
+            request_timeout,
         };
         Ok((connection, receiver))
     }
 
     /// Returns whether the connection is still usable, as far as the client knows.
     pub(super) fn is_open(&self) -> bool {
-        !self.has_ended.load(Ordering::Relaxed) && !self.driving.0.is_finished()
+        !self.is_closed.load(Ordering::Relaxed) && !self.driver.0.is_finished()
     }
 
     /// Closes the connection.
-    pub(super) fn end(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
-        self.driving.0.abort();
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.driver.0.abort();
     }
 
     /// Sends a request and returns the body of the response. Closes the connection after a timeout
     /// or any other error except a denial.
     ///
     /// Fails with [`RequestError::Expired`] if the server no longer knows the connection.
-    pub(super) async fn ask(&self, kind: &str, body: Value, is_write: bool) -> Reply<Value> {
+    pub(super) async fn call(&self, kind: &str, body: Value, is_write: bool) -> Reply<Value> {
         let message = Message::new(kind, body);
-        let request = ask(&self.addr, &self.requests, &message, is_write);
-        let timed_out = || Trouble::unanswered(is_write, format!("{}: silence", self.addr));
-        let reply = timeout(self.patience, request).await.unwrap_or_else(|_| Err(timed_out()));
+        let request = call_unary(&self.addr, &self.requests, &message, is_write);
+        let timed_out = || RequestError::no_response(is_write, format!("{}: silence", self.addr));
+        let reply =
+            timeout(self.request_timeout, request).await.unwrap_or_else(|_| Err(timed_out()));
 
-        if reply.as_ref().is_err_and(|err| !matches!(err, Trouble::Denied(_))) {
-            self.end();
+        if reply.as_ref().is_err_and(|err| !matches!(err, RequestError::Denied(_))) {
+            self.close();
         }
         reply
     }
@@ -130,22 +131,23 @@ impl Connection {
     }
 }
 
-fn request(addr: &str, path: &str) -> Reply<Request<()>> {
+fn grpc_request(addr: &str, path: &str) -> Reply<Request<()>> {
     let request = Request::builder().method(Method::POST).uri(format!("http://{addr}/{path}"));
     let request = request.header(header::CONTENT_TYPE, "application/grpc").header("te", "trailers");
-    request.body(()).map_err(|err| Trouble::Failed(err.to_string()))
+    request.body(()).map_err(|err| RequestError::Failed(err.to_string()))
 }
 
 /// Makes a unary gRPC call and returns the body of the response.
-async fn ask(
+async fn call_unary(
     addr: &str,
     requests: &SendRequest<Bytes>,
     message: &Message,
     is_write: bool,
 ) -> Reply<Value> {
-    let no_response = |reason: String| Trouble::unanswered(is_write, format!("{addr}: {reason}"));
-    let request = request(addr, "Request/request")?;
-    let unsent = |err: h2::Error| Trouble::Failed(format!("{addr}: {err}"));
+    let no_response =
+        |reason: String| RequestError::no_response(is_write, format!("{addr}: {reason}"));
+    let request = grpc_request(addr, "Request/request")?;
+    let unsent = |err: h2::Error| RequestError::Failed(format!("{addr}: {err}"));
     let mut requests = requests.clone().ready().await.map_err(unsent)?;
     let (response, mut stream) = requests.send_request(request, false).map_err(unsent)?;
     let sent = stream.send_data(message.encode().into(), true);
@@ -155,7 +157,7 @@ async fn ask(
     let mut buffer = Vec::new();
     loop {
         if let Some(response) = Message::take(&mut buffer).map_err(&no_response)? {
-            return judge(response, is_write);
+            return parse_response(response, is_write);
         }
         if !receive(&mut body, &mut buffer).await {
             return Err(no_response("no answer".into()));
@@ -164,12 +166,15 @@ async fn ask(
 }
 
 /// Returns the body of a successful response, or the error that the response reports.
-fn judge(response: Message, is_write: bool) -> Reply<Value> {
+fn parse_response(response: Message, is_write: bool) -> Reply<Value> {
     let number = |name: &str| response.body[name].as_i64().unwrap_or(0);
     match (number("resultCode"), number("errorCode")) {
         (200, _) => Ok(response.body),
-        (_, UNREGISTERED) => Err(Trouble::Expired),
-        _ => Err(Trouble::unanswered(is_write, format!("{}: {}", response.kind, response.body))),
+        (_, UNREGISTERED) => Err(RequestError::Expired),
+        _ => Err(RequestError::no_response(
+            is_write,
+            format!("{}: {}", response.kind, response.body),
+        )),
     }
 }
 
@@ -181,7 +186,7 @@ pub(super) async fn receive(body: &mut RecvStream, buffer: &mut Vec<u8>) -> bool
 }
 
 /// Forwards the server's pushes to `sender` until the connection closes.
-async fn read(mut body: RecvStream, sender: mpsc::Sender<Message>) {
+async fn read_pushes(mut body: RecvStream, sender: mpsc::Sender<Message>) {
     let mut buffer = Vec::new();
     while receive(&mut body, &mut buffer).await {
         while let Ok(Some(push)) = Message::take(&mut buffer) {

@@ -8,7 +8,7 @@
 use serde_json::Value;
 
 /// The size of a gRPC frame header: a compression flag and the message length.
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 /// Protobuf wire types.
 const VARINT: u64 = 0;
 const BYTES: u64 = 2;
@@ -44,15 +44,15 @@ impl Message {
     /// Removes and decodes the first message in `buffer`. Returns `None` if the message is
     /// incomplete, and fails if it is compressed or malformed.
     pub(super) fn take(buffer: &mut Vec<u8>) -> Result<Option<Message>, String> {
-        let Some([flag, length @ ..]) = buffer.first_chunk::<HEAD>().copied() else {
+        let Some([flag, length @ ..]) = buffer.first_chunk::<HEADER_LEN>().copied() else {
             return Ok(None);
         };
-        let end = HEAD + u32::from_be_bytes(length) as usize;
+        let end = HEADER_LEN + u32::from_be_bytes(length) as usize;
         if buffer.len() < end {
             return Ok(None);
         }
 
-        let message = if flag == 0 { decode(&buffer[HEAD..end]) } else { None };
+        let message = if flag == 0 { decode(&buffer[HEADER_LEN..end]) } else { None };
         buffer.drain(..end);
         message.map(Some).ok_or_else(|| "a message that cannot be decoded".to_owned())
     }
@@ -71,17 +71,17 @@ fn append(buffer: &mut Vec<u8>, number: u64, bytes: &[u8]) {
 }
 
 fn decode(payload: &[u8]) -> Option<Message> {
-    let kind = String::from_utf8(field(field(payload, 2)?, 3)?.to_vec()).ok()?;
-    let body = serde_json::from_slice(field(field(payload, 3)?, 2)?).ok()?;
+    let kind = String::from_utf8(find_field(find_field(payload, 2)?, 3)?.to_vec()).ok()?;
+    let body = serde_json::from_slice(find_field(find_field(payload, 3)?, 2)?).ok()?;
     Some(Message { kind, body })
 }
 
 /// Returns the last length-delimited field with the number `wanted`.
-fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
+fn find_field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut found = None;
     while !message.is_empty() {
-        let key = varint(&mut message)?;
-        let value = varint(&mut message)?;
+        let key = read_varint(&mut message)?;
+        let value = read_varint(&mut message)?;
         match key & 7 {
             VARINT => {}
             BYTES => {
@@ -97,7 +97,7 @@ fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     found
 }
 
-fn varint(input: &mut &[u8]) -> Option<u64> {
+fn read_varint(input: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = input.split_first()?;

@@ -22,22 +22,24 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
-use super::{News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble};
+use super::{
+    ChildList, Providers, Reply, RequestError, Session, Subscription, TargetClient, Update,
+};
 use crate::check::set::Added;
-use crate::history::kv::{KvAnswer, KvCall};
+use crate::history::kv::{KvCall, KvResponse};
 use connection::Connection;
 
 const GROUP: &str = "DEFAULT_GROUP";
 /// How often an idle subscription checks that the server is still up.
-const PING_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The registration request of every instance, by session id and instance id. Shared by the clients
 /// of all nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Registered(Arc<std::sync::Mutex<BTreeMap<String, BTreeMap<String, Value>>>>);
+pub struct SessionInstances(Arc<std::sync::Mutex<BTreeMap<String, BTreeMap<String, Value>>>>);
 
-impl Registered {
-    fn of(&self, session: &Session) -> BTreeMap<String, Value> {
+impl SessionInstances {
+    fn get(&self, session: &Session) -> BTreeMap<String, Value> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&session.id).cloned().unwrap_or_default()
     }
@@ -52,10 +54,10 @@ impl Registered {
 pub struct NacosClient {
     node: u8,
     addr: String,
-    patience: Duration,
-    registered: Registered,
+    request_timeout: Duration,
+    registered: SessionInstances,
     /// The connection for queries, which belongs to no session.
-    own: Mutex<Option<Arc<Connection>>>,
+    query_connection: Mutex<Option<Arc<Connection>>>,
     /// The connection of each session, by session id.
     attached: Mutex<BTreeMap<String, Arc<Connection>>>,
 }
@@ -66,43 +68,43 @@ impl NacosClient {
         node: u8,
         addr: &str,
         request_timeout: Duration,
-        registered: Registered,
+        registered: SessionInstances,
     ) -> NacosClient {
         NacosClient {
             node,
             addr: addr.to_owned(),
-            patience: request_timeout,
+            request_timeout,
             registered,
-            own: Mutex::default(),
+            query_connection: Mutex::default(),
             attached: Mutex::default(),
         }
     }
 
     /// Returns the connection of `session`. If it has to reconnect, registers the session's
     /// instances again.
-    async fn attached(&self, session: &Session) -> Reply<Arc<Connection>> {
+    async fn connect_session(&self, session: &Session) -> Reply<Arc<Connection>> {
         let mut attached = self.attached.lock().await;
         if let Some(existing) = attached.get(&session.id).filter(|existing| existing.is_open()) {
             return Ok(Arc::clone(existing));
         }
 
         attached.remove(&session.id);
-        let connection = Arc::new(Connection::open(&self.addr, self.patience).await?.0);
-        for (_, request) in self.registered.of(session) {
-            connection.ask("InstanceRequest", request, true).await?;
+        let connection = Arc::new(Connection::open(&self.addr, self.request_timeout).await?.0);
+        for (_, request) in self.registered.get(session) {
+            connection.call("InstanceRequest", request, true).await?;
         }
 
         attached.insert(session.id.clone(), Arc::clone(&connection));
         Ok(connection)
     }
 
-    async fn own(&self) -> Reply<Arc<Connection>> {
-        let mut slot = self.own.lock().await;
+    async fn connect_for_queries(&self) -> Reply<Arc<Connection>> {
+        let mut slot = self.query_connection.lock().await;
         if let Some(existing) = slot.as_ref().filter(|existing| existing.is_open()) {
             return Ok(Arc::clone(existing));
         }
 
-        let connection = Arc::new(Connection::open(&self.addr, self.patience).await?.0);
+        let connection = Arc::new(Connection::open(&self.addr, self.request_timeout).await?.0);
         *slot = Some(Arc::clone(&connection));
         Ok(connection)
     }
@@ -110,7 +112,7 @@ impl NacosClient {
 
 /// Builds the request that registers an instance. Nacos derives its own id from the address, so the
 /// suite's id goes into the metadata.
-fn registration(service: &str, provider: &Registration) -> Value {
+fn register_request(service: &str, provider: &Registration) -> Value {
     let mut metadata = provider.metadata.clone();
     if let Some(id) = &provider.id {
         metadata.insert("id".to_owned(), id.clone());
@@ -126,22 +128,22 @@ fn registration(service: &str, provider: &Registration) -> Value {
 }
 
 /// Parses a service's instance list, keeping the instances that clients would call.
-fn state(info: &Value) -> State {
+fn parse_instances(info: &Value) -> ChildList {
     let hosts = info["hosts"].as_array().into_iter().flatten();
     let callable = hosts.filter(|host| host["healthy"] != false && host["enabled"] != false);
     let children = callable.filter_map(|host| {
         Some((host["metadata"]["id"].as_str()?.to_owned(), host.to_string().into_bytes()))
     });
-    State { zxid: info["lastRefTime"].as_u64().unwrap_or(0), children: children.collect() }
+    ChildList { zxid: info["lastRefTime"].as_u64().unwrap_or(0), children: children.collect() }
 }
 
 /// Forwards the lists that the server pushes to `sender` until the connection breaks.
-async fn follow(
+async fn forward_pushes(
     addr: String,
     request_timeout: Duration,
     service: String,
-    sender: mpsc::Sender<Reply<News>>,
-) -> Trouble {
+    sender: mpsc::Sender<Reply<Update>>,
+) -> RequestError {
     let (connection, mut pushes) = match Connection::open(&addr, request_timeout).await {
         Ok(opened) => opened,
         Err(err) => return err,
@@ -150,28 +152,29 @@ async fn follow(
     let subscribe = json!({
         "namespace": "", "serviceName": service, "groupName": GROUP, "subscribe": true, "clusters": "",
     });
-    let mut info = match connection.ask("SubscribeServiceRequest", subscribe, false).await {
+    let mut info = match connection.call("SubscribeServiceRequest", subscribe, false).await {
         Ok(mut response) => response["serviceInfo"].take(),
         Err(err) => return err,
     };
 
     loop {
-        if sender.send(Ok(News::Snapshot(state(&info)))).await.is_err() {
-            return Trouble::Failed("nobody listens".into());
+        if sender.send(Ok(Update::Snapshot(parse_instances(&info)))).await.is_err() {
+            return RequestError::Failed("nobody listens".into());
         }
 
         // Wait for the next list, checking the server's health while idle.
         info = loop {
-            match timeout(PING_EVERY, pushes.recv()).await {
+            match timeout(PING_INTERVAL, pushes.recv()).await {
                 Ok(Some(mut push)) => {
                     connection.acknowledge(&push);
                     if push.kind == "NotifySubscriberRequest" {
                         break push.body["serviceInfo"].take();
                     }
                 }
-                Ok(None) => return Trouble::Failed("the connection broke".into()),
+                Ok(None) => return RequestError::Failed("the connection broke".into()),
                 Err(_) => {
-                    if let Err(err) = connection.ask("HealthCheckRequest", json!({}), false).await {
+                    if let Err(err) = connection.call("HealthCheckRequest", json!({}), false).await
+                    {
                         return err;
                     }
                 }
@@ -180,8 +183,8 @@ async fn follow(
     }
 }
 
-fn lacking<T: Send + 'static>() -> BoxFuture<'static, Reply<T>> {
-    async { Err(Trouble::Denied("Nacos has no such thing".into())) }.boxed()
+fn not_supported<T: Send + 'static>() -> BoxFuture<'static, Reply<T>> {
+    async { Err(RequestError::Denied("Nacos has no such thing".into())) }.boxed()
 }
 
 impl TargetClient for NacosClient {
@@ -190,18 +193,18 @@ impl TargetClient for NacosClient {
     }
 
     fn ensure<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Reply<()>> {
-        lacking()
+        not_supported()
     }
 
-    fn kv<'a>(&'a self, _: &'a KvCall, _: u64) -> BoxFuture<'a, Reply<KvAnswer>> {
-        lacking()
+    fn kv<'a>(&'a self, _: &'a KvCall, _: u64) -> BoxFuture<'a, Reply<KvResponse>> {
+        not_supported()
     }
 
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>> {
         async move {
             let id = rand::random::<u64>().to_string();
             let session = Session { id, secret: Vec::new(), timeout_ms };
-            self.attached(&session).await?;
+            self.connect_session(&session).await?;
             Ok(session)
         }
         .boxed()
@@ -209,10 +212,10 @@ impl TargetClient for NacosClient {
 
     fn renew<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<bool>> {
         async move {
-            let connection = self.attached(session).await?;
-            match connection.ask("HealthCheckRequest", json!({}), true).await {
+            let connection = self.connect_session(session).await?;
+            match connection.call("HealthCheckRequest", json!({}), true).await {
                 // The server has dropped the connection and its instances, so register them again.
-                Err(Trouble::Expired) => self.attached(session).await.map(|_| true),
+                Err(RequestError::Expired) => self.connect_session(session).await.map(|_| true),
                 reply => reply.map(|_| true),
             }
         }
@@ -229,26 +232,26 @@ impl TargetClient for NacosClient {
     }
 
     fn hold<'a>(&'a self, _: &'a Session, _: &'a str) -> BoxFuture<'a, Reply<u64>> {
-        lacking()
+        not_supported()
     }
 
     fn release<'a>(&'a self, _: &'a Session, _: &'a str) -> BoxFuture<'a, Reply<u64>> {
-        lacking()
+        not_supported()
     }
 
     fn add<'a>(&'a self, _: &'a str, _: u64) -> BoxFuture<'a, Reply<Added>> {
-        lacking()
+        not_supported()
     }
 
-    fn children<'a>(&'a self, _: &'a str, _: bool) -> BoxFuture<'a, Reply<State>> {
-        lacking()
+    fn children<'a>(&'a self, _: &'a str, _: bool) -> BoxFuture<'a, Reply<ChildList>> {
+        not_supported()
     }
 
     fn watch(&self, parent: &str, _: Option<u64>) -> Subscription {
         let service = parent.split('/').nth(2).unwrap_or_default().to_owned();
         let addr = self.addr.clone();
-        let request_timeout = self.patience;
-        Subscription::start(move |sender| follow(addr, request_timeout, service, sender))
+        let request_timeout = self.request_timeout;
+        Subscription::start(move |sender| forward_pushes(addr, request_timeout, service, sender))
     }
 
     fn register<'a>(
@@ -258,11 +261,11 @@ impl TargetClient for NacosClient {
         provider: &'a Registration,
     ) -> BoxFuture<'a, Reply<()>> {
         async move {
-            let request = registration(service, provider);
-            let connection = self.attached(session).await?;
-            connection.ask("InstanceRequest", request.clone(), true).await?;
+            let request = register_request(service, provider);
+            let connection = self.connect_session(session).await?;
+            connection.call("InstanceRequest", request.clone(), true).await?;
 
-            let mut instances = self.registered.of(session);
+            let mut instances = self.registered.get(session);
             instances.insert(provider.id.clone().unwrap_or_default(), request);
             self.registered.set(session, instances);
             Ok(())
@@ -276,14 +279,14 @@ impl TargetClient for NacosClient {
         _: &'a str,
         id: &'a str,
     ) -> BoxFuture<'a, Reply<()>> {
-        let Some(session) = session else { return lacking() };
+        let Some(session) = session else { return not_supported() };
         async move {
-            let mut instances = self.registered.of(session);
+            let mut instances = self.registered.get(session);
             let Some(mut request) = instances.remove(id) else { return Ok(()) };
             request["type"] = json!("deregisterInstance");
 
-            let connection = self.attached(session).await?;
-            connection.ask("InstanceRequest", request, true).await?;
+            let connection = self.connect_session(session).await?;
+            connection.call("InstanceRequest", request, true).await?;
             self.registered.set(session, instances);
             Ok(())
         }
@@ -294,8 +297,8 @@ impl TargetClient for NacosClient {
         async move {
             let query =
                 json!({ "namespace": "", "serviceName": service, "groupName": GROUP, "cluster": "", "healthyOnly": true });
-            let response = self.own().await?.ask("ServiceQueryRequest", query, false).await?;
-            Ok(state(&response["serviceInfo"]).into())
+            let response = self.connect_for_queries().await?.call("ServiceQueryRequest", query, false).await?;
+            Ok(parse_instances(&response["serviceInfo"]).into())
         }
         .boxed()
     }

@@ -14,8 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::connection::receive;
 use super::message::Message;
-use super::{NacosClient, Registered};
-use crate::client::{News, TargetClient, providers_path};
+use super::{NacosClient, SessionInstances};
+use crate::client::{TargetClient, Update, providers_path};
 
 /// The state of the fake server.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Server {
         json!({ "lastRefTime": 7, "hosts": self.hosts.values().collect::<Vec<_>>() })
     }
 
-    fn answer(&mut self, Message { kind, body }: Message) -> Value {
+    fn handle(&mut self, Message { kind, body }: Message) -> Value {
         let operation = body["type"].as_str().unwrap_or(&kind).to_owned();
         self.sent.push(operation.clone());
 
@@ -79,11 +79,15 @@ async fn start() -> (String, Shared) {
 async fn serve(socket: TcpStream, server: Shared) {
     let mut connection = h2::server::handshake(socket).await.unwrap();
     while let Some(Ok((request, respond))) = connection.accept().await {
-        tokio::spawn(answer(request, respond, Arc::clone(&server)));
+        tokio::spawn(handle_request(request, respond, Arc::clone(&server)));
     }
 }
 
-async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, server: Shared) {
+async fn handle_request(
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    server: Shared,
+) {
     let is_stream = request.uri().path() == "/BiRequestStream/requestBiStream";
     let mut stream = respond.send_response(Response::new(()), false).unwrap();
 
@@ -103,7 +107,7 @@ async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, 
     let mut buffer = Vec::new();
     while receive(&mut body, &mut buffer).await {}
     let message = Message::take(&mut buffer).unwrap().unwrap();
-    let response = Message::new("Response", server.lock().unwrap().answer(message)).encode();
+    let response = Message::new("Response", server.lock().unwrap().handle(message)).encode();
     stream.send_data(response.into(), true).unwrap();
 }
 
@@ -115,7 +119,7 @@ fn provider(id: &str, port: u16) -> Registration {
 #[tokio::test]
 async fn instances_are_registered_again_when_their_client_reconnects() {
     let (addr, server) = start().await;
-    let registered = Registered::default();
+    let registered = SessionInstances::default();
     let [first, second] = [1, 2]
         .map(|node| NacosClient::new(node, &addr, Duration::from_secs(30), registered.clone()));
 
@@ -127,10 +131,10 @@ async fn instances_are_registered_again_when_their_client_reconnects() {
     assert_eq!(second.providers("web").await.unwrap().list, list(&[("a", 9_001)]));
 
     let mut subscription = second.watch(&providers_path("web"), None);
-    let Ok(News::Snapshot(snapshot)) = subscription.next().await else { panic!("no list") };
+    let Ok(Update::Snapshot(snapshot)) = subscription.next().await else { panic!("no list") };
     assert_eq!((snapshot.zxid, snapshot.children.len()), (7, 1));
     first.register(&session, "web", &provider("b", 9_002)).await.unwrap();
-    let Ok(News::Snapshot(snapshot)) = subscription.next().await else { panic!("no push") };
+    let Ok(Update::Snapshot(snapshot)) = subscription.next().await else { panic!("no push") };
     assert_eq!(snapshot.children.len(), 2);
 
     let count = || server.lock().unwrap().count("registerInstance");

@@ -8,13 +8,15 @@ use roost::client::model::Registration;
 use roost::jute::{Create, PathWatch, Request, Response, WriteOp};
 
 use super::connection::{Connection, SessionRequest};
-use super::{EPHEMERAL, SEQUENTIAL, ZkClient, follow, look, text, unexpected};
+use super::{
+    EPHEMERAL, SEQUENTIAL, ZkClient, encode_value, forward_watch, read_children, unexpected,
+};
 use crate::check::set::Added;
 use crate::client::{
-    Claiming, Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name,
-    providers_path, unsupported,
+    ChildList, ClaimMode, Providers, Reply, RequestError, Session, Subscription, TargetClient,
+    base_name, providers_path, unsupported,
 };
-use crate::history::kv::{KvAnswer, KvCall, Refusal};
+use crate::history::kv::{KvCall, KvResponse, Rejection};
 
 impl TargetClient for ZkClient {
     fn node(&self) -> u8 {
@@ -22,17 +24,17 @@ impl TargetClient for ZkClient {
     }
 
     fn ensure<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Reply<()>> {
-        self.make_parents(path).boxed()
+        self.ensure_path(path).boxed()
     }
 
-    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvAnswer>> {
-        self.carry_out(call, seen_zxid).boxed()
+    fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvResponse>> {
+        self.execute(call, seen_zxid).boxed()
     }
 
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>> {
         async move {
             let request = SessionRequest::New { timeout_ms };
-            let opened = Connection::open(&self.addr, self.patience, request, 0).await?;
+            let opened = Connection::open(&self.addr, self.request_timeout, request, 0).await?;
             let session = opened.session.clone();
             let mut connections = self.connections.lock().await;
             connections.attached.insert(session.id.clone(), Arc::new(opened));
@@ -43,10 +45,10 @@ impl TargetClient for ZkClient {
 
     fn renew<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<bool>> {
         async move {
-            let (connection, is_new) = self.attached(session).await?;
+            let (connection, is_new) = self.connect_session(session).await?;
             if !is_new {
                 // A ping keeps the session alive, but unlike attaching it guarantees nothing.
-                connection.ask(Request::Ping, true).await?;
+                connection.call(Request::Ping, true).await?;
             }
             Ok(is_new)
         }
@@ -66,8 +68,8 @@ impl TargetClient for ZkClient {
 
     fn close<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<()>> {
         async move {
-            let (connection, _) = self.attached(session).await?;
-            connection.ask(Request::CloseSession, true).await?;
+            let (connection, _) = self.connect_session(session).await?;
+            connection.call(Request::CloseSession, true).await?;
             self.connections.lock().await.attached.remove(&session.id);
             Ok(())
         }
@@ -80,8 +82,8 @@ impl TargetClient for ZkClient {
 
     fn release<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>> {
         async move {
-            let (connection, _) = self.attached(session).await?;
-            Ok(connection.ask(Request::Write(WriteOp::delete(path)), true).await?.0)
+            let (connection, _) = self.connect_session(session).await?;
+            Ok(connection.call(Request::Write(WriteOp::delete(path)), true).await?.0)
         }
         .boxed()
     }
@@ -91,19 +93,21 @@ impl TargetClient for ZkClient {
         session: &'a Session,
         path: &'a str,
         value: &'a str,
-        claiming: Claiming,
+        claiming: ClaimMode,
     ) -> BoxFuture<'a, Reply<Added>> {
         let flags = match claiming {
-            Claiming::Exclusive => EPHEMERAL,
-            Claiming::Sequential => EPHEMERAL | SEQUENTIAL,
-            Claiming::Campaign => return unsupported("campaigns"),
+            ClaimMode::Exclusive => EPHEMERAL,
+            ClaimMode::Sequential => EPHEMERAL | SEQUENTIAL,
+            ClaimMode::Campaign => return unsupported("campaigns"),
         };
 
         async move {
-            let (connection, _) = self.attached(session).await?;
+            let (connection, _) = self.connect_session(session).await?;
             let create = WriteOp::Create(Create::open(path, value.as_bytes(), flags));
-            match connection.ask(Request::Write(create), true).await? {
-                (zxid, Response::Path(path)) => Ok(Added { name: name(&path).to_owned(), zxid }),
+            match connection.call(Request::Write(create), true).await? {
+                (zxid, Response::Path(path)) => {
+                    Ok(Added { name: base_name(&path).to_owned(), zxid })
+                }
                 other => Err(unexpected(&other)),
             }
         }
@@ -123,35 +127,37 @@ impl TargetClient for ZkClient {
             };
 
             let created = self.create_ephemeral(session, path, value.as_bytes()).await;
-            if created != Err(Trouble::Refused(Refusal::NodeExists)) {
+            if created != Err(RequestError::Refused(Rejection::NodeExists)) {
                 return created.map(drop);
             }
 
-            let (connection, _) = self.attached(session).await?;
+            let (connection, _) = self.connect_session(session).await?;
             let set = WriteOp::set(path, value.as_bytes(), -1);
-            connection.ask(Request::Write(set), true).await.map(drop)
+            connection.call(Request::Write(set), true).await.map(drop)
         }
         .boxed()
     }
 
     fn add<'a>(&'a self, parent: &'a str, value: u64) -> BoxFuture<'a, Reply<Added>> {
         async move {
-            let create = Create::open(&format!("{parent}/e-"), &text(value), SEQUENTIAL);
+            let create = Create::open(&format!("{parent}/e-"), &encode_value(value), SEQUENTIAL);
             match self.write(WriteOp::Create(create)).await? {
-                (zxid, Response::Path(path)) => Ok(Added { name: name(&path).to_owned(), zxid }),
+                (zxid, Response::Path(path)) => {
+                    Ok(Added { name: base_name(&path).to_owned(), zxid })
+                }
                 other => Err(unexpected(&other)),
             }
         }
         .boxed()
     }
 
-    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<State>> {
+    fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<ChildList>> {
         async move {
-            let own = self.own(0).await?;
+            let own = self.own_connection(0).await?;
             if !is_stale {
-                own.ask(Request::Sync(parent.to_owned()), false).await?;
+                own.call(Request::Sync(parent.to_owned()), false).await?;
             }
-            look(&own, parent).await
+            read_children(&own, parent).await
         }
         .boxed()
     }
@@ -159,8 +165,8 @@ impl TargetClient for ZkClient {
     fn watch(&self, parent: &str, _: Option<u64>) -> Subscription {
         let addr = self.addr.clone();
         let parent = parent.to_owned();
-        let request_timeout = self.patience;
-        Subscription::start(move |sender| follow(addr, request_timeout, parent, sender))
+        let request_timeout = self.request_timeout;
+        Subscription::start(move |sender| forward_watch(addr, request_timeout, parent, sender))
     }
 
     fn register<'a>(
@@ -172,26 +178,26 @@ impl TargetClient for ZkClient {
         async move {
             let parent = providers_path(service);
             let path = format!("{parent}/{}", provider.id.as_deref().unwrap_or_default());
-            let data =
-                serde_json::to_vec(provider).map_err(|err| Trouble::Failed(err.to_string()))?;
+            let data = serde_json::to_vec(provider)
+                .map_err(|err| RequestError::Failed(err.to_string()))?;
 
             let mut created = self.create_ephemeral(session, &path, &data).await;
-            if created == Err(Trouble::Refused(Refusal::NoNode)) {
-                self.make_parents(&parent).await?;
+            if created == Err(RequestError::Refused(Rejection::NoNode)) {
+                self.ensure_path(&parent).await?;
                 created = self.create_ephemeral(session, &path, &data).await;
             }
-            if created != Err(Trouble::Refused(Refusal::NodeExists)) {
+            if created != Err(RequestError::Refused(Rejection::NodeExists)) {
                 return created.map(|_| ());
             }
 
             // The znode exists. That is a success if this session registered it earlier.
-            let (connection, _) = self.attached(session).await?;
+            let (connection, _) = self.connect_session(session).await?;
             let exists = Request::Exists(PathWatch { path, watch: false });
-            match connection.ask(exists, false).await? {
+            match connection.call(exists, false).await? {
                 (_, Response::Stat(stat)) if stat.ephemeral_owner.to_string() == session.id => {
                     Ok(())
                 }
-                _ => Err(Trouble::Refused(Refusal::NodeExists)),
+                _ => Err(RequestError::Refused(Rejection::NodeExists)),
             }
         }
         .boxed()
@@ -207,8 +213,8 @@ impl TargetClient for ZkClient {
             let delete = WriteOp::delete(&format!("{}/{id}", providers_path(service)));
             match session {
                 Some(session) => {
-                    let (connection, _) = self.attached(session).await?;
-                    connection.ask(Request::Write(delete), true).await.map(|_| ())
+                    let (connection, _) = self.connect_session(session).await?;
+                    connection.call(Request::Write(delete), true).await.map(|_| ())
                 }
                 None => self.write(delete).await.map(|_| ()),
             }
@@ -217,7 +223,11 @@ impl TargetClient for ZkClient {
     }
 
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>> {
-        async move { Ok(look(&*self.own(0).await?, &providers_path(service)).await?.into()) }
-            .boxed()
+        async move {
+            Ok(read_children(&*self.own_connection(0).await?, &providers_path(service))
+                .await?
+                .into())
+        }
+        .boxed()
     }
 }

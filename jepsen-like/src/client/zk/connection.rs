@@ -9,11 +9,11 @@ use roost::zk_client::{self, SharedConnection};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::{Reply, Session, Trouble};
-use crate::history::kv::Refusal;
+use crate::client::{Reply, RequestError, Session};
+use crate::history::kv::Rejection;
 
 /// The zxid and the body of a response.
-pub(super) type Answer = (u64, Response);
+pub(super) type ZxidResponse = (u64, Response);
 
 /// The session that a new connection asks for.
 #[derive(Clone, Copy)]
@@ -28,7 +28,7 @@ pub(super) enum SessionRequest<'a> {
 pub(super) struct Connection {
     pub(super) session: Session,
     pub(super) shared: SharedConnection,
-    patience: Duration,
+    request_timeout: Duration,
 }
 
 impl Connection {
@@ -41,7 +41,8 @@ impl Connection {
         seen_zxid: u64,
     ) -> Reply<Connection> {
         let is_new = matches!(request, SessionRequest::New { .. });
-        let failed = |reason: String| Trouble::unanswered(is_new, format!("{addr}: {reason}"));
+        let failed =
+            |reason: String| RequestError::no_response(is_new, format!("{addr}: {reason}"));
 
         let timeout_ms = match request {
             SessionRequest::Attach(session) => session.timeout_ms,
@@ -56,7 +57,7 @@ impl Connection {
 
         let opening = async {
             let stream = TcpStream::connect(addr).await;
-            let stream = stream.map_err(|err| Trouble::Failed(format!("{addr}: {err}")))?;
+            let stream = stream.map_err(|err| RequestError::Failed(format!("{addr}: {err}")))?;
             let _ = stream.set_nodelay(true);
             let opened = zk_client::Connection::open(Box::new(stream), &hello).await;
             opened.map_err(|err| failed(err.to_string()))
@@ -66,7 +67,7 @@ impl Connection {
 
         let response = &connection.session;
         if response.is_expired() {
-            return Err(Trouble::Expired);
+            return Err(RequestError::Expired);
         }
 
         let session = Session {
@@ -75,64 +76,68 @@ impl Connection {
             timeout_ms: u64::try_from(response.timeout_ms).unwrap_or(0),
         };
         let shared = SharedConnection::new(connection, false);
-        Ok(Connection { session, shared, patience: request_timeout })
+        Ok(Connection { session, shared, request_timeout })
     }
 
     /// Sends a request and returns its response.
-    pub(super) async fn ask(&self, request: Request, is_write: bool) -> Reply<Answer> {
-        self.ask_all(vec![request], is_write).await
+    pub(super) async fn call(&self, request: Request, is_write: bool) -> Reply<ZxidResponse> {
+        self.call_all(vec![request], is_write).await
     }
 
     /// Pipelines `requests` and returns the first error or else the last response. Closes the
     /// connection after any error that is not a response from the server.
-    pub(super) async fn ask_all(&self, requests: Vec<Request>, is_write: bool) -> Reply<Answer> {
+    pub(super) async fn call_all(
+        &self,
+        requests: Vec<Request>,
+        is_write: bool,
+    ) -> Reply<ZxidResponse> {
         if !self.shared.is_open() {
-            return Err(Trouble::Failed("the connection has ended".into()));
+            return Err(RequestError::Failed("the connection has ended".into()));
         }
 
         let opcodes: Vec<i32> = requests.iter().map(Request::opcode).collect();
-        let sent = timeout(self.patience, self.shared.ask_all(requests)).await;
+        let sent = timeout(self.request_timeout, self.shared.ask_all(requests)).await;
         let reply = match sent.unwrap_or_else(|_| Err("no answer in time".into())) {
             Ok(responses) => {
                 let replies = opcodes.into_iter().zip(responses).map(|(opcode, (zxid, result))| {
                     let mapped =
                         result.map(|response| (u64::try_from(zxid).unwrap_or(0), response));
-                    mapped.map_err(|err| refusal(err, opcode))
+                    mapped.map_err(|err| classify_error(err, opcode))
                 });
                 replies
                     .reduce(|earlier, reply| earlier.and(reply))
                     .expect("each request has a reply")
             }
-            Err(reason) => Err(Trouble::unanswered(is_write, reason)),
+            Err(reason) => Err(RequestError::no_response(is_write, reason)),
         };
 
-        if reply.as_ref().is_err_and(|error| !error.is_answer()) {
-            self.shared.end("it failed before");
+        if reply.as_ref().is_err_and(|error| !error.is_response()) {
+            self.shared.close("it failed before");
         }
         reply
     }
 }
 
 /// Classifies a ZooKeeper error code by whether the request may have taken effect.
-pub(super) fn refusal(err: i32, opcode: i32) -> Trouble {
+pub(super) fn classify_error(err: i32, opcode: i32) -> RequestError {
     let is = |code: Code| err == code.number();
     if is(Code::NoNode) {
-        Trouble::Refused(Refusal::NoNode)
+        RequestError::Refused(Rejection::NoNode)
     } else if is(Code::NodeExists) {
-        Trouble::Refused(Refusal::NodeExists)
+        RequestError::Refused(Rejection::NodeExists)
     } else if is(Code::BadVersion) {
-        Trouble::Refused(Refusal::BadVersion)
+        RequestError::Refused(Rejection::BadVersion)
     } else if is(Code::SessionExpired) {
-        Trouble::Expired
+        RequestError::Expired
     } else if err < Code::NoNode.number() {
         // An API error: the server rejected the request and changed nothing.
-        Trouble::Denied(format!("error {err}"))
+        RequestError::Denied(format!("error {err}"))
     } else {
         // A system error, after which the outcome of a write is unknown.
         let is_read = matches!(
             opcode,
             opcodes::GET_DATA | opcodes::EXISTS | opcodes::GET_CHILDREN | opcodes::MULTI_READ
         );
-        Trouble::unanswered(!is_read, format!("error {err}"))
+        RequestError::no_response(!is_read, format!("error {err}"))
     }
 }

@@ -24,9 +24,9 @@ use roost::types::Stat;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
 
-use super::{News, Reply, Session, State, Trouble, number};
-use crate::history::kv::{KvAnswer, KvCall, Refusal, Seen};
-use connection::{Answer, Connection, SessionRequest, refusal};
+use super::{ChildList, Reply, RequestError, Session, Update, parse_value};
+use crate::history::kv::{KvCall, KvResponse, Rejection, Seen};
+use connection::{Connection, SessionRequest, ZxidResponse, classify_error};
 
 /// Flags of a create request.
 const EPHEMERAL: i32 = 1;
@@ -34,16 +34,16 @@ const SEQUENTIAL: i32 = 2;
 /// The mode of a persistent watch on a znode and all its descendants.
 const RECURSIVE: i32 = 1;
 /// The timeout of the client's private session.
-const OWN_TIMEOUT_MS: u64 = 6_000;
+const PRIVATE_SESSION_TIMEOUT_MS: u64 = 6_000;
 /// How often an idle subscription pings the server.
-const PING_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a subscription waits for more events before it reads the children again.
-const SETTLE: Duration = Duration::from_millis(2);
+const DEBOUNCE: Duration = Duration::from_millis(2);
 /// The maximum number of znodes per read request. This keeps requests and responses well below the
 /// servers' size limits.
 const READ_MAX: usize = 500;
 /// How many times to try reading the children and their data from a single state.
-const LOOKS: u32 = 20;
+const LIST_ATTEMPTS: u32 = 20;
 
 /// The open connections of a client.
 #[derive(Default)]
@@ -65,7 +65,7 @@ struct Connections {
 pub struct ZkClient {
     node: u8,
     addr: String,
-    patience: Duration,
+    request_timeout: Duration,
     connections: Mutex<Connections>,
     /// Paths that are known to exist.
     ensured: std::sync::Mutex<std::collections::BTreeSet<String>>,
@@ -76,18 +76,12 @@ impl ZkClient {
     pub fn new(node: u8, addr: &str, request_timeout: Duration) -> ZkClient {
         let addr = addr.to_owned();
         let connections = Mutex::default();
-        ZkClient {
-            node,
-            addr,
-            patience: request_timeout,
-            connections,
-            ensured: std::sync::Mutex::default(),
-        }
+        ZkClient { node, addr, request_timeout, connections, ensured: std::sync::Mutex::default() }
     }
 
     /// Returns the connection of the private session, reconnecting unless the server is known to
     /// have reached `seen_zxid`.
-    async fn own(&self, seen_zxid: u64) -> Reply<Arc<Connection>> {
+    async fn own_connection(&self, seen_zxid: u64) -> Reply<Arc<Connection>> {
         let mut connections = self.connections.lock().await;
         if let Some(own) = connections.own.as_ref().filter(|own| own.shared.is_open())
             && connections.own_zxid >= seen_zxid
@@ -98,18 +92,20 @@ impl ZkClient {
         // Resume the private session if possible, and otherwise open a new one.
         connections.own = None;
         let session = connections.own_session.clone();
-        let open = |request| Connection::open(&self.addr, self.patience, request, seen_zxid);
+        let open = |request| Connection::open(&self.addr, self.request_timeout, request, seen_zxid);
         let opened = match &session {
             Some(session) => open(SessionRequest::Attach(session)).await,
-            None => Err(Trouble::Expired),
+            None => Err(RequestError::Expired),
         };
         let opened = match opened {
-            Err(Trouble::Expired) => open(SessionRequest::New { timeout_ms: OWN_TIMEOUT_MS }).await,
+            Err(RequestError::Expired) => {
+                open(SessionRequest::New { timeout_ms: PRIVATE_SESSION_TIMEOUT_MS }).await
+            }
             opened => opened,
         };
 
         // The caller's request has not been sent, so any error is a definite failure.
-        let not_sent = |err: Trouble| Trouble::Failed(err.to_string());
+        let not_sent = |err: RequestError| RequestError::Failed(err.to_string());
         let opened = Arc::new(opened.map_err(not_sent)?);
 
         connections.own_session = Some(opened.session.clone());
@@ -118,13 +114,13 @@ impl ZkClient {
         Ok(opened)
     }
 
-    async fn saw(&self, zxid: u64) {
+    async fn observe_zxid(&self, zxid: u64) {
         let mut connections = self.connections.lock().await;
         connections.own_zxid = connections.own_zxid.max(zxid);
     }
 
     /// Returns the connection of `session`, and whether it was just opened.
-    async fn attached(&self, session: &Session) -> Reply<(Arc<Connection>, bool)> {
+    async fn connect_session(&self, session: &Session) -> Reply<(Arc<Connection>, bool)> {
         let mut connections = self.connections.lock().await;
         let existing = connections.attached.get(&session.id);
         if let Some(existing) = existing.filter(|existing| existing.shared.is_open()) {
@@ -133,9 +129,10 @@ impl ZkClient {
 
         connections.attached.remove(&session.id);
         let opened =
-            Connection::open(&self.addr, self.patience, SessionRequest::Attach(session), 0).await;
+            Connection::open(&self.addr, self.request_timeout, SessionRequest::Attach(session), 0)
+                .await;
         let not_sent = |err| match err {
-            Trouble::Unknown(reason) => Trouble::Failed(reason),
+            RequestError::Unknown(reason) => RequestError::Failed(reason),
             other => other,
         };
         let opened = Arc::new(opened.map_err(not_sent)?);
@@ -144,33 +141,33 @@ impl ZkClient {
         Ok((opened, true))
     }
 
-    async fn write(&self, op: WriteOp) -> Reply<Answer> {
-        let response = self.own(0).await?.ask(Request::Write(op), true).await?;
-        self.saw(response.0).await;
+    async fn write(&self, op: WriteOp) -> Reply<ZxidResponse> {
+        let response = self.own_connection(0).await?.call(Request::Write(op), true).await?;
+        self.observe_zxid(response.0).await;
         Ok(response)
     }
 
     /// Sends a read request, preceded by a `sync` of `path` if `needs_sync` is set.
-    async fn read(&self, path: &str, request: Request, needs_sync: bool) -> Reply<Answer> {
-        let own = self.own(0).await?;
+    async fn read(&self, path: &str, request: Request, needs_sync: bool) -> Reply<ZxidResponse> {
+        let own = self.own_connection(0).await?;
         let response = if needs_sync {
-            own.ask_all(vec![Request::Sync(path.to_owned()), request], false).await?
+            own.call_all(vec![Request::Sync(path.to_owned()), request], false).await?
         } else {
-            own.ask(request, false).await?
+            own.call(request, false).await?
         };
-        self.saw(response.0).await;
+        self.observe_zxid(response.0).await;
         Ok(response)
     }
 
-    async fn carry_out(&self, call: &KvCall, seen_zxid: u64) -> Reply<KvAnswer> {
+    async fn execute(&self, call: &KvCall, seen_zxid: u64) -> Reply<KvResponse> {
         match call {
-            KvCall::Read { key } => read_one(self.read(key, get(key), true).await?),
+            KvCall::Read { key } => parse_read(self.read(key, get(key), true).await?),
             KvCall::ReadStale { key } => {
-                self.own(seen_zxid).await?;
-                read_one(self.read(key, get(key), false).await?)
+                self.own_connection(seen_zxid).await?;
+                parse_read(self.read(key, get(key), false).await?)
             }
             KvCall::Create { key, value } => {
-                let create = WriteOp::Create2(Create::open(key, &text(*value), 0));
+                let create = WriteOp::Create2(Create::open(key, &encode_value(*value), 0));
                 match self.write(create).await? {
                     (zxid, Response::Created(created)) => done(zxid, Some(created.stat.version)),
                     other => Err(unexpected(&other)),
@@ -180,27 +177,28 @@ impl ZkClient {
             KvCall::Cas { key, version, to, .. } => self.set(key, *to, *version).await,
             KvCall::Delete { key } => done(self.write(WriteOp::delete(key)).await?.0, None),
             KvCall::SetAll { writes } => {
-                let set = |(path, value): &(String, u64)| WriteOp::set(path, &text(*value), -1);
+                let set =
+                    |(path, value): &(String, u64)| WriteOp::set(path, &encode_value(*value), -1);
                 let request = Request::Multi(Ops(writes.iter().map(set).collect()));
-                set_all(self.own(0).await?.ask(request, true).await?)
+                parse_multi(self.own_connection(0).await?.call(request, true).await?)
             }
             KvCall::ReadAll { keys } => {
                 let first = keys.first().map_or("/", String::as_str);
                 let gets = keys.iter().map(|key| ReadOp::data(key)).collect();
-                read_all(self.read(first, Request::MultiRead(Ops(gets)), true).await?)
+                parse_multi_read(self.read(first, Request::MultiRead(Ops(gets)), true).await?)
             }
         }
     }
 
-    async fn set(&self, key: &str, value: u64, version: i32) -> Reply<KvAnswer> {
-        match self.write(WriteOp::set(key, &text(value), version)).await? {
+    async fn set(&self, key: &str, value: u64, version: i32) -> Reply<KvResponse> {
+        match self.write(WriteOp::set(key, &encode_value(value), version)).await? {
             (zxid, Response::Stat(stat)) => done(zxid, Some(stat.version)),
             other => Err(unexpected(&other)),
         }
     }
 
     /// Creates `path` and all its ancestors, unless it is known to exist.
-    async fn make_parents(&self, path: &str) -> Reply<()> {
+    async fn ensure_path(&self, path: &str) -> Reply<()> {
         let is_known =
             |path: &str| self.ensured.lock().unwrap_or_else(PoisonError::into_inner).contains(path);
         if is_known(path) {
@@ -209,7 +207,7 @@ impl ZkClient {
 
         for (end, _) in path.match_indices('/').skip(1).chain([(path.len(), "")]) {
             match self.write(WriteOp::Create(Create::open(&path[..end], b"", 0))).await {
-                Ok(_) | Err(Trouble::Refused(Refusal::NodeExists)) => {}
+                Ok(_) | Err(RequestError::Refused(Rejection::NodeExists)) => {}
                 Err(err) => return Err(err),
             }
         }
@@ -219,13 +217,13 @@ impl ZkClient {
     }
 
     async fn create_ephemeral(&self, session: &Session, path: &str, data: &[u8]) -> Reply<u64> {
-        let (connection, _) = self.attached(session).await?;
+        let (connection, _) = self.connect_session(session).await?;
         let create = WriteOp::Create2(Create::open(path, data, EPHEMERAL));
-        Ok(connection.ask(Request::Write(create), true).await?.0)
+        Ok(connection.call(Request::Write(create), true).await?.0)
     }
 }
 
-fn text(value: u64) -> Vec<u8> {
+fn encode_value(value: u64) -> Vec<u8> {
     value.to_string().into_bytes()
 }
 
@@ -233,30 +231,30 @@ fn get(path: &str) -> Request {
     Request::Read(ReadOp::data(path))
 }
 
-fn done(zxid: u64, version: Option<i32>) -> Reply<KvAnswer> {
-    Ok(KvAnswer::Done { zxid, version })
+fn done(zxid: u64, version: Option<i32>) -> Reply<KvResponse> {
+    Ok(KvResponse::Done { zxid, version })
 }
 
-fn unexpected(response: &Answer) -> Trouble {
-    Trouble::Unknown(format!("an answer of another kind: {response:?}"))
+fn unexpected(response: &ZxidResponse) -> RequestError {
+    RequestError::Unknown(format!("an answer of another kind: {response:?}"))
 }
 
-fn seen(data: Option<&[u8]>, stat: &Stat) -> Seen {
+fn to_seen(data: Option<&[u8]>, stat: &Stat) -> Seen {
     let czxid = stat.czxid.0;
     let mzxid = stat.mzxid.0;
-    Seen { value: number(data.unwrap_or_default()), version: stat.version, czxid, mzxid }
+    Seen { value: parse_value(data.unwrap_or_default()), version: stat.version, czxid, mzxid }
 }
 
-fn read_one(response: Answer) -> Reply<KvAnswer> {
+fn parse_read(response: ZxidResponse) -> Reply<KvResponse> {
     match response {
         (zxid, Response::Data(DataStat { data, stat })) => {
-            Ok(KvAnswer::Read { zxid, seen: Some(seen(data.as_deref(), &stat)) })
+            Ok(KvResponse::Read { zxid, seen: Some(to_seen(data.as_deref(), &stat)) })
         }
         other => Err(unexpected(&other)),
     }
 }
 
-fn set_all((zxid, response): Answer) -> Reply<KvAnswer> {
+fn parse_multi((zxid, response): ZxidResponse) -> Reply<KvResponse> {
     let Response::Results(Ops(results)) = response else {
         return Err(unexpected(&(zxid, response)));
     };
@@ -271,7 +269,7 @@ fn set_all((zxid, response): Answer) -> Reply<KvAnswer> {
     if let Some(Err(err)) =
         versions.clone().find(|version_or_err| version_or_err.is_err_and(|err| err != 0))
     {
-        return Err(refusal(err, roost::jute::opcodes::MULTI));
+        return Err(classify_error(err, roost::jute::opcodes::MULTI));
     }
 
     // Znodes that are always set together have the same version. Report it only if they agree.
@@ -280,26 +278,26 @@ fn set_all((zxid, response): Answer) -> Reply<KvAnswer> {
     done(zxid, first.filter(|_| is_same))
 }
 
-fn read_all((zxid, response): Answer) -> Reply<KvAnswer> {
+fn parse_multi_read((zxid, response): ZxidResponse) -> Reply<KvResponse> {
     let Response::Results(Ops(results)) = response else {
         return Err(unexpected(&(zxid, response)));
     };
 
     let seen = results.iter().map(|result| match result {
-        OpResult::Data(read) => Some(seen(read.data.as_deref(), &read.stat)),
+        OpResult::Data(read) => Some(to_seen(read.data.as_deref(), &read.stat)),
         _ => None,
     });
-    Ok(KvAnswer::ReadAll { zxid, seen: seen.collect() })
+    Ok(KvResponse::ReadAll { zxid, seen: seen.collect() })
 }
 
 /// Reads the children of `parent` and their data, retrying until the set of children stays the same
 /// during the read.
-async fn look(connection: &Connection, parent: &str) -> Reply<State> {
+async fn read_children(connection: &Connection, parent: &str) -> Reply<ChildList> {
     let list = || ReadOp::children(parent);
-    for _ in 0..LOOKS {
-        let (_, response) = connection.ask(Request::Read(list()), false).await?;
+    for _ in 0..LIST_ATTEMPTS {
+        let (_, response) = connection.call(Request::Read(list()), false).await?;
         let Response::Names(names) = response else { continue };
-        let mut state = State { zxid: 0, children: BTreeMap::new() };
+        let mut state = ChildList { zxid: 0, children: BTreeMap::new() };
 
         // Each multi-read lists the children again. If that list is unchanged, it is consistent
         // with the data.
@@ -307,9 +305,9 @@ async fn look(connection: &Connection, parent: &str) -> Reply<State> {
         for chunk in names.chunks(READ_MAX).chain(names.is_empty().then_some(&[][..])) {
             let gets = chunk.iter().map(|name| ReadOp::data(&format!("{parent}/{name}")));
             let ops = std::iter::once(list()).chain(gets).collect();
-            let (zxid, response) = connection.ask(Request::MultiRead(Ops(ops)), false).await?;
+            let (zxid, response) = connection.call(Request::MultiRead(Ops(ops)), false).await?;
             let Response::Results(Ops(results)) = response else { continue };
-            is_consistent &= matches!(results.first(), Some(OpResult::Children(current)) if same(current, &names));
+            is_consistent &= matches!(results.first(), Some(OpResult::Children(current)) if is_same_set(current, &names));
 
             for (name, result) in chunk.iter().zip(results.iter().skip(1)) {
                 match result {
@@ -328,10 +326,10 @@ async fn look(connection: &Connection, parent: &str) -> Reply<State> {
         }
     }
 
-    Err(Trouble::Failed(format!("{parent} changes all the time")))
+    Err(RequestError::Failed(format!("{parent} changes all the time")))
 }
 
-fn same(a: &[String], b: &[String]) -> bool {
+fn is_same_set(a: &[String], b: &[String]) -> bool {
     let sorted = |names: &[String]| {
         let mut names = names.to_vec();
         names.sort_unstable();
@@ -342,47 +340,49 @@ fn same(a: &[String], b: &[String]) -> bool {
 
 /// Sends a snapshot of the children to `sender` after every change under `parent`, until the
 /// connection is lost.
-async fn follow(
+async fn forward_watch(
     addr: String,
     request_timeout: Duration,
     parent: String,
-    sender: mpsc::Sender<Reply<News>>,
-) -> Trouble {
+    sender: mpsc::Sender<Reply<Update>>,
+) -> RequestError {
     let opened = Connection::open(
         &addr,
         request_timeout,
-        SessionRequest::New { timeout_ms: OWN_TIMEOUT_MS },
+        SessionRequest::New { timeout_ms: PRIVATE_SESSION_TIMEOUT_MS },
         0,
     )
     .await;
     let connection = match opened {
         Ok(opened) => opened,
-        Err(err) => return Trouble::Failed(err.to_string()),
+        Err(err) => return RequestError::Failed(err.to_string()),
     };
 
     let watch = Request::AddWatch(AddWatch { path: parent.clone(), mode: RECURSIVE });
-    if let Err(err) = connection.ask(watch, false).await {
+    if let Err(err) = connection.call(watch, false).await {
         return err;
     }
 
     loop {
-        let state = match look(&connection, &parent).await {
+        let state = match read_children(&connection, &parent).await {
             Ok(state) => state,
             // No instance has registered yet.
-            Err(Trouble::Refused(Refusal::NoNode)) => State { zxid: 0, children: BTreeMap::new() },
+            Err(RequestError::Refused(Rejection::NoNode)) => {
+                ChildList { zxid: 0, children: BTreeMap::new() }
+            }
             Err(err) => return err,
         };
-        if sender.send(Ok(News::Snapshot(state))).await.is_err() {
-            return Trouble::Failed("nobody listens".into());
+        if sender.send(Ok(Update::Snapshot(state))).await.is_err() {
+            return RequestError::Failed("nobody listens".into());
         }
 
         // Wait for the next event, pinging the server while idle.
         loop {
-            match timeout(PING_EVERY, connection.shared.event()).await {
+            match timeout(PING_INTERVAL, connection.shared.event()).await {
                 Ok(Ok(_)) => break,
-                Ok(Err(reason)) => return Trouble::Failed(reason),
+                Ok(Err(reason)) => return RequestError::Failed(reason),
                 Err(_) => {
-                    if let Err(err) = connection.ask(Request::Ping, false).await {
+                    if let Err(err) = connection.call(Request::Ping, false).await {
                         return err;
                     }
                 }
@@ -390,8 +390,8 @@ async fn follow(
         }
 
         // Coalesce a burst of events into one read.
-        sleep(SETTLE).await;
-        while connection.shared.arrived_event().await.is_some() {}
+        sleep(DEBOUNCE).await;
+        while connection.shared.try_event().await.is_some() {}
     }
 }
 
@@ -400,9 +400,9 @@ mod tests {
     use roost::jute::{OpResult, Ops, Response, opcodes};
     use roost::types::Stat;
 
-    use super::{read_all, refusal, set_all};
-    use crate::client::Trouble;
-    use crate::history::kv::{KvAnswer, Refusal};
+    use super::{classify_error, parse_multi, parse_multi_read};
+    use crate::client::RequestError;
+    use crate::history::kv::{KvResponse, Rejection};
 
     fn results(all: Vec<OpResult>) -> (u64, Response) {
         (9, Response::Results(Ops(all)))
@@ -416,12 +416,12 @@ mod tests {
     fn a_rejected_multi_is_an_error() {
         let rejected =
             results(vec![OpResult::Failed(0), OpResult::Failed(-101), OpResult::Failed(-2)]);
-        assert_eq!(set_all(rejected), Err(Trouble::Refused(Refusal::NoNode)));
+        assert_eq!(parse_multi(rejected), Err(RequestError::Refused(Rejection::NoNode)));
 
-        let done = |version| Ok(KvAnswer::Done { zxid: 9, version });
-        assert_eq!(set_all(results(vec![set(4), set(4)])), done(Some(4)));
+        let done = |version| Ok(KvResponse::Done { zxid: 9, version });
+        assert_eq!(parse_multi(results(vec![set(4), set(4)])), done(Some(4)));
         assert_eq!(
-            set_all(results(vec![set(4), set(5)])),
+            parse_multi(results(vec![set(4), set(5)])),
             done(None),
             "which of them is not known"
         );
@@ -429,19 +429,19 @@ mod tests {
 
     #[test]
     fn a_multi_read_reports_missing_znodes() {
-        let response = read_all(results(vec![OpResult::Failed(-101)]));
-        assert_eq!(response, Ok(KvAnswer::ReadAll { zxid: 9, seen: vec![None] }));
+        let response = parse_multi_read(results(vec![OpResult::Failed(-101)]));
+        assert_eq!(response, Ok(KvResponse::ReadAll { zxid: 9, seen: vec![None] }));
     }
 
     #[test]
     fn only_requests_that_definitely_had_no_effect_count_as_failed() {
-        let write_error = |err| refusal(err, opcodes::SET_DATA);
-        assert_eq!(write_error(-103), Trouble::Refused(Refusal::BadVersion));
-        assert_eq!(write_error(-112), Trouble::Expired);
-        assert!(matches!(write_error(-118), Trouble::Denied(_)), "the session was moved");
-        assert!(matches!(write_error(-4), Trouble::Unknown(_)), "the server lost the others");
+        let write_error = |err| classify_error(err, opcodes::SET_DATA);
+        assert_eq!(write_error(-103), RequestError::Refused(Rejection::BadVersion));
+        assert_eq!(write_error(-112), RequestError::Expired);
+        assert!(matches!(write_error(-118), RequestError::Denied(_)), "the session was moved");
+        assert!(matches!(write_error(-4), RequestError::Unknown(_)), "the server lost the others");
         assert!(
-            matches!(refusal(-4, opcodes::GET_DATA), Trouble::Failed(_)),
+            matches!(classify_error(-4, opcodes::GET_DATA), RequestError::Failed(_)),
             "a read does nothing"
         );
     }

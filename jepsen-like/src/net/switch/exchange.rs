@@ -23,10 +23,10 @@ const QUEUE_US_MAX: u64 = 1_000_000;
 pub(super) struct Exchange {
     links: Links,
     state: watch::Receiver<Network>,
-    under_way: BinaryHeap<Reverse<Frame>>,
+    in_flight: BinaryHeap<Reverse<Frame>>,
     lanes: BTreeMap<(u8, u8), Lane>,
     /// The number of frames received so far, which is also the latest frame's sequence number.
-    taken: u64,
+    received: u64,
 }
 
 /// One direction of a link.
@@ -52,16 +52,16 @@ impl Exchange {
     /// Creates an empty exchange.
     pub(super) fn new(links: Links) -> Exchange {
         let state = links.watch();
-        Exchange { links, state, under_way: BinaryHeap::new(), lanes: BTreeMap::new(), taken: 0 }
+        Exchange { links, state, in_flight: BinaryHeap::new(), lanes: BTreeMap::new(), received: 0 }
     }
 
     /// Accepts a frame from the port `from` to the port `to`, and applies the link's faults to it.
-    pub(super) fn take(&mut self, now_us: u64, from: u8, to: u8, bytes: &[u8]) {
-        self.taken += 1;
+    pub(super) fn push(&mut self, now_us: u64, from: u8, to: u8, bytes: &[u8]) {
+        self.received += 1;
         let link = self.link(from, to);
         let ends = (End::Node(from), End::Node(to));
         if link.is_cut {
-            self.links.count(ends, |tally| tally.held += 1);
+            self.links.update_stats(ends, |tally| tally.held += 1);
             return;
         }
 
@@ -71,10 +71,10 @@ impl Exchange {
         let is_held_back = happens(link.reorder_percent);
         let is_duplicated = happens(link.duplicate_percent);
         if link.loss_percent > 0 || link.reorder_percent > 0 || link.duplicate_percent > 0 {
-            self.links.count(ends, |tally| {
+            self.links.update_stats(ends, |tally| {
                 tally.exposed += 1;
                 tally.lost += u64::from(is_lost);
-                tally.doubled += u64::from(is_duplicated && !is_lost);
+                tally.duplicated += u64::from(is_duplicated && !is_lost);
             });
         }
         if is_lost {
@@ -87,8 +87,8 @@ impl Exchange {
         }
         if link.kb_per_second > 0 {
             let load = (bytes.len(), link.kb_per_second);
-            let wait_us = self.links.queue_us(ends, now_us, load, QUEUE_US_MAX);
-            self.links.count(ends, |tally| {
+            let wait_us = self.links.enqueue(ends, now_us, load, QUEUE_US_MAX);
+            self.links.update_stats(ends, |tally| {
                 tally.exposed += 1;
                 tally.queued += u64::from(wait_us.is_some());
                 tally.lost += u64::from(wait_us.is_none());
@@ -107,32 +107,32 @@ impl Exchange {
         }
 
         for _ in 0..1 + u8::from(is_duplicated) {
-            if self.under_way.len() < FRAMES_MAX {
-                let number = self.taken;
+            if self.in_flight.len() < FRAMES_MAX {
+                let number = self.received;
                 let bytes = bytes.to_vec();
-                self.under_way.push(Reverse(Frame { due_us, number, from, to, bytes }));
+                self.in_flight.push(Reverse(Frame { due_us, number, from, to, bytes }));
             }
         }
     }
 
     /// Returns when the next frame is due.
     pub(super) fn next_due_us(&self) -> Option<u64> {
-        self.under_way.peek().map(|Reverse(frame)| frame.due_us)
+        self.in_flight.peek().map(|Reverse(frame)| frame.due_us)
     }
 
     /// Removes the next frame that is due by `now_us`, and returns it with its destination port.
-    pub(super) fn due(&mut self, now_us: u64) -> Option<(u8, Vec<u8>)> {
+    pub(super) fn pop_due(&mut self, now_us: u64) -> Option<(u8, Vec<u8>)> {
         while self.next_due_us().is_some_and(|due_us| due_us <= now_us) {
-            let Reverse(Frame { number, from, to, bytes, .. }) = self.under_way.pop()?;
+            let Reverse(Frame { number, from, to, bytes, .. }) = self.in_flight.pop()?;
             let ends = (End::Node(from), End::Node(to));
             if self.link(from, to).is_cut {
-                self.links.count(ends, |tally| tally.held += 1);
+                self.links.update_stats(ends, |tally| tally.held += 1);
                 continue;
             }
 
             let lane = self.lanes.entry((from, to)).or_default();
             if number < lane.newest {
-                self.links.count(ends, |tally| tally.overtaken += 1);
+                self.links.update_stats(ends, |tally| tally.reordered += 1);
             }
             lane.newest = lane.newest.max(number);
             return Some((to, bytes));
@@ -152,19 +152,19 @@ impl Exchange {
 #[cfg(test)]
 mod tests {
     use super::{Exchange, FRAMES_MAX, HOST};
-    use crate::net::{Links, Tally};
+    use crate::net::{LinkStats, Links};
     use crate::schedule::{End, Fault, Network};
 
-    fn network(faults: &[&str]) -> Network {
+    fn network_with(faults: &[&str]) -> Network {
         let faults: Vec<Fault> = faults.iter().map(|fault| fault.parse().unwrap()).collect();
-        Network::under(&faults, 3)
+        Network::with_faults(&faults, 3)
     }
 
     /// Sends `count` frames from node 1 to node 2, one per millisecond. Returns the arrival time in
     /// milliseconds and the number of each delivered frame, and the link's counters.
-    fn pass(seed: u64, faults: &[&str], count: u8) -> (Vec<(u64, u8)>, Tally) {
+    fn send_frames(seed: u64, faults: &[&str], count: u8) -> (Vec<(u64, u8)>, LinkStats) {
         let links = Links::seeded(seed);
-        links.set(network(faults));
+        links.set(network_with(faults));
         let mut exchange = Exchange::new(links.clone());
 
         let mut arrived = Vec::new();
@@ -172,43 +172,43 @@ mod tests {
             if let Ok(number) = u8::try_from(now)
                 && number < count
             {
-                exchange.take(now * 1_000, 1, 2, &[number]);
+                exchange.push(now * 1_000, 1, 2, &[number]);
             }
-            while let Some((to, frame)) = exchange.due(now * 1_000) {
+            while let Some((to, frame)) = exchange.pop_due(now * 1_000) {
                 assert_eq!(to, 2);
                 arrived.push((now, frame[0]));
             }
         }
 
         assert_eq!(exchange.next_due_us(), None);
-        (arrived, links.tally(End::Node(1), End::Node(2)))
+        (arrived, links.stats(End::Node(1), End::Node(2)))
     }
 
     #[test]
     fn a_healthy_link_forwards_frames_immediately() {
-        let (arrived, tally) = pass(7, &["loss n3 50%"], 200);
+        let (arrived, tally) = send_frames(7, &["loss n3 50%"], 200);
         assert_eq!(arrived, (0..200).map(|number| (u64::from(number), number)).collect::<Vec<_>>());
-        assert_eq!(tally, Tally::default());
+        assert_eq!(tally, LinkStats::default());
     }
 
     #[test]
     fn a_cut_drops_new_and_in_flight_frames_in_one_direction_only() {
-        let (arrived, tally) = pass(7, &["one-way n1 -> n2"], 200);
+        let (arrived, tally) = send_frames(7, &["one-way n1 -> n2"], 200);
         assert_eq!((arrived.len(), tally.held), (0, 200));
-        assert_eq!(pass(7, &["one-way n2 -> n1"], 200).0.len(), 200);
+        assert_eq!(send_frames(7, &["one-way n2 -> n1"], 200).0.len(), 200);
 
         let links = Links::default();
-        links.set(network(&["delay n1 5ms jitter 0ms"]));
+        links.set(network_with(&["delay n1 5ms jitter 0ms"]));
         let mut exchange = Exchange::new(links.clone());
-        exchange.take(0, 1, 2, &[1]);
-        links.set(network(&["partition n1 | rest"]));
-        assert_eq!(exchange.due(5_000), None);
-        assert_eq!(links.tally(End::Node(1), End::Node(2)).held, 1);
+        exchange.push(0, 1, 2, &[1]);
+        links.set(network_with(&["partition n1 | rest"]));
+        assert_eq!(exchange.pop_due(5_000), None);
+        assert_eq!(links.stats(End::Node(1), End::Node(2)).held, 1);
     }
 
     #[test]
     fn a_delayed_link_keeps_frames_in_order() {
-        let (arrived, _) = pass(7, &["delay n1 50ms jitter 20ms"], 200);
+        let (arrived, _) = send_frames(7, &["delay n1 50ms jitter 20ms"], 200);
         let numbers: Vec<u8> = arrived.iter().map(|(_, number)| *number).collect();
         assert_eq!(numbers, (0..200).collect::<Vec<_>>());
 
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_held_back_frame_is_overtaken_without_delaying_the_others() {
-        let (arrived, tally) = pass(7, &["reorder n1 20% 8ms"], 200);
+        let (arrived, tally) = send_frames(7, &["reorder n1 20% 8ms"], 200);
         let late = |&&(at, number): &&(u64, u8)| at != u64::from(number);
         let held_back: Vec<_> = arrived.iter().filter(late).collect();
         assert!(held_back.iter().all(|(at, number)| *at == u64::from(*number) + 8));
@@ -227,57 +227,60 @@ mod tests {
 
         let newest = |before: &[(u64, u8)]| before.iter().map(|(_, number)| *number).max();
         let overtaken = (0..200).filter(|at| newest(&arrived[..*at]) > Some(arrived[*at].1));
-        assert_eq!(tally.overtaken, overtaken.count() as u64);
+        assert_eq!(tally.reordered, overtaken.count() as u64);
         // The last few frames have no later ones that could overtake them.
-        assert!(tally.overtaken + 8 >= held_back.len() as u64);
-        assert!((20..=60).contains(&tally.overtaken), "{tally:?}");
+        assert!(tally.reordered + 8 >= held_back.len() as u64);
+        assert!((20..=60).contains(&tally.reordered), "{tally:?}");
     }
 
     #[test]
     fn a_bandwidth_limit_queues_frames_and_drops_the_overflow() {
         let links = Links::default();
-        links.set(network(&["slow n1 10kB/s"]));
+        links.set(network_with(&["slow n1 10kB/s"]));
         let mut exchange = Exchange::new(links.clone());
 
         // Each frame takes 100 ms to send.
         for number in 0..15 {
-            exchange.take(0, 1, 2, &[number; 1_000]);
+            exchange.push(0, 1, 2, &[number; 1_000]);
         }
 
         for tenth in 1..=10 {
             assert_eq!(exchange.next_due_us(), Some(tenth * 100_000));
-            assert_eq!(exchange.due(tenth * 100_000), Some((2, vec![tenth as u8 - 1; 1_000])));
+            assert_eq!(exchange.pop_due(tenth * 100_000), Some((2, vec![tenth as u8 - 1; 1_000])));
         }
 
-        let tally = links.tally(End::Node(1), End::Node(2));
+        let tally = links.stats(End::Node(1), End::Node(2));
         assert_eq!((exchange.next_due_us(), tally.queued, tally.lost), (None, 10, 5));
     }
 
     #[test]
     fn frames_are_duplicated_and_lost_at_the_configured_rates() {
-        let (arrived, tally) = pass(7, &["duplicate n1 25%", "loss n2 30%"], 200);
-        assert!((30..=90).contains(&tally.lost) && (15..=65).contains(&tally.doubled), "{tally:?}");
-        assert_eq!(arrived.len() as u64, 200 - tally.lost + tally.doubled);
+        let (arrived, tally) = send_frames(7, &["duplicate n1 25%", "loss n2 30%"], 200);
+        assert!(
+            (30..=90).contains(&tally.lost) && (15..=65).contains(&tally.duplicated),
+            "{tally:?}"
+        );
+        assert_eq!(arrived.len() as u64, 200 - tally.lost + tally.duplicated);
     }
 
     #[test]
     fn the_seed_determines_the_fate_of_each_frame() {
         let faults = ["duplicate n1 25%", "reorder n1 30% 9ms", "delay n2 3ms jitter 4ms"];
-        assert_eq!(pass(7, &faults, 200), pass(7, &faults, 200));
-        assert_ne!(pass(7, &faults, 200).0, pass(8, &faults, 200).0);
+        assert_eq!(send_frames(7, &faults, 200), send_frames(7, &faults, 200));
+        assert_ne!(send_frames(7, &faults, 200).0, send_frames(8, &faults, 200).0);
     }
 
     #[test]
     fn the_host_port_has_no_faults_and_frames_in_flight_are_bounded() {
         let links = Links::default();
-        links.set(network(&["partition n1 | rest", "delay n2 9ms jitter 0ms"]));
+        links.set(network_with(&["partition n1 | rest", "delay n2 9ms jitter 0ms"]));
         let mut exchange = Exchange::new(links);
-        exchange.take(0, 1, HOST, &[1]);
-        assert_eq!(exchange.due(0), Some((HOST, vec![1])));
+        exchange.push(0, 1, HOST, &[1]);
+        assert_eq!(exchange.pop_due(0), Some((HOST, vec![1])));
 
         for _ in 0..FRAMES_MAX + 9 {
-            exchange.take(0, 3, 2, &[1]);
+            exchange.push(0, 3, 2, &[1]);
         }
-        assert_eq!(std::iter::from_fn(|| exchange.due(9_000)).count(), FRAMES_MAX);
+        assert_eq!(std::iter::from_fn(|| exchange.pop_due(9_000)).count(), FRAMES_MAX);
     }
 }

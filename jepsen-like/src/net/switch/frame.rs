@@ -8,7 +8,7 @@ const UDP: u8 = 17;
 
 /// The destination of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum To {
+pub(super) enum Destination {
     /// The port with this number.
     Port(u8),
     /// Every port except the one that the frame came from.
@@ -16,23 +16,23 @@ pub(super) enum To {
 }
 
 /// Returns the destination of `frame`, or `None` if it is neither ARP nor IPv4.
-pub(super) fn destination(frame: &[u8]) -> Option<To> {
+pub(super) fn destination(frame: &[u8]) -> Option<Destination> {
     let kind = frame.get(12..HEADER)?;
     if kind != ARP && kind != IPV4 {
         return None;
     }
 
     // The lowest bit of the first byte marks a multicast or broadcast address.
-    Some(if frame[0] & 1 == 1 { To::All } else { To::Port(frame[5]) })
+    Some(if frame[0] & 1 == 1 { Destination::All } else { Destination::Port(frame[5]) })
 }
 
 /// Fills in the checksum of a TCP segment or UDP datagram. The sending kernel offloads that to the
 /// network card, which a veth does not have. Other frames are left unchanged.
-pub(super) fn mend(frame: &mut [u8]) {
-    let _ = try_mend(frame);
+pub(super) fn fill_checksum(frame: &mut [u8]) {
+    let _ = try_fill_checksum(frame);
 }
 
-fn try_mend(frame: &mut [u8]) -> Option<()> {
+fn try_fill_checksum(frame: &mut [u8]) -> Option<()> {
     if frame.get(12..HEADER)? != IPV4 {
         return None;
     }
@@ -80,7 +80,7 @@ fn sum(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{ARP, HEADER, IPV4, TCP, To, UDP, destination, mend};
+    use super::{ARP, Destination, HEADER, IPV4, TCP, UDP, destination, fill_checksum};
 
     /// Frames from port 1 (10.99.7.1) to port 2 (10.99.7.2) with correct checksums, each with its
     /// protocol and the offset of its checksum.
@@ -98,7 +98,7 @@ mod tests {
         ),
     ];
 
-    fn bytes(hex: &str) -> Vec<u8> {
+    fn decode_hex(hex: &str) -> Vec<u8> {
         (0..hex.len())
             .step_by(2)
             .map(|index| u8::from_str_radix(&hex[index..index + 2], 16).unwrap())
@@ -108,16 +108,16 @@ mod tests {
     #[test]
     fn checksums_ignore_the_old_value_and_trailing_padding() {
         for (protocol, offset, hex) in FRAMES {
-            let expected = bytes(hex);
+            let expected = decode_hex(hex);
             let mut frame = expected.clone();
             frame[HEADER + 20 + offset] ^= 0xff;
-            mend(&mut frame);
+            fill_checksum(&mut frame);
             assert_eq!(frame, expected, "{protocol}");
 
             // A short packet is padded to the minimum frame size.
             frame[HEADER + 20 + offset] ^= 0xff;
             frame.extend([7; 20]);
-            mend(&mut frame);
+            fill_checksum(&mut frame);
             assert_eq!(frame[..expected.len()], expected, "{protocol}");
         }
     }
@@ -125,12 +125,12 @@ mod tests {
     #[test]
     fn frames_without_a_complete_segment_are_unchanged() {
         for (_, offset, hex) in FRAMES {
-            let mut frame = bytes(hex);
+            let mut frame = decode_hex(hex);
             frame[HEADER + 20 + offset] ^= 0xff;
 
             for length in 0..frame.len() {
                 let mut truncated = frame[..length].to_vec();
-                mend(&mut truncated);
+                fill_checksum(&mut truncated);
                 assert_eq!(truncated, frame[..length], "{length}");
             }
 
@@ -142,7 +142,7 @@ mod tests {
             // ICMP, a non-final fragment, and ARP.
             for mut other in [other(HEADER + 9, 1), other(HEADER + 6, 0x20), other(13, ARP[1])] {
                 let before = other.clone();
-                mend(&mut other);
+                fill_checksum(&mut other);
                 assert_eq!(other, before);
             }
         }
@@ -152,8 +152,8 @@ mod tests {
     fn a_frame_goes_to_the_port_of_its_address_or_to_all() {
         let frame = |address: [u8; 6], kind: [u8; 2]| [&address[..], &[0; 6], &kind].concat();
         let node = [2, 0, 0, 0, 0, 3];
-        assert_eq!(destination(&frame(node, IPV4)), Some(To::Port(3)));
-        assert_eq!(destination(&frame([0xff; 6], ARP)), Some(To::All));
+        assert_eq!(destination(&frame(node, IPV4)), Some(Destination::Port(3)));
+        assert_eq!(destination(&frame([0xff; 6], ARP)), Some(Destination::All));
         assert_eq!(destination(&frame(node, [0x86, 0xdd])), None);
         assert_eq!(destination(&frame(node, IPV4)[..13]), None);
     }

@@ -43,7 +43,7 @@ use nix::sys::socket::{
 use nix::sys::time::TimeSpec;
 
 use self::exchange::Exchange;
-use self::frame::To;
+use self::frame::Destination;
 use super::Links;
 use crate::clock::Clock;
 
@@ -55,7 +55,7 @@ const FRAME_BYTES_MAX: usize = 1_514;
 /// The size of a port's receive buffer. Excess frames are dropped, as on any switch.
 const PORT_BYTES_MAX: usize = 4 * 1_024 * 1_024;
 /// How many frames to read from one port before moving on to the next.
-const FRAMES_AT_ONCE: usize = 64;
+const READ_BATCH_MAX: usize = 64;
 /// The packet type of a frame that this host sent through the port.
 const PACKET_OUTGOING: u8 = 4;
 
@@ -74,7 +74,7 @@ impl Switch {
     /// The switch fills in checksums, so the far ends need not compute them, but they must not send
     /// frames larger than the MTU.
     pub fn start(interfaces: &[(u8, String)], links: &Links) -> Result<Switch, String> {
-        let ports = interfaces.iter().map(|(port, name)| Ok((*port, open(name)?)));
+        let ports = interfaces.iter().map(|(port, name)| Ok((*port, open_port(name)?)));
         let ports = ports.collect::<Result<Vec<_>, String>>()?;
 
         let failed = |err: std::io::Error| format!("no switch: {err}");
@@ -97,7 +97,7 @@ impl Drop for Switch {
 }
 
 /// Opens a raw packet socket on the interface `name`.
-fn open(name: &str) -> Result<OwnedFd, String> {
+fn open_port(name: &str) -> Result<OwnedFd, String> {
     let failed = |err: nix::Error| format!("no port {name}: {err}");
     let mut interfaces = getifaddrs().map_err(failed)?;
     let addr = interfaces.find_map(|interface| {
@@ -139,7 +139,7 @@ fn serve(ports: &[(u8, OwnedFd)], stopped: &UnixStream, mut exchange: Exchange) 
             if !is_ready(fd) {
                 continue;
             }
-            for _ in 0..FRAMES_AT_ONCE {
+            for _ in 0..READ_BATCH_MAX {
                 let Ok((count, from)) = recvfrom::<LinkAddr>(port.as_raw_fd(), &mut buffer) else {
                     break;
                 };
@@ -149,16 +149,18 @@ fn serve(ports: &[(u8, OwnedFd)], stopped: &UnixStream, mut exchange: Exchange) 
 
                 let frame = &mut buffer[..count];
                 let Some(to) = frame::destination(frame) else { continue };
-                frame::mend(frame);
+                frame::fill_checksum(frame);
                 let others = numbers.iter().filter(|other| *other != number);
-                for other in others.filter(|other| to == To::All || to == To::Port(**other)) {
-                    exchange.take(clock.now_us(), *number, *other, frame);
+                for other in others
+                    .filter(|other| to == Destination::All || to == Destination::Port(**other))
+                {
+                    exchange.push(clock.now_us(), *number, *other, frame);
                 }
             }
         }
 
         // Send the frames that are due.
-        while let Some((to, frame)) = exchange.due(clock.now_us()) {
+        while let Some((to, frame)) = exchange.pop_due(clock.now_us()) {
             if let Some((_, port)) = ports.iter().find(|(number, _)| *number == to) {
                 // A frame that the interface does not accept is lost.
                 let _ = send(port.as_raw_fd(), &frame, MsgFlags::empty());

@@ -18,13 +18,13 @@ use tokio::time::sleep;
 
 use super::Context;
 use super::instance::{Instance, Layout};
-use crate::check::lock::Holding;
+use crate::check::lock::Acquisition;
 use crate::check::lock_state::Claim;
 use crate::check::set::Added;
-use crate::client::{Claiming, Reply, Session, Trouble, answered};
+use crate::client::{ClaimMode, Reply, RequestError, Session, classify_reply};
 use crate::history::Request;
-use crate::history::kv::Refusal;
-use crate::workload::{Clients, all_of};
+use crate::history::kv::Rejection;
+use crate::workload::{Clients, join_clients};
 
 /// The service that all contenders provide.
 pub(super) const SERVICE: &str = "workers";
@@ -125,7 +125,7 @@ pub(super) async fn run_all(context: &Context) -> Result<Vec<Clients>, String> {
         };
         tasks.spawn(contender.run());
     }
-    let clients = all_of(tasks).await?;
+    let clients = join_clients(tasks).await?;
 
     for lock in LOCKS.iter().filter(|lock| !lock.has_changed_hands(context)) {
         context.recorded().uncovered.push(format!("{} never changed hands", lock.directory));
@@ -170,7 +170,7 @@ impl Contender {
             let start_us = self.context.now_us();
             let reply = self.clients.client().open(self.context.world.timeout_ms).await;
             let Ok(session) = self.record(start_us, reply) else {
-                self.pause().await;
+                self.back_off().await;
                 continue;
             };
 
@@ -202,7 +202,7 @@ impl Contender {
 
             let asked_us = self.context.now_us();
             let entry = self.acquire(lease, &value).await?;
-            let mut holding = Holding {
+            let mut holding = Acquisition {
                 process: self.process,
                 czxid: entry.zxid,
                 asked_us,
@@ -225,7 +225,7 @@ impl Contender {
             self.context.recorded().claims[index].holding = Some(holding);
             outcome?;
 
-            self.pause().await;
+            self.back_off().await;
             self.keep_alive(lease).await?;
         }
         Ok(())
@@ -249,9 +249,9 @@ impl Contender {
     /// Waits until this client holds the lock, and returns its entry.
     async fn acquire(&mut self, lease: &mut Lease, value: &str) -> Result<Added, Stop> {
         let (name, claiming) = match self.lock.recipe {
-            Recipe::Exclusive => ("owner".to_owned(), Claiming::Exclusive),
-            Recipe::SequentialQueue => ("lock-".to_owned(), Claiming::Sequential),
-            Recipe::RevisionQueue => (lease.session.id.clone(), Claiming::Exclusive),
+            Recipe::Exclusive => ("owner".to_owned(), ClaimMode::Exclusive),
+            Recipe::SequentialQueue => ("lock-".to_owned(), ClaimMode::Sequential),
+            Recipe::RevisionQueue => (lease.session.id.clone(), ClaimMode::Exclusive),
             Recipe::Election => return self.campaign(lease, value).await,
         };
         let path = format!("{}/{name}", self.lock.directory);
@@ -261,10 +261,10 @@ impl Contender {
             let reply = self.clients.client().claim(&lease.session, &path, value, claiming).await;
             match self.record(start_us, reply) {
                 Ok(entry) => break entry,
-                Err(Trouble::Refused(Refusal::NodeExists) | Trouble::Failed(_)) => {}
+                Err(RequestError::Refused(Rejection::NodeExists) | RequestError::Failed(_)) => {}
                 Err(_) => return Err(Stop::Failed),
             }
-            self.pause().await;
+            self.back_off().await;
             self.keep_alive(lease).await?;
         };
         if self.lock.recipe == Recipe::Exclusive {
@@ -279,7 +279,7 @@ impl Contender {
                 Ok(None) => return Err(Stop::Failed),
                 Ok(Some(_)) | Err(_) => {}
             }
-            self.pause().await;
+            self.back_off().await;
             self.keep_alive(lease).await?;
         }
     }
@@ -289,7 +289,7 @@ impl Contender {
         let client = self.clients.client();
         let session = lease.session.clone();
         let start_us = self.context.now_us();
-        let mut campaign = client.claim(&session, self.lock.directory, value, Claiming::Campaign);
+        let mut campaign = client.claim(&session, self.lock.directory, value, ClaimMode::Campaign);
 
         loop {
             let pause = Duration::from_millis(self.random.random_range(RETRY_MS));
@@ -310,7 +310,7 @@ impl Contender {
         let clock = self.context.world.clock;
         let until_ms = clock.now_ms() + self.random.random_range(HOLD_MS);
         while clock.now_ms() < until_ms {
-            self.pause().await;
+            self.back_off().await;
             self.keep_alive(lease).await?;
         }
 
@@ -324,7 +324,7 @@ impl Contender {
         // If the lock is gone by now, the renewal must fail. A ZooKeeper client only finds that out
         // by reconnecting, so send the renewal to another node.
         sleep(Duration::from_millis(2 * lease.session.timeout_ms)).await;
-        self.clients.leave();
+        self.clients.switch_to_next();
         self.keep_alive(lease).await
     }
 
@@ -353,7 +353,7 @@ impl Contender {
         let reply = self.clients.client().renew(&lease.session).await;
         match self.record(start_us, reply) {
             Ok(true) => lease.renewed_us = start_us,
-            Err(Trouble::Expired | Trouble::Denied(_)) => return Err(Stop::Failed),
+            Err(RequestError::Expired | RequestError::Denied(_)) => return Err(Stop::Failed),
             Ok(false) | Err(_) => {}
         }
         Ok(())
@@ -405,12 +405,12 @@ impl Contender {
 
     /// Counts a request, and moves to the next node if this one did not respond.
     fn record<T>(&mut self, start_us: u64, reply: Reply<T>) -> Reply<T> {
-        self.context.recorded().requests.push(Request { start_us, result: answered(&reply) });
-        self.clients.judge(&reply);
+        self.context.recorded().requests.push(Request { start_us, result: classify_reply(&reply) });
+        self.clients.fail_over_if_needed(&reply);
         reply
     }
 
-    async fn pause(&mut self) {
+    async fn back_off(&mut self) {
         sleep(Duration::from_millis(self.random.random_range(RETRY_MS))).await;
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::client::{EtcdClient, HttpClient, TargetClient, ZkClient};
-use crate::target::{Cluster, Place};
+use crate::target::{Cluster, Placement};
 use crate::workload::Clients;
 
 /// Longer than in other workloads, because this one has many more clients on the same machine.
@@ -36,7 +36,7 @@ pub struct Endpoints {
     /// The data directory of each node.
     pub(super) data_dirs: Vec<PathBuf>,
     /// The nodes, for observers that bypass network faults.
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<Placement>,
     /// The proxies, by site and node.
     proxies: BTreeMap<(u8, u8), Proxies>,
 }
@@ -56,7 +56,7 @@ impl Endpoints {
         for site in 1..=cluster.nodes() {
             for node in 1..=cluster.nodes() {
                 let [zk, etcd] = cluster.zk_and_etcd(site, node).ok_or_else(unsupported)?;
-                let http = cluster.client(site, node);
+                let http = cluster.client_addr(site, node);
                 proxies.insert((site, node), Proxies { http, zk, etcd });
             }
         }
@@ -79,7 +79,7 @@ impl Endpoints {
             let node = (site - 1 + offset) % nodes + 1;
             all.push(self.connect(protocol, site, node, REQUEST_TIMEOUT)?);
         }
-        Ok(Clients { all, at: 0 })
+        Ok(Clients { all, current: 0 })
     }
 
     /// Returns a client for a round, which uses only the node of its site.

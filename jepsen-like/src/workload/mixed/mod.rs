@@ -39,7 +39,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::watch::{Recorded as Watched, Replay};
-use super::{World, all_of, not_set_up};
+use super::{World, join_clients, setup_error};
 use crate::check::lock_state::{Claim, Probe, Sighting};
 use crate::check::recovery::Recovery;
 use crate::check::steering::Round;
@@ -120,7 +120,7 @@ pub async fn run(world: &World, endpoints: Endpoints) -> Result<Recorded, String
     for lane in 0..steering::LANES {
         tasks.spawn(steering::run(context.clone(), lane));
     }
-    all_of(tasks).await?;
+    join_clients(tasks).await?;
 
     let recorded = std::mem::take(&mut *context.recorded());
     Ok(recorded)
@@ -134,8 +134,8 @@ async fn create_directories(context: &Context) -> Result<(), String> {
 
     let mut clients = context.endpoints.clients(Protocol::Http, 1)?;
     for directory in &directories {
-        let created = clients.insist(|client| async move { client.ensure(directory).await });
-        created.await.map_err(not_set_up)?;
+        let created = clients.retry(|client| async move { client.ensure(directory).await });
+        created.await.map_err(setup_error)?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use super::contender::{LOCKS, Lock};
 use super::{Context, OVERTIME_MS_MAX};
 use crate::check::lock_state::{Probe, Sighting, find_outages};
 use crate::judge::GRACE_US;
-use crate::target::Place;
+use crate::target::Placement;
 
 const INTERVAL: Duration = Duration::from_millis(150);
 /// The read timeout is long, because a slow read is just as valid as a fast one.
@@ -30,7 +30,7 @@ pub(super) struct Observer {
 impl Observer {
     pub(super) fn start(context: &Context) -> Result<Observer, String> {
         let places = context.endpoints.places.iter();
-        let clients: Vec<Client> = places.map(Place::observer).collect::<Result<_, _>>()?;
+        let clients: Vec<Client> = places.map(Placement::observer).collect::<Result<_, _>>()?;
 
         let mut tasks = JoinSet::new();
         for lock in &LOCKS {

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use super::endpoints::Protocol;
 use super::{Context, operator};
 use crate::check::recovery::Recovery;
-use crate::client::{Claiming, Session, TargetClient, Trouble};
-use crate::history::kv::{KvCall, Refusal};
+use crate::client::{ClaimMode, RequestError, Session, TargetClient};
+use crate::history::kv::{KvCall, Rejection};
 
 /// Sessions in rounds send no heartbeats. The session must outlive the recovery, because only then
 /// could its lock come back.
@@ -60,7 +60,7 @@ pub(super) async fn run(context: Context) -> Result<(), String> {
         }
 
         let (method, protocol) = CASES[index];
-        match Player::new(&context, protocol, number)?.play(method).await {
+        match RoundRunner::new(&context, protocol, number)?.run_round(method).await {
             Ok(recovery) => {
                 problems[index] = None;
                 context.recorded().recoveries.push(recovery);
@@ -80,7 +80,7 @@ pub(super) async fn run(context: Context) -> Result<(), String> {
 }
 
 /// Acts as both the application and the operator in one round.
-struct Player<'a> {
+struct RoundRunner<'a> {
     context: &'a Context,
     site: u8,
     protocol: Protocol,
@@ -92,8 +92,12 @@ struct Player<'a> {
     backup: String,
 }
 
-impl<'a> Player<'a> {
-    fn new(context: &'a Context, protocol: Protocol, number: usize) -> Result<Player<'a>, String> {
+impl<'a> RoundRunner<'a> {
+    fn new(
+        context: &'a Context,
+        protocol: Protocol,
+        number: usize,
+    ) -> Result<RoundRunner<'a>, String> {
         let site = context.world.site((number + number / CASES.len()) as u32);
         let relative = format!("apps/app-{number}");
         let (directory, znode) = match protocol {
@@ -103,10 +107,10 @@ impl<'a> Player<'a> {
 
         let client = context.endpoints.client(protocol, site)?;
         let backup = format!("app-{number}.backup");
-        Ok(Player { context, site, protocol, client, directory, znode, backup })
+        Ok(RoundRunner { context, site, protocol, client, directory, znode, backup })
     }
 
-    async fn play(&self, method: Method) -> Result<Recovery, Abandoned> {
+    async fn run_round(&self, method: Method) -> Result<Recovery, Abandoned> {
         let session = self.client.open(SESSION_TIMEOUT_MS).await?;
         let result = self.lose_and_recover(method, &session).await;
 
@@ -121,7 +125,7 @@ impl<'a> Player<'a> {
         method: Method,
         session: &Session,
     ) -> Result<Recovery, Abandoned> {
-        let Player { client, directory, znode, backup, .. } = self;
+        let RoundRunner { client, directory, znode, backup, .. } = self;
         let written = self.write_data().await?;
 
         // Simulate earlier holders, which advance the counter beyond the number of entries.
@@ -136,18 +140,18 @@ impl<'a> Player<'a> {
                 if self.protocol == Protocol::Etcd {
                     client.delete_prefix(directory).await?;
                 } else {
-                    self.run(&format!("rm -r --force {znode}")).await?;
+                    self.run_command(&format!("rm -r --force {znode}")).await?;
                 }
 
                 // Lock recipes treat a missing entry as a successful release.
                 match client.release(session, &lock).await {
-                    Ok(_) | Err(Trouble::Refused(Refusal::NoNode)) => {}
+                    Ok(_) | Err(RequestError::Refused(Rejection::NoNode)) => {}
                     Err(err) => return Err(err.into()),
                 }
                 format!("undo {znode}")
             }
             Method::Restore => {
-                self.run(&format!("backup {backup}")).await?;
+                self.run_command(&format!("backup {backup}")).await?;
                 client.release(session, &lock).await?;
                 for name in written.keys() {
                     client.kv(&KvCall::Delete { key: format!("{directory}/{name}") }, 0).await?;
@@ -155,7 +159,7 @@ impl<'a> Player<'a> {
                 format!("restore {backup} --path {znode} --force")
             }
         };
-        let result = self.run(&line).await;
+        let result = self.run_command(&line).await;
 
         let mut found = BTreeMap::new();
         for (name, data) in client.children(directory, false).await?.children {
@@ -195,15 +199,15 @@ impl<'a> Player<'a> {
     /// Takes the lock, and returns the path of its entry.
     async fn take_lock(&self, session: &Session) -> Result<String, Abandoned> {
         let (name, claiming) = match self.protocol {
-            Protocol::Etcd => ("lock", Claiming::Exclusive),
-            _ => ("lock-", Claiming::Sequential),
+            Protocol::Etcd => ("lock", ClaimMode::Exclusive),
+            _ => ("lock-", ClaimMode::Sequential),
         };
         let path = format!("{}/{name}", self.directory);
         let entry = self.client.claim(session, &path, LOCK_VALUE, claiming).await?;
         Ok(format!("{}/{}", self.directory, entry.name))
     }
 
-    async fn run(&self, line: &str) -> Result<(), Abandoned> {
+    async fn run_command(&self, line: &str) -> Result<(), Abandoned> {
         let result = operator::run(&self.context.endpoints, self.site, line).await;
         result.map_err(|err| err.to_string().into())
     }

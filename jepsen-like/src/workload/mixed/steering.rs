@@ -28,7 +28,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(200);
 /// The deadline of a drain that is meant to expire during its round.
 const SHORT_DEADLINE_MS: u64 = 1_500;
 /// How long consumers keep reading to catch a late change by the leader.
-const AFTERMATH_MS: u64 = 1_000;
+const SETTLE_MS: u64 = 1_000;
 
 /// One step of a script.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ enum Action {
 }
 
 const READ: Action = Action::ReadFor(0);
-const READ_PAST_DEADLINE: Action = Action::ReadFor(SHORT_DEADLINE_MS + AFTERMATH_MS);
+const READ_PAST_DEADLINE: Action = Action::ReadFor(SHORT_DEADLINE_MS + SETTLE_MS);
 const AWAIT_TRAFFIC: Action = Action::ReadUntil { has_traffic: true };
 const AWAIT_NO_TRAFFIC: Action = Action::ReadUntil { has_traffic: false };
 
@@ -99,7 +99,7 @@ static SCRIPTS: [Script; 7] = [
             AWAIT_NO_TRAFFIC,
             Action::RegisterOutOfService,
             Action::RemoveOverride,
-            Action::ReadFor(AFTERMATH_MS),
+            Action::ReadFor(SETTLE_MS),
         ],
     },
     Script {
@@ -162,8 +162,8 @@ async fn run_round(
     layout: Layout,
     number: usize,
 ) -> Result<Round, String> {
-    let mut player = Player::new(context, layout, number)?;
-    let result = player.play(script.actions).await;
+    let mut player = RoundRunner::new(context, layout, number)?;
+    let result = player.run_script(script.actions).await;
 
     // If closing fails, the session expires on its own.
     for session in &player.sessions {
@@ -178,7 +178,7 @@ async fn run_round(
 }
 
 /// Acts as the instance, the operator and the consumers in one round.
-struct Player<'a> {
+struct RoundRunner<'a> {
     context: &'a Context,
     site: u8,
     instance: Instance,
@@ -193,8 +193,8 @@ struct Player<'a> {
     steps: Vec<Step>,
 }
 
-impl<'a> Player<'a> {
-    fn new(context: &'a Context, layout: Layout, number: usize) -> Result<Player<'a>, String> {
+impl<'a> RoundRunner<'a> {
+    fn new(context: &'a Context, layout: Layout, number: usize) -> Result<RoundRunner<'a>, String> {
         let site = context.world.site((number + number / LANES) as u32);
         let http = Client::new(vec![context.endpoints.http_address(site).to_owned()]);
         let http = http.map_err(|err| err.to_string())?.with_timeout(READ_TIMEOUT).impatient();
@@ -206,7 +206,7 @@ impl<'a> Player<'a> {
             host: "127.0.2.1".to_owned(),
             port: 1_024 + (number % 60_000) as u16,
         };
-        Ok(Player {
+        Ok(RoundRunner {
             context,
             site,
             instance,
@@ -219,7 +219,7 @@ impl<'a> Player<'a> {
         })
     }
 
-    async fn play(&mut self, actions: &[Action]) -> Result<(), Abandoned> {
+    async fn run_script(&mut self, actions: &[Action]) -> Result<(), Abandoned> {
         if self.instance.layout == Layout::Spring {
             self.client.ensure(&self.instance.directory()).await?;
         }

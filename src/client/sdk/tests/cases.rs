@@ -24,9 +24,9 @@ struct Case {
 #[serde(deny_unknown_fields)]
 struct Step {
     at_ms: u64,
-    list: Option<Vec<Described>>,
+    list: Option<Vec<InstanceSpec>>,
     #[serde(default)]
-    change: Vec<Described>,
+    change: Vec<InstanceSpec>,
     #[serde(default)]
     remove: Vec<String>,
     /// The ids in `remove` that expired instead of deregistering.
@@ -46,7 +46,7 @@ struct Step {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Described {
+struct InstanceSpec {
     id: String,
     host: Option<String>,
     weight: Option<u32>,
@@ -56,7 +56,7 @@ struct Described {
     incarnation: Option<u64>,
 }
 
-impl Described {
+impl InstanceSpec {
     fn instance(&self, modified: u64) -> Instance {
         let base = instance(&self.id, modified);
         let list = match self.layout.as_deref() {
@@ -88,13 +88,19 @@ fn providers_are_picked_as_the_cases_specify() {
         let mut list = ServiceList::default();
         let mut balancer = Balancer::default();
         for (zxid, step) in (1_u64..).zip(&case.steps) {
-            play(&mut list, &mut balancer, zxid, step, &format!("{}, step {zxid}", case.name));
+            run_step(&mut list, &mut balancer, zxid, step, &format!("{}, step {zxid}", case.name));
         }
     }
 }
 
-fn play(list: &mut ServiceList, balancer: &mut Balancer, zxid: u64, step: &Step, context: &str) {
-    let to_entries = |described: &[Described]| -> Entries {
+fn run_step(
+    list: &mut ServiceList,
+    balancer: &mut Balancer,
+    zxid: u64,
+    step: &Step,
+    context: &str,
+) {
+    let to_entries = |described: &[InstanceSpec]| -> Entries {
         described.iter().map(|item| item.instance(zxid)).collect::<Vec<_>>().into()
     };
     if let Some(members) = &step.list {

@@ -25,7 +25,7 @@ use super::{
 
 /// An endpoint that refuses connections: port 1 of an unused loopback address.
 const DEAD: &str = "127.255.255.254:1";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn registry(seed: &str) -> Registry {
     Registry::new("test", &[seed.to_owned()]).unwrap()
@@ -34,9 +34,9 @@ fn registry(seed: &str) -> Registry {
 #[tokio::test]
 async fn first_request_waits_for_the_list_and_each_call_has_a_timeout() {
     let a = Instance { path: "a".to_owned(), ..Instance::fixed("127.0.0.1", 1) };
-    let list = told("snapshot", Some(5), "web", 5, &[&a], sign([&a]));
+    let list = sse_event("snapshot", Some(5), "web", 5, &[&a], sign([&a]));
     let versions = serde_json::json!({"versions": {}, "zxid": 5});
-    let fake = Registered::start([list], versions).await;
+    let fake = FakeRegistry::start([list], versions).await;
 
     let web = registry(&fake.endpoint).service("web");
     assert!(matches!(web.pick(), Err(LookupError::NoKnownProviders { .. })), "it just began");
@@ -67,17 +67,17 @@ async fn unknown_service_is_not_reported_as_empty() {
 }
 
 /// A server that accepts connections until it is stopped or dropped.
-struct Listening(JoinHandle<()>);
+struct TestServer(JoinHandle<()>);
 
-impl Drop for Listening {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Listening {
-    fn on(listener: TcpListener) -> Listening {
-        Listening(tokio::spawn(async move {
+impl TestServer {
+    fn spawn(listener: TcpListener) -> TestServer {
+        TestServer(tokio::spawn(async move {
             loop {
                 let _ = listener.accept().await;
             }
@@ -97,7 +97,7 @@ async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_reco
     for _ in 0..3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addrs.push(listener.local_addr().unwrap().to_string());
-        servers.push(Listening::on(listener));
+        servers.push(TestServer::spawn(listener));
     }
 
     let accrual = AccrualOptions { failures: 3, probe_interval_ms: 20 };
@@ -126,7 +126,7 @@ async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_reco
     assert!(errors <= 3 && retried == 0, "{errors} errors, {retried} with a second attempt");
     assert_eq!(pool.unavailable(), addrs[..1]);
 
-    let _healed = Listening::on(TcpListener::bind(&addrs[0]).await.unwrap());
+    let _healed = TestServer::spawn(TcpListener::bind(&addrs[0]).await.unwrap());
     while !pool.unavailable().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -139,50 +139,50 @@ async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_reco
 /// The state of a fake registry. Each watch request gets the next script as its stream, which then
 /// stays open. Version requests get `versions`, and a watch that includes a service listed there as
 /// refused is rejected.
-struct Scripted {
+struct FakeState {
     scripts: Mutex<VecDeque<String>>,
     versions: Mutex<serde_json::Value>,
 
     /// The bodies of the watch requests received so far.
-    asked: Mutex<Vec<serde_json::Value>>,
+    watch_requests: Mutex<Vec<serde_json::Value>>,
     /// The number of version requests received so far.
     compared: watch::Sender<u64>,
 }
 
 /// A running fake registry. It stops when dropped.
-struct Registered {
+struct FakeRegistry {
     endpoint: String,
-    registry: Arc<Scripted>,
+    registry: Arc<FakeState>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Registered {
+impl Drop for FakeRegistry {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Registered {
+impl FakeRegistry {
     async fn start(
         scripts: impl IntoIterator<Item = String>,
         versions: serde_json::Value,
-    ) -> Registered {
-        let registry = Arc::new(Scripted {
+    ) -> FakeRegistry {
+        let registry = Arc::new(FakeState {
             scripts: Mutex::new(scripts.into_iter().collect()),
             versions: Mutex::new(versions),
-            asked: Mutex::default(),
+            watch_requests: Mutex::default(),
             compared: watch::channel(0).0,
         });
 
-        let router = axum::Router::new().fallback(scripted).with_state(registry.clone());
+        let router = axum::Router::new().fallback(handle).with_state(registry.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-        Registered { endpoint, registry, task }
+        FakeRegistry { endpoint, registry, task }
     }
 
     /// Subscribes to `services`, comparing them with the registry at the interval `compare`.
-    async fn follow(&self, services: &[&str], compare: Duration) -> Subscription {
+    async fn subscribe(&self, services: &[&str], compare: Duration) -> Subscription {
         let options = SubscriptionOptions { compare, ..SubscriptionOptions::default() };
         let services: Vec<String> = services.iter().map(|&name| name.to_owned()).collect();
         Subscription::start(&[registry(&self.endpoint)], &services, options).await.unwrap()
@@ -190,25 +190,25 @@ impl Registered {
 
     /// Responds to version requests with `versions` from now on, and waits until several
     /// comparisons have used them.
-    async fn compared(&self, versions: serde_json::Value) {
+    async fn serve_versions(&self, versions: serde_json::Value) {
         *self.registry.versions.lock() = versions;
         let mut compared = self.registry.compared.subscribe();
         let enough = *compared.borrow_and_update() + 4;
         compared.wait_for(|count| *count >= enough).await.unwrap();
     }
 
-    fn asked(&self) -> Vec<serde_json::Value> {
-        self.registry.asked.lock().clone()
+    fn watch_requests(&self) -> Vec<serde_json::Value> {
+        self.registry.watch_requests.lock().clone()
     }
 }
 
-async fn scripted(registry: State<Arc<Scripted>>, request: Request) -> Response {
+async fn handle(registry: State<Arc<FakeState>>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let body = to_bytes(request.into_body(), 1 << 20).await.unwrap();
     match path.as_str() {
         "/v1/watch" => {
             let watch_request: serde_json::Value = serde_json::from_slice(&body).unwrap();
-            registry.asked.lock().push(watch_request.clone());
+            registry.watch_requests.lock().push(watch_request.clone());
 
             let refused = registry.versions.lock()["refused"].clone();
             let is_refused = |service: &serde_json::Value| {
@@ -232,14 +232,18 @@ async fn scripted(registry: State<Arc<Scripted>>, request: Request) -> Response 
 }
 
 /// Waits until `condition` holds for the providers of `service`.
-async fn until(subscription: &Subscription, service: &str, condition: impl Fn(&Providers) -> bool) {
+async fn wait_until(
+    subscription: &Subscription,
+    service: &str,
+    condition: impl Fn(&Providers) -> bool,
+) {
     let mut changes = subscription.changes();
     let waiting = async {
         while !subscription.providers(service).is_ok_and(|providers| condition(&providers)) {
             changes.changed().await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.expect("it is so in time");
+    tokio::time::timeout(TIMEOUT, waiting).await.expect("it is so in time");
 }
 
 fn version(revision: u64, sign: u64) -> serde_json::Value {
@@ -247,7 +251,7 @@ fn version(revision: u64, sign: u64) -> serde_json::Value {
 }
 
 /// Formats a stream event about `service` that upserts `instances`.
-fn told(
+fn sse_event(
     event: &str,
     id: Option<u64>,
     service: &str,
@@ -278,20 +282,20 @@ async fn diverged_list_is_detected_by_checksum_and_refetched_on_its_own() {
     let both = sign([&a, &b]);
 
     // The event that adds `b` is lost.
-    let first = told("snapshot", None, "api", 5, &[&a], only_a)
-        + &told("snapshot", Some(5), "web", 5, &[&a], only_a)
-        + &told("delta", Some(7), "web", 7, &[], both);
-    let second = told("snapshot", Some(7), "web", 7, &[&a, &b], both);
+    let first = sse_event("snapshot", None, "api", 5, &[&a], only_a)
+        + &sse_event("snapshot", Some(5), "web", 5, &[&a], only_a)
+        + &sse_event("delta", Some(7), "web", 7, &[], both);
+    let second = sse_event("snapshot", Some(7), "web", 7, &[&a, &b], both);
     let versions = serde_json::json!({
         "versions": {"api": version(5, only_a), "web": version(7, both)}, "zxid": 7,
     });
 
-    let fake = Registered::start([first, second], versions).await;
-    let subscription = fake.follow(&["web", "api"], Duration::from_secs(3_600)).await;
-    until(&subscription, "web", |providers| providers.instances.len() == 2).await;
+    let fake = FakeRegistry::start([first, second], versions).await;
+    let subscription = fake.subscribe(&["web", "api"], Duration::from_secs(3_600)).await;
+    wait_until(&subscription, "web", |providers| providers.instances.len() == 2).await;
     assert!(!subscription.providers("api").unwrap().is_stale);
     assert_eq!(
-        fake.asked(),
+        fake.watch_requests(),
         [
             serde_json::json!({"services": [{"name": "api"}, {"name": "web"}]}),
             serde_json::json!({"services": [{"name": "api", "since": 7}, {"name": "web"}]}),
@@ -303,16 +307,16 @@ async fn diverged_list_is_detected_by_checksum_and_refetched_on_its_own() {
 async fn forbidden_service_blocks_no_other_and_is_retried() {
     let a = super::instance::tests::instance("a", 1);
     let b = super::instance::tests::instance("b", 2);
-    let api_only = told("snapshot", Some(5), "api", 5, &[&a], sign([&a]));
-    let web_snapshot = told("snapshot", Some(9), "web", 9, &[&b], sign([&b]));
+    let api_only = sse_event("snapshot", Some(5), "api", 5, &[&a], sign([&a]));
+    let web_snapshot = sse_event("snapshot", Some(9), "web", 9, &[&b], sign([&b]));
     let api = version(5, sign([&a]));
     let versions = serde_json::json!({
         "versions": {"api": api}, "refused": {"web": "only the shop may"}, "zxid": 5,
     });
 
-    let fake = Registered::start([api_only, web_snapshot], versions).await;
-    let subscription = fake.follow(&["api", "web"], Duration::from_millis(50)).await;
-    until(&subscription, "api", |providers| providers.instances.len() == 1).await;
+    let fake = FakeRegistry::start([api_only, web_snapshot], versions).await;
+    let subscription = fake.subscribe(&["api", "web"], Duration::from_millis(50)).await;
+    wait_until(&subscription, "api", |providers| providers.instances.len() == 1).await;
     assert!(!subscription.providers("api").unwrap().is_stale);
     let error = subscription.providers("web").unwrap_err();
     let LookupError::NoKnownProviders { why: Some(why), .. } = &error else { panic!("{error}") };
@@ -321,10 +325,10 @@ async fn forbidden_service_blocks_no_other_and_is_retried() {
     *fake.registry.versions.lock() = serde_json::json!({
         "versions": {"api": api, "web": version(9, sign([&b]))}, "refused": {}, "zxid": 9,
     });
-    until(&subscription, "web", |providers| providers.instances.len() == 1).await;
+    wait_until(&subscription, "web", |providers| providers.instances.len() == 1).await;
 
     assert_eq!(
-        fake.asked(),
+        fake.watch_requests(),
         [
             serde_json::json!({"services": [{"name": "api"}, {"name": "web"}]}),
             serde_json::json!({"services": [{"name": "api"}]}),
@@ -339,9 +343,9 @@ async fn pending_changes_do_not_trigger_a_refetch() {
     let b = super::instance::tests::instance("b", 2);
     let only_a = sign([&a]);
     let both = sign([&a, &b]);
-    let first = told("snapshot", None, "api", 5, &[&a], only_a)
-        + &told("snapshot", Some(5), "web", 5, &[&a], only_a);
-    let second = told("snapshot", Some(5), "api", 5, &[], 0);
+    let first = sse_event("snapshot", None, "api", 5, &[&a], only_a)
+        + &sse_event("snapshot", Some(5), "web", 5, &[&a], only_a);
+    let second = sse_event("snapshot", Some(5), "api", 5, &[], 0);
 
     let versions = |api: serde_json::Value, web, zxid: u64| {
         let mut versions = serde_json::json!({"versions": {"web": web}, "zxid": zxid});
@@ -352,23 +356,23 @@ async fn pending_changes_do_not_trigger_a_refetch() {
     };
 
     let same = version(5, only_a);
-    let fake = Registered::start([first, second], versions(same.clone(), same.clone(), 5)).await;
-    let subscription = fake.follow(&["api", "web"], Duration::from_millis(10)).await;
-    until(&subscription, "api", |providers| providers.instances.len() == 1).await;
-    until(&subscription, "web", |providers| providers.instances.len() == 1).await;
+    let fake = FakeRegistry::start([first, second], versions(same.clone(), same.clone(), 5)).await;
+    let subscription = fake.subscribe(&["api", "web"], Duration::from_millis(10)).await;
+    wait_until(&subscription, "api", |providers| providers.instances.len() == 1).await;
+    wait_until(&subscription, "web", |providers| providers.instances.len() == 1).await;
 
     // Both services have changed, but the events have not arrived yet: `web` has a new instance,
     // and `api` has none left.
-    fake.compared(versions(same.clone(), version(9, both), 9)).await;
-    fake.compared(versions(serde_json::Value::Null, version(9, both), 9)).await;
-    assert_eq!(fake.asked().len(), 1);
+    fake.serve_versions(versions(same.clone(), version(9, both), 9)).await;
+    fake.serve_versions(versions(serde_json::Value::Null, version(9, both), 9)).await;
+    assert_eq!(fake.watch_requests().len(), 1);
 
     // Now all events up to this zxid have arrived, except for a lost one about `api`.
-    fake.compared(versions(same.clone(), same.clone(), 5)).await;
-    fake.compared(versions(serde_json::Value::Null, same, 5)).await;
-    until(&subscription, "api", |providers| providers.is_guarded).await;
+    fake.serve_versions(versions(same.clone(), same.clone(), 5)).await;
+    fake.serve_versions(versions(serde_json::Value::Null, same, 5)).await;
+    wait_until(&subscription, "api", |providers| providers.is_guarded).await;
     assert_eq!(
-        fake.asked()[1..],
+        fake.watch_requests()[1..],
         [serde_json::json!({"services": [{"name": "api"}, {"name": "web", "since": 5}]})]
     );
 }
@@ -379,15 +383,16 @@ async fn registry_with_live_instances_is_preferred_over_a_guarded_list() {
     let b = super::instance::tests::instance("b", 2);
     let none = serde_json::json!({"versions": {}, "zxid": 6});
     let snapshot = |service: &str, zxid, instances: &[&Instance]| {
-        told("snapshot", Some(zxid), service, zxid, instances, 0)
+        sse_event("snapshot", Some(zxid), service, zxid, instances, 0)
     };
 
     // At the near registry, all instances of both services have expired.
     let expired = ["api", "web"]
         .map(|service| snapshot(service, 5, &[&a]) + &snapshot(service, 6, &[]))
         .concat();
-    let near = Registered::start([expired], none.clone()).await;
-    let far = Registered::start([snapshot("api", 5, &[]) + &snapshot("web", 5, &[&b])], none).await;
+    let near = FakeRegistry::start([expired], none.clone()).await;
+    let far =
+        FakeRegistry::start([snapshot("api", 5, &[]) + &snapshot("web", 5, &[&b])], none).await;
 
     let registries = [registry(&near.endpoint), registry(&far.endpoint)];
     let services = ["api".to_owned(), "web".to_owned()];
@@ -404,8 +409,8 @@ async fn registry_with_live_instances_is_preferred_over_a_guarded_list() {
 
     // The far registry has no instance of `api`, so the guarded list is used. For `web`, its live
     // instance wins.
-    until(&subscription, "api", |providers| has_only(providers, "a", true)).await;
-    until(&subscription, "web", |providers| has_only(providers, "b", false)).await;
+    wait_until(&subscription, "api", |providers| has_only(providers, "a", true)).await;
+    wait_until(&subscription, "web", |providers| has_only(providers, "b", false)).await;
     assert!(has_only(&subscription.providers("api").unwrap(), "a", true));
 }
 
@@ -415,13 +420,13 @@ async fn removed_instance_is_no_longer_probed_even_without_picks() {
     let stays = super::instance::tests::instance("b", 1);
     let only_stays = sign([&stays]);
     let both = sign([&gone, &stays]);
-    let first = told("snapshot", Some(5), "web", 5, &[&gone, &stays], both);
-    let second = told("snapshot", Some(6), "web", 6, &[&stays], only_stays);
+    let first = sse_event("snapshot", Some(5), "web", 5, &[&gone, &stays], both);
+    let second = sse_event("snapshot", Some(6), "web", 6, &[&stays], only_stays);
     let versions = serde_json::json!({"versions": {"web": version(5, both)}, "zxid": 5});
 
-    let fake = Registered::start([first, second], versions).await;
-    let subscription = fake.follow(&["web"], Duration::from_millis(10)).await;
-    until(&subscription, "web", |providers| providers.instances.len() == 2).await;
+    let fake = FakeRegistry::start([first, second], versions).await;
+    let subscription = fake.subscribe(&["web"], Duration::from_millis(10)).await;
+    wait_until(&subscription, "web", |providers| providers.instances.len() == 2).await;
 
     let accrual = AccrualOptions { failures: 1, probe_interval_ms: 5 };
     let options = PoolOptions { accrual, ..PoolOptions::default() };
@@ -431,11 +436,11 @@ async fn removed_instance_is_no_longer_probed_even_without_picks() {
 
     *fake.registry.versions.lock() =
         serde_json::json!({"versions": {"web": version(5, only_stays)}, "zxid": 6});
-    until(&subscription, "web", |providers| providers.instances.len() == 1).await;
+    wait_until(&subscription, "web", |providers| providers.instances.len() == 1).await;
     let forgotten = async {
         while !pool.unavailable().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, forgotten).await.expect("there is nobody to look after");
+    tokio::time::timeout(TIMEOUT, forgotten).await.expect("there is nobody to look after");
 }

@@ -31,7 +31,7 @@ fn service(name: &str) -> ServiceProvider {
 ///
 /// The second renewal fails with `session_expired`. Providers of the service `closed` and
 /// registrations with the status `DOWN` are rejected.
-struct Fake {
+struct FakeRegistry {
     endpoint: String,
     calls: Arc<Mutex<Vec<String>>>,
     /// The bodies of all registrations.
@@ -39,25 +39,25 @@ struct Fake {
     task: JoinHandle<()>,
 }
 
-impl Drop for Fake {
+impl Drop for FakeRegistry {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Fake {
-    async fn start() -> Fake {
-        Fake::serve(TcpListener::bind("127.0.0.1:0").await.unwrap())
+impl FakeRegistry {
+    async fn start() -> FakeRegistry {
+        FakeRegistry::serve(TcpListener::bind("127.0.0.1:0").await.unwrap())
     }
 
-    fn serve(listener: TcpListener) -> Fake {
+    fn serve(listener: TcpListener) -> FakeRegistry {
         let calls = Arc::new(Mutex::new(Vec::new()));
         let bodies = Arc::new(Mutex::new(Vec::new()));
         let state = (calls.clone(), bodies.clone());
-        let router = axum::Router::new().fallback(answer).with_state(state);
+        let router = axum::Router::new().fallback(handle).with_state(state);
         let endpoint = listener.local_addr().unwrap().to_string();
         let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-        Fake { endpoint, calls, bodies, task }
+        FakeRegistry { endpoint, calls, bodies, task }
     }
 
     /// Returns the recorded session and service calls.
@@ -67,9 +67,9 @@ impl Fake {
     }
 }
 
-type Notes = (Arc<Mutex<Vec<String>>>, Arc<Mutex<Vec<Value>>>);
+type Recorded = (Arc<Mutex<Vec<String>>>, Arc<Mutex<Vec<Value>>>);
 
-async fn answer(State((calls, bodies)): State<Notes>, request: Request) -> (StatusCode, String) {
+async fn handle(State((calls, bodies)): State<Recorded>, request: Request) -> (StatusCode, String) {
     let method = request.method().clone();
     let uri = request.uri().clone();
     let body = to_bytes(request.into_body(), 1 << 20).await.unwrap();
@@ -106,7 +106,7 @@ async fn answer(State((calls, bodies)): State<Notes>, request: Request) -> (Stat
 
 #[tokio::test]
 async fn expired_session_is_replaced_and_providers_are_registered_again() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let first = (Arc::from("test"), RegistrationState::Registering(None));
     let (states, receiver) = watch::channel(vec![first]);
     let services = vec![service("web"), service("api")];
@@ -159,7 +159,7 @@ async fn expired_session_is_replaced_and_providers_are_registered_again() {
 
 #[tokio::test]
 async fn next_run_takes_over_the_registration_of_a_crashed_provider() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let options = RegistrarOptions::default();
     let start = || {
         let services = vec![service("web"), service("api")];
@@ -194,7 +194,7 @@ async fn next_run_takes_over_the_registration_of_a_crashed_provider() {
 
 #[tokio::test]
 async fn shutdown_is_graceful_even_if_the_registry_cannot_drain() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let registrar = Registrar::start(
         &[registry(&fake.endpoint)],
         vec![service("web")],
@@ -220,7 +220,7 @@ async fn shutdown_is_graceful_even_if_the_registry_cannot_drain() {
 
 #[tokio::test]
 async fn rejected_provider_is_reported_immediately_and_delays_no_other() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let providers = vec![service("closed"), service("web")];
     let registrar =
         Registrar::start(&[registry(&fake.endpoint)], providers, &RegistrarOptions::default());
@@ -244,14 +244,14 @@ async fn background_registration_completes_once_the_registry_responds() {
     let unanswered = registrar.registered(Duration::from_millis(50)).await;
     assert_eq!(unanswered.unwrap_err().code(), "client_timeout");
 
-    let fake = Fake::serve(listener);
+    let fake = FakeRegistry::serve(listener);
     registrar.registered(Duration::from_secs(30)).await.unwrap();
     assert_eq!(fake.calls().last().unwrap(), "POST /v1/services/web/providers");
 }
 
 #[tokio::test]
 async fn registration_can_be_updated_and_a_rejected_update_is_rolled_back() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let registrar = registry(&fake.endpoint).register("web", Registration::new("a", 1)).await;
     let registrar = registrar.unwrap();
 
@@ -272,7 +272,7 @@ async fn registration_can_be_updated_and_a_rejected_update_is_rolled_back() {
 
 #[tokio::test]
 async fn concurrent_updates_are_all_applied() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let registrar = registry(&fake.endpoint).register("web", Registration::new("a", 1)).await;
     let registrar = registrar.unwrap();
     let change = async |key: usize| {
@@ -289,7 +289,7 @@ async fn concurrent_updates_are_all_applied() {
 
 #[tokio::test]
 async fn explicit_takes_over_token_is_used() {
-    let fake = Fake::start().await;
+    let fake = FakeRegistry::start().await;
     let takes_over = Some("0x9.x".to_owned());
     let web = ServiceProvider::new("web", Registration { takes_over, ..Registration::new("a", 1) });
     let options =

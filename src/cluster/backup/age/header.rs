@@ -40,7 +40,7 @@ pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<
 
         let mut body = file_key.to_vec();
         wrap_key(&secret, share, *recipient)
-            .seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut body)
+            .seal_in_place_append_tag(zero_nonce(), Aad::empty(), &mut body)
             .expect("a key is short");
 
         let share = BASE64.encode(share.0);
@@ -49,7 +49,7 @@ pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<
     }
 
     header.extend(END.bytes());
-    let tag = mac::sign(&checksum_key(file_key), &header);
+    let tag = mac::sign(&mac_key(file_key), &header);
     header.extend(format!(" {}\n", BASE64.encode(tag)).bytes());
     Ok(header)
 }
@@ -60,11 +60,11 @@ fn wrap_key(secret: &[u8], share: Recipient, recipient: Recipient) -> ring::aead
 }
 
 /// Returns the all-zero nonce, which is safe because each wrapping key is used only once.
-fn no_nonce() -> Nonce {
+fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; 12])
 }
 
-fn checksum_key(file_key: &FileKey) -> mac::Key {
+fn mac_key(file_key: &FileKey) -> mac::Key {
     mac::Key::new(mac::HMAC_SHA256, &derive(file_key, &[], "header"))
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Header {
     stanzas: Vec<Stanza>,
     /// The bytes that the MAC covers.
     covered: Vec<u8>,
-    checksum: Vec<u8>,
+    mac: Vec<u8>,
 }
 
 /// A header entry that holds the wrapped file key for one recipient.
@@ -90,7 +90,7 @@ impl Header {
         let known = file.len().min(MAGIC.len());
         ensure!(file[..known] == MAGIC[..known], "the file is not encrypted with age");
 
-        let mut lines = Lines { file, at: 0 };
+        let mut lines = Lines { file, offset: 0 };
         let Some(version) = lines.next()? else { return Ok(None) };
         let version = &version[MAGIC.len()..];
         ensure!(
@@ -100,19 +100,19 @@ impl Header {
 
         let mut stanzas = Vec::new();
         loop {
-            let line_start = lines.at;
+            let line_start = lines.offset;
             let Some(line) = lines.next()? else { return Ok(None) };
 
             if let Some(checksum) = line.strip_prefix(END) {
-                let checksum = checksum.strip_prefix(' ').ok_or_else(damaged)?;
-                let checksum = BASE64.decode(checksum).map_err(|_| damaged())?;
+                let checksum = checksum.strip_prefix(' ').ok_or_else(damaged_error)?;
+                let checksum = BASE64.decode(checksum).map_err(|_| damaged_error())?;
                 let covered = file[..line_start + END.len()].to_vec();
-                return Ok(Some((Header { stanzas, covered, checksum }, lines.at)));
+                return Ok(Some((Header { stanzas, covered, mac: checksum }, lines.offset)));
             }
 
             // A stanza is `-> KIND ARGUMENTS...` followed by a base64 body, which ends with the
             // first short line.
-            let words = line.strip_prefix("-> ").ok_or_else(damaged)?;
+            let words = line.strip_prefix("-> ").ok_or_else(damaged_error)?;
             let mut words = words.split(' ').map(str::to_owned);
             let kind = words.next().unwrap_or_default();
             let mut body = String::new();
@@ -124,7 +124,7 @@ impl Header {
                 }
             }
 
-            let body = BASE64.decode(body).map_err(|_| damaged())?;
+            let body = BASE64.decode(body).map_err(|_| damaged_error())?;
             stanzas.push(Stanza { kind, arguments: words.collect(), body });
         }
     }
@@ -134,7 +134,7 @@ impl Header {
     pub(super) fn open(&self, identities: &[Identity]) -> Result<FileKey, String> {
         let mut keys = Vec::new();
         for stanza in self.stanzas.iter().filter(|stanza| stanza.kind == "X25519") {
-            keys.push(stanza.wrapped()?);
+            keys.push(stanza.parse_x25519()?);
         }
 
         // Stanzas do not name their recipient, so try every identity on each of them.
@@ -144,19 +144,18 @@ impl Header {
             let secret = identity.shared_secret(share.0)?;
             let mut body = *body;
             let key = wrap_key(&secret, *share, identity.recipient());
-            let file_key = key.open_in_place(no_nonce(), Aad::empty(), &mut body).ok()?;
+            let file_key = key.open_in_place(zero_nonce(), Aad::empty(), &mut body).ok()?;
             file_key.first_chunk().copied()
         });
-        let file_key = opened.ok_or_else(|| self.refusal(identities.is_empty()))?;
+        let file_key = opened.ok_or_else(|| self.explain_failure(identities.is_empty()))?;
 
-        mac::verify(&checksum_key(&file_key), &self.covered, &self.checksum)
-            .map_err(|_| damaged())?;
+        mac::verify(&mac_key(&file_key), &self.covered, &self.mac).map_err(|_| damaged_error())?;
         Ok(file_key)
     }
 
     /// Explains why the file key could not be unwrapped. `is_keyless` means that the user supplied
     /// no identities.
-    fn refusal(&self, is_keyless: bool) -> String {
+    fn explain_failure(&self, is_keyless: bool) -> String {
         let has = |kind: &str| self.stanzas.iter().any(|stanza| stanza.kind == kind);
         if has("X25519") && is_keyless {
             "the file is encrypted: name the file with its key (--identity KEY_FILE, or ROOST_BACKUP_IDENTITY in the environment)"
@@ -176,36 +175,36 @@ impl Header {
 
 impl Stanza {
     /// Returns the ephemeral public key and the wrapped file key of an X25519 stanza.
-    fn wrapped(&self) -> Result<(Recipient, [u8; 16 + TAG_BYTES]), String> {
-        let [share] = &self.arguments[..] else { return Err(damaged()) };
+    fn parse_x25519(&self) -> Result<(Recipient, [u8; 16 + TAG_BYTES]), String> {
+        let [share] = &self.arguments[..] else { return Err(damaged_error()) };
         let share = BASE64.decode(share).ok().and_then(|share| share.try_into().ok());
         let body = self.body[..].try_into().ok();
-        share.map(Recipient).zip(body).ok_or_else(damaged)
+        share.map(Recipient).zip(body).ok_or_else(damaged_error)
     }
 }
 
 struct Lines<'a> {
     file: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> Lines<'a> {
     /// Returns the next line, or `None` if it is not complete yet. Fails if the line is not
     /// printable ASCII or the header is too long.
     fn next(&mut self) -> Result<Option<&'a str>, String> {
-        let rest = &self.file[self.at..self.file.len().min(HEADER_BYTES_MAX)];
+        let rest = &self.file[self.offset..self.file.len().min(HEADER_BYTES_MAX)];
         let Some(length) = rest.iter().position(|byte| *byte == b'\n') else {
             let is_too_long = self.file.len() >= HEADER_BYTES_MAX;
-            return if is_too_long { Err(damaged()) } else { Ok(None) };
+            return if is_too_long { Err(damaged_error()) } else { Ok(None) };
         };
-        self.at += length + 1;
+        self.offset += length + 1;
 
         let line = str::from_utf8(&rest[..length]).ok();
         let line = line.filter(|line| line.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
-        line.map(Some).ok_or_else(damaged)
+        line.map(Some).ok_or_else(damaged_error)
     }
 }
 
-fn damaged() -> String {
+fn damaged_error() -> String {
     "the encrypted file is damaged in its header: copy it again, or use another backup".to_owned()
 }

@@ -31,16 +31,16 @@ pub(super) fn cipher(key: &[u8; 32]) -> LessSafeKey {
 }
 
 /// Encrypts or decrypts the chunks of one file in order.
-struct Chunks {
+struct ChunkCipher {
     key: LessSafeKey,
 
     /// The number of chunks processed so far, which is part of each nonce.
     count: u64,
 }
 
-impl Chunks {
-    fn new(file_key: &[u8; 16], nonce: &[u8; NONCE_BYTES]) -> Chunks {
-        Chunks { key: cipher(&derive(file_key, nonce, "payload")), count: 0 }
+impl ChunkCipher {
+    fn new(file_key: &[u8; 16], nonce: &[u8; NONCE_BYTES]) -> ChunkCipher {
+        ChunkCipher { key: cipher(&derive(file_key, nonce, "payload")), count: 0 }
     }
 
     /// Encrypts `content` as the next chunk and appends it to `out`.
@@ -72,7 +72,7 @@ impl Chunks {
 
 /// Encrypts a file incrementally.
 pub struct Encryptor {
-    chunks: Chunks,
+    chunks: ChunkCipher,
     /// The header and nonce, until they are returned with the first output.
     head: Vec<u8>,
     /// Plaintext that has not been encrypted yet.
@@ -87,7 +87,7 @@ impl Encryptor {
         let nonce = random();
         let mut head = header::write(recipients, &file_key)?;
         head.extend(nonce);
-        Ok(Encryptor { chunks: Chunks::new(&file_key, &nonce), head, buffer: Vec::new() })
+        Ok(Encryptor { chunks: ChunkCipher::new(&file_key, &nonce), head, buffer: Vec::new() })
     }
 
     /// Feeds more plaintext and returns the encrypted bytes that are ready.
@@ -120,7 +120,7 @@ impl Encryptor {
 pub struct Decryptor {
     identities: Vec<Identity>,
     /// `None` until the header is complete.
-    chunks: Option<Chunks>,
+    chunks: Option<ChunkCipher>,
     buffer: Vec<u8>,
 }
 
@@ -145,7 +145,7 @@ impl Decryptor {
                 return Ok(Vec::new());
             };
             start = length + NONCE_BYTES;
-            self.chunks = Some(Chunks::new(&file_key, nonce));
+            self.chunks = Some(ChunkCipher::new(&file_key, nonce));
         }
 
         let (Some(chunks), mut content) = (&mut self.chunks, Vec::new()) else {

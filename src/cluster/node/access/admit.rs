@@ -7,17 +7,17 @@
 use std::sync::atomic::Ordering;
 
 use roost_core::access;
-use roost_core::identity::{address_of, is_super};
-use roost_core::policy::{self, Denial, Kind, Proposed, Reach};
+use roost_core::identity::{client_address, is_super};
+use roost_core::policy::{self, Denial, Kind, Reach, WriteRequest};
 use roost_core::traffic::{DRAINS, LOSSES, SUSPECTS};
-use roost_core::tree::{Lifetime, Tree, is_health_note};
+use roost_core::tree::{Lifetime, Tree, is_health_path};
 use roost_core::types::{AclId, Error, Op, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
 
-use super::keys::Parts;
-use super::{Actor, Did};
+use super::keys::TxnAccesses;
+use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
-use crate::node::journal::audit::names;
+use crate::node::journal::audit::identity_names;
 
 /// Returns the scope of the changes that a subscription of the given `kind` receives.
 pub fn reach_of(kind: WatchKind) -> Reach {
@@ -47,7 +47,7 @@ impl NodeAccess<'_> {
 
         let root = self.node.local();
         check_each(&root, op, |op, multi_index| {
-            let Some((path, denial)) = denial_of(&root, authority, op, multi_index)? else {
+            let Some((path, denial)) = find_denial(&root, authority, op, multi_index)? else {
                 return Ok(());
             };
             self.deny(&root, actor, ("write", &path), denial, multi_index)
@@ -64,7 +64,7 @@ impl NodeAccess<'_> {
         reach: Reach,
     ) -> Result<(), Error> {
         let root = self.node.local();
-        let denial = |path: &str| policy::following_denial(root.policies(), path, reach, authority);
+        let denial = |path: &str| policy::subscribe_denial(root.policies(), path, reach, authority);
 
         // The view presented to Curator consumers is subject to the same restrictions as the
         // providers behind it.
@@ -74,10 +74,10 @@ impl NodeAccess<'_> {
     }
 
     /// Records a request that `policy` would have denied if it were enforced.
-    pub(crate) fn note_observed(
+    pub(crate) fn record_observed_denial(
         self,
         session: SessionId,
-        action: Did<'_>,
+        action: AuditedAction<'_>,
         policy: &str,
         reason: String,
     ) {
@@ -91,13 +91,13 @@ impl NodeAccess<'_> {
         self,
         root: &Tree,
         who: Actor<'_>,
-        (op, path): Did<'_>,
+        (op, path): AuditedAction<'_>,
         denial: Denial,
         multi_index: Option<u32>,
     ) -> Result<(), Error> {
         let applier = &self.node.inner.applier;
         let now_ms = self.node.wall_ms();
-        applier.journal.denied((root.zxid(), now_ms), who, (op, path), &denial);
+        applier.journal.record_denial((root.zxid(), now_ms), who, (op, path), &denial);
 
         let Denial { rule, why, is_enforced } = denial;
         let (counter, what) = if is_enforced {
@@ -106,7 +106,7 @@ impl NodeAccess<'_> {
             (&applier.counters.observed, "a policy in observe mode would deny the request")
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(op, rule, path, who = ?names(who.1), why, "{what}");
+        tracing::info!(op, rule, path, who = ?identity_names(who.1), why, "{what}");
 
         if !is_enforced {
             return Ok(());
@@ -115,7 +115,7 @@ impl NodeAccess<'_> {
         let name = rule.split('/').next().unwrap_or_default();
         let author = root.policies().get(Kind::Admission, name).map_or("", |policy| &policy.set_by);
         let cause = format!("the admission policy {name} of {author}: {why}");
-        self.node.inner.access.refusals.note(address_of(who.1), &cause, now_ms);
+        self.node.inner.access.refusals.record(client_address(who.1), &cause, now_ms);
         Err(Error::Forbidden { rule, why, multi_index })
     }
 }
@@ -128,7 +128,7 @@ pub(super) fn check_each(
     mut check: impl FnMut(&Op, Option<u32>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     if let Op::Keys(txn) = op {
-        return Parts::of(root, txn).ops.iter().try_for_each(|op| check(op, None));
+        return TxnAccesses::from_txn(root, txn).ops.iter().try_for_each(|op| check(op, None));
     }
 
     let is_multi = matches!(op, Op::Multi(_));
@@ -138,7 +138,7 @@ pub(super) fn check_each(
 
 /// Returns the path and the denial if a policy denies `op`. Fails if the write is invalid
 /// regardless of any policy.
-fn denial_of(
+fn find_denial(
     root: &Tree,
     authority: &[AclId],
     op: &Op,
@@ -167,14 +167,14 @@ fn denial_of(
     let is_super = is_super(authority);
     let is_below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'));
     let is_system_znode =
-        [DRAINS, SUSPECTS, LOSSES].into_iter().any(is_below) || is_health_note(&path);
+        [DRAINS, SUSPECTS, LOSSES].into_iter().any(is_below) || is_health_path(&path);
     if is_system_znode && !is_super {
         // The leader acts on these znodes without checking any ACL.
         return invalid(
             "path: only the registry itself writes here. To drain an instance, use POST /v1/drain",
         );
     }
-    if access::is_own(&path) && !is_super {
+    if access::is_access_path(&path) && !is_super {
         return invalid("path: only the registry itself writes here: use `roost access`");
     }
 
@@ -182,6 +182,6 @@ fn denial_of(
     policy::check_write(&path, data, is_ttl)
         .map_err(|err| Error::Invalid { why: err.to_string(), multi_index })?;
 
-    let proposed = Proposed { path: &path, data, is_ephemeral, authority };
-    Ok(policy::denial(root.policies(), &proposed).map(|denial| (path, denial)))
+    let proposed = WriteRequest { path: &path, data, is_ephemeral, authority };
+    Ok(policy::write_denial(root.policies(), &proposed).map(|denial| (path, denial)))
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use roost_core::access::{Access, LOGINS, Right};
-use roost_core::identity::{address_of, called};
+use roost_core::identity::{client_address, client_display_name};
 use roost_core::limits::CLIENTS_NOTED_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, NodeId, SessionId, ZnodePath};
@@ -24,7 +24,7 @@ use crate::node::{Node, NodeAccess};
 use crate::peer::CallKind;
 
 /// How long to wait for each member's response.
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest expected polling interval of a client without a session, in milliseconds. Most poll
 /// every 10 to 60 s.
@@ -32,7 +32,7 @@ const POLL_MS_MAX: u64 = 90_000;
 
 /// The minimum interval between sweeps that evict inactive clients from a full table, in
 /// milliseconds.
-const SWEEP_MS: u64 = 10_000;
+const SWEEP_INTERVAL_MS: u64 = 10_000;
 
 /// Tracks the clients that have no persistent connection.
 #[derive(Default)]
@@ -66,12 +66,12 @@ struct ReadingClient {
     /// The number of streams that the client has open.
     streams: usize,
     /// For a polling client, the time by which it must poll again to count as active.
-    asks_until_ms: u64,
+    poll_deadline_ms: u64,
 }
 
 impl ReadingClient {
-    fn is_there(&self, now_ms: u64) -> bool {
-        self.streams > 0 || self.asks_until_ms > now_ms
+    fn is_active(&self, now_ms: u64) -> bool {
+        self.streams > 0 || self.poll_deadline_ms > now_ms
     }
 }
 
@@ -87,7 +87,7 @@ impl Drop for ClientStream {
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
         if let Some(reader) = known.readers.get_mut(&self.authority) {
             reader.streams -= 1;
-            if !reader.is_there(now_ms) {
+            if !reader.is_active(now_ms) {
                 known.readers.remove(&self.authority);
             }
         }
@@ -121,17 +121,17 @@ pub struct AccessChange {
 
 /// Returns the access rules that would apply after `change`, assuming that authentication is
 /// required.
-fn after(change: Option<&AccessChange>, root: &Tree) -> Access {
-    let access = root.access().with(LOGINS, Some(br#"{"required":true}"#), root.zxid());
+fn access_after(change: Option<&AccessChange>, root: &Tree) -> Access {
+    let access = root.access().with_change(LOGINS, Some(br#"{"required":true}"#), root.zxid());
     match change {
-        Some(AccessChange { path, data }) => access.with(path, data.as_deref(), root.zxid()),
+        Some(AccessChange { path, data }) => access.with_change(path, data.as_deref(), root.zxid()),
         None => access,
     }
 }
 
 /// Returns whether a client would lose something that it uses: its credentials, a registration or,
 /// if it registers nothing, read access. `before` is `None` if everything was permitted until now.
-fn is_harmed<'a>(
+fn would_lose_access<'a>(
     root: &Tree,
     before: Option<&Access>,
     after: &Access,
@@ -139,7 +139,7 @@ fn is_harmed<'a>(
     ephemerals: impl Iterator<Item = &'a ZnodePath>,
 ) -> bool {
     let may_register =
-        |access: &Access, path: &str| access.rule(authority, path, Right::Register).is_some();
+        |access: &Access, path: &str| access.find_grant(authority, path, Right::Register).is_some();
     let loses = |path: &ZnodePath| {
         before.is_none_or(|before| may_register(before, path.as_str()))
             && !may_register(after, path.as_str())
@@ -147,14 +147,18 @@ fn is_harmed<'a>(
 
     let mut ephemerals = ephemerals.peekable();
     match before {
-        Some(before) if before.knows(authority) && !after.knows(authority) => true,
+        Some(before)
+            if before.is_authenticated(authority) && !after.is_authenticated(authority) =>
+        {
+            true
+        }
         _ if ephemerals.peek().is_some() => ephemerals.any(loses),
-        Some(before) => before.grants_of(authority).any(|(_, grant)| {
+        Some(before) => before.grants_for(authority).any(|(_, grant)| {
             // A grant for a path that does not exist cannot be in use.
             let is_used = root.get(&grant.pattern.prefix).is_some();
             is_used && !after.covers(authority, &grant.pattern, Right::Read)
         }),
-        None => after.grants_of(authority).next().is_none(),
+        None => after.grants_for(authority).next().is_none(),
     }
 }
 
@@ -175,7 +179,7 @@ pub struct AllAnonymousClients {
 
 /// One node's anonymous clients: those with a session, and the addresses of those without.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct NodeAnswer {
+pub(crate) struct LocalAnonymousClients {
     all: Vec<(SessionId, String)>,
     readers: Vec<String>,
     more: bool,
@@ -184,7 +188,7 @@ pub(crate) struct NodeAnswer {
 impl NodeAccess<'_> {
     /// Records the identities behind a session heartbeat, for clients without a persistent
     /// connection.
-    pub fn note_client(self, session: SessionId, authority: &[AclId]) {
+    pub fn record_client(self, session: SessionId, authority: &[AclId]) {
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
         if known.sessions.get(&session).is_some_and(|known| **known == *authority) {
             return;
@@ -198,7 +202,7 @@ impl NodeAccess<'_> {
     }
 
     /// Records that a client is reading a stream, until the returned guard is dropped.
-    pub fn note_stream(self, authority: &[AclId]) -> ClientStream {
+    pub fn track_stream(self, authority: &[AclId]) -> ClientStream {
         let authority: Arc<[AclId]> = Arc::from(authority);
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
         known.readers.entry(authority.clone()).or_default().streams += 1;
@@ -206,26 +210,25 @@ impl NodeAccess<'_> {
     }
 
     /// Records a request from a polling client.
-    pub fn note_poll(self, authority: &[AclId]) {
+    pub fn record_poll(self, authority: &[AclId]) {
         let now_ms = self.node.now_ms();
         let poll_deadline_ms = now_ms + POLL_MS_MAX;
 
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
         if let Some(reader) = known.readers.get_mut(authority) {
-            reader.asks_until_ms = poll_deadline_ms;
+            reader.poll_deadline_ms = poll_deadline_ms;
             return;
         }
 
         let is_full = known.readers.len() > CLIENTS_NOTED_MAX;
-        if is_full && now_ms >= known.swept_ms + SWEEP_MS {
+        if is_full && now_ms >= known.swept_ms + SWEEP_INTERVAL_MS {
             known.swept_ms = now_ms;
-            known.readers.retain(|_, reader| reader.is_there(now_ms));
+            known.readers.retain(|_, reader| reader.is_active(now_ms));
         }
         if known.readers.len() <= CLIENTS_NOTED_MAX {
-            known.readers.insert(
-                Arc::from(authority),
-                ReadingClient { streams: 0, asks_until_ms: poll_deadline_ms },
-            );
+            known
+                .readers
+                .insert(Arc::from(authority), ReadingClient { streams: 0, poll_deadline_ms });
         }
     }
 
@@ -264,10 +267,10 @@ impl NodeAccess<'_> {
         let mut unknown = BTreeSet::new();
         let knows_all = self.check_clients_known().is_ok();
 
-        let local = knows_all.then(|| self.anonymous_clients_here());
-        let responses = self.node.ask_members(CallKind::Strangers, &(), ASK_PATIENCE, local);
+        let local = knows_all.then(|| self.local_anonymous_clients());
+        let responses = self.node.query_members(CallKind::Strangers, &(), QUERY_TIMEOUT, local);
         for (id, response) in responses.await {
-            let Some(NodeAnswer { all, readers, more }) = response else {
+            let Some(LocalAnonymousClients { all, readers, more }) = response else {
                 unknown.insert(id);
                 continue;
             };
@@ -277,9 +280,9 @@ impl NodeAccess<'_> {
         }
 
         if let Some(change) = change {
-            let local = knows_all.then(|| self.dependents_here(change));
+            let local = knows_all.then(|| self.local_dependents(change));
             let responses =
-                self.node.ask_members(CallKind::Dependents, change, ASK_PATIENCE, local);
+                self.node.query_members(CallKind::Dependents, change, QUERY_TIMEOUT, local);
             for (id, response) in responses.await {
                 let Some(clients) = response else {
                     unknown.insert(id);
@@ -293,21 +296,21 @@ impl NodeAccess<'_> {
         }
 
         let root = self.node.local();
-        let before = after(None, &root);
-        let after = after(change, &root);
+        let before = access_after(None, &root);
+        let after = access_after(change, &root);
         let before = change.map(|_| &before);
-        let all = listed(&root, found, |session| {
-            is_harmed(&root, before, &after, &[], root.ephemerals(session))
+        let all = merge_clients(&root, found, |session| {
+            would_lose_access(&root, before, &after, &[], root.ephemerals(session))
         });
         AllAnonymousClients { all, more: has_more, unknown: unknown.into_iter().collect() }
     }
 
     /// Returns this node's clients, sorted by session. Read-only clients have `SessionId::NONE`.
-    fn clients_here(self, root: &Tree) -> Vec<(SessionId, Arc<[AclId]>)> {
+    fn local_clients(self, root: &Tree) -> Vec<(SessionId, Arc<[AclId]>)> {
         let now_ms = self.node.now_ms();
         let mut clients: Vec<(SessionId, Arc<[AclId]>)> = {
             let known = self.node.inner.access.anonymous_clients.known.lock();
-            let readers = known.readers.iter().filter(|(_, reader)| reader.is_there(now_ms));
+            let readers = known.readers.iter().filter(|(_, reader)| reader.is_active(now_ms));
             let readers = readers.map(|(authority, _)| (SessionId::NONE, authority.clone()));
             let sessions =
                 known.sessions.iter().map(|(session, authority)| (*session, authority.clone()));
@@ -323,33 +326,33 @@ impl NodeAccess<'_> {
     }
 
     /// Returns this node's authenticated clients that `change` would affect.
-    pub(crate) fn dependents_here(self, change: &AccessChange) -> Vec<Dependent> {
+    pub(crate) fn local_dependents(self, change: &AccessChange) -> Vec<Dependent> {
         let root = self.node.local();
-        let before = after(None, &root);
-        let after = after(Some(change), &root);
+        let before = access_after(None, &root);
+        let after = access_after(Some(change), &root);
 
-        let clients = self.clients_here(&root).into_iter().filter(|(session, authority)| {
+        let clients = self.local_clients(&root).into_iter().filter(|(session, authority)| {
             let ephemerals = root.ephemerals(*session);
-            before.knows(authority)
-                && is_harmed(&root, Some(&before), &after, authority, ephemerals)
+            before.is_authenticated(authority)
+                && would_lose_access(&root, Some(&before), &after, authority, ephemerals)
         });
 
         let dependent = |(session, authority): (SessionId, Arc<[AclId]>)| {
-            (session, address_of(&authority).to_owned(), called(&authority))
+            (session, client_address(&authority).to_owned(), client_display_name(&authority))
         };
         clients.map(dependent).take(CLIENTS_NOTED_MAX).collect()
     }
 
     /// Returns this node's unauthenticated clients.
-    pub(crate) fn anonymous_clients_here(self) -> NodeAnswer {
+    pub(crate) fn local_anonymous_clients(self) -> LocalAnonymousClients {
         let root = self.node.local();
         let mut all = Vec::new();
         let mut readers = BTreeSet::new();
-        for (session, authority) in self.clients_here(&root) {
-            if root.access().knows(&authority) {
+        for (session, authority) in self.local_clients(&root) {
+            if root.access().is_authenticated(&authority) {
                 continue;
             }
-            let address = address_of(&authority).to_owned();
+            let address = client_address(&authority).to_owned();
             if session.is_none() {
                 readers.insert(address);
             } else {
@@ -362,14 +365,14 @@ impl NodeAccess<'_> {
         let more = all.len().max(tracked) > CLIENTS_NOTED_MAX;
         all.truncate(CLIENTS_NOTED_MAX);
         let readers = readers.into_iter().take(CLIENTS_NOTED_MAX).collect();
-        NodeAnswer { all, readers, more }
+        LocalAnonymousClients { all, readers, more }
     }
 }
 
 /// Deduplicates the `found` clients (session, address and user) and builds the final list.
 /// Duplicates occur because a session can move between nodes, and because most clients with a
 /// session also read without it.
-fn listed(
+fn merge_clients(
     root: &Tree,
     found: Vec<(SessionId, String, Option<String>)>,
     is_harmed: impl Fn(SessionId) -> bool,
@@ -395,6 +398,28 @@ fn listed(
     clients.collect()
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeAccess<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_client`")]
+    pub fn note_client(self, session: SessionId, authority: &[AclId]) {
+        self.record_client(session, authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `track_stream`")]
+    pub fn note_stream(self, authority: &[AclId]) -> ClientStream {
+        self.track_stream(authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_poll`")]
+    pub fn note_poll(self, authority: &[AclId]) {
+        self.record_poll(authority)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -403,13 +428,13 @@ mod tests {
     async fn truncated_list_is_flagged() {
         let node = Node::in_memory().await;
         let reader =
-            |index: usize| node.access().note_stream(&[AclId::new("ip", &index.to_string())]);
+            |index: usize| node.access().track_stream(&[AclId::new("ip", &index.to_string())]);
         let mut readers: Vec<_> = (0..=CLIENTS_NOTED_MAX).map(reader).collect();
-        assert!(node.access().anonymous_clients_here().more);
-        assert!(node.access().clients_here(&node.local()).is_sorted(), "the same are left out");
+        assert!(node.access().local_anonymous_clients().more);
+        assert!(node.access().local_clients(&node.local()).is_sorted(), "the same are left out");
 
         readers.pop();
-        assert!(!node.access().anonymous_clients_here().more);
+        assert!(!node.access().local_anonymous_clients().more);
         node.stop().await;
     }
 }

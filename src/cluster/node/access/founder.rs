@@ -23,9 +23,9 @@ use crate::node::writing::propose::propose_as_super;
 use crate::node::{Node, NodeAccess};
 
 /// How long to wait for the first election and the creation of the administrator.
-const PATIENCE: Duration = Duration::from_secs(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of znodes in a fresh tree.
-static BUILT_IN: LazyLock<usize> = LazyLock::new(|| Tree::new().znode_count());
+static BUILT_IN_ZNODE_COUNT: LazyLock<usize> = LazyLock::new(|| Tree::new().znode_count());
 
 /// The name and Argon2id password hash of the first administrator. The string form is `NAME:HASH`.
 #[derive(Clone, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Founder {
     }
 
     /// Returns the multi that creates the user, grants it full access and requires authentication.
-    fn op(&self, tree: &Tree, wall_ms: u64) -> Option<Op> {
+    fn bootstrap_op(&self, tree: &Tree, wall_ms: u64) -> Option<Op> {
         let Founder { name, hash } = self;
         let records = [
             (
@@ -97,33 +97,33 @@ impl Founder {
 
 /// Tracks whether the configured administrator still has to be created.
 #[derive(Debug, Default)]
-pub(crate) struct Founding {
+pub(crate) struct Bootstrap {
     founder: Option<Founder>,
     /// Set once the tree has content, after which the configured administrator is ignored.
-    is_over: AtomicBool,
+    is_complete: AtomicBool,
 }
 
-impl Founding {
-    pub(crate) fn new(founder: Option<Founder>) -> Founding {
-        Founding { is_over: AtomicBool::new(founder.is_none()), founder }
+impl Bootstrap {
+    pub(crate) fn new(founder: Option<Founder>) -> Bootstrap {
+        Bootstrap { is_complete: AtomicBool::new(founder.is_none()), founder }
     }
 
     /// Returns the configured administrator as long as the cluster does not exist or its tree is
     /// empty.
-    fn awaited(&self, tree: &Tree) -> Option<&Founder> {
-        if self.is_over.load(Relaxed) {
+    fn pending_founder(&self, tree: &Tree) -> Option<&Founder> {
+        if self.is_complete.load(Relaxed) {
             return None;
         }
-        if tree.znode_count() > *BUILT_IN {
-            self.is_over.store(true, Relaxed);
+        if tree.znode_count() > *BUILT_IN_ZNODE_COUNT {
+            self.is_complete.store(true, Relaxed);
             return None;
         }
         self.founder.as_ref()
     }
 
     /// Returns the password hash of `name` if that is the pending administrator.
-    pub(super) fn hash_of(&self, tree: &Tree, name: &str) -> Option<String> {
-        let founder = self.awaited(tree).filter(|founder| founder.name == name)?;
+    pub(super) fn password_hash(&self, tree: &Tree, name: &str) -> Option<String> {
+        let founder = self.pending_founder(tree).filter(|founder| founder.name == name)?;
         Some(founder.hash.clone())
     }
 }
@@ -134,16 +134,16 @@ impl<'a> NodeAccess<'a> {
     /// configured.
     pub fn founder(self) -> Option<&'a str> {
         let founding = &self.node.inner.access.founding;
-        founding.awaited(&self.node.local()).map(|founder| founder.name.as_str())
+        founding.pending_founder(&self.node.local()).map(|founder| founder.name.as_str())
     }
 
     /// Waits, up to a timeout, until a new cluster has a leader and the first administrator exists.
     /// Fails if the administrator is still missing by then.
-    pub async fn begun(self) -> Result<(), Error> {
+    pub async fn wait_for_bootstrap(self) -> Result<(), Error> {
         let has_begun = || self.node.leadership().leader.is_some() && self.founder().is_none();
         let mut progress = self.node.inner.applier.progress();
         let waiting = progress.wait_for(|_| has_begun());
-        let waited = tokio::time::timeout(PATIENCE, waiting).await;
+        let waited = tokio::time::timeout(BOOTSTRAP_TIMEOUT, waiting).await;
 
         if waited.is_ok_and(|outcome| outcome.is_ok()) || self.founder().is_none() {
             Ok(())
@@ -156,13 +156,23 @@ impl<'a> NodeAccess<'a> {
 }
 
 /// Proposes the creation of the first administrator if it is still pending. Runs on the leader.
-pub(crate) fn go_on(node: &Node) {
+pub(crate) fn propose_bootstrap(node: &Node) {
     let root = node.local();
-    let Some(founder) = node.inner.access.founding.awaited(&root) else { return };
+    let Some(founder) = node.inner.access.founding.pending_founder(&root) else { return };
     if root.has(Feature::Users)
-        && let Some(op) = founder.op(&root, node.wall_ms())
+        && let Some(op) = founder.bootstrap_op(&root, node.wall_ms())
     {
         propose_as_super(node, op);
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl<'a> NodeAccess<'a> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `wait_for_bootstrap`")]
+    pub async fn begun(self) -> Result<(), Error> {
+        self.wait_for_bootstrap().await
     }
 }
 

@@ -5,7 +5,7 @@ use roost_core::types::{CreateMode, KEYS, KeyRange, KeyRequest, KeyTxn, Op, Sess
 /// Everything that an etcd transaction may access, including both branches and any nested
 /// transactions.
 #[derive(Default)]
-pub(super) struct Parts {
+pub(super) struct TxnAccesses {
     /// Accesses to single keys, expressed as equivalent znode ops.
     pub(super) ops: Vec<Op>,
     /// Accesses to key ranges: the path that contains each range, and the permission required on
@@ -13,9 +13,9 @@ pub(super) struct Parts {
     pub(super) ranges: Vec<(String, Right)>,
 }
 
-impl Parts {
-    pub(super) fn of(root: &Tree, txn: &KeyTxn) -> Parts {
-        let mut parts = Parts::default();
+impl TxnAccesses {
+    pub(super) fn from_txn(root: &Tree, txn: &KeyTxn) -> TxnAccesses {
+        let mut parts = TxnAccesses::default();
         parts.add(root, txn);
         parts
     }
@@ -31,7 +31,7 @@ impl Parts {
                 KeyRequest::Txn(inner) => self.add(root, inner),
                 KeyRequest::Put { key, value, lease, wants_former } => {
                     // The tree will reject a key that is too long.
-                    let Ok(path) = ZnodePath::of_key(key) else { continue };
+                    let Ok(path) = ZnodePath::from_key(key) else { continue };
                     let existing = root.get(path.as_str());
                     let data = value.clone().or_else(|| existing?.data().cloned());
                     let is_persistent = existing
@@ -57,9 +57,9 @@ impl Parts {
                     if *wants_former {
                         self.add_read(range);
                     }
-                    match single(range) {
+                    match single_key_path(range) {
                         Some(path) => self.ops.push(Op::Delete { path, version: None }),
-                        None => self.ranges.push((top(range), Right::Write)),
+                        None => self.ranges.push((enclosing_path(range), Right::Write)),
                     }
                 }
             }
@@ -67,22 +67,22 @@ impl Parts {
     }
 
     fn add_read(&mut self, range: &KeyRange) {
-        match single(range) {
+        match single_key_path(range) {
             Some(path) => self.ops.push(Op::Check { path, version: None }),
-            None => self.ranges.push((top(range), Right::Read)),
+            None => self.ranges.push((enclosing_path(range), Right::Read)),
         }
     }
 }
 
 /// Returns the path of the key if `range` selects exactly one key.
-fn single(range: &KeyRange) -> Option<ZnodePath> {
-    range.top().ok().filter(|_| range.end.is_empty())
+fn single_key_path(range: &KeyRange) -> Option<ZnodePath> {
+    range.subtree_root().ok().filter(|_| range.end.is_empty())
 }
 
 /// Returns the path whose subtree contains `range`. If that path would be too long, no key can
 /// exist under it, so the root of all keys is good enough.
-fn top(range: &KeyRange) -> String {
-    range.top().map_or_else(|_| KEYS.to_owned(), |path| path.to_string())
+fn enclosing_path(range: &KeyRange) -> String {
+    range.subtree_root().map_or_else(|_| KEYS.to_owned(), |path| path.to_string())
 }
 
 #[cfg(test)]
@@ -108,10 +108,15 @@ mod tests {
         let lease = SessionId(7);
         let grant = Op::Grant { lease, timeout_ms: 2_000, password: [1; 16] };
         apply(&mut tree, SessionId::NONE, grant);
-        apply(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::of(put("leased", Some(lease)))));
+        apply(
+            &mut tree,
+            SessionId::NONE,
+            Op::Keys(KeyTxn::from_request(put("leased", Some(lease)))),
+        );
 
         let needs = |request| {
-            let Parts { ops, ranges } = Parts::of(&tree, &KeyTxn::of(request));
+            let TxnAccesses { ops, ranges } =
+                TxnAccesses::from_txn(&tree, &KeyTxn::from_request(request));
             let names = ops.into_iter().map(|op| match op {
                 Op::Create { mode, .. } => format!("{mode:?}"),
                 Op::SetData { path, .. } => format!("set {path}"),
@@ -132,7 +137,7 @@ mod tests {
         assert_eq!(needs(put("ended", None)), ["Ephemeral"]);
 
         let read = KeyRequest::Range(KeyQuery::new(range("a/", "a0")));
-        assert_eq!(needs(KeyRequest::Txn(KeyTxn::of(read))), ["read below /etcd/a"]);
+        assert_eq!(needs(KeyRequest::Txn(KeyTxn::from_request(read))), ["read below /etcd/a"]);
         let delete = |range| KeyRequest::Delete { range, wants_former: true };
         assert_eq!(needs(delete(range("a", ""))), ["read /etcd/=a", "delete /etcd/=a"]);
         assert_eq!(needs(delete(range("a/", "b"))), ["read below /etcd", "write below /etcd"]);

@@ -23,15 +23,15 @@ use roost_core::types::{AclId, SessionId};
 /// A client's session and its authenticated identities.
 pub(super) type Actor<'a> = (SessionId, &'a [AclId]);
 /// An operation, as named in the audit log, and the path it applies to.
-pub(super) type Did<'a> = (&'static str, &'a str);
+pub(super) type AuditedAction<'a> = (&'static str, &'a str);
 
 /// The state of the node's access control. This part runs no background tasks.
 #[derive(Default)]
 pub(super) struct AccessState {
     anonymous_clients: anonymous_clients::AnonymousClients,
-    pub(super) refusals: refusals::Refusals,
+    pub(super) refusals: refusals::Rejections,
     super_digest: Option<SuperDigest>,
-    founding: founder::Founding,
+    founding: founder::Bootstrap,
     pub(super) logins: login::Logins,
 }
 
@@ -41,7 +41,7 @@ impl AccessState {
         founder: Option<founder::Founder>,
         restarted_ms: Option<u64>,
     ) -> AccessState {
-        let founding = founder::Founding::new(founder);
+        let founding = founder::Bootstrap::new(founder);
         let anonymous_clients = anonymous_clients::AnonymousClients::new(restarted_ms);
         AccessState { super_digest, founding, anonymous_clients, ..AccessState::default() }
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use roost_core::access::{self, Access, Right};
-use roost_core::identity::{address_of, is_super};
+use roost_core::identity::{client_address, is_super};
 use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
 use roost_core::registry::Category;
 use roost_core::traffic::{Drain, Effect, tombstone_scope};
@@ -12,25 +12,25 @@ use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
 
 use super::admit::check_each;
-use super::keys::Parts;
-use super::{Actor, Did};
+use super::keys::TxnAccesses;
+use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
 
 /// Metadata znodes that providers write alongside their registrations, in any namespace.
-static BESIDE_REGISTRATIONS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {
+static PROVIDER_METADATA_PATTERNS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {
     ["/services/*/metadata/*", "/dubbo/metadata/**", "/dubbo/mapping/**"]
         .map(|text| Pattern::parse(text).expect("the pattern is valid"))
 });
 
-fn is_beside_registrations(path: &str) -> bool {
+fn is_provider_metadata(path: &str) -> bool {
     let in_namespace =
         path.strip_prefix("/ns/").and_then(|rest| rest.find('/').map(|index| &rest[index..]));
     let path = in_namespace.unwrap_or(path);
-    BESIDE_REGISTRATIONS.iter().any(|pattern| pattern.matches(path))
+    PROVIDER_METADATA_PATTERNS.iter().any(|pattern| pattern.matches(path))
 }
 
 /// The op of a request that is reported as lacking a permission.
-struct Refused {
+struct RejectedOp {
     path: String,
     right: Right,
 
@@ -40,7 +40,7 @@ struct Refused {
     is_parent: bool,
 }
 
-impl Refused {
+impl RejectedOp {
     /// Returns whether this parent is being created for the sake of `path`. A parent under `/roost`
     /// may relate to any path.
     fn leads_to(&self, path: &str) -> bool {
@@ -50,12 +50,12 @@ impl Refused {
 }
 
 /// Returns whether `op` creates a znode that only serves as a parent.
-fn is_parent(op: &Op) -> bool {
+fn creates_parent(op: &Op) -> bool {
     matches!(op, Op::Create { data, mode, .. } if !mode.is_ephemeral() && is_folder(data.as_deref()))
 }
 
 /// A permission that an op requires, and whether the client has it.
-struct Need {
+struct RequiredPermission {
     path: String,
     right: Right,
     is_met: bool,
@@ -69,9 +69,11 @@ impl NodeAccess<'_> {
             return Ok(());
         }
 
-        let mut rejected: Option<Refused> = None;
+        let mut rejected: Option<RejectedOp> = None;
         check_each(&root, op, |op, index| {
-            let Some((path, right)) = missing(&root, authority, op) else { return Ok(()) };
+            let Some((path, right)) = missing_permission(&root, authority, op) else {
+                return Ok(());
+            };
             let index = match &rejected {
                 None => index,
                 // Report the znode that the client really wants rather than its parent. That names
@@ -80,21 +82,26 @@ impl NodeAccess<'_> {
                 Some(parent) if parent.is_parent && parent.leads_to(&path) => parent.index,
                 Some(_) => return Ok(()),
             };
-            rejected = Some(Refused { path, right, index, is_parent: is_parent(op) });
+            rejected = Some(RejectedOp { path, right, index, is_parent: creates_parent(op) });
             Ok(())
         })?;
 
-        if let Some(Refused { path, right, index, .. }) = rejected {
-            return Err(self.not_permitted((session, authority), ("write", &path), right, index));
+        if let Some(RejectedOp { path, right, index, .. }) = rejected {
+            return Err(self.reject_not_permitted(
+                (session, authority),
+                ("write", &path),
+                right,
+                index,
+            ));
         }
 
         // An etcd transaction also needs permission for the whole of each range that it accesses.
         let Op::Keys(txn) = op else { return Ok(()) };
         let access = root.access();
-        let ranges = Parts::of(&root, txn).ranges;
+        let ranges = TxnAccesses::from_txn(&root, txn).ranges;
         let missing = ranges.iter().find(|(top, right)| !access.may_below(authority, top, *right));
         if let Some((top, right)) = missing {
-            return Err(self.not_permitted(
+            return Err(self.reject_not_permitted(
                 (session, authority),
                 (right.name(), top),
                 *right,
@@ -117,11 +124,11 @@ impl NodeAccess<'_> {
         if root.access().are_logins_required() {
             self.permit(session, authority, &Op::Keys(txn.clone()))?;
         }
-        if root.policies().has_none_about_following() {
+        if root.policies().has_no_subscribe_rules() {
             return Ok(());
         }
 
-        let Parts { ops, ranges } = Parts::of(&root, txn);
+        let TxnAccesses { ops, ranges } = TxnAccesses::from_txn(&root, txn);
         let keys = ops.iter().filter_map(|op| match op {
             Op::Check { path, .. } => Some((path.as_str(), Reach::Znode)),
             _ => None,
@@ -132,14 +139,14 @@ impl NodeAccess<'_> {
     }
 
     /// Checks that a client may subscribe to `path`.
-    pub fn permit_following(
+    pub fn permit_subscription(
         self,
         session: SessionId,
         authority: &[AclId],
         path: &str,
         reach: Reach,
     ) -> Result<(), Error> {
-        let is_allowed = may_follow(self.node.local().access(), authority, path, reach);
+        let is_allowed = may_subscribe(self.node.local().access(), authority, path, reach);
         self.require(is_allowed, (session, authority), ("subscribe", path), Right::Follow)
     }
 
@@ -165,48 +172,53 @@ impl NodeAccess<'_> {
         self,
         is_allowed: bool,
         actor: Actor<'_>,
-        action: Did<'_>,
+        action: AuditedAction<'_>,
         right: Right,
     ) -> Result<(), Error> {
-        if is_allowed { Ok(()) } else { Err(self.not_permitted(actor, action, right, None)) }
+        if is_allowed { Ok(()) } else { Err(self.reject_not_permitted(actor, action, right, None)) }
     }
 
     /// Records the rejection of a request that lacks `right`, and returns the error for the client.
-    fn not_permitted(
+    fn reject_not_permitted(
         self,
         actor: Actor<'_>,
-        action: Did<'_>,
+        action: AuditedAction<'_>,
         right: Right,
         multi_index: Option<u32>,
     ) -> Error {
-        let reason = self.node.local().access().refusal(actor.1, action.1, right);
-        self.note_refusal(actor, action, &reason);
+        let reason = self.node.local().access().denial_message(actor.1, action.1, right);
+        self.record_rejection(actor, action, &reason);
         Error::NotPermitted { why: reason, multi_index }
     }
 
     /// Returns whether this node has rejected any client for its credentials or permissions within
     /// the last hour.
-    pub fn refuses_clients(self) -> bool {
+    pub fn has_recent_rejections(self) -> bool {
         !self.node.inner.access.refusals.latest(self.node.wall_ms()).is_empty()
     }
 
     /// Records, for the audit log and `roost doctor`, that a client was rejected for its
     /// credentials or permissions.
-    pub(super) fn note_refusal(self, actor: Actor<'_>, action: Did<'_>, reason: &str) {
+    pub(super) fn record_rejection(
+        self,
+        actor: Actor<'_>,
+        action: AuditedAction<'_>,
+        reason: &str,
+    ) {
         let at_ms = self.node.wall_ms();
         let journal = &self.node.inner.applier.journal;
-        self.node.inner.access.refusals.note(address_of(actor.1), reason, at_ms);
+        self.node.inner.access.refusals.record(client_address(actor.1), reason, at_ms);
 
         // `access` cannot be confused with the name of a policy rule.
         let denial =
             Denial { rule: "access".to_owned(), why: reason.to_owned(), is_enforced: true };
-        journal.denied((self.node.local().zxid(), at_ms), actor, action, &denial);
+        journal.record_denial((self.node.local().zxid(), at_ms), actor, action, &denial);
     }
 }
 
 /// Returns whether a client may subscribe to `path`. It needs permission for everything that the
 /// subscription would reveal.
-pub fn may_follow(access: &Access, authority: &[AclId], path: &str, reach: Reach) -> bool {
+pub fn may_subscribe(access: &Access, authority: &[AclId], path: &str, reach: Reach) -> bool {
     let may = |path: &str| access.may(authority, path, Right::Follow);
     match reach {
         Reach::Znode | Reach::Children => may(path),
@@ -217,9 +229,9 @@ pub fn may_follow(access: &Access, authority: &[AclId], path: &str, reach: Reach
 }
 
 /// Returns the path and the permission that `op` requires but the client lacks, if any.
-fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)> {
+fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)> {
     let access = root.access();
-    let need = |path: &str, right: Right| Need {
+    let need = |path: &str, right: Right| RequiredPermission {
         path: path.to_owned(),
         right,
         is_met: access.may(authority, path, right),
@@ -235,10 +247,10 @@ fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)>
         let path = path.as_str();
         let is_met = is_register_enough && access.may(authority, path, Right::Register);
         let write = need(path, Right::Write);
-        Need { is_met: is_met || write.is_met, ..write }
+        RequiredPermission { is_met: is_met || write.is_met, ..write }
     };
     let system_need = |path: &str, data: Option<&[u8]>, is_new: bool| {
-        own_need(root, authority, path, data, is_new)
+        system_znode_permission(root, authority, path, data, is_new)
     };
 
     let need = match op {
@@ -247,21 +259,21 @@ fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)>
             let path = format!("{parent}/{name}{}", if mode.is_sequential() { "0" } else { "" });
             match system_need(&path, data.as_deref(), true) {
                 Some(need) => need,
-                None if is_rule(root, &path) => need(&path, Right::Operate),
+                None if is_dubbo_rule(root, &path) => need(&path, Right::Operate),
                 None if mode.is_ephemeral() => need(&path, Right::Register),
                 // A client that may register may also create the parents of its registrations.
-                None if is_folder(data.as_deref()) => Need {
-                    is_met: access.leads_to(authority, &path, Right::Register),
+                None if is_folder(data.as_deref()) => RequiredPermission {
+                    is_met: access.may_traverse(authority, &path, Right::Register),
                     path,
                     right: Right::Register,
                 },
-                None if is_beside_registrations(&path) => need(&path, Right::Register),
+                None if is_provider_metadata(&path) => need(&path, Right::Register),
                 None => need(&path, Right::Write),
             }
         }
         Op::SetData { path, data, .. } => system_need(path.as_str(), data.as_deref(), false)
             .unwrap_or_else(|| {
-                or_write(path, is_registration(path) || is_beside_registrations(path.as_str()))
+                or_write(path, is_registration(path) || is_provider_metadata(path.as_str()))
             }),
         Op::Delete { path, .. } => system_need(path.as_str(), None, false).unwrap_or_else(|| {
             or_write(path, is_registration(path) || root.get(path.as_str()).is_none())
@@ -292,7 +304,7 @@ fn is_folder(data: Option<&[u8]>) -> bool {
 
 /// Returns whether `path` is a Dubbo configurator or router rule, which changes how other instances
 /// are called.
-fn is_rule(root: &Tree, path: &str) -> bool {
+fn is_dubbo_rule(root: &Tree, path: &str) -> bool {
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     let list = root.layouts().list_at(parent);
     list.is_some_and(|list| matches!(list.category, Category::Configurator | Category::Router))
@@ -302,20 +314,20 @@ fn is_rule(root: &Tree, path: &str) -> bool {
 ///
 /// For a policy or a record, the permission must cover everything that it applies to, both before
 /// and after the write.
-fn own_need(
+fn system_znode_permission(
     root: &Tree,
     authority: &[AclId],
     path: &str,
     data: Option<&[u8]>,
     is_new: bool,
-) -> Option<Need> {
+) -> Option<RequiredPermission> {
     let access = root.access();
     let need = |path: &str, right: Right| {
         let is_met = access.may(authority, path, right);
-        Some(Need { path: path.to_owned(), right, is_met })
+        Some(RequiredPermission { path: path.to_owned(), right, is_met })
     };
 
-    if access::is_own(path) {
+    if access::is_access_path(path) {
         return need(path, Right::Administer);
     }
 
@@ -332,7 +344,7 @@ fn own_need(
     // Tombstones and policies require a permission on the patterns that they apply to.
     let mut patterns: Vec<Pattern> = tombstone_scope(path).into_iter().collect();
     let mut right = Right::Operate;
-    if let Some((kind, name)) = policy::at(path) {
+    if let Some((kind, name)) = policy::parse_path(path) {
         if kind == Kind::Overrides {
             right = Right::Steer;
         }
@@ -344,18 +356,41 @@ fn own_need(
         let is_covered = |pattern: &Pattern| access.covers(authority, pattern, right);
         let path = patterns.iter().find(|pattern| !is_covered(pattern)).unwrap_or(&first);
         let is_met = is_covered(path);
-        return Some(Need { path: path.as_str().to_owned(), right, is_met });
+        return Some(RequiredPermission { path: path.as_str().to_owned(), right, is_met });
     }
 
     // Drain and effect records require a permission on their target.
     let record = ZnodePath::parse(path).ok();
-    match record.and_then(|record| Drain::target_of(&record).or_else(|| Effect::target_of(&record)))
+    match record
+        .and_then(|record| Drain::target_path(&record).or_else(|| Effect::target_path(&record)))
     {
         Some(target) => need(target.as_str(), Right::Steer),
         None if is_new && is_folder(data) => {
             let is_met = access.may_anywhere(authority, Right::Steer);
-            Some(Need { path: path.to_owned(), right: Right::Steer, is_met })
+            Some(RequiredPermission { path: path.to_owned(), right: Right::Steer, is_met })
         }
         None => need("/", Right::Operate),
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeAccess<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `permit_subscription`")]
+    pub fn permit_following(
+        self,
+        session: SessionId,
+        authority: &[AclId],
+        path: &str,
+        reach: Reach,
+    ) -> Result<(), Error> {
+        self.permit_subscription(session, authority, path, reach)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_recent_rejections`")]
+    pub fn refuses_clients(self) -> bool {
+        self.has_recent_rejections()
     }
 }

@@ -12,12 +12,12 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use roost_core::registry::{Finding, Health, is_health_note, noted_at};
+use roost_core::registry::{Health, HealthRecord, health_record_target, is_health_path};
 use roost_core::session::ExpiryQueue;
 use roost_core::traffic::{SUSPECTS, Suspect};
 use roost_core::tree::Tree;
 use roost_core::types::{Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid};
-use roost_core::watch::{Ahead, Bounds, Change, Hub, Pacer, Rate, Timing};
+use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};
 use roost_net::clock::Clock;
 
 use super::channels::{ChannelTable, CloseReason};
@@ -33,7 +33,7 @@ use crate::raft::ApplySink;
 
 /// The count, duration and size of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tasks {
+pub struct OperationStats {
     /// The number of operations.
     pub count: u64,
     /// Their total duration, in microseconds.
@@ -42,13 +42,13 @@ pub struct Tasks {
     pub bytes: Option<(u64, u64, u64)>,
 }
 
-impl Tasks {
-    pub(crate) fn size(&mut self, bytes: u64) {
+impl OperationStats {
+    pub(crate) fn record_size(&mut self, bytes: u64) {
         let (_, min, max) = self.bytes.unwrap_or((bytes, bytes, bytes));
         self.bytes = Some((bytes, min.min(bytes), max.max(bytes)));
     }
 
-    pub(crate) fn took(&mut self, us: u64) {
+    pub(crate) fn record_duration(&mut self, us: u64) {
         self.count += 1;
         self.us += us;
     }
@@ -57,9 +57,9 @@ impl Tasks {
 /// Counters since the node started.
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) elections: Mutex<Tasks>,
+    pub(crate) elections: Mutex<OperationStats>,
     /// Entries that this node proposed as the leader and that have been applied.
-    pub(crate) proposals: Mutex<Tasks>,
+    pub(crate) proposals: Mutex<OperationStats>,
     /// The total size of the applied log entries, which determines when the next snapshot is due.
     pub(crate) log_bytes: AtomicU64,
     /// Expired sessions, indexed by the reason for the expiry.
@@ -133,7 +133,7 @@ impl Applier {
                 drains: Drains::default(),
                 pacer,
                 events: Rate::default(),
-                ahead: Ahead::default(),
+                clock_offset: ClockOffset::default(),
                 urgent: HashSet::new(),
                 curator_by_default: false,
             }),
@@ -157,17 +157,17 @@ impl Applier {
     }
 
     /// Waits until this node has applied the log up to `index`.
-    pub(crate) async fn reached(&self, index: u64) -> Result<(), Error> {
+    pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), Error> {
         let result = self.progress().wait_for(|progress| progress.index >= Some(index)).await;
         result.map_err(|_| Error::Stopping)
     }
 
     /// Runs `f` with the subscribers locked. After releasing the lock, wakes the connections that
     /// `f` queued something for.
-    pub(crate) fn inform<R>(&self, f: impl FnOnce(&mut Subscribers) -> R) -> R {
+    pub(crate) fn with_subscribers<R>(&self, f: impl FnOnce(&mut Subscribers) -> R) -> R {
         let (result, wakeups) = {
             let mut subscribers = self.subscribers.lock();
-            (f(&mut subscribers), subscribers.channels.take_ringing())
+            (f(&mut subscribers), subscribers.channels.take_wakeups())
         };
 
         for waker in &wakeups {
@@ -196,7 +196,7 @@ impl Applier {
         }
 
         let Subscribers { channels, urgent, .. } = subscribers;
-        channels.release_waiting(urgent);
+        channels.release_for_paths(urgent);
         urgent.clear();
 
         // Advance the hub to the tree's zxid even if the last transactions had no events.
@@ -211,7 +211,7 @@ impl Applier {
 
     /// Delivers the `results` of this node's own transactions, each with its sequence number, and
     /// rewinds the outbox if the tree reported `gaps`.
-    fn answer(
+    fn respond(
         &self,
         subscribers: &mut Subscribers,
         results: Vec<(u64, TxnResult)>,
@@ -227,11 +227,11 @@ impl Applier {
                 result.zxid <= self.root.load().zxid(),
                 "a transaction is published before its response is sent"
             );
-            outbox.applied(seq, result, &mut subscribers.channels);
+            outbox.on_applied(seq, result, &mut subscribers.channels);
         }
 
         for seq in gaps {
-            if outbox.gap(seq) {
+            if outbox.on_gap(seq) {
                 self.outbox_rewound.notify_one();
             }
         }
@@ -239,7 +239,7 @@ impl Applier {
 
     /// Keeps the expiry queue in sync with the tree's sessions. Every node does this, so that a new
     /// leader has the queue ready.
-    fn follow_session(
+    fn update_expiry_for_session(
         &self,
         tree: &Tree,
         expiry: &mut ExpiryQueue,
@@ -273,20 +273,20 @@ impl Applier {
 
     /// Updates the expiry queue when a system znode shows that a session is no longer suspect, or
     /// that its provider is dead.
-    fn follow_notes(&self, tree: &Tree, events: &[Event], now_ms: u64) {
+    fn update_expiry_for_records(&self, tree: &Tree, events: &[Event], now_ms: u64) {
         for event in events {
             let path = event.path.as_str();
             if event.kind == EventKind::Deleted {
                 if event.path.parent_str() == Some(SUSPECTS)
-                    && let Some(session) = Suspect::session_of(&event.path)
+                    && let Some(session) = Suspect::session_from_path(&event.path)
                 {
-                    self.expiry.lock().restore(session, now_ms);
+                    self.expiry.lock().end_hold(session, now_ms);
                 }
-            } else if is_health_note(path)
-                && let Some(finding) = event.data.as_deref().and_then(Finding::read)
+            } else if is_health_path(path)
+                && let Some(finding) = event.data.as_deref().and_then(HealthRecord::read)
                 && finding.health() == Health::Gone
             {
-                let owner = noted_at(path)
+                let owner = health_record_target(path)
                     .and_then(|instance| tree.get(instance.as_str())?.ephemeral_owner());
                 if let Some(session) = owner {
                     self.expiry.lock().set_gone(session, now_ms);
@@ -355,7 +355,7 @@ impl ApplySink for Applier {
                         applied.zxid <= tree.zxid(),
                         "the tree contains every transaction of the entry"
                     );
-                    self.journal.note(&AppliedChange::new(tree, &txn, &applied), || self.root());
+                    self.journal.record(&AppliedChange::new(tree, &txn, &applied), || self.root());
 
                     if let Ok(reply) = &applied.result {
                         let (op, reply) = session_part(&txn.op, reply);
@@ -370,13 +370,19 @@ impl ApplySink for Applier {
                             if is_own && is_expiry {
                                 self.counters.expired_as_leader.fetch_add(1, Ordering::Relaxed);
                             }
-                            self.follow_session(tree, &mut self.expiry.lock(), op, reply, now_ms);
+                            self.update_expiry_for_session(
+                                tree,
+                                &mut self.expiry.lock(),
+                                op,
+                                reply,
+                                now_ms,
+                            );
                             session_changes.push((op.clone(), reply.clone()));
                         }
                     }
 
                     if !applied.events.is_empty() {
-                        self.follow_notes(tree, &applied.events, now_ms);
+                        self.update_expiry_for_records(tree, &applied.events, now_ms);
                         changes.push((applied.zxid, applied.events, urgency));
                     }
 
@@ -401,17 +407,17 @@ impl ApplySink for Applier {
 
         // Publish, notify and respond under one lock and in this order, so that a client with a
         // response can read its write and has received all earlier notifications.
-        self.inform(|subscribers| {
+        self.with_subscribers(|subscribers| {
             if has_time {
-                subscribers.ahead.note(now_ms, tree.cluster_ms());
+                subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
             }
 
             self.publish(subscribers, now_ms, tree, changes);
             for (op, reply) in &session_changes {
-                subscribers.channels.follow(op, reply);
+                subscribers.channels.on_session_change(op, reply);
             }
 
-            self.answer(subscribers, results, gaps);
+            self.respond(subscribers, results, gaps);
         });
 
         // Wake waiting reads last, when the root that they will load is already published.
@@ -419,14 +425,14 @@ impl ApplySink for Applier {
     }
 
     fn restored(&self, index: Option<u64>, tree: &Tree) {
-        self.journal.restored(tree.zxid(), tree.wall_ms());
+        self.journal.on_snapshot(tree.zxid(), tree.wall_ms());
 
-        self.inform(|subscribers| {
+        self.with_subscribers(|subscribers| {
             self.root.store(Arc::new(tree.clone()));
 
             // The changes that the snapshot skipped are unknown, so every subscriber starts over.
             subscribers.hub.reset_all(tree.zxid());
-            subscribers.channels.end_all(CloseReason::Skipped);
+            subscribers.channels.disconnect_all(CloseReason::Skipped);
             // A drain may have ended and started again in the meantime.
             subscribers.drains = Drains::default();
 
@@ -435,10 +441,10 @@ impl ApplySink for Applier {
                 && incarnation == self.incarnation
             {
                 let stored_result = |session, key: &str| {
-                    let (zxid, result) = tree.kept_result(session, key)?;
+                    let (zxid, result) = tree.stored_result(session, key)?;
                     Some(TxnResult { zxid, result: result.clone() })
                 };
-                self.outbox.lock().skipped_to(seq, stored_result, &mut subscribers.channels);
+                self.outbox.lock().on_snapshot(seq, stored_result, &mut subscribers.channels);
                 self.outbox_rewound.notify_one();
             }
         });
@@ -450,18 +456,18 @@ impl ApplySink for Applier {
 
 #[cfg(test)]
 mod tests {
-    use super::Tasks;
+    use super::OperationStats;
 
     #[test]
     fn records_last_min_and_max_size() {
-        let mut stats = Tasks::default();
+        let mut stats = OperationStats::default();
         for (bytes, expected) in [(5, (5, 5, 5)), (9, (9, 5, 9)), (7, (7, 5, 9)), (1, (1, 1, 9))] {
-            stats.size(bytes);
+            stats.record_size(bytes);
             assert_eq!(stats.bytes, Some(expected));
         }
 
-        stats.took(3);
-        stats.took(4);
+        stats.record_duration(3);
+        stats.record_duration(4);
         assert_eq!((stats.count, stats.us), (2, 7));
     }
 }

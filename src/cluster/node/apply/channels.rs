@@ -23,8 +23,8 @@ use roost_core::types::{
     AclId, Error, Event, EventType, NodeId, Op, Owner, Perms, Reply, SessionId, ZnodePath, Zxid,
 };
 use roost_core::watch::{
-    Bounds, Delay, DelayQueue, Moment, Notice, Recipients, Timing, WatchMode, WatcherId, Watches,
-    Whose, turn_of,
+    AclSource, Bounds, Delay, DelayQueue, Moment, Recipients, Timing, WatchMode, WatchNotification,
+    WatcherId, Watches, turn_of,
 };
 
 use super::withheld::Withheld;
@@ -56,15 +56,15 @@ pub(crate) struct ChannelState {
     owner: Option<Owner>,
     authority: Arc<[AclId]>,
     /// Write results, in submission order. `None` means that the outcome is unknown.
-    answers: VecDeque<Option<TxnResult>>,
-    notices: VecDeque<Notice>,
+    responses: VecDeque<Option<TxnResult>>,
+    notices: VecDeque<WatchNotification>,
     delay: Delay,
     /// Notifications and watches that are withheld because the client lacks permission.
     withheld: Option<Box<Withheld>>,
-    ended: Option<CloseReason>,
+    close_reason: Option<CloseReason>,
     /// Whether the connection has been woken and has not polled since.
-    is_rung: bool,
-    bell: Arc<Notify>,
+    is_woken: bool,
+    waker: Arc<Notify>,
 }
 
 /// What a connection receives when it polls its channel. The buffers are reused between polls.
@@ -73,7 +73,7 @@ pub struct Inbox {
     /// The results of its writes, in submission order. `None` means that the outcome is unknown.
     pub answers: VecDeque<Option<TxnResult>>,
     /// The watches that fired, in zxid order.
-    pub notices: VecDeque<Notice>,
+    pub notices: VecDeque<WatchNotification>,
     /// If set, the connection must close after it has sent everything else.
     pub ended: Option<CloseReason>,
 }
@@ -93,11 +93,11 @@ pub(crate) struct ChannelTable {
     channels: BTreeMap<WatcherId, ChannelState>,
     by_session: HashMap<SessionId, WatcherId>,
     /// The number of queued notifications across all channels.
-    notices: usize,
+    notice_count: usize,
     delays: DelayQueue<WatcherId>,
     /// The connections to wake once the lock is released, so that each receives everything from one
     /// entry together.
-    ringing: Vec<Arc<Notify>>,
+    pending_wakeups: Vec<Arc<Notify>>,
 }
 
 impl ChannelTable {
@@ -106,9 +106,9 @@ impl ChannelTable {
             watches: Watches::new(bounds),
             channels: BTreeMap::new(),
             by_session: HashMap::new(),
-            notices: 0,
+            notice_count: 0,
             delays: DelayQueue::default(),
-            ringing: Vec::new(),
+            pending_wakeups: Vec::new(),
         }
     }
 
@@ -120,14 +120,13 @@ impl ChannelTable {
         waker: Arc<Notify>,
     ) -> Result<WatcherId, Error> {
         let busy = Error::Busy { what: "the table of connections", retry_after_ms: 1_000 };
-        let id = self.watches.enter().ok_or(busy)?;
+        let id = self.watches.register().ok_or(busy)?;
         debug_assert!(
             !self.channels.contains_key(&id),
             "the id of an open channel is never reused"
         );
 
-        let channel =
-            ChannelState { owner: Some(owner), authority, bell: waker, ..Default::default() };
+        let channel = ChannelState { owner: Some(owner), authority, waker, ..Default::default() };
         self.channels.insert(id, channel);
         Ok(id)
     }
@@ -136,9 +135,9 @@ impl ChannelTable {
     pub(crate) fn close(&mut self, id: WatcherId) {
         let Some(mut channel) = self.channels.remove(&id) else { return };
         self.delays.release(id, &mut channel.delay);
-        self.notices -= channel.notices.len();
+        self.notice_count -= channel.notices.len();
         debug_assert!(
-            !self.channels.is_empty() || self.notices == 0,
+            !self.channels.is_empty() || self.notice_count == 0,
             "every counted notification belongs to an open channel"
         );
 
@@ -158,11 +157,14 @@ impl ChannelTable {
         let is_owner = owner == Some(channel.owner);
         let previous = self.by_session.insert(session, id);
         if let Some(previous) = previous.filter(|previous| *previous != id) {
-            self.end(previous, CloseReason::Moved);
+            self.disconnect(previous, CloseReason::Moved);
         }
 
         if !is_owner {
-            self.end(id, if owner.is_none() { CloseReason::Closed } else { CloseReason::Moved });
+            self.disconnect(
+                id,
+                if owner.is_none() { CloseReason::Closed } else { CloseReason::Moved },
+            );
         }
     }
 
@@ -174,17 +176,17 @@ impl ChannelTable {
 
     /// Moves the channel's responses and close reason into `inbox`, and allows the channel to be
     /// woken again.
-    pub(crate) fn look(&mut self, id: WatcherId, inbox: &mut Inbox) {
+    pub(crate) fn poll(&mut self, id: WatcherId, inbox: &mut Inbox) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
-        channel.is_rung = false;
-        inbox.ended = channel.ended;
-        inbox.answers.append(&mut channel.answers);
+        channel.is_woken = false;
+        inbox.ended = channel.close_reason;
+        inbox.answers.append(&mut channel.responses);
     }
 
     /// Moves the channel's notifications into `inbox`. Delayed ones stay queued unless
     /// `reveals_state` is set or the channel is closing. Returns whether `inbox` received all of
     /// them.
-    pub(crate) fn take(
+    pub(crate) fn take_notices(
         &mut self,
         id: WatcherId,
         reveals_state: bool,
@@ -192,23 +194,23 @@ impl ChannelTable {
         inbox: &mut Inbox,
     ) -> bool {
         let Some(channel) = self.channels.get_mut(&id) else { return true };
-        if channel.delay.is_on() && !reveals_state && channel.ended.is_none() {
+        if channel.delay.is_active() && !reveals_state && channel.close_reason.is_none() {
             return false;
         }
 
         if !channel.notices.is_empty() {
             self.delays.delivered(id, &mut channel.delay, now());
-            self.notices -= channel.notices.len();
+            self.notice_count -= channel.notices.len();
             inbox.notices.append(&mut channel.notices);
         }
         true
     }
 
     /// Queues the result of a write, or `None` for an unknown outcome, and wakes the channel.
-    pub(crate) fn answer(&mut self, id: WatcherId, result: Option<TxnResult>) {
+    pub(crate) fn push_response(&mut self, id: WatcherId, result: Option<TxnResult>) {
         if let Some(channel) = self.channels.get_mut(&id) {
-            channel.answers.push_back(result);
-            ring(channel, &mut self.ringing);
+            channel.responses.push_back(result);
+            schedule_wakeup(channel, &mut self.pending_wakeups);
         }
     }
 
@@ -228,20 +230,28 @@ impl ChannelTable {
         }
 
         let mut count = 0;
-        let ChannelTable { watches, channels, by_session, notices, delays, ringing } = self;
+        let ChannelTable {
+            watches,
+            channels,
+            by_session,
+            notice_count: notices,
+            delays,
+            pending_wakeups: ringing,
+        } = self;
         let mut fire = |index: usize,
                         event: &Event,
                         hidden_from: Option<&str>,
                         scope: FireScope| {
-            let deliver = |id: WatcherId, kind: EventType, path: &ZnodePath, whose: Whose| {
-                let Some(channel) = channels.get_mut(&id).filter(|channel| channel.ended.is_none())
+            let deliver = |id: WatcherId, kind: EventType, path: &ZnodePath, whose: AclSource| {
+                let Some(channel) =
+                    channels.get_mut(&id).filter(|channel| channel.close_reason.is_none())
                 else {
                     return;
                 };
 
                 let acl = match whose {
-                    Whose::Own => &event.acl,
-                    Whose::Parents => &event.parent_acl,
+                    AclSource::Own => &event.acl,
+                    AclSource::Parents => &event.parent_acl,
                 };
                 if !permits(acl, &channel.authority, Perms::READ) {
                     return;
@@ -249,23 +259,26 @@ impl ChannelTable {
 
                 // Keep the notification, in case the client regains the permission.
                 if !access.may(&channel.authority, path.as_str(), Right::Follow) {
-                    channel.withheld.get_or_insert_default().note(path, Some(kind));
+                    channel.withheld.get_or_insert_default().record(path, Some(kind));
                     return;
                 }
 
                 count += 1;
 
                 // Do not delay a queue that has already been released, or one that is filling up.
-                let is_released = !channel.notices.is_empty() && !channel.delay.is_on();
-                let has_capacity =
-                    leave(channel, notices, Notice { zxid, kind, path: path.clone() });
+                let is_released = !channel.notices.is_empty() && !channel.delay.is_active();
+                let has_capacity = push_notice(
+                    channel,
+                    notices,
+                    WatchNotification { zxid, kind, path: path.clone() },
+                );
                 let due_ms = if has_capacity {
                     timing.due_ms(&channel.delay, channel.turn, index)
                 } else {
                     timing.at.now_ms
                 };
                 if is_released || !delays.delay(id, &mut channel.delay, due_ms, timing.at.now_ms) {
-                    ring(channel, ringing);
+                    schedule_wakeup(channel, ringing);
                 }
             };
 
@@ -316,7 +329,7 @@ impl ChannelTable {
     /// change of that kind.
     pub(crate) fn withhold(&mut self, id: WatcherId, path: &ZnodePath, kind: Option<EventType>) {
         if let Some(channel) = self.channels.get_mut(&id) {
-            channel.withheld.get_or_insert_default().note(path, kind);
+            channel.withheld.get_or_insert_default().record(path, kind);
         }
     }
 
@@ -326,7 +339,7 @@ impl ChannelTable {
         let ids: Vec<WatcherId> = self.channels.keys().copied().collect();
         for id in ids {
             if self.readmit(id, zxid, access) {
-                self.end(id, CloseReason::Readmitted);
+                self.disconnect(id, CloseReason::Readmitted);
             }
         }
     }
@@ -343,8 +356,8 @@ impl ChannelTable {
         }
 
         for (path, kind) in notices {
-            leave(channel, &mut self.notices, Notice { zxid, kind, path });
-            ring(channel, &mut self.ringing);
+            push_notice(channel, &mut self.notice_count, WatchNotification { zxid, kind, path });
+            schedule_wakeup(channel, &mut self.pending_wakeups);
         }
         must_reconnect
     }
@@ -354,13 +367,13 @@ impl ChannelTable {
         for id in self.delays.due(until_ms) {
             let Some(channel) = self.channels.get_mut(&id) else { continue };
             self.delays.release(id, &mut channel.delay);
-            ring(channel, &mut self.ringing);
+            schedule_wakeup(channel, &mut self.pending_wakeups);
         }
     }
 
     /// Wakes the delayed channels that have a notification for one of `paths`. Cost: O(delayed
     /// notifications), or O(1) if `paths` is empty.
-    pub(crate) fn release_waiting(&mut self, paths: &HashSet<ZnodePath>) {
+    pub(crate) fn release_for_paths(&mut self, paths: &HashSet<ZnodePath>) {
         if paths.is_empty() {
             return;
         }
@@ -369,7 +382,7 @@ impl ChannelTable {
             let Some(channel) = self.channels.get_mut(&id) else { continue };
             if channel.notices.iter().any(|notice| paths.contains(&notice.path)) {
                 self.delays.release(id, &mut channel.delay);
-                ring(channel, &mut self.ringing);
+                schedule_wakeup(channel, &mut self.pending_wakeups);
             }
         }
     }
@@ -383,7 +396,7 @@ impl ChannelTable {
     /// Returns the channels that have a relevant notification queued: either one from the
     /// transaction `zxid` whose path satisfies `matches_new`, or an earlier one whose path
     /// satisfies `matches_earlier`. Cost: O(channels + queued notifications).
-    pub(crate) fn noticed(
+    pub(crate) fn channels_with_notices(
         &self,
         zxid: Zxid,
         matches_new: impl Fn(&ZnodePath) -> bool,
@@ -404,22 +417,26 @@ impl ChannelTable {
     /// Returns whether a channel has taken all of its notifications up to `zxid`, or `None` if it
     /// is closed or closing.
     pub(crate) fn has_taken(&self, id: WatcherId, zxid: Zxid) -> Option<bool> {
-        let channel = self.channels.get(&id).filter(|channel| channel.ended.is_none())?;
+        let channel = self.channels.get(&id).filter(|channel| channel.close_reason.is_none())?;
         Some(channel.notices.front().is_none_or(|notice| notice.zxid > zxid))
     }
 
     /// Returns the sessions that would be notified of a change (see [`Watches::following`]), each
     /// with the zxid of its oldest queued notification.
-    pub(crate) fn following(&self, path: &str, mode: WatchMode) -> Vec<(SessionId, Option<Zxid>)> {
-        let watchers = self.watches.following(path, mode);
+    pub(crate) fn watching_sessions(
+        &self,
+        path: &str,
+        mode: WatchMode,
+    ) -> Vec<(SessionId, Option<Zxid>)> {
+        let watchers = self.watches.watchers_of(path, mode);
         let channels = watchers.into_iter().filter_map(|id| self.channels.get(&id));
-        let live = channels.filter(|channel| channel.ended.is_none());
+        let live = channels.filter(|channel| channel.close_reason.is_none());
         live.map(|channel| (channel.session, channel.notices.front().map(|notice| notice.zxid)))
             .collect()
     }
 
     /// Closes the channel of a session that `op` has closed or moved to another connection.
-    pub(crate) fn follow(&mut self, op: &Op, reply: &Reply) {
+    pub(crate) fn on_session_change(&mut self, op: &Op, reply: &Reply) {
         let (session, owner) = match (op, reply) {
             (Op::AttachSession { session, owner, .. }, Reply::Session { .. }) => {
                 (*session, Some(*owner))
@@ -433,33 +450,33 @@ impl ChannelTable {
 
         let Some(id) = self.by_session.get(&session).copied() else { return };
         match owner {
-            None => self.end(id, CloseReason::Closed),
+            None => self.disconnect(id, CloseReason::Closed),
             Some(owner) if self.channels.get(&id).is_some_and(|channel| channel.owner != owner) => {
-                self.end(id, CloseReason::Moved);
+                self.disconnect(id, CloseReason::Moved);
             }
             Some(_) => {}
         }
     }
 
-    pub(crate) fn end_all(&mut self, reason: CloseReason) {
+    pub(crate) fn disconnect_all(&mut self, reason: CloseReason) {
         let ids: Vec<WatcherId> = self.channels.keys().copied().collect();
         for id in ids {
-            self.end(id, reason);
+            self.disconnect(id, reason);
         }
     }
 
     /// Tells a channel's connection to close. If it was told before, the first reason is kept.
-    pub(crate) fn end(&mut self, id: WatcherId, reason: CloseReason) {
+    pub(crate) fn disconnect(&mut self, id: WatcherId, reason: CloseReason) {
         if let Some(channel) = self.channels.get_mut(&id) {
-            channel.ended.get_or_insert(reason);
+            channel.close_reason.get_or_insert(reason);
             self.delays.release(id, &mut channel.delay);
-            ring(channel, &mut self.ringing);
+            schedule_wakeup(channel, &mut self.pending_wakeups);
         }
     }
 
     /// Returns the connections that the caller must wake after releasing the lock.
-    pub(crate) fn take_ringing(&mut self) -> Vec<Arc<Notify>> {
-        std::mem::take(&mut self.ringing)
+    pub(crate) fn take_wakeups(&mut self) -> Vec<Arc<Notify>> {
+        std::mem::take(&mut self.pending_wakeups)
     }
 
     pub(crate) fn sessions(&self) -> impl Iterator<Item = (WatcherId, SessionId)> {
@@ -474,15 +491,15 @@ impl ChannelTable {
 
     /// Returns the number of channels, of queued notifications, and of delayed channels.
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
-        (self.channels.len(), self.notices, self.delays.count())
+        (self.channels.len(), self.notice_count, self.delays.count())
     }
 }
 
 /// Schedules a wakeup for `channel`, unless one is already pending.
-fn ring(channel: &mut ChannelState, wakeups: &mut Vec<Arc<Notify>>) {
-    if !channel.is_rung {
-        channel.is_rung = true;
-        wakeups.push(channel.bell.clone());
+fn schedule_wakeup(channel: &mut ChannelState, wakeups: &mut Vec<Arc<Notify>>) {
+    if !channel.is_woken {
+        channel.is_woken = true;
+        wakeups.push(channel.waker.clone());
     }
 }
 
@@ -491,7 +508,11 @@ fn ring(channel: &mut ChannelState, wakeups: &mut Vec<Arc<Notify>>) {
 /// If the queue is full, the channel is closed instead, and the client catches up when it
 /// reconnects. Returns whether the queue is at most half full, in which case delivery may be
 /// delayed.
-fn leave(channel: &mut ChannelState, notice_count: &mut usize, notice: Notice) -> bool {
+fn push_notice(
+    channel: &mut ChannelState,
+    notice_count: &mut usize,
+    notice: WatchNotification,
+) -> bool {
     debug_assert!(
         channel.notices.len() <= *notice_count,
         "the total includes the notifications of every channel"
@@ -502,7 +523,7 @@ fn leave(channel: &mut ChannelState, notice_count: &mut usize, notice: Notice) -
     if channel.notices.len() >= limit {
         *notice_count -= channel.notices.len();
         channel.notices = VecDeque::new();
-        channel.ended.get_or_insert(CloseReason::Overrun);
+        channel.close_reason.get_or_insert(CloseReason::Overrun);
         return false;
     }
 

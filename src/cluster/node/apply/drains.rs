@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use roost_core::limits::DRAINS_MAX;
-use roost_core::registry::{OwnPath, is_health_note};
+use roost_core::registry::{NativePath, is_health_path};
 use roost_core::traffic::Drain;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
 use roost_core::watch::{Change, Hub, SubscriberId, WatcherId};
@@ -36,14 +36,14 @@ impl Drains {
     ///
     /// Call this after the channels have received their notifications, but before the change is
     /// published to `hub`. Cost without a drain: O(events).
-    pub(crate) fn note(&mut self, change: &Change, hub: &Hub, channels: &ChannelTable) {
+    pub(crate) fn track(&mut self, change: &Change, hub: &Hub, channels: &ChannelTable) {
         let zxid = change.zxid();
         let events = change.events();
 
         for event in events.iter().filter(|event| event.kind == EventKind::Deleted) {
             // The drain has ended, unless the same transaction renews it. A later drain of the same
             // instance is tracked separately.
-            let Some(path) = Drain::target_of(&event.path) else { continue };
+            let Some(path) = Drain::target_path(&event.path) else { continue };
             let is_renewed =
                 |other: &Event| other.kind == EventKind::Created && other.path == event.path;
             if events.iter().any(is_renewed) {
@@ -54,7 +54,7 @@ impl Drains {
         }
 
         for event in events.iter().filter(|event| event.kind == EventKind::Created) {
-            let Some(path) = Drain::target_of(&event.path) else { continue };
+            let Some(path) = Drain::target_path(&event.path) else { continue };
             let drain = event.data.as_deref().and_then(Drain::read);
             let Some(czxid) = drain.map(|drain| Zxid(drain.czxid)) else { continue };
             let key = (path, czxid);
@@ -72,23 +72,23 @@ impl Drains {
             // Service streams learn about changes other than an instance's data through its health
             // record.
             let streams = hub.subscribers_of(change, &|event| {
-                !is_own(&event.path) || is_health_note(event.path.as_str())
+                !is_system_path(&event.path) || is_health_path(event.path.as_str())
             });
 
             // A one-time watch does not fire again while its notification is delayed, but that
             // pending notification will inform the client too.
             let affected: HashSet<&str> = events
                 .iter()
-                .filter(|event| !is_own(&event.path))
+                .filter(|event| !is_system_path(&event.path))
                 .flat_map(|event| {
                     // Curator consumers watch the service itself.
-                    let service = OwnPath::parse(event.path.as_str()).map(|own| own.service);
+                    let service = NativePath::parse(event.path.as_str()).map(|own| own.service);
                     event.path.self_and_ancestors().take(2).chain(service)
                 })
                 .collect();
-            let channels = channels.noticed(
+            let channels = channels.channels_with_notices(
                 zxid,
-                |path| !is_own(path),
+                |path| !is_system_path(path),
                 |path| affected.contains(path.as_str()),
             );
 
@@ -107,7 +107,7 @@ impl Drains {
     /// Handles the departure of a subscriber that subscribed at `joined` and has received
     /// everything up to `upto`. It counts as notified of the drains in that range, which matters
     /// for polling clients. Cost: O(drains since `joined`).
-    pub(crate) fn left(&mut self, id: SubscriberId, joined: Zxid, upto: Zxid) {
+    pub(crate) fn on_unsubscribe(&mut self, id: SubscriberId, joined: Zxid, upto: Zxid) {
         for key in self.order.iter().rev() {
             let Some(waiting) = self.waiting.get_mut(key) else { continue };
             if waiting.zxid <= joined {
@@ -145,6 +145,6 @@ impl Drains {
 }
 
 /// Returns whether `path` is one of roost's system znodes.
-pub(crate) fn is_own(path: &ZnodePath) -> bool {
+pub(crate) fn is_system_path(path: &ZnodePath) -> bool {
     path.as_str().starts_with("/roost/")
 }

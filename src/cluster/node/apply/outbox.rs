@@ -35,13 +35,13 @@ pub(crate) enum Waiter {
 
 impl Waiter {
     /// Delivers `result`. `None` means that the outcome is unknown.
-    fn give(self, result: Option<TxnResult>, channels: &mut ChannelTable) {
+    fn complete(self, result: Option<TxnResult>, channels: &mut ChannelTable) {
         match (self, result) {
             // The client may have disconnected. The write has taken effect regardless.
             (Waiter::Once(waiter), Some(result)) => drop(waiter.send(result)),
             // Dropping the sender signals the unknown outcome.
             (Waiter::Once(_), None) => {}
-            (Waiter::Channel(channel), result) => channels.answer(channel, result),
+            (Waiter::Channel(channel), result) => channels.push_response(channel, result),
         }
     }
 }
@@ -111,7 +111,7 @@ impl Outbox {
 
     /// Handles a report that transaction `seq` reached the tree ahead of an earlier one. Rewinds
     /// the queue and returns `true`, unless the report predates the last rewind.
-    pub(crate) fn gap(&mut self, seq: u64) -> bool {
+    pub(crate) fn on_gap(&mut self, seq: u64) -> bool {
         let is_current = seq >= self.sent_before_rewind;
         if is_current {
             self.rewind();
@@ -120,7 +120,7 @@ impl Outbox {
     }
 
     /// Removes the applied transaction `seq` from the front, and delivers its `result`.
-    pub(crate) fn applied(&mut self, seq: u64, result: TxnResult, channels: &mut ChannelTable) {
+    pub(crate) fn on_applied(&mut self, seq: u64, result: TxnResult, channels: &mut ChannelTable) {
         if seq < self.front_seq {
             // The queue was cleared for shutdown, but its transactions can still be applied.
             return;
@@ -128,7 +128,7 @@ impl Outbox {
 
         assert_eq!(seq, self.front_seq, "the tree applies an origin's transactions in order");
         if let Some(slot) = self.pop() {
-            slot.waiter.give(Some(result), channels);
+            slot.waiter.complete(Some(result), channels);
         }
     }
 
@@ -136,7 +136,7 @@ impl Outbox {
     ///
     /// Their results are lost. A transaction with an idempotency key gets its `stored_result`, and
     /// the others complete with an unknown outcome. Later transactions are sent again.
-    pub(crate) fn skipped_to(
+    pub(crate) fn on_snapshot(
         &mut self,
         last_seq: u64,
         stored_result: impl Fn(SessionId, &str) -> Option<TxnResult>,
@@ -146,7 +146,7 @@ impl Outbox {
             let Some(slot) = self.pop() else { break };
             let txn = batch::decode_txn(&slot.encoded).ok();
             let result = txn.and_then(|txn| stored_result(txn.session, &txn.idempotency_key?));
-            slot.waiter.give(result, channels);
+            slot.waiter.complete(result, channels);
         }
 
         self.rewind();
@@ -173,7 +173,7 @@ impl Outbox {
     /// Empties the queue, completing every transaction with an unknown outcome.
     pub(crate) fn clear(&mut self, channels: &mut ChannelTable) {
         while let Some(slot) = self.pop() {
-            slot.waiter.give(None, channels);
+            slot.waiter.complete(None, channels);
         }
     }
 }
@@ -252,7 +252,7 @@ mod tests {
         taken.iter().map(|txn| batch::decode_txn(txn).unwrap().origin.seq).collect()
     }
 
-    fn answer(zxid: u64) -> TxnResult {
+    fn result_at(zxid: u64) -> TxnResult {
         TxnResult { zxid: Zxid(zxid), result: Ok(Reply::Checked) }
     }
 
@@ -278,8 +278,8 @@ mod tests {
         let mut receivers: Vec<_> = (0..2).map(|_| push(&mut outbox).unwrap()).collect();
 
         outbox.clear(&mut channels);
-        outbox.applied(1, answer(10), &mut channels);
-        outbox.applied(2, answer(11), &mut channels);
+        outbox.on_applied(1, result_at(10), &mut channels);
+        outbox.on_applied(2, result_at(11), &mut channels);
         assert!(receivers.iter_mut().all(|receiver| receiver.try_recv().is_err()));
     }
 
@@ -289,7 +289,7 @@ mod tests {
         let mut receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
         outbox.take_unsent(9, usize::MAX);
 
-        outbox.applied(1, answer(10), &mut ChannelTable::new(Bounds::default()));
+        outbox.on_applied(1, result_at(10), &mut ChannelTable::new(Bounds::default()));
         outbox.rewind();
 
         assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [2, 3, 4]);
@@ -302,14 +302,14 @@ mod tests {
         let mut outbox = Outbox::new();
         let _receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
         outbox.take_unsent(9, usize::MAX);
-        assert!(outbox.gap(3));
+        assert!(outbox.on_gap(3));
 
         outbox.take_unsent(9, usize::MAX);
-        assert!(!outbox.gap(4), "4 was sent before the rewind that 3 caused");
+        assert!(!outbox.on_gap(4), "4 was sent before the rewind that 3 caused");
 
         let _later = push(&mut outbox).unwrap();
         outbox.take_unsent(9, usize::MAX);
-        assert!(outbox.gap(5));
+        assert!(outbox.on_gap(5));
     }
 
     #[test]
@@ -323,8 +323,8 @@ mod tests {
         outbox.take_unsent(9, usize::MAX);
 
         let stored_result =
-            |session: SessionId, key: &str| (session.is_none() && key == "k").then(|| answer(7));
-        outbox.skipped_to(2, stored_result, &mut ChannelTable::new(Bounds::default()));
+            |session: SessionId, key: &str| (session.is_none() && key == "k").then(|| result_at(7));
+        outbox.on_snapshot(2, stored_result, &mut ChannelTable::new(Bounds::default()));
 
         assert_eq!(keyed.try_recv().unwrap().zxid, Zxid(7));
         assert!(matches!(unkeyed.try_recv(), Err(oneshot::error::TryRecvError::Closed)));

@@ -1,9 +1,9 @@
 //! Applies notification policies, which spread a transaction's events over time by delivering them
 //! to clients in waves.
 
-use roost_core::policy::{Kind, Mode, Notify, Policies, Terms, Urgency};
+use roost_core::policy::{Kind, Mode, Notify, Policies, PolicySpec, Urgency};
 use roost_core::traffic::{DRAINS, EFFECTS};
-use roost_core::tree::{Tree, noted_at};
+use roost_core::tree::{Tree, health_record_target};
 use roost_core::types::{Event, Op, ZnodePath};
 use roost_core::watch::{SubscriberId, Wait, WatchKind, Watched, Waves};
 
@@ -38,37 +38,40 @@ pub(crate) fn waves(
 
     let waves_of = |event: &Event| {
         // An instance's health record is delivered under the same policy as its data.
-        let instance = noted_at(event.path.as_str());
+        let instance = health_record_target(event.path.as_str());
         let path = instance.as_ref().unwrap_or(&event.path);
         let paths = [Some(path.as_str()), path.parent_str()];
-        let notify = paths.into_iter().flatten().find_map(|path| prevailing(policies, path))?;
-        notify.spreads(urgency, events_per_s).then_some(of(notify))
+        let notify =
+            paths.into_iter().flatten().find_map(|path| enforced_notify_policy(policies, path))?;
+        notify.should_stagger(urgency, events_per_s).then_some(waves_from_policy(notify))
     };
     events.iter().map(waves_of).collect()
 }
 
 /// Returns the notification policy that is enforced at `path`.
-fn prevailing<'a>(policies: &'a Policies, path: &str) -> Option<&'a Notify> {
+fn enforced_notify_policy<'a>(policies: &'a Policies, path: &str) -> Option<&'a Notify> {
     match policies.enforced(Kind::Notify, path)? {
-        Terms::Notify(notify) => Some(notify),
+        PolicySpec::Notify(notify) => Some(notify),
         _ => None,
     }
 }
 
-fn of(notify: &Notify) -> Waves {
+fn waves_from_policy(notify: &Notify) -> Waves {
     Waves { count: notify.waves, interval_ms: notify.interval_ms }
 }
 
 /// Returns the number of notification policies that are active at the given event rate.
-pub(crate) fn active(policies: &Policies, events_per_s: u64) -> usize {
+pub(crate) fn count_active(policies: &Policies, events_per_s: u64) -> usize {
     let is_on = |policy: &roost_core::policy::Policy| match &policy.terms {
-        Terms::Notify(notify) => policy.mode == Mode::Enforce && notify.is_on(events_per_s),
+        PolicySpec::Notify(notify) => {
+            policy.mode == Mode::Enforce && notify.is_active(events_per_s)
+        }
         _ => false,
     };
     policies.iter().filter(|(_, (_, policy))| is_on(policy)).count()
 }
 
-pub(crate) fn paths_of(watched: &[Watched]) -> impl Iterator<Item = &ZnodePath> {
+pub(crate) fn watched_paths(watched: &[Watched]) -> impl Iterator<Item = &ZnodePath> {
     watched.iter().filter_map(|watched| match watched {
         Watched::Znodes(filter) => Some(&filter.path),
         _ => None,
@@ -78,7 +81,7 @@ pub(crate) fn paths_of(watched: &[Watched]) -> impl Iterator<Item = &ZnodePath> 
 impl Subscribers {
     /// Returns the shortest delay that a subscriber with the given `turn` has for a change at any
     /// of `paths`, or `None` if none of them is spread.
-    pub(crate) fn wait<'a>(
+    pub(crate) fn shortest_wait<'a>(
         &mut self,
         tree: &Tree,
         paths: impl Iterator<Item = &'a ZnodePath>,
@@ -89,7 +92,7 @@ impl Subscribers {
             return None;
         }
 
-        let waits = self.waits(tree, paths, turn, now_ms).into_iter().flatten();
+        let waits = self.waits_for_paths(tree, paths, turn, now_ms).into_iter().flatten();
         waits.reduce(|first, second| Wait {
             turn_ms: first.turn_ms.min(second.turn_ms),
             round_ms: first.round_ms.min(second.round_ms),
@@ -97,28 +100,33 @@ impl Subscribers {
     }
 
     /// Returns the delay for each of `paths`, with `None` for a path that is not spread.
-    fn waits<'a>(
+    fn waits_for_paths<'a>(
         &mut self,
         tree: &Tree,
         paths: impl Iterator<Item = &'a ZnodePath>,
         turn: u64,
         now_ms: u64,
     ) -> Vec<Option<Wait>> {
-        let events_per_s = self.events.note(now_ms, 0);
-        let cluster_ms = self.ahead.moment(now_ms).cluster_ms;
+        let events_per_s = self.events.record(now_ms, 0);
+        let cluster_ms = self.clock_offset.moment(now_ms).cluster_ms;
 
         let wait = |path: &ZnodePath| {
-            let instance = noted_at(path.as_str());
+            let instance = health_record_target(path.as_str());
             let path = instance.as_ref().unwrap_or(path);
-            let notify = prevailing(tree.policies(), path.as_str())?;
-            notify.is_on(events_per_s).then(|| of(notify).wait(cluster_ms, turn))
+            let notify = enforced_notify_policy(tree.policies(), path.as_str())?;
+            notify.is_active(events_per_s).then(|| waves_from_policy(notify).wait(cluster_ms, turn))
         };
         paths.map(wait).collect()
     }
 
     /// Returns whether a subscriber whose changes are spread has more messages queued than its
     /// watched state has znodes. If so, it is sent the state instead. Cost: O(filters).
-    pub(crate) fn is_state_less(&mut self, tree: &Tree, id: SubscriberId, now_ms: u64) -> bool {
+    pub(crate) fn is_snapshot_cheaper(
+        &mut self,
+        tree: &Tree,
+        id: SubscriberId,
+        now_ms: u64,
+    ) -> bool {
         let Some(subscriber) = self.hub.subscriber(id) else { return false };
         let pending = subscriber.pending();
         if pending == 0 || tree.policies().has_none(Kind::Notify) {
@@ -129,7 +137,10 @@ impl Subscribers {
         let state_size =
             watched.iter().map(|entry| znode_count(tree, entry)).sum::<Option<usize>>();
         state_size.is_some_and(|znodes| znodes < pending)
-            && self.waits(tree, paths_of(&watched), 0, now_ms).iter().all(Option::is_some)
+            && self
+                .waits_for_paths(tree, watched_paths(&watched), 0, now_ms)
+                .iter()
+                .all(Option::is_some)
     }
 }
 
@@ -194,7 +205,7 @@ mod tests {
         assert_eq!(spread("", Urgency { is_drain: true, ..none }, 0), [false; 4]);
         assert!(waves(&Policies::default(), &events, none, 0).is_empty());
 
-        let on = |terms, rate| active(&policies(terms), rate);
+        let on = |terms, rate| count_active(&policies(terms), rate);
         assert_eq!((on("", 0), on(r#","mode":"off""#, 0)), (1, 0));
         assert_eq!(
             (on(r#","auto_events_per_s":9"#, 9), on(r#","auto_events_per_s":9"#, 10)),

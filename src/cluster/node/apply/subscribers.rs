@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use roost_core::access;
 use roost_core::limits::PACING_MESSAGES_PER_NOTICE;
 use roost_core::policy::{self, Kind, Urgency};
-use roost_core::registry::{LayoutKind, Layouts, noted_at};
+use roost_core::registry::{LayoutKind, Layouts, health_record_target};
 use roost_core::tree::{ClientEvent, Tree};
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
 use roost_core::watch::{
-    Ahead, Change, Concerned, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing,
+    AffectedService, Change, ClockOffset, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing,
 };
 
 use super::channels::ChannelTable;
@@ -29,7 +29,7 @@ pub(crate) struct Subscribers {
     /// The recent rate of events.
     pub(crate) events: Rate,
     /// The offset between the node's clock and the cluster clock, which schedules the waves.
-    pub(crate) ahead: Ahead,
+    pub(crate) clock_offset: ClockOffset,
     /// Paths that have had urgent changes since the delayed notifications were last checked.
     pub(crate) urgent: HashSet<ZnodePath>,
     /// Whether Curator consumers see the providers in roost's native layout when no policy says
@@ -46,15 +46,15 @@ impl Subscribers {
     pub(crate) fn notify(&mut self, now_ms: u64, tree: &Tree, (zxid, events, urgency): AppliedTxn) {
         debug_assert!(zxid <= tree.zxid(), "clients are only notified of published transactions");
 
-        let events_per_s = self.events.note(now_ms, events.len());
+        let events_per_s = self.events.record(now_ms, events.len());
         let waves = spread::waves(tree.policies(), &events, urgency, events_per_s);
         debug_assert!(
             waves.is_empty() || waves.len() == events.len(),
             "waves are looked up by the index of the event"
         );
         let timing = Timing {
-            at: self.ahead.moment(now_ms),
-            window_ms: self.pacer.note(now_ms, 0),
+            at: self.clock_offset.moment(now_ms),
+            window_ms: self.pacer.record(now_ms, 0),
             waves: &waves,
         };
 
@@ -68,7 +68,7 @@ impl Subscribers {
         }
 
         let changes_notify_policy = events.iter().any(|event| {
-            policy::at(event.path.as_str()).is_some_and(|(kind, _)| kind == Kind::Notify)
+            policy::parse_path(event.path.as_str()).is_some_and(|(kind, _)| kind == Kind::Notify)
         });
 
         // Channels first. A change to a hidden instance goes only to the instance's owner.
@@ -84,14 +84,14 @@ impl Subscribers {
             ClientEvent { is_owner_only, ..tree.client_event(event, by_default) }
         });
 
-        if events.iter().any(|event| access::is_own(event.path.as_str())) {
+        if events.iter().any(|event| access::is_access_path(event.path.as_str())) {
             self.channels.readmit_all(zxid, tree.access());
         }
 
-        let change = concerning(tree.layouts(), zxid, events);
-        self.drains.note(&change, &self.hub, &self.channels);
+        let change = annotate_with_services(tree.layouts(), zxid, events);
+        self.drains.track(&change, &self.hub, &self.channels);
         let messages = self.hub.publish(change, &timing);
-        self.pacer.note(now_ms, notices * PACING_MESSAGES_PER_NOTICE + messages);
+        self.pacer.record(now_ms, notices * PACING_MESSAGES_PER_NOTICE + messages);
 
         if changes_notify_policy {
             // Under the new policy, the wave that a delayed client is waiting for may never come.
@@ -102,14 +102,14 @@ impl Subscribers {
     /// Removes a subscriber. It still counts towards the drains that it was notified of.
     pub(crate) fn unsubscribe(&mut self, id: SubscriberId) {
         if let Some((joined, upto)) = self.hub.unsubscribe(id) {
-            self.drains.left(id, joined, upto);
+            self.drains.on_unsubscribe(id, joined, upto);
         }
     }
 
     /// Releases the clients whose delay ends at or before `until_ms`.
     pub(crate) fn release_until(&mut self, until_ms: u64, now_ms: u64) {
         self.channels.release_until(until_ms);
-        self.hub.release_until(until_ms, self.ahead.moment(now_ms));
+        self.hub.release_until(until_ms, self.clock_offset.moment(now_ms));
     }
 
     /// Returns when the next delayed delivery is due.
@@ -121,19 +121,19 @@ impl Subscribers {
 
 /// Builds a change, annotated with the service that each event affects. This is computed once per
 /// node and shared by all service subscribers.
-fn concerning(layouts: &Layouts, zxid: Zxid, events: Vec<Event>) -> Change {
-    let concerned = events.iter().map(|event| concerned(layouts, event)).collect();
-    Change::new(zxid, events).concerning(concerned)
+fn annotate_with_services(layouts: &Layouts, zxid: Zxid, events: Vec<Event>) -> Change {
+    let concerned = events.iter().map(|event| affected_service(layouts, event)).collect();
+    Change::new(zxid, events).with_services(concerned)
 }
 
 /// Returns the service that `event` affects, if any.
-fn concerned(layouts: &Layouts, event: &Event) -> Option<Concerned> {
+fn affected_service(layouts: &Layouts, event: &Event) -> Option<AffectedService> {
     // A health record affects the service of its instance.
-    let instance = noted_at(event.path.as_str());
+    let instance = health_record_target(event.path.as_str());
     let path = instance.as_ref().unwrap_or(&event.path);
     let entry = match &instance {
         Some(instance) => layouts.entry_at(instance).map(|(list, _)| list),
-        None => layouts.list_of(event),
+        None => layouts.list_for_event(event),
     };
 
     let list = || layouts.list_at(path.as_str()).filter(|list| list.layout != LayoutKind::Etcd);
@@ -143,16 +143,16 @@ fn concerned(layouts: &Layouts, event: &Event) -> Option<Concerned> {
     };
 
     let service = ServiceName::new(list.namespace, &list.service);
-    (is_list || list.category.is_instances()).then_some(Concerned { service, is_list })
+    (is_list || list.category.is_instances()).then_some(AffectedService { service, is_list })
 }
 
 /// Returns the service that a change at `path` would affect, regardless of the znode's contents.
-pub(crate) fn concerned_at(layouts: &Layouts, path: &ZnodePath) -> Option<Concerned> {
+pub(crate) fn affected_service_at(layouts: &Layouts, path: &ZnodePath) -> Option<AffectedService> {
     let parent = path.parent_str().and_then(|parent| layouts.list_at(parent));
     let parent = parent.filter(|list| list.category.is_instances());
     let is_list = parent.is_none();
     let list = parent.or_else(|| layouts.list_at(path.as_str()))?;
-    Some(Concerned { service: ServiceName::new(list.namespace, &list.service), is_list })
+    Some(AffectedService { service: ServiceName::new(list.namespace, &list.service), is_list })
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
     fn nonexistent_child_resolves_to_the_service_of_its_list() {
         let layouts = Layouts::default().with_keys(true);
         let service = |path: &str| {
-            let found = concerned_at(&layouts, &ZnodePath::parse(path).unwrap());
+            let found = affected_service_at(&layouts, &ZnodePath::parse(path).unwrap());
             found.map(|concerned| concerned.service)
         };
         let expected = |name| Some(ServiceName::new("", name));

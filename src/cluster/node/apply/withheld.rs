@@ -12,20 +12,20 @@ pub(crate) struct Withheld {
     notices: HashSet<(ZnodePath, EventType)>,
     /// Paths that the client was not allowed to watch. The client chooses them freely, so their
     /// limit is lower than that of `notices`.
-    refused: HashSet<ZnodePath>,
+    rejected: HashSet<ZnodePath>,
 
     /// The total length of the stored paths.
     bytes: usize,
     /// Whether an entry was dropped because a limit was reached.
-    has_more: bool,
+    has_overflowed: bool,
 }
 
 impl Withheld {
     /// Records a watch that fired with `kind`, or a rejected watch if `kind` is `None`.
-    pub(crate) fn note(&mut self, path: &ZnodePath, kind: Option<EventType>) {
+    pub(crate) fn record(&mut self, path: &ZnodePath, kind: Option<EventType>) {
         let length = path.as_str().len();
         if self.bytes + length > WITHHELD_BYTES_MAX {
-            self.has_more = true;
+            self.has_overflowed = true;
             return;
         }
 
@@ -33,9 +33,9 @@ impl Withheld {
             Some(kind) if self.notices.len() < NOTICES_PER_LINE_MAX => {
                 self.notices.insert((path.clone(), kind))
             }
-            None if self.refused.len() < NOTICES_KEPT_MIN => self.refused.insert(path.clone()),
+            None if self.rejected.len() < NOTICES_KEPT_MIN => self.rejected.insert(path.clone()),
             _ => {
-                self.has_more = true;
+                self.has_overflowed = true;
                 return;
             }
         };
@@ -60,18 +60,18 @@ impl Withheld {
         });
         notices.sort_unstable();
 
-        let rejected_before = self.refused.len();
-        self.refused.retain(|path| !may_watch(path.as_str()));
-        let paths = self.notices.iter().map(|(path, _)| path).chain(&self.refused);
+        let rejected_before = self.rejected.len();
+        self.rejected.retain(|path| !may_watch(path.as_str()));
+        let paths = self.notices.iter().map(|(path, _)| path).chain(&self.rejected);
         self.bytes = paths.map(|path| path.as_str().len()).sum();
 
         // After an overflow, the dropped paths are unknown, so assume that the client may watch one
         // of them.
-        (notices, self.refused.len() < rejected_before || self.has_more)
+        (notices, self.rejected.len() < rejected_before || self.has_overflowed)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.notices.is_empty() && self.refused.is_empty()
+        self.notices.is_empty() && self.rejected.is_empty()
     }
 }
 
@@ -84,10 +84,10 @@ mod tests {
         let path = |text: &str| ZnodePath::parse(text).unwrap();
         let mut withheld = Withheld::default();
         for _ in 0..2 {
-            withheld.note(&path("/a"), Some(EventType::NodeChildrenChanged));
+            withheld.record(&path("/a"), Some(EventType::NodeChildrenChanged));
         }
-        withheld.note(&path("/b"), Some(EventType::NodeDeleted));
-        withheld.note(&path("/c"), None);
+        withheld.record(&path("/b"), Some(EventType::NodeDeleted));
+        withheld.record(&path("/c"), None);
 
         assert_eq!(withheld.take(|_| false), (Vec::new(), false));
         let notices = vec![(path("/a"), EventType::NodeChildrenChanged)];
@@ -98,7 +98,7 @@ mod tests {
 
         for number in 0..=NOTICES_KEPT_MIN {
             assert!(!withheld.take(|_| false).1, "{number}");
-            withheld.note(&path(&format!("/{number}")), None);
+            withheld.record(&path(&format!("/{number}")), None);
         }
         assert!(withheld.take(|_| false).1, "it may follow the one that was not stored");
     }

@@ -18,7 +18,7 @@ use crate::node::NodeInstances;
 use crate::peer::CallKind;
 
 /// How long to wait for other nodes to respond. Clients time out after 3 s.
-const PATIENCE: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that has been silent for longer than this is presumed dead, in milliseconds. Its
 /// client may have moved to another node while this one was stalled. Idle clients are pinged after
@@ -31,23 +31,23 @@ const BACKLOG_MS: u64 = 1_000;
 
 /// A connection that was opened at most this long before a pause ended still has its client, in
 /// milliseconds. No client fails over that quickly.
-const YOUNG_MS: u64 = 5_000;
+const NEW_CONNECTION_MS: u64 = 5_000;
 
 /// A connection that can register instances.
 #[derive(Debug)]
 pub struct OwningConnection {
-    begun_ms: u64,
+    opened_ms: u64,
     heard_ms: AtomicU64,
 }
 
 impl OwningConnection {
     /// Creates a connection that was opened at `now_ms`.
     pub fn new(now_ms: u64) -> Arc<OwningConnection> {
-        Arc::new(OwningConnection { begun_ms: now_ms, heard_ms: AtomicU64::new(now_ms) })
+        Arc::new(OwningConnection { opened_ms: now_ms, heard_ms: AtomicU64::new(now_ms) })
     }
 
     /// Records that a message has arrived from the client.
-    pub fn hear(&self, now_ms: u64) {
+    pub fn touch(&self, now_ms: u64) {
         self.heard_ms.store(now_ms, Ordering::Relaxed);
     }
 
@@ -60,8 +60,8 @@ impl OwningConnection {
     /// that this node was paused or had no leader.
     fn is_alive(&self, now_ms: u64, steady_since_ms: u64) -> bool {
         let heard_ms = self.heard_ms();
-        let outlived_pause =
-            self.begun_ms + YOUNG_MS >= steady_since_ms || heard_ms >= steady_since_ms + BACKLOG_MS;
+        let outlived_pause = self.opened_ms + NEW_CONNECTION_MS >= steady_since_ms
+            || heard_ms >= steady_since_ms + BACKLOG_MS;
         heard_ms + SILENCE_MS_MAX >= now_ms && outlived_pause
     }
 }
@@ -73,7 +73,7 @@ pub struct Owners(Mutex<BTreeMap<ZnodePath, Vec<Arc<OwningConnection>>>>);
 impl Owners {
     /// Records that `owner` has registered the instances in `added` and deregistered those in
     /// `removed`.
-    pub fn change<'a>(
+    pub fn update<'a>(
         &self,
         owner: &Arc<OwningConnection>,
         added: impl Iterator<Item = &'a ZnodePath>,
@@ -95,7 +95,7 @@ impl Owners {
     }
 
     /// Returns whether a live connection has registered the instance at `path`.
-    fn own(&self, path: &ZnodePath, now_ms: u64, steady_since_ms: u64) -> bool {
+    fn has_live_owner(&self, path: &ZnodePath, now_ms: u64, steady_since_ms: u64) -> bool {
         let by_path = self.0.lock();
         let mut owners = by_path.get(path).into_iter().flatten();
         owners.any(|owner| owner.is_alive(now_ms, steady_since_ms))
@@ -109,23 +109,50 @@ impl NodeInstances<'_> {
     }
 
     /// Returns those of `paths` that a live connection of this node has registered.
-    pub(crate) fn owned_here(self, paths: Vec<ZnodePath>) -> Vec<ZnodePath> {
+    pub(crate) fn locally_owned(self, paths: Vec<ZnodePath>) -> Vec<ZnodePath> {
         let now_ms = self.node.now_micros() / 1_000;
         let steady_ms = self.node.inner.sessions.reports.steady_ms(now_ms);
         let owners = &self.node.inner.instances.owners;
-        paths.into_iter().filter(|path| owners.own(path, now_ms, now_ms - steady_ms)).collect()
+        paths
+            .into_iter()
+            .filter(|path| owners.has_live_owner(path, now_ms, now_ms - steady_ms))
+            .collect()
     }
 
     /// Returns those of `paths` that a live connection of any node has registered. A node that does
     /// not respond is assumed to have none.
     pub async fn owned(self, paths: Vec<ZnodePath>) -> Vec<ZnodePath> {
-        let local = self.owned_here(paths.clone());
+        let local = self.locally_owned(paths.clone());
         if !self.node.local().has(Feature::OwnersOfInstances) || local.len() == paths.len() {
             return local;
         }
 
-        let responses = self.node.ask_members(CallKind::Owned, &paths, PATIENCE, Some(local)).await;
+        let responses =
+            self.node.query_members(CallKind::Owned, &paths, QUERY_TIMEOUT, Some(local)).await;
         responses.into_iter().filter_map(|(_, owned)| owned).flatten().collect()
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl OwningConnection {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `touch`")]
+    pub fn hear(&self, now_ms: u64) {
+        self.touch(now_ms)
+    }
+}
+
+impl Owners {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `update`")]
+    pub fn change<'a>(
+        &self,
+        owner: &Arc<OwningConnection>,
+        added: impl Iterator<Item = &'a ZnodePath>,
+        removed: impl Iterator<Item = &'a ZnodePath>,
+    ) {
+        self.update(owner, added, removed)
     }
 }
 
@@ -140,17 +167,19 @@ mod tests {
         let silent = OwningConnection::new(1_000);
         let alive = OwningConnection::new(9_000);
         for owner in [&silent, &alive] {
-            owners.change(owner, [&path].into_iter(), std::iter::empty());
+            owners.update(owner, [&path].into_iter(), std::iter::empty());
         }
-        assert!(owners.own(&path, 20_000, 0));
+        assert!(owners.has_live_owner(&path, 20_000, 0));
 
-        owners.change(&alive, std::iter::empty(), [&path].into_iter());
-        assert!(owners.own(&path, 15_000, 0) && !owners.own(&path, 20_000, 0));
+        owners.update(&alive, std::iter::empty(), [&path].into_iter());
+        assert!(
+            owners.has_live_owner(&path, 15_000, 0) && !owners.has_live_owner(&path, 20_000, 0)
+        );
 
         // Right after a pause, the node reads old messages, which prove nothing.
-        silent.hear(30_010);
-        assert!(!owners.own(&path, 30_020, 30_000));
-        silent.hear(35_000);
-        assert!(owners.own(&path, 35_010, 30_000));
+        silent.touch(30_010);
+        assert!(!owners.has_live_owner(&path, 30_020, 30_000));
+        silent.touch(35_000);
+        assert!(owners.has_live_owner(&path, 35_010, 30_000));
     }
 }

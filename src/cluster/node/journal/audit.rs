@@ -19,19 +19,19 @@ use std::sync::atomic::Ordering;
 use serde::{Serialize, Serializer};
 
 use roost_core::access;
-use roost_core::identity::{called, reason_of};
+use roost_core::identity::{client_display_name, request_reason};
 use roost_core::limits::{
     AUDIT_DENIALS_PER_S_MAX, AUDIT_INTERVENTIONS_MAX, AUDIT_WHO_MAX, POLICY_BYTES_MAX,
 };
 use roost_core::policy::{self, Denial};
-use roost_core::traffic::is_note;
+use roost_core::traffic::is_automatic_record;
 use roost_core::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
 
 use super::Journal;
 use super::audit_file::Writer;
-use super::change::{AppliedChange, Author, is_own, noted_by, on_behalf};
+use super::change::{AppliedChange, Author, author_from_data, is_audited_system_znode, on_behalf};
 use crate::node::NodeAccess;
-use crate::node::access::{Actor, Did};
+use crate::node::access::{Actor, AuditedAction};
 
 /// The `op` of the line that marks a snapshot install.
 pub(super) const RESTORE: &str = "restore";
@@ -98,7 +98,7 @@ fn is_zero(count: &u64) -> bool {
 
 impl AuditLine {
     /// Returns whether the line records a provider acting on registrations that may be its own.
-    pub fn is_of_program(&self) -> bool {
+    pub fn is_provider_action(&self) -> bool {
         ["register", "update", "leave"].contains(&self.op)
     }
 
@@ -119,15 +119,15 @@ fn as_hex<S: Serializer>(cluster: &ClusterId, serializer: S) -> Result<S::Ok, S:
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LineKind {
     /// A change to policies, users or drains.
-    Done,
+    Administration,
     /// A record that the registry itself wrote.
-    Note,
+    SystemRecord,
     /// A change to something that another client owns.
     Intervention,
     /// The deletion of a znode that no session owns.
-    Loss,
+    Deletion,
     /// A provider acting on registrations that may be its own.
-    Program,
+    Provider,
     /// A request that the tree rejected or a policy denied.
     Denied,
 }
@@ -136,16 +136,16 @@ pub(super) const LINE_KINDS: usize = LineKind::Denied as usize + 1;
 
 /// A fixed-window rate limiter that counts lines per second.
 #[derive(Default)]
-pub(super) struct Second {
+pub(super) struct RateLimiter {
     second: u64,
     count: usize,
 }
 
-impl Second {
+impl RateLimiter {
     /// Counts a line, and returns whether the current second is still within `max`.
-    pub(super) fn takes(&mut self, now_ms: u64, max: usize) -> bool {
+    pub(super) fn try_acquire(&mut self, now_ms: u64, max: usize) -> bool {
         if self.second != now_ms / 1_000 {
-            *self = Second { second: now_ms / 1_000, count: 0 };
+            *self = RateLimiter { second: now_ms / 1_000, count: 0 };
         }
         self.count += 1;
         self.count <= max
@@ -154,7 +154,7 @@ impl Second {
 
 /// Returns the audit lines for a transaction: what it did to system znodes and to other clients'
 /// znodes and, if `include_providers` is set, what a provider did to its own instances.
-pub(super) fn lines(
+pub(super) fn audit_lines(
     change: &AppliedChange<'_>,
     include_providers: bool,
 ) -> Vec<(LineKind, AuditLine)> {
@@ -162,7 +162,7 @@ pub(super) fn lines(
     let line = |op: &'static str, path: &str, data: Option<&[u8]>| txn_line(change, op, path, data);
 
     if let Err(failure) = &applied.result {
-        let attempts = txn.op.parts().iter().filter_map(attempt);
+        let attempts = txn.op.parts().iter().filter_map(attempted_action);
         let rejected = attempts.map(|(op, path, data)| AuditLine {
             result: failure.code.name(),
             ..line(op, &path, data.as_deref())
@@ -176,7 +176,11 @@ pub(super) fn lines(
     let mut losses = Vec::new();
     let mut registrations = Vec::new();
     let system_line = |op, path: &str, data| {
-        let kind = if is_note(path) { LineKind::Note } else { LineKind::Done };
+        let kind = if is_automatic_record(path) {
+            LineKind::SystemRecord
+        } else {
+            LineKind::Administration
+        };
         (kind, line(op, path, data))
     };
 
@@ -184,16 +188,16 @@ pub(super) fn lines(
         let path = event.path.as_str();
         if is_token_extension(event, &txn.authority) {
             // These recur every few minutes for each etcd client, and would displace other lines.
-        } else if is_own(path) {
+        } else if is_audited_system_znode(path) {
             let deletion = if matches!(txn.op, Op::Reap { .. }) { "expire" } else { "delete" };
-            lines.push(system_line(action(event, deletion), path, event.data.as_deref()));
+            lines.push(system_line(action_name(event, deletion), path, event.data.as_deref()));
         } else if path.starts_with("/roost/") {
             // Health records are not anyone's doing, and there can be many of them.
-        } else if change.intervenes(event) {
+        } else if change.is_intervention(event) {
             interventions.push(event);
-        } else if change.is_loss(event) && event.stat.ephemeral_owner.is_none() {
+        } else if change.is_restorable_deletion(event) && event.stat.ephemeral_owner.is_none() {
             losses.push(event);
-        } else if include_providers && change.is_of_program(event) {
+        } else if include_providers && change.is_provider_action(event) {
             registrations.push(event);
         }
     }
@@ -201,7 +205,7 @@ pub(super) fn lines(
     for op in txn.op.parts() {
         // Setting an ACL produces no event.
         if let Op::SetAcl { path, .. } = op
-            && is_own(path.as_str())
+            && is_audited_system_znode(path.as_str())
         {
             lines.push(system_line("set_acl", path.as_str(), None));
         }
@@ -209,7 +213,7 @@ pub(super) fn lines(
 
     // When the leader removes a drained instance, attribute that to the person who started the
     // drain.
-    let author = if change.is_of_client || interventions.is_empty() {
+    let author = if change.is_from_client || interventions.is_empty() {
         Author::default()
     } else {
         change.author()
@@ -217,7 +221,7 @@ pub(super) fn lines(
     let more = interventions.len().saturating_sub(AUDIT_INTERVENTIONS_MAX);
     for (index, event) in interventions.iter().enumerate().take(AUDIT_INTERVENTIONS_MAX) {
         let deletion = if change.is_deregistration(event) { "deregister" } else { "delete" };
-        let line = line(action(event, deletion), event.path.as_str(), None);
+        let line = line(action_name(event, deletion), event.path.as_str(), None);
         let line = AuditLine {
             set_by: line.set_by.or_else(|| author.by.clone()),
             reason: line.reason.or_else(|| author.reason.clone()),
@@ -229,10 +233,10 @@ pub(super) fn lines(
 
     // For these categories, one line summarizes the whole transaction. It names the last event,
     // because a subtree's root is deleted last.
-    for (kind, events) in [(LineKind::Loss, losses), (LineKind::Program, registrations)] {
+    for (kind, events) in [(LineKind::Deletion, losses), (LineKind::Provider, registrations)] {
         let Some((last, others)) = events.split_last() else { continue };
         let action = match last.kind {
-            _ if kind == LineKind::Loss => "delete",
+            _ if kind == LineKind::Deletion => "delete",
             EventKind::Created => "register",
             EventKind::DataChanged => "update",
             EventKind::Deleted => "leave",
@@ -251,11 +255,12 @@ fn txn_line(
     data: Option<&[u8]>,
 ) -> AuditLine {
     let AppliedChange { txn, applied, .. } = change;
-    let Author { by: set_by, reason } = match reason_of(&txn.authority) {
-        Some(reason) => {
-            Author { by: Some(called(&txn.authority)), reason: Some(reason.to_owned()) }
-        }
-        None => noted_by(data),
+    let Author { by: set_by, reason } = match request_reason(&txn.authority) {
+        Some(reason) => Author {
+            by: Some(client_display_name(&txn.authority)),
+            reason: Some(reason.to_owned()),
+        },
+        None => author_from_data(data),
     };
 
     AuditLine {
@@ -263,10 +268,10 @@ fn txn_line(
         at_ms: change.tree.wall_ms(),
         node: txn.origin.node,
         session: (!txn.session.is_none()).then(|| txn.session.to_string()),
-        who: names(&txn.authority),
+        who: identity_names(&txn.authority),
         set_by,
         reason,
-        policy: data.and_then(|data| terms(path, data)),
+        policy: data.and_then(|data| loggable_fields(path, data)),
         op,
         path: path.to_owned(),
         result: "ok",
@@ -275,7 +280,7 @@ fn txn_line(
 }
 
 /// Returns the audit log's name for `event`, using `deletion` if it is one.
-fn action(event: &Event, deletion: &'static str) -> &'static str {
+fn action_name(event: &Event, deletion: &'static str) -> &'static str {
     match event.kind {
         EventKind::Created => "create",
         EventKind::DataChanged => "set",
@@ -286,32 +291,32 @@ fn action(event: &Event, deletion: &'static str) -> &'static str {
 impl Journal {
     /// Records that a policy denied a request, or would have. Denials beyond
     /// [`AUDIT_DENIALS_PER_S_MAX`] are dropped.
-    pub(crate) fn denied(
+    pub(crate) fn record_denial(
         &self,
         (zxid, wall_ms): (Zxid, u64),
         (session, authority): Actor<'_>,
-        (op, path): Did<'_>,
+        (op, path): AuditedAction<'_>,
         denial: &Denial,
     ) {
-        let mut records = self.kept.lock();
-        if !records.denials.takes(wall_ms, AUDIT_DENIALS_PER_S_MAX) {
+        let mut records = self.records.lock();
+        if !records.denials.try_acquire(wall_ms, AUDIT_DENIALS_PER_S_MAX) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
 
         let line = AuditLine {
-            who: names(authority),
+            who: identity_names(authority),
             session: (!session.is_none()).then(|| session.to_string()),
             result: if denial.is_enforced { "denied" } else { "observed" },
             rule: Some(denial.rule.clone()),
             why: Some(denial.why.clone()),
-            ..self.own_line(zxid, wall_ms, op, path)
+            ..self.local_line(zxid, wall_ms, op, path)
         };
         self.add_line(&mut records, LineKind::Denied, line);
     }
 
     /// Builds a line for something that happened on this node rather than in a transaction.
-    pub(super) fn own_line(
+    pub(super) fn local_line(
         &self,
         zxid: Zxid,
         at_ms: u64,
@@ -324,10 +329,10 @@ impl Journal {
     }
 
     fn lines_after(&self, seq: u64, limit: usize) -> Vec<Arc<AuditLine>> {
-        let records = self.kept.lock();
+        let records = self.records.lock();
         let candidates = records.lines.iter().flat_map(|ring| {
-            let from = ring.all.partition_point(|(.., line)| line.seq <= seq);
-            ring.all.range(from..).take(limit).map(|(.., line)| line.clone())
+            let from = ring.entries.partition_point(|(.., line)| line.seq <= seq);
+            ring.entries.range(from..).take(limit).map(|(.., line)| line.clone())
         });
 
         let mut lines: Vec<_> = candidates.collect();
@@ -340,7 +345,7 @@ impl Journal {
     /// before reaching the file.
     pub(crate) fn line_counts(&self) -> (u64, u64) {
         let unwritten = self.file.as_ref().map_or(0, Writer::unwritten);
-        (self.kept.lock().seq, self.dropped.load(Ordering::Relaxed) + unwritten)
+        (self.records.lock().seq, self.dropped.load(Ordering::Relaxed) + unwritten)
     }
 }
 
@@ -354,7 +359,7 @@ impl NodeAccess<'_> {
 
 /// Returns the action, path and data of a rejected op, if it targeted a system znode or tried to
 /// deregister an instance.
-fn attempt(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
+fn attempted_action(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
     let (op, path, data) = match op {
         Op::Create { parent, name, data, .. } => ("create", format!("{parent}/{name}"), data),
         Op::SetData { path, data, .. } | Op::SetOwn { path, data } => {
@@ -369,7 +374,7 @@ fn attempt(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
         _ => return None,
     };
 
-    if !is_own(&path) {
+    if !is_audited_system_znode(&path) {
         return None;
     }
     Some((op, path, data.clone()))
@@ -378,20 +383,20 @@ fn attempt(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
 /// Returns whether the registry itself has extended a token that is in use.
 fn is_token_extension(event: &Event, authority: &[AclId]) -> bool {
     event.kind == EventKind::DataChanged
-        && matches!(access::at(event.path.as_str()), Some(access::AccessZnode::Token(_)))
+        && matches!(access::classify_path(event.path.as_str()), Some(access::AccessZnode::Token(_)))
         && authority == [on_behalf()]
 }
 
 /// The fields of users, tokens, grants and authentication settings that may be logged. All others
 /// are secret.
-const TOLD_OF_ACCESS: [&str; 7] =
+const LOGGED_ACCESS_FIELDS: [&str; 7] =
     ["may", "pattern", "to", "groups", "user", "expires_at_ms", "required"];
 
 /// Returns the loggable fields of a policy or an access record, without its author, time and
 /// reason. Returns `None` for other znodes.
-fn terms(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::Value>> {
-    let is_access = access::at(path).is_some();
-    if !is_access && policy::at(path).is_none() || data.len() > POLICY_BYTES_MAX {
+fn loggable_fields(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::Value>> {
+    let is_access = access::classify_path(path).is_some();
+    if !is_access && policy::parse_path(path).is_none() || data.len() > POLICY_BYTES_MAX {
         return None;
     }
 
@@ -399,7 +404,7 @@ fn terms(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::
     terms.retain(|name, _| {
         let name = name.as_str();
         if is_access {
-            TOLD_OF_ACCESS.contains(&name)
+            LOGGED_ACCESS_FIELDS.contains(&name)
         } else {
             !["set_by", "reason", "set_at_ms"].contains(&name)
         }
@@ -408,7 +413,7 @@ fn terms(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::
 }
 
 /// Formats a client's identities for display, without passwords or their hashes.
-pub(crate) fn names(authority: &[AclId]) -> Vec<String> {
+pub(crate) fn identity_names(authority: &[AclId]) -> Vec<String> {
     let name = |AclId { scheme, id }: &AclId| match (scheme.as_str(), id.as_str()) {
         (scheme, "") => scheme.to_owned(),
         ("digest", id) => format!("digest:{}", id.split(':').next().unwrap_or_default()),
@@ -417,8 +422,18 @@ pub(crate) fn names(authority: &[AclId]) -> Vec<String> {
 
     // Neither a reason nor the authority for a drain's effects is an authenticated identity.
     let is_identity =
-        |id: &&AclId| reason_of(std::slice::from_ref(*id)).is_none() && **id != on_behalf();
+        |id: &&AclId| request_reason(std::slice::from_ref(*id)).is_none() && **id != on_behalf();
     authority.iter().filter(is_identity).take(AUDIT_WHO_MAX).map(name).collect()
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl AuditLine {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_provider_action`")]
+    pub fn is_of_program(&self) -> bool {
+        self.is_provider_action()
+    }
 }
 
 #[cfg(test)]

@@ -39,14 +39,14 @@ pub struct AuditFile {
 impl AuditFile {
     /// Returns the existing files, newest first.
     pub fn existing(&self) -> Vec<PathBuf> {
-        let older = (1..=self.kept).map(|number| numbered(&self.path, number));
+        let older = (1..=self.kept).map(|number| rotated_path(&self.path, number));
         std::iter::once(self.path.clone()).chain(older).take_while(|file| file.exists()).collect()
     }
 }
 
 struct OpenAuditFile {
     queue: SyncSender<Arc<AuditLine>>,
-    writing: JoinHandle<()>,
+    thread: JoinHandle<()>,
 }
 
 /// The handle to the thread that writes the audit file.
@@ -61,14 +61,15 @@ impl Writer {
     pub(crate) fn start(file: AuditFile) -> Result<Writer, String> {
         let describe_error = |err: io::Error| format!("audit.path: {}: {err}", file.path.display());
         let unwritten = Arc::new(AtomicU64::new(0));
-        let mut file_writer = Out::open(file.clone(), unwritten.clone()).map_err(describe_error)?;
+        let mut file_writer =
+            FileWriter::open(file.clone(), unwritten.clone()).map_err(describe_error)?;
 
         let (queue, lines) = sync_channel(AUDIT_QUEUE_MAX);
         let writing = std::thread::Builder::new()
             .name("audit".into())
             .spawn(move || file_writer.run(&lines))
             .map_err(describe_error)?;
-        Ok(Writer { open: Mutex::new(Some(OpenAuditFile { queue, writing })), unwritten })
+        Ok(Writer { open: Mutex::new(Some(OpenAuditFile { queue, thread: writing })), unwritten })
     }
 
     /// Queues a line. Returns `false` if the queue is full or closed.
@@ -83,7 +84,7 @@ impl Writer {
     /// Closes the queue, and blocks until the thread has written the remaining lines.
     pub(crate) fn close(&self) {
         let open = self.open.lock().take();
-        if let Some(OpenAuditFile { queue, writing }) = open {
+        if let Some(OpenAuditFile { queue, thread: writing }) = open {
             drop(queue);
             // An error means that the thread panicked, which has already been printed.
             let _ = writing.join();
@@ -92,13 +93,13 @@ impl Writer {
 }
 
 /// The state of the writer thread.
-struct Out {
+struct FileWriter {
     file: AuditFile,
-    to: BufWriter<File>,
+    writer: BufWriter<File>,
     bytes: u64,
-    known: LastTxn,
+    last_txn: LastTxn,
     /// The number of lines written since the last flush.
-    waiting: u64,
+    buffered: u64,
     is_failing: bool,
     unwritten: Arc<AtomicU64>,
 }
@@ -116,38 +117,30 @@ struct LastTxn {
     lines: usize,
 }
 
-impl Out {
-    fn open(file: AuditFile, unwritten: Arc<AtomicU64>) -> io::Result<Out> {
+impl FileWriter {
+    fn open(file: AuditFile, unwritten: Arc<AtomicU64>) -> io::Result<FileWriter> {
         let mut writer =
             OpenOptions::new().create(true).read(true).append(true).open(&file.path)?;
         let mut bytes = writer.metadata()?.len();
-        let tail = tail(&mut writer)?;
+        let tail = read_tail(&mut writer)?;
         if !tail.is_empty() && !tail.ends_with(b"\n") {
             // Terminate a line that a power failure cut short.
             writer.write_all(b"\n")?;
             bytes += 1;
         }
 
-        let last_txn = match LastTxn::read(&tail) {
+        let last_txn = match LastTxn::from_tail(&tail) {
             Some(last_txn) => last_txn,
             // The file was rotated just before the restart, so look in the previous one.
-            None => File::open(numbered(&file.path, 1))
-                .and_then(|mut previous| self::tail(&mut previous))
+            None => File::open(rotated_path(&file.path, 1))
+                .and_then(|mut previous| self::read_tail(&mut previous))
                 .ok()
-                .and_then(|tail| LastTxn::read(&tail))
+                .and_then(|tail| LastTxn::from_tail(&tail))
                 .unwrap_or_default(),
         };
 
         let writer = BufWriter::new(writer);
-        Ok(Out {
-            file,
-            to: writer,
-            bytes,
-            known: last_txn,
-            waiting: 0,
-            is_failing: false,
-            unwritten,
-        })
+        Ok(FileWriter { file, writer, bytes, last_txn, buffered: 0, is_failing: false, unwritten })
     }
 
     /// Writes lines until the queue closes, flushing whenever it is empty.
@@ -155,25 +148,25 @@ impl Out {
         loop {
             let next = match lines.try_recv() {
                 Err(TryRecvError::Empty) => {
-                    self.settle(Ok(()));
+                    self.flush(Ok(()));
                     lines.recv().ok()
                 }
                 other => other.ok(),
             };
-            let Some(line) = next else { return self.settle(Ok(())) };
+            let Some(line) = next else { return self.flush(Ok(())) };
 
-            self.waiting += 1;
+            self.buffered += 1;
             if let Err(err) = self.write(&line) {
-                self.settle(Err(err));
+                self.flush(Err(err));
             }
         }
     }
 
     /// Flushes the buffer to the operating system. If that or `write_result` failed, counts the
     /// buffered lines as lost.
-    fn settle(&mut self, write_result: io::Result<()>) {
-        let buffered = std::mem::take(&mut self.waiting);
-        let written = write_result.and_then(|()| self.to.flush());
+    fn flush(&mut self, write_result: io::Result<()>) {
+        let buffered = std::mem::take(&mut self.buffered);
+        let written = write_result.and_then(|()| self.writer.flush());
         let was_failing = std::mem::replace(&mut self.is_failing, written.is_err());
 
         if let Err(why) = written {
@@ -185,52 +178,52 @@ impl Out {
     }
 
     fn write(&mut self, line: &AuditLine) -> io::Result<()> {
-        if self.known.has(line) {
+        if self.last_txn.should_skip(line) {
             return Ok(());
         }
 
         let mut json = serde_json::to_vec(line)?;
         json.push(b'\n');
         if self.bytes > 0 && self.bytes + json.len() as u64 > self.file.bytes_max {
-            self.put_aside()?;
+            self.rotate()?;
         }
 
         self.bytes += json.len() as u64;
-        self.to.write_all(&json)
+        self.writer.write_all(&json)
     }
 
     /// Shifts the rotated files up by one, and starts a new file.
-    fn put_aside(&mut self) -> io::Result<()> {
-        self.to.flush()?;
+    fn rotate(&mut self) -> io::Result<()> {
+        self.writer.flush()?;
 
         let path = self.file.path.clone();
         for number in (1..=self.file.kept).rev() {
-            let previous = if number == 1 { path.clone() } else { numbered(&path, number - 1) };
+            let previous = if number == 1 { path.clone() } else { rotated_path(&path, number - 1) };
             if previous.exists() {
-                std::fs::rename(previous, numbered(&path, number))?;
+                std::fs::rename(previous, rotated_path(&path, number))?;
             }
         }
 
-        let previous = self.to.get_ref().metadata()?;
+        let previous = self.writer.get_ref().metadata()?;
         let next = File::create(&path)?;
         // Preserve the group, which may have been granted read access to the audit log.
         if fchown(&next, None, Some(previous.gid())).is_ok() {
             next.set_permissions(previous.permissions())?;
         }
 
-        self.to = BufWriter::new(next);
+        self.writer = BufWriter::new(next);
         self.bytes = 0;
         Ok(())
     }
 }
 
-fn numbered(path: &Path, number: u32) -> PathBuf {
+fn rotated_path(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number}"));
     PathBuf::from(name)
 }
 
-fn tail(file: &mut File) -> io::Result<Vec<u8>> {
+fn read_tail(file: &mut File) -> io::Result<Vec<u8>> {
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
     let mut tail = Vec::new();
@@ -240,7 +233,7 @@ fn tail(file: &mut File) -> io::Result<Vec<u8>> {
 
 impl LastTxn {
     /// Finds the last transaction in `tail`, the end of an audit file.
-    fn read(tail: &[u8]) -> Option<LastTxn> {
+    fn from_tail(tail: &[u8]) -> Option<LastTxn> {
         let lines = tail.split(|byte| *byte == b'\n');
         let parsed =
             lines.filter_map(|line| serde_json::from_slice::<serde_json::Value>(line).ok());
@@ -260,7 +253,7 @@ impl LastTxn {
 
     /// Returns whether the file already contains `line`. This relies on the log being replayed in
     /// the same order after a restart.
-    fn has(&mut self, line: &AuditLine) -> bool {
+    fn should_skip(&mut self, line: &AuditLine) -> bool {
         // A new node starts from an empty state, which is not worth a line.
         if line.op == RESTORE && line.zxid == 0 {
             return true;

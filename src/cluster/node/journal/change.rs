@@ -7,14 +7,14 @@
 
 use std::collections::HashSet;
 
-use roost_core::identity::{address_of, called, reason_of};
+use roost_core::identity::{client_address, client_display_name, request_reason};
 use roost_core::limits::{POLICY_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::policy;
-use roost_core::registry::{is_health_note, sequence_number};
+use roost_core::registry::{is_health_path, sequence_number};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
 
-use super::Moment;
+use super::TxnPosition;
 
 /// The scheme and id of the identity that [`on_behalf`] returns.
 const ON_BEHALF: (&str, &str) = ("super", "lent");
@@ -26,7 +26,7 @@ pub(crate) struct AppliedChange<'a> {
     pub(super) txn: &'a Txn,
     pub(super) applied: &'a Applied,
     /// Whether a client sent the transaction, rather than the leader.
-    pub(super) is_of_client: bool,
+    pub(super) is_from_client: bool,
     /// Whether the transaction contains an `Op::Deregister`, which removes registrations of any
     /// session.
     deregisters: bool,
@@ -34,7 +34,7 @@ pub(crate) struct AppliedChange<'a> {
     /// a registration that replaces another does not count as a removal.
     created: HashSet<&'a str>,
     /// Whether the transaction deleted ephemeral znodes of more than one session.
-    is_of_several: bool,
+    spans_sessions: bool,
 }
 
 impl<'a> AppliedChange<'a> {
@@ -53,63 +53,75 @@ impl<'a> AppliedChange<'a> {
 
         let is_of_client = is_client(&txn.authority);
         let deregisters = deregisters(&txn.op);
-        AppliedChange { tree, txn, applied, is_of_client, deregisters, created, is_of_several }
+        AppliedChange {
+            tree,
+            txn,
+            applied,
+            is_from_client: is_of_client,
+            deregisters,
+            created,
+            spans_sessions: is_of_several,
+        }
     }
 
-    pub(super) fn at(&self) -> Moment {
-        Moment { zxid: self.applied.zxid.0, at_ms: self.tree.wall_ms() }
+    pub(super) fn position(&self) -> TxnPosition {
+        TxnPosition { zxid: self.applied.zxid.0, at_ms: self.tree.wall_ms() }
     }
 
     /// Returns who is responsible for the transaction. When a drain ends, the leader acts for the
     /// person who started it, whose name is in the data of a system znode.
     pub(super) fn author(&self) -> Author {
-        if self.is_of_client {
-            let reason = reason_of(&self.txn.authority).map(str::to_owned);
-            return Author { by: Some(called(&self.txn.authority)), reason };
+        if self.is_from_client {
+            let reason = request_reason(&self.txn.authority).map(str::to_owned);
+            return Author { by: Some(client_display_name(&self.txn.authority)), reason };
         }
 
-        let system_events = self.applied.events.iter().filter(|event| is_own(event.path.as_str()));
-        let mut authors = system_events.map(|event| noted_by(event.data.as_deref()));
+        let system_events =
+            self.applied.events.iter().filter(|event| is_audited_system_znode(event.path.as_str()));
+        let mut authors = system_events.map(|event| author_from_data(event.data.as_deref()));
         authors.find(|author| author.by.is_some()).unwrap_or_default()
     }
 
     /// Returns whether `event` removes or changes something that belongs to another client.
-    pub(super) fn intervenes(&self, event: &Event) -> bool {
+    pub(super) fn is_intervention(&self, event: &Event) -> bool {
         let owner = event.stat.ephemeral_owner;
         match event.kind {
             // A client can create a znode for another session only by restoring it.
-            EventKind::Created => self.is_lent() && !owner.is_none(),
+            EventKind::Created => self.is_on_behalf() && !owner.is_none(),
             // A drain gets its own audit line.
             EventKind::DataChanged => {
-                !owner.is_none() && self.is_of_client && !self.is_lent() && !self.owns(event)
+                !owner.is_none()
+                    && self.is_from_client
+                    && !self.is_on_behalf()
+                    && !self.is_owner(event)
             }
             EventKind::Deleted if self.is_replaced(event) => false,
             EventKind::Deleted if self.deregisters => true,
-            EventKind::Deleted if !self.is_of_client || self.is_end_by_silence() => false,
-            EventKind::Deleted if owner.is_none() => is_of_service(self.tree, event),
-            EventKind::Deleted => !self.owns(event) && !self.is_at_home(event),
+            EventKind::Deleted if !self.is_from_client || self.is_expiry() => false,
+            EventKind::Deleted if owner.is_none() => belongs_to_service(self.tree, event),
+            EventKind::Deleted => !self.is_owner(event) && !self.is_self_deregistration(event),
         }
     }
 
     /// Returns whether the deletion `event` removed a registration.
     pub(super) fn is_deregistration(&self, event: &Event) -> bool {
-        self.deregisters || self.is_of_instance(event)
+        self.deregisters || self.is_instance_event(event)
     }
 
-    fn is_of_instance(&self, event: &Event) -> bool {
-        let list = self.tree.layouts().list_of(event);
+    fn is_instance_event(&self, event: &Event) -> bool {
+        let list = self.tree.layouts().list_for_event(event);
         list.is_some_and(|list| list.category.is_instances())
     }
 
     /// Returns whether `event` is a client's own change to a registration.
-    pub(super) fn is_of_program(&self, event: &Event) -> bool {
-        let is_request = self.is_of_client && !self.is_end_by_silence() && !self.is_lent();
-        is_request && !self.is_replaced(event) && self.is_of_instance(event)
+    pub(super) fn is_provider_action(&self, event: &Event) -> bool {
+        let is_request = self.is_from_client && !self.is_expiry() && !self.is_on_behalf();
+        is_request && !self.is_replaced(event) && self.is_instance_event(event)
     }
 
     /// Returns whether the registry writes on a client's behalf, with an authority that the client
     /// itself lacks.
-    fn is_lent(&self) -> bool {
+    fn is_on_behalf(&self) -> bool {
         self.txn.authority.iter().any(|id| (id.scheme.as_str(), id.id.as_str()) == ON_BEHALF)
     }
 
@@ -120,23 +132,23 @@ impl<'a> AppliedChange<'a> {
 
     /// Returns whether a client deleted something that may need to be restored. This excludes its
     /// own session's znodes, and the sequential znodes that queues delete constantly.
-    pub(super) fn is_loss(&self, event: &Event) -> bool {
+    pub(super) fn is_restorable_deletion(&self, event: &Event) -> bool {
         let path = event.path.as_str();
         let owner = event.stat.ephemeral_owner;
-        if event.kind != EventKind::Deleted || !self.is_of_client || self.is_replaced(event) {
+        if event.kind != EventKind::Deleted || !self.is_from_client || self.is_replaced(event) {
             return false;
         }
 
         let is_below = |top: &str| path.strip_prefix(top).is_some_and(|rest| rest.starts_with('/'));
         if is_below("/roost") {
-            return policy::at(path).is_some();
+            return policy::parse_path(path).is_some();
         }
 
         if !owner.is_none() {
             // A client deregisters by its exact key, whereas a prefix may cover more than it
             // intended.
             let deletes_range = matches!(&self.txn.op, Op::Keys(txn) if deletes_range(txn));
-            return deletes_range || !self.owns(event);
+            return deletes_range || !self.is_owner(event);
         }
         !self.is_consumed_message(event) && !is_below("/zookeeper")
     }
@@ -148,7 +160,7 @@ impl<'a> AppliedChange<'a> {
 
         // Operators delete a subtree in batches, without a session.
         let is_batch = self.txn.session.is_none() && self.applied.events.len() > 1;
-        if is_batch || self.tree.layouts().list_of(event).is_some() {
+        if is_batch || self.tree.layouts().list_for_event(event).is_some() {
             return false;
         }
 
@@ -159,22 +171,22 @@ impl<'a> AppliedChange<'a> {
 
     /// Returns whether a client set a policy, whose previous version may need to be restored.
     pub(super) fn is_policy_set(&self, event: &Event) -> bool {
-        let is_policy = || policy::at(event.path.as_str()).is_some();
-        self.is_of_client && event.kind != EventKind::Deleted && is_policy()
+        let is_policy = || policy::parse_path(event.path.as_str()).is_some();
+        self.is_from_client && event.kind != EventKind::Deleted && is_policy()
     }
 
     /// Returns whether the ephemeral znode of `event` belongs to the client.
     ///
     /// etcd clients have no session. Each is taken to own the leases granted to its address,
     /// provided that it deletes the keys of only one lease at a time.
-    fn owns(&self, event: &Event) -> bool {
+    fn is_owner(&self, event: &Event) -> bool {
         let owner = event.stat.ephemeral_owner;
         let source = || self.tree.session(owner).and_then(|lease| lease.source());
         let is_same_address =
-            || source().is_none_or(|ip| address_of(&self.txn.authority).parse() == Ok(ip));
+            || source().is_none_or(|ip| client_address(&self.txn.authority).parse() == Ok(ip));
         let acts_with_leases = match self.txn.op {
             Op::Keys(_) if event.kind == EventKind::Deleted => {
-                !self.is_of_several && is_same_address()
+                !self.spans_sessions && is_same_address()
             }
             Op::Keys(_) | Op::CloseSession { .. } => true,
             _ => false,
@@ -184,14 +196,14 @@ impl<'a> AppliedChange<'a> {
     }
 
     /// Returns whether the transaction is an expiry: of a session, or of container and TTL znodes.
-    pub(super) fn is_end_by_silence(&self) -> bool {
+    pub(super) fn is_expiry(&self) -> bool {
         matches!(self.txn.op, Op::Expire { .. } | Op::ExpireSession { .. } | Op::Reap { .. })
     }
 
     /// Returns whether a sessionless client is closing the session of an instance at its own
     /// address. Eureka and Consul clients deregister this way, because they do not know their
     /// sessions.
-    fn is_at_home(&self, event: &Event) -> bool {
+    fn is_self_deregistration(&self, event: &Event) -> bool {
         if !matches!(self.txn.op, Op::CloseSession { .. }) || !self.txn.session.is_none() {
             return false;
         }
@@ -199,7 +211,7 @@ impl<'a> AppliedChange<'a> {
         let data = event.data.as_deref();
         let claim = self.tree.layouts().claim(event.path.as_str(), data);
         let mut addresses = self.txn.authority.iter().filter(|id| id.scheme == "ip");
-        claim.is_some_and(|claim| addresses.any(|address| claim.is_at(&address.id, None)))
+        claim.is_some_and(|claim| addresses.any(|address| claim.has_address(&address.id, None)))
     }
 }
 
@@ -211,7 +223,7 @@ pub(super) struct Author {
 }
 
 /// Extracts the author and reason from a znode's JSON data, truncating each to `REASON_BYTES_MAX`.
-pub(super) fn noted_by(data: Option<&[u8]>) -> Author {
+pub(super) fn author_from_data(data: Option<&[u8]>) -> Author {
     let data = data.filter(|data| data.len() <= POLICY_BYTES_MAX);
     let json: Option<serde_json::Value> = data.and_then(|data| serde_json::from_slice(data).ok());
 
@@ -226,8 +238,8 @@ pub(super) fn noted_by(data: Option<&[u8]>) -> Author {
 
 /// Returns whether `path` is a system znode that is worth auditing. Health records are not: they
 /// are not anyone's doing, and there can be many of them.
-pub(super) fn is_own(path: &str) -> bool {
-    path.starts_with("/roost/") && !is_health_note(path)
+pub(super) fn is_audited_system_znode(path: &str) -> bool {
+    path.starts_with("/roost/") && !is_health_path(path)
 }
 
 /// Returns the identity under which the effects of a drain are written. A client that may drain an
@@ -259,7 +271,7 @@ fn deregisters(op: &Op) -> bool {
 }
 
 /// Returns whether the znode of `event` is a service's list, or an entry in one.
-fn is_of_service(tree: &Tree, event: &Event) -> bool {
+fn belongs_to_service(tree: &Tree, event: &Event) -> bool {
     let layouts = tree.layouts();
-    layouts.list_at(event.path.as_str()).is_some() || layouts.list_of(event).is_some()
+    layouts.list_at(event.path.as_str()).is_some() || layouts.list_for_event(event).is_some()
 }

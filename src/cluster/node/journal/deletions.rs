@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use roost_core::identity::{called, reason_of};
+use roost_core::identity::{client_display_name, request_reason};
 use roost_core::registry::CheckedService;
 use roost_core::tree::{Lifetime, Tree, Znode};
 use roost_core::types::{
@@ -21,20 +21,20 @@ use roost_core::types::{
 };
 
 use super::change::AppliedChange;
-use super::{Journal, Moment, Ring};
+use super::{Journal, Ring, TxnPosition};
 use crate::node::{Node, NodeMonitoring};
 use crate::peer::CallKind;
 
 /// How long deletions are remembered, in milliseconds.
-pub(super) const KEPT_MS: u64 = 12 * 3_600_000;
+pub(super) const RETENTION_MS: u64 = 12 * 3_600_000;
 /// The longest gap between two transactions of one client that still count as a single deletion, in
 /// milliseconds.
-const PAUSE_MS_MAX: u64 = 60_000;
-const ASK_PATIENCE: Duration = Duration::from_secs(5);
+const GROUP_GAP_MS_MAX: u64 = 60_000;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a starting node checks whether it has caught up with the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum size of a response in bytes, unless a single transaction's deletions are larger.
-const ANSWER_BYTES: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The estimated memory that a znode needs besides its path and data, in bytes.
 const ZNODE_BYTES: usize = 150;
 
@@ -80,7 +80,7 @@ impl DeletionDetails {
 /// The znodes that one transaction deleted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TxnDeletions {
-    at: Moment,
+    at: TxnPosition,
     authority: Vec<AclId>,
     session: SessionId,
     znodes: Vec<DeletedZnode>,
@@ -92,8 +92,8 @@ pub(crate) struct TxnDeletions {
 
 impl TxnDeletions {
     /// Returns the deepest path that contains all of the deleted znodes.
-    fn top(&self) -> &str {
-        ZnodePath::common(self.znodes.iter().map(|znode| &znode.path))
+    fn common_root(&self) -> &str {
+        ZnodePath::common_ancestor(self.znodes.iter().map(|znode| &znode.path))
     }
 }
 
@@ -119,12 +119,12 @@ impl Deletion {
 
     /// Returns the display name of the client that made the deletion.
     pub fn by(&self) -> String {
-        self.parts.first().map_or_else(String::new, |part| called(&part.authority))
+        self.parts.first().map_or_else(String::new, |part| client_display_name(&part.authority))
     }
 
     /// Returns the reason that the client gave.
     pub fn reason(&self) -> Option<&str> {
-        reason_of(&self.parts.first()?.authority)
+        request_reason(&self.parts.first()?.authority)
     }
 
     /// Yields the deleted znodes.
@@ -150,18 +150,18 @@ impl Deletion {
 }
 
 /// A list of deletions, and the position from which it is complete.
-pub(crate) type Known = (Vec<Arc<TxnDeletions>>, Option<Moment>);
+pub(crate) type DeletionPage = (Vec<Arc<TxnDeletions>>, Option<TxnPosition>);
 
 /// Returns the restorable znodes that a transaction deleted, if any.
 ///
 /// `before` returns an earlier tree that still contains them, except for those that the transaction
 /// itself created. Without deletions, this costs O(events) comparisons.
-pub(super) fn lost(
+pub(super) fn restorable_deletions(
     change: &AppliedChange<'_>,
     before: impl FnOnce() -> Arc<Tree>,
 ) -> Option<TxnDeletions> {
     let AppliedChange { txn, applied, .. } = change;
-    if change.is_end_by_silence() {
+    if change.is_expiry() {
         return None;
     }
 
@@ -169,12 +169,12 @@ pub(super) fn lost(
     // sessions, as Consul clients are.
     let is_closed = matches!(txn.op, Op::CloseSession { .. });
     let is_sessionless =
-        |event: &Event| event.data.as_deref().and_then(CheckedService::in_data).is_some();
+        |event: &Event| event.data.as_deref().and_then(CheckedService::parse_data).is_some();
     let is_restorable = |event: &&Event| {
         if is_closed {
-            change.intervenes(event) && is_sessionless(event)
+            change.is_intervention(event) && is_sessionless(event)
         } else {
-            change.is_loss(event) || change.is_policy_set(event)
+            change.is_restorable_deletion(event) || change.is_policy_set(event)
         }
     };
 
@@ -192,7 +192,7 @@ pub(super) fn lost(
     let size = |znode: &DeletedZnode| {
         ZNODE_BYTES + znode.path.as_str().len() + znode.data.as_ref().map_or(0, |data| data.len())
     };
-    let at = change.at();
+    let at = change.position();
     let bytes = znodes.iter().map(size).sum();
     let authority = txn.authority.clone();
     let session = txn.session;
@@ -202,7 +202,7 @@ pub(super) fn lost(
 impl Ring<TxnDeletions> {
     /// Returns a page of the deletions before `zxid`, newest first. The page holds at most
     /// `bytes_max`, but always at least one transaction.
-    fn before(&self, zxid: u64, bytes_max: usize) -> Known {
+    fn page_before(&self, zxid: u64, bytes_max: usize) -> DeletionPage {
         let mut page = Vec::new();
         let mut bytes = 0;
         for part in self.latest_first().filter(|part| part.at.zxid < zxid) {
@@ -213,75 +213,81 @@ impl Ring<TxnDeletions> {
             }
             page.push(part.clone());
         }
-        (page, self.since)
+        (page, self.complete_since)
     }
 
     /// Merges older deletions from another node, which are complete from `since` on. Returns
     /// whether it is worth requesting more: there may be older ones, and the ring has capacity for
     /// them.
-    fn add(&mut self, parts: Vec<Arc<TxnDeletions>>, since: Moment, now_ms: u64) -> bool {
-        if self.since.is_none_or(|own| own.zxid <= since.zxid) {
+    fn merge_older(
+        &mut self,
+        parts: Vec<Arc<TxnDeletions>>,
+        since: TxnPosition,
+        now_ms: u64,
+    ) -> bool {
+        if self.complete_since.is_none_or(|own| own.zxid <= since.zxid) {
             return false;
         }
 
         for part in parts {
-            if let Err(index) = self.all.binary_search_by_key(&part.at.zxid, |(at, ..)| at.zxid) {
+            if let Err(index) = self.entries.binary_search_by_key(&part.at.zxid, |(at, ..)| at.zxid)
+            {
                 self.insert(index, (part.at, part.bytes, part));
             }
         }
 
-        self.since = Some(since);
-        self.forget(now_ms);
-        self.since == Some(since)
+        self.complete_since = Some(since);
+        self.evict(now_ms);
+        self.complete_since == Some(since)
     }
 }
 
 /// Waits until this node is ready, and then fetches older deletions from each of the other members
 /// in turn.
-pub(crate) async fn recollect(node: Node) {
+pub(crate) async fn fetch_missed(node: Node) {
     while node.readiness().is_err() {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(READINESS_POLL_INTERVAL).await;
     }
 
     for status in node.consensus().status().members {
         if status.member.node != node.id() {
-            while ask(&node, status.member.node).await == Some(true) {}
+            while fetch_page(&node, status.member.node).await == Some(true) {}
         }
     }
 }
 
 /// Fetches the next page of deletions that this node lacks from `other`. Returns whether there may
 /// be more, or `None` if nothing could be fetched.
-async fn ask(node: &Node, other: NodeId) -> Option<bool> {
+async fn fetch_page(node: &Node, other: NodeId) -> Option<bool> {
     let journal = &node.inner.applier.journal;
-    let before = journal.kept.lock().deletions.since?.zxid;
+    let before = journal.records.lock().deletions.complete_since?.zxid;
 
     let peers = &node.inner.peers;
-    let (parts, since): Known = if node.local().has(Feature::RestoredCounters) {
-        let response = peers.ask(other, CallKind::DetailedDeletions, &before, ASK_PATIENCE);
+    let (parts, since): DeletionPage = if node.local().has(Feature::RestoredCounters) {
+        let response = peers.query(other, CallKind::DetailedDeletions, &before, QUERY_TIMEOUT);
         let (page, details) = response.await.ok()?;
         attach_details(page, details)
     } else {
-        peers.ask(other, CallKind::Deletions, &before, ASK_PATIENCE).await.ok()?
+        peers.query(other, CallKind::Deletions, &before, QUERY_TIMEOUT).await.ok()?
     };
 
-    Some(journal.kept.lock().deletions.add(parts, since?, node.wall_ms()))
+    Some(journal.records.lock().deletions.merge_older(parts, since?, node.wall_ms()))
 }
 
 /// Serves a page of the deletions before the zxid `before` to another node.
-pub(crate) fn answer(node: &Node, before: u64) -> Known {
-    node.inner.applier.journal.kept.lock().deletions.before(before, ANSWER_BYTES)
+pub(crate) fn serve(node: &Node, before: u64) -> DeletionPage {
+    node.inner.applier.journal.records.lock().deletions.page_before(before, RESPONSE_BYTES_MAX)
 }
 
 /// Like `serve`, with the details of each transaction in the same order.
-pub(crate) fn answer_with_details(node: &Node, before: u64) -> (Known, Vec<DeletionDetails>) {
-    let page = answer(node, before);
+pub(crate) fn serve_with_details(node: &Node, before: u64) -> (DeletionPage, Vec<DeletionDetails>) {
+    let page = serve(node, before);
     let details = page.0.iter().map(|part| part.details.clone()).collect();
     (page, details)
 }
 
 /// Joins the two halves of a freshly decoded response from `serve_with_details`.
-fn attach_details((mut parts, since): Known, details: Vec<DeletionDetails>) -> Known {
+fn attach_details((mut parts, since): DeletionPage, details: Vec<DeletionDetails>) -> DeletionPage {
     for (part, details) in parts.iter_mut().zip(details) {
         if let Some(part) = Arc::get_mut(part) {
             part.details = details;
@@ -325,7 +331,7 @@ type DeletedBy<'a> = (&'a [AclId], SessionId);
 /// deletion's paths.
 ///
 /// `last_evicted` is used to detect a deletion whose beginning is no longer remembered.
-fn grouped<'a>(
+fn group_deletions<'a>(
     parts: impl Iterator<Item = &'a Arc<TxnDeletions>>,
     last_evicted: Option<&'a Arc<TxnDeletions>>,
 ) -> Vec<Deletion> {
@@ -337,12 +343,12 @@ fn grouped<'a>(
 
     for part in parts.chain(last_evicted) {
         let client = (&part.authority[..], part.session);
-        let top = ZnodePath::parse(part.top()).unwrap_or_else(|_| ZnodePath::root());
+        let top = ZnodePath::parse(part.common_root()).unwrap_or_else(|_| ZnodePath::root());
         let paths = part.znodes.iter().map(|znode| znode.path.as_str());
 
         if let Some((index, group_paths)) = open.get_mut(&client)
             && let Some(last) = deletions[*index].parts.last()
-            && last.at.at_ms.saturating_sub(part.at.at_ms) <= PAUSE_MS_MAX
+            && last.at.at_ms.saturating_sub(part.at.at_ms) <= GROUP_GAP_MS_MAX
             && top.self_and_ancestors().any(|path| group_paths.contains(path))
             // A single deletion never removes the same path twice.
             && !part.znodes.iter().any(|znode| group_paths.contains(znode.path.as_str()))
@@ -367,15 +373,15 @@ fn grouped<'a>(
 
 impl Journal {
     fn deletions(&self, now_ms: u64) -> (Vec<Deletion>, u64) {
-        let records = self.kept.lock();
+        let records = self.records.lock();
         let parts: Vec<_> = records.deletions.latest_first().cloned().collect();
-        let last_evicted = records.deletions.forgotten.clone();
-        let since = records.deletions.since;
+        let last_evicted = records.deletions.last_evicted.clone();
+        let since = records.deletions.complete_since;
         drop(records);
 
         let since_ms = since.map_or(now_ms, |since| since.at_ms);
-        let since_ms = since_ms.max(now_ms.saturating_sub(KEPT_MS));
-        (grouped(parts.iter(), last_evicted.as_ref()), since_ms)
+        let since_ms = since_ms.max(now_ms.saturating_sub(RETENTION_MS));
+        (group_deletions(parts.iter(), last_evicted.as_ref()), since_ms)
     }
 }
 
@@ -401,20 +407,20 @@ mod tests {
     use crate::node::testing::{create, path, put, with_session};
 
     /// A tree with a journal that records its transactions.
-    struct Bed {
+    struct Fixture {
         tree: Tree,
         journal: Journal,
         now_ms: u64,
     }
 
-    impl Bed {
+    impl Fixture {
         fn apply(&mut self, address: &str, session: SessionId, op: Op) {
             let txn = Txn::new(session, vec![AclId::new("ip", address)], op);
             let before = Arc::new(self.tree.clone());
             let time = TxnTime { wall_ms: self.now_ms, cluster_ms: self.now_ms };
             let Outcome::Applied(applied) = self.tree.apply(time, &txn) else { panic!() };
             assert!(applied.result.is_ok(), "{applied:?}");
-            self.journal.note(&AppliedChange::new(&self.tree, &txn, &applied), || before);
+            self.journal.record(&AppliedChange::new(&self.tree, &txn, &applied), || before);
         }
 
         fn delete(&mut self, address: &str, paths: &[&str]) {
@@ -423,56 +429,64 @@ mod tests {
         }
 
         /// Returns the root and the number of znodes of each deletion.
-        fn all(&self) -> Vec<(String, usize)> {
+        fn summaries(&self) -> Vec<(String, usize)> {
             let deletions = self.journal.deletions(self.now_ms).0;
             let top = |deletion: &Deletion| {
-                ZnodePath::common(deletion.znodes().map(|znode| &znode.path)).to_owned()
+                ZnodePath::common_ancestor(deletion.znodes().map(|znode| &znode.path)).to_owned()
             };
             deletions.iter().map(|deletion| (top(deletion), deletion.znodes().count())).collect()
         }
     }
 
-    fn bed() -> (Bed, SessionId) {
+    fn fixture() -> (Fixture, SessionId) {
         let (tree, session) = with_session();
-        (Bed { tree, journal: Journal::in_memory(), now_ms: 1_000_000 }, session)
+        (Fixture { tree, journal: Journal::in_memory(), now_ms: 1_000_000 }, session)
     }
 
     #[test]
     fn subtree_deleted_in_several_transactions_is_one_deletion() {
-        let (mut bed, session) = bed();
+        let (mut bed, session) = fixture();
         for at in ["/a/b/c", "/a/b/d", "/a/x", "/a/q-0000000001"] {
             put(&mut bed.tree, SessionId::NONE, at, "data");
         }
         put(&mut bed.tree, session, "/a/b/e", "");
 
         bed.delete("10.0.0.1", &["/a/x"]);
-        bed.now_ms += PAUSE_MS_MAX + 1;
+        bed.now_ms += GROUP_GAP_MS_MAX + 1;
         bed.delete("10.0.0.1", &["/a/b/e", "/a/b/d", "/a/q-0000000001"]);
         bed.delete("10.0.0.1", &["/a/b/c"]);
         bed.delete("10.0.0.1", &["/a/b", "/a"]);
-        assert_eq!(bed.all(), [("/a".to_owned(), 6), ("/a/x".to_owned(), 1)]);
+        assert_eq!(bed.summaries(), [("/a".to_owned(), 6), ("/a/x".to_owned(), 1)]);
 
         bed.apply("10.0.0.2", SessionId::NONE, create("/a", ""));
         bed.apply("10.0.0.2", SessionId::NONE, create("/a/b", ""));
         bed.delete("10.0.0.2", &["/a/b"]);
         bed.delete("10.0.0.1", &["/a"]);
-        assert_eq!(bed.all()[..2], [("/a".to_owned(), 1), ("/a/b".to_owned(), 1)], "two clients");
+        assert_eq!(
+            bed.summaries()[..2],
+            [("/a".to_owned(), 1), ("/a/b".to_owned(), 1)],
+            "two clients"
+        );
     }
 
     #[test]
     fn restarted_node_fetches_the_deletions_that_it_missed() {
-        let (mut complete, _) = bed();
+        let (mut complete, _) = fixture();
         for n in 0..6 {
             put(&mut complete.tree, SessionId::NONE, &format!("/a/{n}"), &"x".repeat(1_000));
         }
 
         let restarted = Journal::in_memory();
-        let since = |journal: &Journal| journal.kept.lock().deletions.since.unwrap();
+        let since = |journal: &Journal| journal.records.lock().deletions.complete_since.unwrap();
         for n in 0..6 {
             if n == 4 {
-                restarted.restored(complete.tree.zxid(), complete.now_ms);
+                restarted.on_snapshot(complete.tree.zxid(), complete.now_ms);
                 let since = since(&restarted);
-                assert!(!restarted.kept.lock().deletions.add(Vec::new(), since, complete.now_ms));
+                assert!(!restarted.records.lock().deletions.merge_older(
+                    Vec::new(),
+                    since,
+                    complete.now_ms
+                ));
             }
             complete.delete("10.0.0.1", &[&format!("/a/{n}")]);
         }
@@ -481,9 +495,17 @@ mod tests {
         let mut pages = 0;
         loop {
             pages += 1;
-            let (parts, since) =
-                complete.journal.kept.lock().deletions.before(since(&restarted).zxid, 2_500);
-            if !restarted.kept.lock().deletions.add(parts, since.unwrap(), complete.now_ms) {
+            let (parts, since) = complete
+                .journal
+                .records
+                .lock()
+                .deletions
+                .page_before(since(&restarted).zxid, 2_500);
+            if !restarted.records.lock().deletions.merge_older(
+                parts,
+                since.unwrap(),
+                complete.now_ms,
+            ) {
                 break;
             }
         }
@@ -492,7 +514,7 @@ mod tests {
         assert!(since(&restarted).zxid < initial_since.zxid);
 
         let zxids = |journal: &Journal| -> Vec<u64> {
-            let records = journal.kept.lock();
+            let records = journal.records.lock();
             records
                 .deletions
                 .latest_first()
@@ -505,30 +527,30 @@ mod tests {
 
     #[test]
     fn only_a_consumed_message_is_left_out_because_of_its_number() {
-        let (mut bed, session) = bed();
+        let (mut bed, session) = fixture();
         let paths = ["/queue/n-0000000000", "/queue/day-1766500000", "/etcd/jobs/=0000000000"];
         for at in paths {
             put(&mut bed.tree, SessionId::NONE, at, "data");
             bed.apply("10.0.0.1", session, Op::Delete { path: path(at), version: None });
         }
 
-        assert_eq!(bed.all(), [(paths[2].to_owned(), 1), (paths[1].to_owned(), 1)]);
+        assert_eq!(bed.summaries(), [(paths[2].to_owned(), 1), (paths[1].to_owned(), 1)]);
     }
 
     #[test]
     fn own_ephemerals_are_not_recorded() {
-        let (mut bed, session) = bed();
+        let (mut bed, session) = fixture();
         for at in ["/a", "/b"] {
             put(&mut bed.tree, session, at, "");
         }
         bed.apply("10.0.0.1", session, Op::Delete { path: path("/a"), version: None });
         bed.apply("10.0.0.1", session, Op::CloseSession { session, unless_moved_from: None });
-        assert_eq!(bed.all(), []);
+        assert_eq!(bed.summaries(), []);
     }
 
     #[test]
     fn closing_a_session_records_only_sessionless_instances() {
-        let (mut bed, session) = bed();
+        let (mut bed, session) = fixture();
         for (id, metadata) in [("a", r#"{"consul.service":"{}"}"#), ("b", "{}")] {
             let data = format!(r#"{{"host":"10.0.0.7","port":80,"metadata":{metadata}}}"#);
             put(&mut bed.tree, session, &format!("/services/web/providers/{id}"), &data);
@@ -536,12 +558,12 @@ mod tests {
 
         let close = Op::CloseSession { session, unless_moved_from: None };
         bed.apply("10.0.0.1", SessionId::NONE, close);
-        assert_eq!(bed.all(), [("/services/web/providers/a".to_owned(), 1)]);
+        assert_eq!(bed.summaries(), [("/services/web/providers/a".to_owned(), 1)]);
     }
 
     #[test]
     fn burst_of_other_changes_evicts_no_deletion() {
-        let (mut bed, _) = bed();
+        let (mut bed, _) = fixture();
         put(&mut bed.tree, SessionId::NONE, "/config/db", "data");
         for folder in ["/roost", "/roost/losses"] {
             bed.apply("10.0.0.2", SessionId::NONE, create(folder, ""));
@@ -553,12 +575,12 @@ mod tests {
             bed.apply("10.0.0.2", SessionId::NONE, create(&format!("/config/{n}"), ""));
         }
 
-        assert_eq!(bed.all(), [("/config/db".to_owned(), 1)]);
+        assert_eq!(bed.summaries(), [("/config/db".to_owned(), 1)]);
     }
 
     #[test]
     fn evicting_the_start_of_a_deletion_marks_it_partial() {
-        let (mut bed, _) = bed();
+        let (mut bed, _) = fixture();
         let data = "x".repeat(1_000_000);
         for n in 0..40 {
             put(&mut bed.tree, SessionId::NONE, &format!("/a/{n}"), &data);
@@ -569,7 +591,7 @@ mod tests {
         }
         bed.delete("10.0.0.1", &["/a"]);
 
-        assert!(bed.journal.kept.lock().deletions.bytes <= DELETED_BYTES_MAX);
+        assert!(bed.journal.records.lock().deletions.bytes <= DELETED_BYTES_MAX);
         let all = bed.journal.deletions(bed.now_ms).0;
         let [deletion] = &all[..] else { panic!("{all:?}") };
         assert!(deletion.is_partial && deletion.znodes().count() > 30);

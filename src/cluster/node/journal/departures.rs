@@ -5,31 +5,31 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::checkup::{Lost, service_at};
-use roost_core::registry::{Absence, Finding, noted_at};
+use roost_core::checkup::{LostProviders, service_at};
+use roost_core::registry::{Absence, HealthRecord, health_record_target};
 use roost_core::traffic::{RETIRED, Remark};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
 
-use super::Moment;
+use super::TxnPosition;
 use super::change::Author;
-use super::history::{Happened, What, cause};
+use super::history::{ChangeCause, Happened, attribute};
 use crate::node::{Node, NodeMonitoring};
 
 /// How long a missing instance is reported, in milliseconds.
-const LATELY_MS: u64 = 3_600_000;
+const RETENTION_MS: u64 = 3_600_000;
 /// How long a missing instance is reported while its list is empty, in milliseconds. Otherwise a
 /// service without any instances would look healthy after an hour.
-pub(super) const LATELY_IF_EMPTY_MS: u64 = 24 * LATELY_MS;
+pub(super) const RETENTION_IF_EMPTY_MS: u64 = 24 * RETENTION_MS;
 /// The maximum number of services that [`NodeMonitoring::lost_providers`] returns.
 const SERVICES_MAX: usize = 2_000;
 /// The maximum number of empty services that are checked for subscribers in one round.
-const MISSED_MAX: usize = 200;
+const EMPTY_SERVICES_CHECKED_MAX: usize = 200;
 
 /// The minimum interval between those rounds.
-const MISSED_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum pause after a round, as a multiple of the round's duration.
-const REST: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// An instance that is no longer registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,19 +77,20 @@ impl Departure {
         };
 
         tree.get(self.path.as_str()).is_none()
-            && !self.is_given_up(tree)
-            && (age_ms <= LATELY_MS || age_ms <= LATELY_IF_EMPTY_MS && is_list_empty())
+            && !self.is_retired(tree)
+            && (age_ms <= RETENTION_MS || age_ms <= RETENTION_IF_EMPTY_MS && is_list_empty())
     }
 
     /// Returns whether an operator has retired the service since this departure.
-    fn is_given_up(&self, tree: &Tree) -> bool {
+    fn is_retired(&self, tree: &Tree) -> bool {
         if tree.get(RETIRED).is_none_or(|parent| parent.num_children() == 0) {
             return false;
         }
 
         let list = tree.layouts().list_at(self.path.parent_str().unwrap_or_default());
-        let record = list
-            .and_then(|list_info| Remark::on_service(list_info.namespace, &list_info.service).ok());
+        let record = list.and_then(|list_info| {
+            Remark::service_path(list_info.namespace, &list_info.service).ok()
+        });
         let record = record.and_then(|record| tree.get(record.as_str()));
         record.is_some_and(|record| record.stat().mtime_ms >= self.at_ms)
     }
@@ -97,18 +98,18 @@ impl Departure {
 
 /// Builds the departures for the instances that a transaction deleted. `silence` is the cause if a
 /// session expired, and `author` is whoever removed the other instances. Cost: O(events).
-pub(super) fn ended(
-    at: Moment,
+pub(super) fn from_events(
+    at: TxnPosition,
     silence: Option<Silence>,
     author: &Author,
     events: &[Event],
-    removed: &[(&Event, What)],
+    removed: &[(&Event, ChangeCause)],
 ) -> Vec<Departure> {
     // An unhealthy instance's health record is deleted along with it, and tells when and how it
     // failed.
     let unhealthy = events.iter().filter_map(|event| {
-        let instance = noted_at(event.path.as_str())?;
-        let finding = Finding::read(event.data.as_deref()?)?;
+        let instance = health_record_target(event.path.as_str())?;
+        let finding = HealthRecord::read(event.data.as_deref()?)?;
         let was_unhealthy = event.kind == EventKind::Deleted && !finding.health().is_healthy();
         let is_refused = finding.absence == Some(Absence::Refused);
         was_unhealthy.then_some((instance, (event.stat.mtime_ms, is_refused)))
@@ -116,8 +117,8 @@ pub(super) fn ended(
     let unhealthy: HashMap<ZnodePath, (u64, bool)> = unhealthy.collect();
 
     let is_closed = matches!(silence, Some(Silence::Refused | Silence::Disconnected));
-    let departure = |(event, what): &(&Event, What)| {
-        let (Author { by, reason }, what) = (cause(*what, author), what.0);
+    let departure = |(event, what): &(&Event, ChangeCause)| {
+        let (Author { by, reason }, what) = (attribute(*what, author), what.0);
         let (since_ms, is_refused) =
             unhealthy.get(&event.path).copied().unwrap_or((at.at_ms, false));
         Departure {
@@ -139,7 +140,11 @@ pub(super) fn ended(
 
 /// Filters `departures`, given newest first, down to the instances that are still missing. Only the
 /// latest departure of each instance counts.
-fn missing(mut departures: Vec<Arc<Departure>>, tree: &Tree, now_ms: u64) -> Vec<Arc<Departure>> {
+fn still_missing(
+    mut departures: Vec<Arc<Departure>>,
+    tree: &Tree,
+    now_ms: u64,
+) -> Vec<Arc<Departure>> {
     let mut seen = HashSet::new();
     departures.retain(|departure| {
         seen.insert(departure.path.clone()) && departure.is_missing(tree, now_ms)
@@ -149,13 +154,13 @@ fn missing(mut departures: Vec<Arc<Departure>>, tree: &Tree, now_ms: u64) -> Vec
 
 /// The placeholder name for services without providers that the client may not see. The client
 /// still needs to learn that such a service exists.
-pub const HIDDEN_WITHOUT: &str = "a service that this user may not see";
+pub const HIDDEN_EMPTY_SERVICE: &str = "a service that this user may not see";
 /// The placeholder name for all other services that the client may not see.
-const HIDDEN: &str = "other services that this user may not see";
+const HIDDEN_SERVICES: &str = "other services that this user may not see";
 
 /// A service whose providers have expired recently.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Losing {
+pub struct ServiceLoss {
     /// The service's name, including its namespace if it has one.
     pub service: String,
     /// The number of expired providers that have not returned.
@@ -171,11 +176,11 @@ impl NodeMonitoring<'_> {
     pub fn departures(self) -> Vec<Arc<Departure>> {
         let now_ms = self.node.wall_ms();
         let journal = &self.node.inner.applier.journal;
-        let departures = journal.kept.lock().departures.latest_first().cloned().collect();
+        let departures = journal.records.lock().departures.latest_first().cloned().collect();
         // Read the tree last, because an instance may return in the meantime.
-        let mut departures = missing(departures, &self.node.local(), now_ms);
+        let mut departures = still_missing(departures, &self.node.local(), now_ms);
 
-        let missed = self.node.inner.monitoring.missed.lock();
+        let missed = self.node.inner.monitoring.empty_with_subscribers.lock();
         for departure in departures
             .iter_mut()
             .filter(|departure| departure.what == Happened::Left && !missed.is_empty())
@@ -189,32 +194,33 @@ impl NodeMonitoring<'_> {
 
     /// Returns how many providers have expired and are still missing, keyed by the path of their
     /// service's list.
-    pub fn lost_providers(self) -> BTreeMap<String, Lost> {
-        by_list(&self.departures())
+    pub fn lost_providers(self) -> BTreeMap<String, LostProviders> {
+        count_expired_by_list(&self.departures())
     }
 
     /// Returns the services whose providers have expired and are still missing. Services that
     /// `authority` may not see are merged under placeholder names.
-    pub fn losing_services(self, authority: &[AclId]) -> Vec<Losing> {
+    pub fn losing_services(self, authority: &[AclId]) -> Vec<ServiceLoss> {
         let tree = self.node.local();
         let lost = self.lost_providers();
-        let to_loss = |(path, lost): (String, Lost)| Losing {
+        let to_loss = |(path, lost): (String, LostProviders)| ServiceLoss {
             service: service_at(&tree, &path),
             lost: lost.providers,
             left: tree.providers(&path, tree.cluster_ms()).0,
         };
 
-        let is_visible =
-            |path: &str| ZnodePath::parse(path).is_ok_and(|path| tree.is_found(&path, authority));
+        let is_visible = |path: &str| {
+            ZnodePath::parse(path).is_ok_and(|path| tree.is_discoverable(&path, authority))
+        };
         let (visible, hidden): (Vec<_>, Vec<_>) =
             lost.into_iter().partition(|(path, _)| is_visible(path));
-        let mut losses: Vec<Losing> = visible.into_iter().map(to_loss).collect();
+        let mut losses: Vec<ServiceLoss> = visible.into_iter().map(to_loss).collect();
 
-        let (empty, others): (Vec<Losing>, Vec<Losing>) =
+        let (empty, others): (Vec<ServiceLoss>, Vec<ServiceLoss>) =
             hidden.into_iter().map(to_loss).partition(|service| service.left == 0);
-        for (name, services) in [(HIDDEN_WITHOUT, empty), (HIDDEN, others)] {
+        for (name, services) in [(HIDDEN_EMPTY_SERVICE, empty), (HIDDEN_SERVICES, others)] {
             if !services.is_empty() {
-                losses.push(Losing {
+                losses.push(ServiceLoss {
                     service: name.to_owned(),
                     lost: services.iter().map(|service| service.lost).sum(),
                     left: services.iter().map(|service| service.left).sum(),
@@ -227,25 +233,25 @@ impl NodeMonitoring<'_> {
 
 /// Periodically asks all members whether services whose last instance has deregistered still have
 /// subscribers. Never returns.
-pub(crate) async fn look_for_missed(node: Node) {
+pub(crate) async fn check_empty_services(node: Node) {
     let clock = node.inner.applier.clock.clone();
     loop {
         let started_us = clock.now_micros();
         let mut missed = BTreeSet::new();
-        for list in deserted(&node).into_iter().take(MISSED_MAX) {
-            if !node.watching().followers(&list).await.all.is_empty() {
+        for list in emptied_lists(&node).into_iter().take(EMPTY_SERVICES_CHECKED_MAX) {
+            if !node.watching().child_subscribers(&list).await.all.is_empty() {
                 missed.insert(list);
             }
         }
-        *node.inner.monitoring.missed.lock() = missed;
+        *node.inner.monitoring.empty_with_subscribers.lock() = missed;
 
         let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
-        tokio::time::sleep(MISSED_EVERY.max(took * REST)).await;
+        tokio::time::sleep(CHECK_INTERVAL.max(took * PAUSE_FACTOR)).await;
     }
 }
 
 /// Returns the lists whose last instance has deregistered.
-fn deserted(node: &Node) -> BTreeSet<ZnodePath> {
+fn emptied_lists(node: &Node) -> BTreeSet<ZnodePath> {
     let departures = node.monitoring().departures();
     let tree = node.local();
     let deregistered = departures.iter().filter(|departure| departure.what == Happened::Left);
@@ -256,8 +262,8 @@ fn deserted(node: &Node) -> BTreeSet<ZnodePath> {
 }
 
 /// Counts the expired instances among `departures`, per list.
-fn by_list(departures: &[Arc<Departure>]) -> BTreeMap<String, Lost> {
-    let mut lists: BTreeMap<String, Lost> = BTreeMap::new();
+fn count_expired_by_list(departures: &[Arc<Departure>]) -> BTreeMap<String, LostProviders> {
+    let mut lists: BTreeMap<String, LostProviders> = BTreeMap::new();
     let expired =
         departures.iter().map(Arc::as_ref).filter(|departure| departure.what == Happened::Expired);
     for Departure { path, at_ms, .. } in expired {
@@ -304,10 +310,10 @@ mod tests {
     ) -> Vec<Arc<Departure>> {
         let build = |(at_ms, at, what, silence): &(u64, &str, Happened, Option<Silence>)| {
             let event = deleted(at);
-            let at = Moment { zxid: 1, at_ms: *at_ms };
-            ended(at, *silence, &Author::default(), &[], &[(&event, (*what, None))])
+            let at = TxnPosition { zxid: 1, at_ms: *at_ms };
+            from_events(at, *silence, &Author::default(), &[], &[(&event, (*what, None))])
         };
-        missing(departures.iter().rev().flat_map(build).map(Arc::new).collect(), tree, now_ms)
+        still_missing(departures.iter().rev().flat_map(build).map(Arc::new).collect(), tree, now_ms)
     }
 
     #[test]
@@ -322,7 +328,7 @@ mod tests {
         let outcomes: Vec<_> =
             missing.iter().map(|departure| (departure.path.name(), departure.what)).collect();
         assert_eq!(outcomes, [("a", Happened::Left), ("b", Happened::Expired)]);
-        assert_eq!(by_list(&missing)["/services/web/providers"].providers, 1);
+        assert_eq!(count_expired_by_list(&missing)["/services/web/providers"].providers, 1);
     }
 
     #[test]
@@ -353,8 +359,8 @@ mod tests {
             let missing = missing_of(&departures, &tree, now_ms);
             missing.iter().map(|departure| departure.path.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(missing(LATELY_MS).len(), 2);
-        assert_eq!(missing(2 * LATELY_MS), ["/services/db/providers/b"]);
+        assert_eq!(missing(RETENTION_MS).len(), 2);
+        assert_eq!(missing(2 * RETENTION_MS), ["/services/db/providers/b"]);
         assert!(missing(DAY_MS + 2).is_empty());
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use roost_core::registry::{Absence, Finding, Health, is_health_note, noted_at};
+use roost_core::registry::{Absence, Health, HealthRecord, health_record_target, is_health_path};
 use roost_core::types::{Event, EventKind, Op, ZnodePath, table};
 
 use super::change::{AppliedChange, Author};
@@ -11,7 +11,7 @@ use super::departures::{self, Departure};
 use crate::node::NodeMonitoring;
 
 /// How long changes are remembered, in milliseconds.
-pub(super) const KEPT_MS: u64 = 3_600_000;
+pub(super) const RETENTION_MS: u64 = 3_600_000;
 
 /// The maximum number of instance ids that one entry lists.
 const IDS_MAX: usize = 5;
@@ -44,18 +44,18 @@ table! {
 
 impl Happened {
     /// Returns whether the instances are no longer registered.
-    pub fn is_end(self) -> bool {
+    pub fn is_departure(self) -> bool {
         matches!(self, Happened::Left | Happened::Expired | Happened::Removed)
     }
 
     /// Returns the instance that `event` concerns, what happened to it, and the reason if the
     /// registry determined one.
-    fn of(change: &AppliedChange<'_>, event: &Event) -> Option<(ZnodePath, What)> {
+    fn from_event(change: &AppliedChange<'_>, event: &Event) -> Option<(ZnodePath, ChangeCause)> {
         let path = &event.path;
         let op = &change.txn.op;
 
-        if is_health_note(path.as_str()) {
-            let finding = Finding::read(event.data.as_deref()?)?;
+        if is_health_path(path.as_str()) {
+            let finding = HealthRecord::read(event.data.as_deref()?)?;
             let kind = match (finding.health(), event.kind) {
                 (_, EventKind::Deleted) => return None,
                 (Health::Gone, _) => Happened::Died,
@@ -67,18 +67,18 @@ impl Happened {
             };
             let reason =
                 finding.absence.and_then(Absence::reason).filter(|_| kind == Happened::Died);
-            return Some((noted_at(path.as_str())?, (kind, reason)));
+            return Some((health_record_target(path.as_str())?, (kind, reason)));
         }
 
         if event.kind == EventKind::DataChanged {
             return None;
         }
-        let list = change.tree.layouts().list_of(event)?;
+        let list = change.tree.layouts().list_for_event(event)?;
         let kind = match (event.kind, op) {
             _ if !list.category.is_instances() => return None,
             (EventKind::Created, _) => Happened::Registered,
             (_, Op::Expire { .. } | Op::ExpireSession { .. }) => Happened::Expired,
-            _ if change.intervenes(event) => Happened::Removed,
+            _ if change.is_intervention(event) => Happened::Removed,
             _ => Happened::Left,
         };
 
@@ -91,13 +91,13 @@ impl Happened {
 }
 
 /// What happened to an instance, and the reason if the registry determined one.
-pub(super) type What = (Happened, Option<&'static str>);
+pub(super) type ChangeCause = (Happened, Option<&'static str>);
 
 /// Returns who caused a change, and why. Changes that the registry detected by itself have no
 /// author.
-pub(super) fn cause((kind, reason): What, author: &Author) -> Author {
+pub(super) fn attribute((kind, reason): ChangeCause, author: &Author) -> Author {
     let detected = reason.map(str::to_owned);
-    if kind == Happened::Registered || kind.is_end() {
+    if kind == Happened::Registered || kind.is_departure() {
         Author { reason: detected.or_else(|| author.reason.clone()), ..author.clone() }
     } else {
         Author { reason: detected, ..Author::default() }
@@ -106,7 +106,7 @@ pub(super) fn cause((kind, reason): What, author: &Author) -> Author {
 
 /// What one transaction did to the instances of one list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Happening {
+pub struct HistoryEntry {
     /// The zxid of the transaction.
     pub zxid: u64,
     /// The leader's time, in milliseconds since the Unix epoch.
@@ -127,12 +127,17 @@ pub struct Happening {
     pub reason: Option<String>,
 }
 
-impl Happening {
+impl HistoryEntry {
     /// Creates an entry that summarizes all changes of one kind within a minute. `what` is the kind
     /// and the number of affected instances.
-    pub fn summed(at_ms: u64, list: &ZnodePath, what: (Happened, u64), left: u32) -> Happening {
+    pub fn from_totals(
+        at_ms: u64,
+        list: &ZnodePath,
+        what: (Happened, u64),
+        left: u32,
+    ) -> HistoryEntry {
         let (what, count) = what;
-        Happening {
+        HistoryEntry {
             zxid: 0,
             at_ms,
             list: list.clone(),
@@ -147,15 +152,15 @@ impl Happening {
 }
 
 /// Returns what a transaction did to the instances of each list, and the departures that it caused.
-pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Departure>) {
-    let mut lists: BTreeMap<(ZnodePath, What), (u64, Vec<String>)> = BTreeMap::new();
+pub(super) fn instance_changes(change: &AppliedChange<'_>) -> (Vec<HistoryEntry>, Vec<Departure>) {
+    let mut lists: BTreeMap<(ZnodePath, ChangeCause), (u64, Vec<String>)> = BTreeMap::new();
     let mut ended = Vec::new();
 
     // Skip replacements, which occur when a restarted provider takes over its own registration.
     for event in change.applied.events.iter().filter(|event| !change.is_replaced(event)) {
-        let Some((instance, what)) = Happened::of(change, event) else { continue };
+        let Some((instance, what)) = Happened::from_event(change, event) else { continue };
         let Some(list) = instance.parent() else { continue };
-        if what.0.is_end() {
+        if what.0.is_departure() {
             ended.push((event, what));
         }
 
@@ -166,8 +171,8 @@ pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Depart
         }
     }
 
-    let is_removal = |(_, (what, _)): &(&Event, What)| *what == Happened::Removed;
-    let has_author = change.is_of_client && !lists.is_empty() || ended.iter().any(is_removal);
+    let is_removal = |(_, (what, _)): &(&Event, ChangeCause)| *what == Happened::Removed;
+    let has_author = change.is_from_client && !lists.is_empty() || ended.iter().any(is_removal);
     let author = if has_author { change.author() } else { Author::default() };
 
     let zxid = change.applied.zxid.0;
@@ -175,8 +180,8 @@ pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Depart
     let happenings = lists.into_iter().map(|((list, what), (count, ids))| {
         let state = change.tree.services().list(list.as_str());
         let left = state.map_or(0, |state| state.entries as u64);
-        let (Author { by, reason }, what) = (cause(what, &author), what.0);
-        Happening { zxid, at_ms, list, what, count, ids, left, by, reason }
+        let (Author { by, reason }, what) = (attribute(what, &author), what.0);
+        HistoryEntry { zxid, at_ms, list, what, count, ids, left, by, reason }
     });
 
     let silence = match change.txn.op {
@@ -186,7 +191,7 @@ pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Depart
     let departures = if ended.is_empty() {
         Vec::new()
     } else {
-        departures::ended(change.at(), silence, &author, &change.applied.events, &ended)
+        departures::from_events(change.position(), silence, &author, &change.applied.events, &ended)
     };
     (happenings.collect(), departures)
 }
@@ -194,13 +199,32 @@ pub(super) fn changes(change: &AppliedChange<'_>) -> (Vec<Happening>, Vec<Depart
 impl NodeMonitoring<'_> {
     /// Returns the changes of the last hour, newest first, and the Unix time in milliseconds from
     /// which the list is complete.
-    pub fn history(self) -> (Vec<Arc<Happening>>, u64) {
+    pub fn history(self) -> (Vec<Arc<HistoryEntry>>, u64) {
         let now_ms = self.node.wall_ms();
-        let from_ms = now_ms.saturating_sub(KEPT_MS);
+        let from_ms = now_ms.saturating_sub(RETENTION_MS);
 
-        let records = self.node.inner.applier.journal.kept.lock();
-        let since_ms = records.history.since.map_or(now_ms, |since| since.at_ms).max(from_ms);
+        let records = self.node.inner.applier.journal.records.lock();
+        let since_ms =
+            records.history.complete_since.map_or(now_ms, |since| since.at_ms).max(from_ms);
         let entries = records.history.latest_first().take_while(|entry| entry.at_ms >= from_ms);
         (entries.cloned().collect(), since_ms)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Happened {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_departure`")]
+    pub fn is_end(self) -> bool {
+        self.is_departure()
+    }
+}
+
+impl HistoryEntry {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `from_totals`")]
+    pub fn summed(at_ms: u64, list: &ZnodePath, what: (Happened, u64), left: u32) -> HistoryEntry {
+        Self::from_totals(at_ms, list, what, left)
     }
 }

@@ -30,7 +30,7 @@ impl MissedWrite {
         let mut records = Vec::from_iter(MissedWrite::from_rejection(change));
 
         for event in &change.applied.events {
-            if event.kind == EventKind::Created && change.intervenes(event) {
+            if event.kind == EventKind::Created && change.is_intervention(event) {
                 records.push(MissedWrite { session: change.txn.session, path: event.path.clone() });
             }
         }
@@ -80,13 +80,13 @@ impl NodeMonitoring<'_> {
     /// Returns the writes that were rejected with `NoNode` in a range of transactions, or `None`
     /// if this node does not know all of them.
     pub fn missed_writes(self, zxids: Range<u64>) -> Option<MissedWrites> {
-        let records = self.node.inner.applier.journal.kept.lock();
-        if records.missed_writes.since?.zxid > zxids.start {
+        let records = self.node.inner.applier.journal.records.lock();
+        if records.missed_writes.complete_since?.zxid > zxids.start {
             return None;
         }
 
         let mut by_path: BTreeMap<ZnodePath, BTreeSet<SessionId>> = BTreeMap::new();
-        let latest_first = records.missed_writes.all.iter().rev();
+        let latest_first = records.missed_writes.entries.iter().rev();
         for (at, _, write) in latest_first.take_while(|(at, ..)| at.zxid >= zxids.start) {
             if at.zxid < zxids.end {
                 by_path.entry(write.path.clone()).or_default().insert(write.session);

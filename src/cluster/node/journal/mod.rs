@@ -39,85 +39,85 @@ use roost_core::tree::Tree;
 use roost_core::types::Zxid;
 
 use crate::peer::NodeIdentity;
-use audit::{AuditLine, LINE_KINDS, LineKind, Second};
+use audit::{AuditLine, LINE_KINDS, LineKind, RateLimiter};
 use audit_file::Writer;
 use change::AppliedChange;
 use deletions::TxnDeletions;
 use departures::Departure;
-use history::Happening;
+use history::HistoryEntry;
 use missed_writes::MissedWrite;
 use totals::Totals;
 
 /// The position of a transaction: its zxid, and the leader's wall-clock time in milliseconds since
 /// the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Moment {
+pub(crate) struct TxnPosition {
     zxid: u64,
     at_ms: u64,
 }
 
-impl Moment {
-    fn after(self) -> Moment {
-        Moment { zxid: self.zxid.saturating_add(1), at_ms: self.at_ms.saturating_add(1) }
+impl TxnPosition {
+    fn next(self) -> TxnPosition {
+        TxnPosition { zxid: self.zxid.saturating_add(1), at_ms: self.at_ms.saturating_add(1) }
     }
 }
 
 /// The most recent records of one kind, oldest first, bounded by count, size and age.
 struct Ring<T> {
     /// Each record with its position and its size in bytes.
-    all: VecDeque<(Moment, usize, Arc<T>)>,
+    entries: VecDeque<(TxnPosition, usize, Arc<T>)>,
     bytes: usize,
     count_max: usize,
     bytes_max: usize,
     age_ms_max: u64,
     /// The position from which the ring is complete.
-    since: Option<Moment>,
+    complete_since: Option<TxnPosition>,
     /// The most recently evicted record.
-    forgotten: Option<Arc<T>>,
+    last_evicted: Option<Arc<T>>,
 }
 
 impl<T> Ring<T> {
     fn new(count_max: usize, bytes_max: usize, age_ms_max: u64) -> Ring<T> {
         Ring {
-            all: VecDeque::new(),
+            entries: VecDeque::new(),
             bytes: 0,
             count_max,
             bytes_max,
             age_ms_max,
-            since: None,
-            forgotten: None,
+            complete_since: None,
+            last_evicted: None,
         }
     }
 
-    fn push(&mut self, at: Moment, bytes: usize, record: Arc<T>) {
-        self.insert(self.all.len(), (at, bytes, record));
-        self.forget(at.at_ms);
+    fn push(&mut self, at: TxnPosition, bytes: usize, record: Arc<T>) {
+        self.insert(self.entries.len(), (at, bytes, record));
+        self.evict(at.at_ms);
     }
 
-    fn insert(&mut self, index: usize, record: (Moment, usize, Arc<T>)) {
+    fn insert(&mut self, index: usize, record: (TxnPosition, usize, Arc<T>)) {
         self.bytes += record.1;
-        self.all.insert(index, record);
+        self.entries.insert(index, record);
     }
 
     /// Evicts the oldest records until the ring is within all of its limits.
-    fn forget(&mut self, now_ms: u64) {
-        while let Some((at, bytes)) = self.all.front().map(|(at, bytes, _)| (*at, *bytes))
-            && (self.all.len() > self.count_max
+    fn evict(&mut self, now_ms: u64) {
+        while let Some((at, bytes)) = self.entries.front().map(|(at, bytes, _)| (*at, *bytes))
+            && (self.entries.len() > self.count_max
                 || self.bytes > self.bytes_max
                 || at.at_ms.saturating_add(self.age_ms_max) < now_ms)
         {
             self.bytes -= bytes;
             // Evicting a record from before a snapshot install must not move the start of the
             // complete range backwards.
-            if self.since.is_none_or(|since| since.zxid <= at.zxid) {
-                self.since = Some(at.after());
+            if self.complete_since.is_none_or(|since| since.zxid <= at.zxid) {
+                self.complete_since = Some(at.next());
             }
-            self.forgotten = self.all.pop_front().map(|(.., record)| record);
+            self.last_evicted = self.entries.pop_front().map(|(.., record)| record);
         }
     }
 
     fn latest_first(&self) -> impl Iterator<Item = &Arc<T>> {
-        self.all.iter().rev().map(|(.., record)| record)
+        self.entries.iter().rev().map(|(.., record)| record)
     }
 }
 
@@ -130,10 +130,10 @@ struct Records {
     seq: u64,
 
     /// Per-second rate limits for the noisy kinds of audit lines.
-    denials: Second,
-    losses: Second,
-    programs: Second,
-    history: Ring<Happening>,
+    denials: RateLimiter,
+    losses: RateLimiter,
+    programs: RateLimiter,
+    history: Ring<HistoryEntry>,
     totals: Totals,
     departures: Ring<Departure>,
     deletions: Ring<TxnDeletions>,
@@ -151,8 +151,8 @@ pub(crate) struct Journal {
     full_second: AtomicU64,
 
     /// Marks the rings as complete from the first applied transaction on.
-    begun: Once,
-    kept: Mutex<Records>,
+    first_txn: Once,
+    records: Mutex<Records>,
 }
 
 impl Journal {
@@ -166,18 +166,18 @@ impl Journal {
         let records = Records {
             lines: [(); LINE_KINDS].map(|()| Ring::new(AUDIT_LINES_MAX, AUDIT_BYTES_MAX, u64::MAX)),
             seq: 0,
-            denials: Second::default(),
-            losses: Second::default(),
-            programs: Second::default(),
-            history: Ring::new(HISTORY_KEPT_MAX, usize::MAX, history::KEPT_MS),
+            denials: RateLimiter::default(),
+            losses: RateLimiter::default(),
+            programs: RateLimiter::default(),
+            history: Ring::new(HISTORY_KEPT_MAX, usize::MAX, history::RETENTION_MS),
             totals: Totals::default(),
             departures: Ring::new(
                 DEPARTURES_KEPT_MAX,
                 DEPARTURES_BYTES_MAX,
-                departures::LATELY_IF_EMPTY_MS,
+                departures::RETENTION_IF_EMPTY_MS,
             ),
-            deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::KEPT_MS),
-            missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::KEPT_MS),
+            deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::RETENTION_MS),
+            missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::RETENTION_MS),
         };
 
         let dropped = AtomicU64::new(0);
@@ -187,8 +187,8 @@ impl Journal {
             file,
             dropped,
             full_second,
-            begun: Once::new(),
-            kept: Mutex::new(records),
+            first_txn: Once::new(),
+            records: Mutex::new(records),
         }
     }
 
@@ -196,22 +196,22 @@ impl Journal {
     /// znodes that the transaction deleted.
     ///
     /// Cost: O(events). Takes no lock if there is nothing to record.
-    pub(crate) fn note(&self, change: &AppliedChange<'_>, before: impl FnOnce() -> Arc<Tree>) {
-        let at = change.at();
-        self.begun.call_once(|| self.begin(at));
+    pub(crate) fn record(&self, change: &AppliedChange<'_>, before: impl FnOnce() -> Arc<Tree>) {
+        let at = change.position();
+        self.first_txn.call_once(|| self.mark_complete_since(at));
         for write in MissedWrite::from_change(change) {
-            self.kept.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
+            self.records.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
         }
 
         let is_rate_limited = self.full_second.load(Ordering::Relaxed) == at.at_ms / 1_000;
-        let lines = audit::lines(change, !is_rate_limited);
-        let (happenings, departures) = history::changes(change);
-        let deletions = deletions::lost(change, before);
+        let lines = audit::audit_lines(change, !is_rate_limited);
+        let (happenings, departures) = history::instance_changes(change);
+        let deletions = deletions::restorable_deletions(change, before);
         if lines.is_empty() && happenings.is_empty() && deletions.is_none() {
             return;
         }
 
-        let mut records = self.kept.lock();
+        let mut records = self.records.lock();
         for (kind, line) in lines {
             self.add_line(&mut records, kind, line);
         }
@@ -227,23 +227,23 @@ impl Journal {
         }
     }
 
-    fn begin(&self, at: Moment) {
-        let mut records = self.kept.lock();
-        records.totals.since_ms = records.history.since.get_or_insert(at).at_ms;
-        records.deletions.since.get_or_insert(at);
-        records.missed_writes.since.get_or_insert(at);
+    fn mark_complete_since(&self, at: TxnPosition) {
+        let mut records = self.records.lock();
+        records.totals.since_ms = records.history.complete_since.get_or_insert(at).at_ms;
+        records.deletions.complete_since.get_or_insert(at);
+        records.missed_writes.complete_since.get_or_insert(at);
     }
 
     /// Records that this node has installed a snapshot, and so has not seen the transactions that
     /// led up to it.
-    pub(crate) fn restored(&self, zxid: Zxid, at_ms: u64) {
-        let line = self.own_line(zxid, at_ms, audit::RESTORE, "/");
-        let mut records = self.kept.lock();
-        self.add_line(&mut records, LineKind::Done, line);
+    pub(crate) fn on_snapshot(&self, zxid: Zxid, at_ms: u64) {
+        let line = self.local_line(zxid, at_ms, audit::RESTORE, "/");
+        let mut records = self.records.lock();
+        self.add_line(&mut records, LineKind::Administration, line);
 
-        records.history.since = Some(Moment { zxid: zxid.0, at_ms }.after());
-        records.deletions.since = records.history.since;
-        records.missed_writes.since = records.history.since;
+        records.history.complete_since = Some(TxnPosition { zxid: zxid.0, at_ms }.next());
+        records.deletions.complete_since = records.history.complete_since;
+        records.missed_writes.complete_since = records.history.complete_since;
         records.totals.since_ms = at_ms;
     }
 
@@ -251,12 +251,14 @@ impl Journal {
     /// the rate limit.
     fn add_line(&self, records: &mut Records, kind: LineKind, mut line: AuditLine) {
         let is_within_limit = match kind {
-            LineKind::Loss => records.losses.takes(line.at_ms, AUDIT_DELETIONS_PER_S_MAX),
-            LineKind::Program => records.programs.takes(line.at_ms, AUDIT_PROGRAMS_PER_S_MAX),
+            LineKind::Deletion => records.losses.try_acquire(line.at_ms, AUDIT_DELETIONS_PER_S_MAX),
+            LineKind::Provider => {
+                records.programs.try_acquire(line.at_ms, AUDIT_PROGRAMS_PER_S_MAX)
+            }
             _ => true,
         };
         if !is_within_limit {
-            if kind == LineKind::Program {
+            if kind == LineKind::Provider {
                 self.full_second.store(line.at_ms / 1_000, Ordering::Relaxed);
             }
             return;
@@ -266,7 +268,7 @@ impl Journal {
         line.seq = records.seq;
         line.cluster = self.identity.cluster();
 
-        let at = Moment { zxid: line.zxid, at_ms: line.at_ms };
+        let at = TxnPosition { zxid: line.zxid, at_ms: line.at_ms };
         let line = Arc::new(line);
         records.lines[kind as usize].push(at, line.bytes(), line.clone());
         if let Some(file) = &self.file

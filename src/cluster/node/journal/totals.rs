@@ -7,13 +7,13 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use roost_core::limits::TOTALS_KEPT_MAX;
 use roost_core::types::ZnodePath;
 
-use super::history::{Happened, Happening};
+use super::history::{Happened, HistoryEntry};
 use crate::node::NodeMonitoring;
 
-const KEPT_MS: u64 = 7 * 86_400_000;
+const RETENTION_MS: u64 = 7 * 86_400_000;
 const MINUTE_MS: u64 = 60_000;
 /// The maximum number of entries that are copied per acquisition of the journal's lock.
-const COPIED_AT_ONCE_MAX: usize = 1_000;
+const CHUNK_ENTRIES_MAX: usize = 1_000;
 
 /// What happened to the instances of one list within one minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,24 +38,24 @@ pub type TotalsByMinute = BTreeMap<(u64, ZnodePath), MinuteTotals>;
 
 #[derive(Default)]
 pub(super) struct Totals {
-    all: TotalsByMinute,
+    by_minute: TotalsByMinute,
     /// The time from which the totals are complete, in milliseconds since the Unix epoch.
     pub(super) since_ms: u64,
 }
 
 impl Totals {
-    pub(super) fn add(&mut self, happening: &Happening) {
-        let Happening { at_ms, list, what, count, left, .. } = happening;
-        let totals = self.all.entry((at_ms - at_ms % MINUTE_MS, list.clone())).or_default();
+    pub(super) fn add(&mut self, happening: &HistoryEntry) {
+        let HistoryEntry { at_ms, list, what, count, left, .. } = happening;
+        let totals = self.by_minute.entry((at_ms - at_ms % MINUTE_MS, list.clone())).or_default();
         let total = &mut totals.counts[*what as usize];
         *total = total.saturating_add(u32::try_from(*count).unwrap_or(u32::MAX));
         totals.left = u32::try_from(*left).unwrap_or(u32::MAX);
 
         // Evict the oldest minutes until the size and age limits are met.
         loop {
-            let is_full = self.all.len() > TOTALS_KEPT_MAX;
-            let Some(first) = self.all.first_entry() else { return };
-            if !is_full && first.key().0.saturating_add(KEPT_MS) >= *at_ms {
+            let is_full = self.by_minute.len() > TOTALS_KEPT_MAX;
+            let Some(first) = self.by_minute.first_entry() else { return };
+            if !is_full && first.key().0.saturating_add(RETENTION_MS) >= *at_ms {
                 return;
             }
             let ((minute_ms, _), _) = first.remove_entry();
@@ -65,7 +65,7 @@ impl Totals {
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns the totals since `from_ms`, and the time from which they are complete. Times are in
+    /// Returns the totals since `start_ms`, and the time from which they are complete. Times are in
     /// milliseconds since the Unix epoch.
     pub fn totals(self, from_ms: u64) -> (TotalsByMinute, u64) {
         let mut copied = TotalsByMinute::new();
@@ -73,13 +73,13 @@ impl NodeMonitoring<'_> {
 
         loop {
             // Copy in chunks, because no log entry can be applied while the lock is held.
-            let records = self.node.inner.applier.journal.kept.lock();
-            let chunk = records.totals.all.range((after, Unbounded)).take(COPIED_AT_ONCE_MAX);
+            let records = self.node.inner.applier.journal.records.lock();
+            let chunk = records.totals.by_minute.range((after, Unbounded)).take(CHUNK_ENTRIES_MAX);
             let previous_len = copied.len();
             copied.extend(chunk.map(|(key, totals)| (key.clone(), *totals)));
 
             match copied.last_key_value() {
-                Some((last, _)) if copied.len() - previous_len == COPIED_AT_ONCE_MAX => {
+                Some((last, _)) if copied.len() - previous_len == CHUNK_ENTRIES_MAX => {
                     after = Excluded(last.clone());
                 }
                 _ => return (copied, records.totals.since_ms),
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn totals_are_kept_for_a_week_and_track_their_completeness() {
-        let happening = |at_ms, what, count, left| Happening {
+        let happening = |at_ms, what, count, left| HistoryEntry {
             zxid: 1,
             at_ms,
             list: path("/services/web/providers"),
@@ -110,19 +110,19 @@ mod tests {
 
         totals.add(&happening(MINUTE_MS, Happened::Expired, 2, 3));
         totals.add(&happening(MINUTE_MS + 7, Happened::Expired, 3, 0));
-        totals.add(&happening(KEPT_MS + MINUTE_MS, Happened::Registered, 5, 5));
+        totals.add(&happening(RETENTION_MS + MINUTE_MS, Happened::Registered, 5, 5));
 
         let all: Vec<_> = totals
-            .all
+            .by_minute
             .iter()
             .map(|((at_ms, _), minute)| (*at_ms, minute.counts().collect::<Vec<_>>(), minute.left))
             .collect();
         let lost = (Happened::Expired, 5);
         let back = (Happened::Registered, 5);
-        let minutes = [(MINUTE_MS, vec![lost], 0), (KEPT_MS + MINUTE_MS, vec![back], 5)];
+        let minutes = [(MINUTE_MS, vec![lost], 0), (RETENTION_MS + MINUTE_MS, vec![back], 5)];
         assert_eq!((all, totals.since_ms), (minutes.to_vec(), 5));
 
-        totals.add(&happening(KEPT_MS + 3 * MINUTE_MS, Happened::Registered, 1, 6));
-        assert_eq!((totals.all.len(), totals.since_ms), (2, 2 * MINUTE_MS));
+        totals.add(&happening(RETENTION_MS + 3 * MINUTE_MS, Happened::Registered, 1, 6));
+        assert_eq!((totals.by_minute.len(), totals.since_ms), (2, 2 * MINUTE_MS));
     }
 }

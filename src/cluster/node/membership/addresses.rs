@@ -27,7 +27,7 @@ pub struct Addresses {
 
 impl Addresses {
     /// Returns `old` with this update applied.
-    fn applied_to(&self, old: &Member) -> Member {
+    fn apply_to(&self, old: &Member) -> Member {
         let Addresses { node, peer_addr, http_addr, zk_addr } = self.clone();
         let zk_addr = zk_addr.or_else(|| old.zk_addr.clone()).filter(|addr| !addr.is_empty());
         Member {
@@ -41,15 +41,16 @@ impl Addresses {
 
 /// One address of a member, with the name of the field that it came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct MemberAddress {
     node: NodeId,
     field: &'static str,
     addr: String,
 }
 
 /// Returns all addresses of `member`.
-pub(crate) fn of(member: &Member) -> Vec<Given> {
-    let address = |field, addr: &String| Given { node: member.node, field, addr: addr.clone() };
+pub(crate) fn member_addresses(member: &Member) -> Vec<MemberAddress> {
+    let address =
+        |field, addr: &String| MemberAddress { node: member.node, field, addr: addr.clone() };
     let zk = member.zk_addr.iter().map(|addr| address("zk_addr", addr));
     let required =
         [address("peer_addr", &member.peer_addr), address("http_addr", &member.http_addr)];
@@ -58,11 +59,14 @@ pub(crate) fn of(member: &Member) -> Vec<Given> {
 
 /// Checks that each of `addresses` is a well-formed, routable `host:port`, and that it neither
 /// repeats nor appears in `taken`.
-pub(crate) fn check(addresses: &[Given], taken: &[Given]) -> Result<(), String> {
-    let parse = |address: &Given| Some((parse_address(&address.addr)?, address.node));
+pub(crate) fn validate_addresses(
+    addresses: &[MemberAddress],
+    taken: &[MemberAddress],
+) -> Result<(), String> {
+    let parse = |address: &MemberAddress| Some((parse_address(&address.addr)?, address.node));
     let mut seen: Vec<_> = taken.iter().filter_map(parse).collect();
 
-    for Given { node, field, addr } in addresses {
+    for MemberAddress { node, field, addr } in addresses {
         let context = format!("node {node}: {field} is {addr:?}");
         let Some((host, Some(port @ 1..))) = parse_address(addr) else {
             return Err(format!("{context}: expected host:port"));
@@ -85,10 +89,10 @@ pub(crate) fn check(addresses: &[Given], taken: &[Given]) -> Result<(), String> 
 
 /// Connects to each client-facing address and checks that the expected node responds, either as a
 /// member of `cluster` or without any cluster.
-pub(super) async fn visit(
+pub(super) async fn probe_addresses(
     node: &Node,
     cluster: Option<ClusterId>,
-    addresses: &[Given],
+    addresses: &[MemberAddress],
 ) -> Result<(), String> {
     let Some(servers) = &node.inner.cluster.servers else { return Ok(()) };
 
@@ -100,7 +104,7 @@ pub(super) async fn visit(
             _ => return None,
         };
 
-        let Given { node: id, field, addr } = address;
+        let MemberAddress { node: id, field, addr } = address;
         Some(async move {
             let context = format!("node {id}: {field} is {addr:?}");
             match probe.await.map_err(|reason| format!("{context}: {reason}"))? {
@@ -123,8 +127,8 @@ pub(super) async fn visit(
 /// machine is added before the old member is removed. In an open cluster anyone can supply
 /// addresses, so only those on the new node's own machine are probed.
 pub(super) async fn check_new(node: &Node, member: &Member) -> Result<(), String> {
-    let mut addresses = of(member);
-    check(&addresses, &[])?;
+    let mut addresses = member_addresses(member);
+    validate_addresses(&addresses, &[])?;
 
     if !node.local().access().are_logins_required() {
         let peer_host = host_of(&member.peer_addr);
@@ -136,7 +140,7 @@ pub(super) async fn check_new(node: &Node, member: &Member) -> Result<(), String
         addresses.retain(|_| on_same_host.next() == Some(true));
     }
 
-    visit(node, node.cluster_id(), &addresses).await
+    probe_addresses(node, node.cluster_id(), &addresses).await
 }
 
 fn host_of(addr: &str) -> String {
@@ -148,11 +152,11 @@ fn host_of(addr: &str) -> String {
 /// In an open cluster anyone can send this request, so only the member's own machines qualify: the
 /// host of its current peer address, and the host that it connects from. Client-facing addresses on
 /// other hosts are accepted without a probe. Fails if the new peer address is on another host.
-async fn reachable(
+async fn filter_probeable(
     node: &Node,
-    current: &[Given],
-    addresses: Vec<Given>,
-) -> Result<Vec<Given>, String> {
+    current: &[MemberAddress],
+    addresses: Vec<MemberAddress>,
+) -> Result<Vec<MemberAddress>, String> {
     if node.local().access().are_logins_required() {
         return Ok(addresses);
     }
@@ -162,10 +166,10 @@ async fn reachable(
         let host = host_of(&address.addr);
         let mut peer_addrs = current.iter().filter(|known| known.field == "peer_addr");
         let is_known = peer_addrs.any(|known| host_of(&known.addr) == host);
-        if is_known || node.inner.peers.is_home(address.node, &host).await {
+        if is_known || node.inner.peers.is_host_of(address.node, &host).await {
             probeable.push(address);
         } else if address.field == "peer_addr" {
-            let Given { node, addr, .. } = address;
+            let MemberAddress { node, addr, .. } = address;
             return Err(format!(
                 "node {node}: peer_addr is {addr:?}, but the node has not connected from there: start it on that machine first, then \
                  repeat the request"
@@ -186,16 +190,16 @@ pub(crate) async fn change(node: &Node, update: &Addresses) -> Result<(), Error>
         ))
     })?;
 
-    let member = update.applied_to(&old);
-    let current = of(&old);
+    let member = update.apply_to(&old);
+    let current = member_addresses(&old);
     let (unchanged, changed): (Vec<_>, Vec<_>) =
-        of(&member).into_iter().partition(|address| current.contains(address));
+        member_addresses(&member).into_iter().partition(|address| current.contains(address));
     if member == old {
         return Ok(());
     }
 
-    check(&changed, &unchanged).map_err(Error::Refused)?;
-    let changed = reachable(node, &current, changed).await.map_err(Error::Refused)?;
+    validate_addresses(&changed, &unchanged).map_err(Error::Refused)?;
+    let changed = filter_probeable(node, &current, changed).await.map_err(Error::Refused)?;
 
     let cluster = node.cluster_id().ok_or(Error::NoLeader)?;
     if member.peer_addr != old.peer_addr {
@@ -203,7 +207,7 @@ pub(crate) async fn change(node: &Node, update: &Addresses) -> Result<(), Error>
         // verifies the new address.
         invite(&node.inner.peers, cluster, &member).await?;
     }
-    visit(node, Some(cluster), &changed).await.map_err(Error::Refused)?;
+    probe_addresses(node, Some(cluster), &changed).await.map_err(Error::Refused)?;
 
     node.inner.consensus.set_addresses(member).await
 }
@@ -219,8 +223,11 @@ mod tests {
 
     #[test]
     fn addresses_must_be_routable_and_unique() {
-        let taken = of(&member(1, "h1:7", "h1:8", "h1:9"));
-        assert_eq!(check(&of(&member(4, "h4:7", "h4:8", "[::1]:9")), &taken), Ok(()));
+        let taken = member_addresses(&member(1, "h1:7", "h1:8", "h1:9"));
+        assert_eq!(
+            validate_addresses(&member_addresses(&member(4, "h4:7", "h4:8", "[::1]:9")), &taken),
+            Ok(())
+        );
 
         for (peer, http, zk, expected) in [
             (
@@ -238,25 +245,26 @@ mod tests {
             ("h4:7", "H1:8", "", "which node 1 already uses"),
             ("h4:7", "h4:8", "h1:7", "which node 1 already uses"),
         ] {
-            let message = check(&of(&member(4, peer, http, zk)), &taken).unwrap_err();
+            let message = validate_addresses(&member_addresses(&member(4, peer, http, zk)), &taken)
+                .unwrap_err();
             assert!(message.starts_with("node 4: ") && message.contains(expected), "{message}");
         }
 
         let both = [member(1, "h:1", "h:2", ""), member(2, "h:3", "h:2", "")];
-        let both: Vec<Given> = both.iter().flat_map(of).collect();
-        assert!(check(&both, &[]).unwrap_err().contains("which node 1 already uses"));
+        let both: Vec<MemberAddress> = both.iter().flat_map(member_addresses).collect();
+        assert!(validate_addresses(&both, &[]).unwrap_err().contains("which node 1 already uses"));
     }
 
     #[test]
     fn omitted_address_is_kept_and_empty_address_is_removed() {
         let old = member(4, "a:1", "a:2", "a:3");
         let same = Addresses { node: 4, ..Addresses::default() };
-        assert_eq!(same.applied_to(&old), old);
+        assert_eq!(same.apply_to(&old), old);
 
         let moved = Addresses { http_addr: Some("b:2".into()), ..same.clone() };
-        assert_eq!(moved.applied_to(&old), member(4, "a:1", "b:2", "a:3"));
+        assert_eq!(moved.apply_to(&old), member(4, "a:1", "b:2", "a:3"));
 
         let closed = Addresses { zk_addr: Some(String::new()), ..same };
-        assert_eq!(closed.applied_to(&old), member(4, "a:1", "a:2", ""));
+        assert_eq!(closed.apply_to(&old), member(4, "a:1", "a:2", ""));
     }
 }

@@ -9,18 +9,18 @@ use tokio::time::Instant;
 use roost_core::types::{Error, Member, NodeId, parse_address};
 
 use super::addresses::Addresses;
-use super::members::{ASK, LeaderRequest, check_members};
+use super::members::{LeaderRequest, PEER_REQUEST_TIMEOUT, check_members};
 use crate::node::{Node, NodeCluster};
 use crate::raft::Leadership;
 
 /// The timeout for a membership change. It is generous because a new learner must first receive the
 /// whole state.
-const CHANGE: Duration = Duration::from_secs(120);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The delay before a change is retried while there is no leader.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The fixed time after which an untrusted client is told that a node cannot join, so that timing
 /// does not reveal the reason. The leader has finished its attempts by then.
-const REFUSAL_TO_STRANGERS: Duration =
+const UNTRUSTED_REJECTION_DELAY: Duration =
     Duration::from_secs(if cfg!(any(test, feature = "testing")) { 1 } else { 6 });
 /// The maximum number of attempts, which is enough to outlast an election.
 const ATTEMPTS_MAX: u32 = 50;
@@ -29,7 +29,7 @@ impl NodeCluster<'_> {
     /// Adds a learner and waits until it has caught up.
     pub async fn add_learner(self, member: Member) -> Result<(), Error> {
         check_members(std::slice::from_ref(&member))?;
-        self.change(LeaderRequest::AddLearner(member)).await
+        self.submit_change(LeaderRequest::AddLearner(member)).await
     }
 
     /// Adds a learner on behalf of the client at the IP address `client`.
@@ -49,7 +49,7 @@ impl NodeCluster<'_> {
         }
 
         tracing::warn!(client, node = id, addr, why, "refused to add a node");
-        tokio::time::sleep_until(started + REFUSAL_TO_STRANGERS).await;
+        tokio::time::sleep_until(started + UNTRUSTED_REJECTION_DELAY).await;
         Err(Error::Refused(format!(
             "node {id} cannot join at {addr}: run the command on the machine of a member to see why, or look at the log of node {}. An open \
              cluster tells the reason only there",
@@ -63,44 +63,44 @@ impl NodeCluster<'_> {
         let members = self.local_status().members.into_iter().map(|status| status.member);
         let checks = members.map(async |member| {
             let host = parse_address(&member.peer_addr).map_or_else(String::new, |(host, _)| host);
-            peers.is_home(member.node, client).await || peers.is_same_host(&host, client).await
+            peers.is_host_of(member.node, client).await || peers.is_same_host(&host, client).await
         });
         join_all(checks).await.contains(&true)
     }
 
     /// Promotes a learner to voter once it has caught up.
     pub async fn promote(self, node: NodeId) -> Result<(), Error> {
-        self.change(LeaderRequest::Promote(node)).await
+        self.submit_change(LeaderRequest::Promote(node)).await
     }
 
     /// Changes the addresses of a member. Fails with `Refused` if the member does not respond at
     /// the new addresses.
     pub async fn set_addresses(self, addresses: Addresses) -> Result<(), Error> {
-        self.change(LeaderRequest::SetAddresses(addresses)).await
+        self.submit_change(LeaderRequest::SetAddresses(addresses)).await
     }
 
     /// Removes a member.
     pub async fn remove(self, node: NodeId) -> Result<(), Error> {
-        self.change(LeaderRequest::Remove(node)).await
+        self.submit_change(LeaderRequest::Remove(node)).await
     }
 
     /// Transfers leadership to the voter `node`. Fails if a different node ends up as the leader.
     pub async fn transfer(self, node: NodeId) -> Result<(), Error> {
-        self.change(LeaderRequest::Transfer(node)).await
+        self.submit_change(LeaderRequest::Transfer(node)).await
     }
 
     /// Sends a change to the leader, retrying if the leader changes. The change continues even if
     /// the caller is cancelled.
-    async fn change(self, request: LeaderRequest) -> Result<(), Error> {
+    async fn submit_change(self, request: LeaderRequest) -> Result<(), Error> {
         let node = self.node.clone();
         let changing = async move {
             let mut last_err = Error::NoLeader;
             for attempt in 0..ATTEMPTS_MAX {
-                let outcome = node.cluster().ask_for(&request).await;
+                let outcome = node.cluster().try_change(&request).await;
 
                 // An earlier attempt may have succeeded although its response was lost.
                 let is_rejected_retry = attempt > 0 && matches!(outcome, Err(Error::Refused(_)));
-                if is_rejected_retry && node.cluster().is_gone(&request).await {
+                if is_rejected_retry && node.cluster().is_already_removed(&request).await {
                     return Ok(());
                 }
 
@@ -108,18 +108,21 @@ impl NodeCluster<'_> {
                     Err(err @ (Error::NoLeader | Error::Io(_))) => last_err = err,
                     outcome => return outcome,
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(last_err)
         };
 
-        let changing = tokio::time::timeout(CHANGE, changing);
-        self.node.carry_on(changing).await?.map_err(|_| Error::Timeout("the membership change"))?
+        let changing = tokio::time::timeout(CHANGE_TIMEOUT, changing);
+        self.node
+            .run_detached(changing)
+            .await?
+            .map_err(|_| Error::Timeout("the membership change"))?
     }
 
     /// Sends a change to the current leader. Fails with `NoLeader` as soon as a different node
     /// becomes the leader.
-    async fn ask_for(self, request: &LeaderRequest) -> Result<(), Error> {
+    async fn try_change(self, request: &LeaderRequest) -> Result<(), Error> {
         let mut leadership = self.node.inner.consensus.leadership();
         let leader = leadership.borrow_and_update().leader;
 
@@ -129,22 +132,25 @@ impl NodeCluster<'_> {
             // The target is already the leader, so only confirm that with a harmless request. A
             // leader of an older version must not be asked to transfer leadership to itself,
             // because it would stop accepting writes.
-            return self.ask_leader(&LeaderRequest::Members, ASK).await.map(drop);
+            return self
+                .request_from_leader(&LeaderRequest::Members, PEER_REQUEST_TIMEOUT)
+                .await
+                .map(drop);
         }
 
         let has_new_leader =
             |current: &Leadership| current.leader.is_some() && current.leader != leader;
         tokio::select! {
             biased;
-            response = self.ask_leader(request, CHANGE) => response.map(drop),
+            response = self.request_from_leader(request, CHANGE_TIMEOUT) => response.map(drop),
             _ = leadership.wait_for(has_new_leader), if leader != Some(self.node.id()) => Err(Error::NoLeader),
         }
     }
 
     /// Returns whether `request` removes a member that the leader no longer lists.
-    async fn is_gone(self, request: &LeaderRequest) -> bool {
+    async fn is_already_removed(self, request: &LeaderRequest) -> bool {
         let LeaderRequest::Remove(node) = request else { return false };
-        let members = self.ask_leader(&LeaderRequest::Members, ASK).await;
+        let members = self.request_from_leader(&LeaderRequest::Members, PEER_REQUEST_TIMEOUT).await;
         members.is_ok_and(|members| members.iter().all(|status| status.member.node != *node))
     }
 }
@@ -152,7 +158,7 @@ impl NodeCluster<'_> {
 impl Node {
     /// Runs `work` to completion in the background, even if the caller is cancelled, and returns
     /// its output. Fails with `Busy` or `Stopping`.
-    pub async fn carry_on<T: Send + 'static>(
+    pub async fn run_detached<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
@@ -161,12 +167,25 @@ impl Node {
         })?;
 
         let (sender, receiver) = oneshot::channel();
-        self.accompany(async move {
+        self.spawn(async move {
             let result = work.await;
             drop(permit);
             drop(sender.send(result));
         });
         receiver.await.map_err(|_| Error::Stopping)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Node {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `run_detached`")]
+    pub async fn carry_on<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.run_detached(work).await
     }
 }
 
@@ -177,7 +196,7 @@ mod tests {
     use crate::node::Node;
 
     /// Waits until no membership change is in progress and the log has reached `last_log`.
-    async fn finished(node: &Node, last_log: Option<u64>) {
+    async fn wait_for_change(node: &Node, last_log: Option<u64>) {
         let finished = async {
             while node.cluster().local_status().change.is_some()
                 || node.cluster().local_status().last_log < last_log
@@ -192,11 +211,11 @@ mod tests {
     async fn half_done_change_is_finished_by_the_next_leader() {
         let node = Node::in_memory().await;
         // The initial membership counts as a change too.
-        finished(&node, None).await;
+        wait_for_change(&node, None).await;
 
         let before = node.cluster().local_status().last_log;
-        node.consensus().leave_half_done().await;
-        finished(&node, before.map(|last| last + 2)).await;
+        node.consensus().enter_joint_config().await;
+        wait_for_change(&node, before.map(|last| last + 2)).await;
         node.stop().await;
     }
 }

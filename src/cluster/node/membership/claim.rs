@@ -36,7 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use roost_core::checkup::RefusedClient;
+use roost_core::checkup::RejectedClient;
 use roost_core::codec;
 use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::types::NodeId;
@@ -49,17 +49,17 @@ use crate::peer::Hello;
 /// How long a node's address must be silent before a process at another address may participate, in
 /// milliseconds. This is longer than most machines take to reboot. There is no wait in a
 /// single-node cluster, or once `roost address` has given the node its new address.
-pub(super) const MOVED_MS: u64 = 60_000;
+pub(super) const MOVE_DELAY_MS: u64 = 60_000;
 /// The timeout for probing the claimed node's address. It is shorter than the timeout of the claim
 /// itself.
-const LOOK: Duration = Duration::from_millis(700);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How recent a leader's quorum acknowledgement must be for its response to be authoritative, in
 /// milliseconds.
 const ACK_AGE_MS_MAX: u64 = 1_000;
 
 /// How far a process has progressed in claiming its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Step {
+pub(super) enum ClaimStep {
     /// The process asks whether it may participate. Members store nothing.
     Asks,
     /// The process registers its start, and will participate next.
@@ -71,7 +71,7 @@ pub(super) enum Step {
 /// What a process tells the other members when it claims its node id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
-    pub(super) step: Step,
+    pub(super) step: ClaimStep,
     starts: Starts,
     /// Whether the node has ever been a member, as far as it knows. A node that is still joining
     /// knows less than all the others.
@@ -83,7 +83,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn of(node: &Node, step: Step) -> Claim {
+    pub(super) fn new(node: &Node, step: ClaimStep) -> Claim {
         let (membership, is_member) = node.consensus().own_membership();
         let was_member = is_member || node.local().origin_last(node.id()).is_some();
 
@@ -120,7 +120,7 @@ pub(super) struct ClaimVerdict {
     pub(super) objection: Option<String>,
 
     /// What the member found at the node's address.
-    pub(super) found: AtAddress,
+    pub(super) found: AddressOccupant,
     pub(super) term: u64,
     /// The responding member's own claim, if it is participating. This lets two members register
     /// with each other as long as either one can connect.
@@ -130,19 +130,19 @@ pub(super) struct ClaimVerdict {
 impl ClaimVerdict {
     /// Derives a verdict from the response of a member that runs a version before 0.4.0.
     pub(super) fn from_older(node: NodeId, claim: &Claim, known: NodeRecord) -> ClaimVerdict {
-        let outdated = if claim.step == Step::Acts {
+        let outdated = if claim.step == ClaimStep::Acts {
             None
         } else {
-            outdated(node, claim, &known.acknowledged, known.incarnation)
+            outdated_objection(node, claim, &known.acknowledged, known.incarnation)
         };
-        let objection = removed(node, claim, &known).or(outdated);
-        ClaimVerdict { known, objection, found: AtAddress::Itself, term: 0, claim: None }
+        let objection = removed_objection(node, claim, &known).or(outdated);
+        ClaimVerdict { known, objection, found: AddressOccupant::Itself, term: 0, claim: None }
     }
 }
 
 /// The result of probing the address of the node whose id a process claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum AtAddress {
+pub(super) enum AddressOccupant {
     /// The claiming process itself.
     Itself,
     /// The process that the members already know as this node.
@@ -154,7 +154,7 @@ pub(super) enum AtAddress {
 }
 
 /// Returns the objection for when another process already responds as `node` at `address`.
-pub(super) fn runs_already(node: NodeId, address: &str) -> String {
+pub(super) fn already_running_objection(node: NodeId, address: &str) -> String {
     format!(
         "node {node} already runs at {address}, and this process has a copy of its data directory: delete the copy. To move the \
          node, stop it before you copy its directory. To add a node, start with an empty directory and a new node.id, and run `roost join`"
@@ -163,7 +163,7 @@ pub(super) fn runs_already(node: NodeId, address: &str) -> String {
 
 /// Returns an objection if `node` has been removed from the cluster. Ids are never reused, so a
 /// removed node cannot come back.
-fn removed(node: NodeId, claim: &Claim, known: &NodeRecord) -> Option<String> {
+fn removed_objection(node: NodeId, claim: &Claim, known: &NodeRecord) -> Option<String> {
     let is_removed = claim.was_member && !known.is_member && known.membership >= claim.membership;
     if !is_removed {
         return None;
@@ -175,7 +175,7 @@ fn removed(node: NodeId, claim: &Claim, known: &NodeRecord) -> Option<String> {
 
 /// Returns an objection if the data directory lacks a log entry that `node` acknowledged, or one of
 /// its starts.
-fn outdated(
+fn outdated_objection(
     node: NodeId,
     claim: &Claim,
     acknowledged: &[(NodeId, u64)],
@@ -201,7 +201,7 @@ fn outdated(
 /// Like `outdated_objection`, for a process that may have acknowledged more entries since it sent
 /// its claim. This node ignores a process until it has accepted its start, so any acknowledgements
 /// that it has seen as the leader came from the predecessor.
-fn outdated_here(
+fn outdated_objection_as_leader(
     node: &Node,
     from: NodeId,
     claim: &Claim,
@@ -211,19 +211,19 @@ fn outdated_here(
     if !has_predecessor {
         return None;
     }
-    outdated(from, claim, &node.consensus().on_disk(), None)
+    outdated_objection(from, claim, &node.consensus().durable_indexes(), None)
 }
 
 /// Returns what this node knows about the node `from`.
-fn known(node: &Node, from: NodeId) -> NodeRecord {
+fn node_record(node: &Node, from: NodeId) -> NodeRecord {
     let consensus = node.consensus();
-    let (membership, is_member) = consensus.belongs(from);
+    let (membership, is_member) = consensus.membership_of(from);
     let age_ms = consensus.quorum_ack_age_ms();
     let leads =
         age_ms.is_some_and(|age_ms| age_ms <= ACK_AGE_MS_MAX) && leading_term(node).is_some();
 
     let acknowledged = &node.inner.cluster.participation.acknowledged;
-    acknowledged.learn(consensus.on_disk());
+    acknowledged.merge(consensus.durable_indexes());
 
     NodeRecord {
         membership,
@@ -240,20 +240,20 @@ pub(crate) async fn serve(node: Node, caller: Hello, payload: Bytes) -> Result<B
         // The caller runs a version before 0.4.0. Such a version cannot open the directory of a
         // node that has registered a start, so if one is registered, the caller has an old copy.
         node.inner.cluster.membership.check_start(caller.from, caller.start)?;
-        return Ok(codec::encode(&known(&node, caller.from)).into());
+        return Ok(codec::encode(&node_record(&node, caller.from)).into());
     }
 
     let claim = codec::decode(&payload, PEER_PAYLOAD_BYTES_MAX)?;
-    let verdict = judge(&node, &caller, &claim).await?;
+    let verdict = evaluate_claim(&node, &caller, &claim).await?;
     if let Some(reason) = verdict.objection.as_ref().filter(|_| verdict.known.is_member) {
-        note_copy(&node, &caller, reason);
+        record_rejected_copy(&node, &caller, reason);
     }
     Ok(codec::encode(&verdict).into())
 }
 
 /// Logs the rejection of a process that runs on a copied data directory, and records it for
 /// `roost doctor`.
-fn note_copy(node: &Node, caller: &Hello, why: &str) {
+fn record_rejected_copy(node: &Node, caller: &Hello, why: &str) {
     let id = caller.from;
     let remote = &caller.remote;
     tracing::warn!(node = id, %remote, %why, "refused a process with a copy of a node's data directory");
@@ -263,36 +263,40 @@ fn note_copy(node: &Node, caller: &Hello, why: &str) {
     let address = caller.host();
     let why = why.to_owned();
     let last_ms = node.wall_ms();
-    copies.insert(id, RefusedClient { address, why, times, last_ms });
+    copies.insert(id, RejectedClient { address, why, times, last_ms });
 }
 
 /// Evaluates `claim`, and stores the caller's start if it registers and there is no objection.
-async fn judge(node: &Node, caller: &Hello, claim: &Claim) -> Result<ClaimVerdict, String> {
+async fn evaluate_claim(
+    node: &Node,
+    caller: &Hello,
+    claim: &Claim,
+) -> Result<ClaimVerdict, String> {
     let membership = &node.inner.cluster.membership;
     let from = caller.from;
 
     // Read this before probing. During the probe the process may start to participate, and get
     // ahead of its own claim.
-    let known = known(node, from);
+    let known = node_record(node, from);
 
     let relation = || {
         if from == node.id() {
-            Some(claim.starts.relation(membership.starts().present()))
+            Some(claim.starts.relation(membership.starts().current()))
         } else {
             membership.latest_start(from).map(|(latest, _)| claim.starts.relation(latest))
         }
     };
     let found = match relation() {
-        Some(Relation::Present) => AtAddress::Itself,
+        Some(Relation::Current) => AddressOccupant::Itself,
         // The claimant has dialed its own node's address and reached this process.
-        _ if from == node.id() => AtAddress::Original,
-        _ => look(node, caller).await?,
+        _ if from == node.id() => AddressOccupant::Original,
+        _ => probe_address(node, caller).await?,
     };
 
     let relation = relation();
-    let objection = if found == AtAddress::Original {
-        Some(runs_already(from, &address(node, from)))
-    } else if let Some(reason) = removed(from, claim, &known) {
+    let objection = if found == AddressOccupant::Original {
+        Some(already_running_objection(from, &peer_address(node, from)))
+    } else if let Some(reason) = removed_objection(from, claim, &known) {
         Some(reason)
     } else if relation == Some(Relation::Foreign) {
         let location =
@@ -303,15 +307,17 @@ async fn judge(node: &Node, caller: &Hello, claim: &Claim) -> Result<ClaimVerdic
         ))
     } else {
         match (claim.step, relation) {
-            (_, Some(Relation::Present)) => None,
-            (Step::Asks, _) => outdated(from, claim, &known.acknowledged, known.incarnation),
-            _ => outdated_here(node, from, claim, relation),
+            (_, Some(Relation::Current)) => None,
+            (ClaimStep::Asks, _) => {
+                outdated_objection(from, claim, &known.acknowledged, known.incarnation)
+            }
+            _ => outdated_objection_as_leader(node, from, claim, relation),
         }
     };
 
-    if objection.is_none() && claim.step != Step::Asks && from != node.id() {
+    if objection.is_none() && claim.step != ClaimStep::Asks && from != node.id() {
         let location = match found {
-            AtAddress::Itself => address(node, from),
+            AddressOccupant::Itself => peer_address(node, from),
             _ => caller.host(),
         };
         membership.accept_start(from, &claim.starts, location).await?;
@@ -325,17 +331,18 @@ async fn judge(node: &Node, caller: &Hello, claim: &Claim) -> Result<ClaimVerdic
         // Read the term after storing the start, because the predecessor's messages are ignored
         // from that point on.
         term: node.consensus().term(),
-        claim: is_participating.then(|| Claim::of(node, Step::Acts)),
+        claim: is_participating.then(|| Claim::new(node, ClaimStep::Acts)),
     })
 }
 
 /// Accepts the start of a member that responded at its own address.
-pub(super) async fn accept_answerer(node: &Node, member: NodeId, claim: &Claim) {
+pub(super) async fn accept_responder(node: &Node, member: NodeId, claim: &Claim) {
     let latest = node.inner.cluster.membership.latest_start(member);
     let relation = latest.map(|(latest, _)| claim.starts.relation(latest));
-    if relation != Some(Relation::Present) && outdated_here(node, member, claim, relation).is_none()
+    if relation != Some(Relation::Current)
+        && outdated_objection_as_leader(node, member, claim, relation).is_none()
     {
-        let location = address(node, member);
+        let location = peer_address(node, member);
         let accepting = node.inner.cluster.membership.accept_start(member, &claim.starts, location);
         if let Err(why) = accepting.await {
             tracing::debug!(member, %why, "the start of a member was not accepted");
@@ -343,29 +350,29 @@ pub(super) async fn accept_answerer(node: &Node, member: NodeId, claim: &Claim) 
     }
 }
 
-fn address(node: &Node, member: NodeId) -> String {
+fn peer_address(node: &Node, member: NodeId) -> String {
     node.consensus().member(member).map(|member| member.peer_addr).unwrap_or_default()
 }
 
 /// Probes the address of the node whose id the caller claims. Fails if a third process that has not
 /// registered yet responds there, in which case the caller must retry.
-async fn look(node: &Node, caller: &Hello) -> Result<AtAddress, String> {
+async fn probe_address(node: &Node, caller: &Hello) -> Result<AddressOccupant, String> {
     let from = caller.from;
-    let peer = node.inner.peers.dial(from, &address(node, from), None);
+    let peer = node.inner.peers.dial(from, &peer_address(node, from), None);
     let probe = async {
-        match peer.answering().await {
+        match peer.probe_start().await {
             Ok(start) => Ok(start),
             Err(_) => Err(peer.is_refused().await),
         }
     };
 
     let latest = node.inner.cluster.membership.latest_start(from).map(|(latest, _)| latest.mark);
-    match tokio::time::timeout(LOOK, probe).await {
-        Ok(Ok(start)) if start == caller.start => Ok(AtAddress::Itself),
-        Ok(Ok(start)) if start == latest => Ok(AtAddress::Original),
+    match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+        Ok(Ok(start)) if start == caller.start => Ok(AddressOccupant::Itself),
+        Ok(Ok(start)) if start == latest => Ok(AddressOccupant::Original),
         Ok(Ok(_)) => Err(format!("another process is starting as node {from}")),
-        Ok(Err(true)) => Ok(AtAddress::Nobody),
-        Ok(Err(false)) | Err(_) => Ok(AtAddress::Silence),
+        Ok(Err(true)) => Ok(AddressOccupant::Nobody),
+        Ok(Err(false)) | Err(_) => Ok(AddressOccupant::Silence),
     }
 }
 
@@ -378,7 +385,7 @@ mod tests {
 
     fn claim(was_member: bool, last_log: Option<u64>, incarnation: u64) -> Claim {
         let starts = Starts { incarnation, marks: vec![incarnation] };
-        Claim { step: Step::Asks, starts, was_member, membership: Some(10), last_log }
+        Claim { step: ClaimStep::Asks, starts, was_member, membership: Some(10), last_log }
     }
 
     #[test]
@@ -387,19 +394,27 @@ mod tests {
         let known =
             |membership, is_member| NodeRecord { membership, is_member, ..NodeRecord::default() };
 
-        let reason = removed(3, &own, &known(Some(11), false)).unwrap();
+        let reason = removed_objection(3, &own, &known(Some(11), false)).unwrap();
         assert!(reason.contains("node 3 was removed"), "{reason}");
-        assert!(removed(3, &own, &known(Some(10), false)).is_some(), "it has seen it itself");
-        assert_eq!(removed(3, &own, &known(Some(9), false)), None, "the other one is behind");
-        assert_eq!(removed(3, &own, &known(None, false)), None, "it knows nothing");
-        assert_eq!(removed(3, &own, &known(Some(11), true)), None);
-        assert_eq!(removed(3, &claim(false, None, 1), &known(Some(11), false)), None);
+        assert!(
+            removed_objection(3, &own, &known(Some(10), false)).is_some(),
+            "it has seen it itself"
+        );
+        assert_eq!(
+            removed_objection(3, &own, &known(Some(9), false)),
+            None,
+            "the other one is behind"
+        );
+        assert_eq!(removed_objection(3, &own, &known(None, false)), None, "it knows nothing");
+        assert_eq!(removed_objection(3, &own, &known(Some(11), true)), None);
+        assert_eq!(removed_objection(3, &claim(false, None, 1), &known(Some(11), false)), None);
     }
 
     #[test]
     fn disk_without_acknowledged_entries_is_outdated() {
-        let judge =
-            |last, start| outdated(3, &claim(true, last, start), &[(2, 900), (3, 500)], Some(7));
+        let judge = |last, start| {
+            outdated_objection(3, &claim(true, last, start), &[(2, 900), (3, 500)], Some(7))
+        };
         assert_eq!(judge(Some(500), 8), None);
 
         for (reason, expected) in [
@@ -420,7 +435,7 @@ mod tests {
         let reject = |from, remote: &str| {
             let remote = remote.to_owned();
             let caller = Hello { cluster: 7, from, start: None, stream: None, remote };
-            note_copy(&node, &caller, "it runs already");
+            record_rejected_copy(&node, &caller, "it runs already");
         };
 
         reject(2, "10.0.0.5:1");

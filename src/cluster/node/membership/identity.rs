@@ -37,7 +37,7 @@ pub struct Identity {
 
 /// The identity record as written by versions before 0.4.0.
 #[derive(Serialize, Deserialize)]
-struct Before {
+struct LegacyIdentity {
     node: NodeId,
     cluster_id: ClusterId,
     incarnation: u64,
@@ -49,7 +49,7 @@ impl Identity {
     pub fn next(node: NodeId, mark: u64, stored: Option<&[u8]>) -> Result<Identity, String> {
         let last = match stored {
             Some(bytes) => Identity::decode(bytes)?,
-            None => Before { node, cluster_id: 0, incarnation: 0 }.into(),
+            None => LegacyIdentity { node, cluster_id: 0, incarnation: 0 }.into(),
         };
 
         ensure!(
@@ -60,14 +60,14 @@ impl Identity {
 
         match last.retired {
             Some(reason) => Err(reason),
-            None => Ok(Identity { starts: last.starts.with(mark), ..last }),
+            None => Ok(Identity { starts: last.starts.with_start(mark), ..last }),
         }
     }
 
     /// Decodes a stored record in either the current or the legacy format.
     pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
         codec::decode(bytes, BYTES_MAX)
-            .or_else(|_| codec::decode::<Before>(bytes, BYTES_MAX).map(Identity::from))
+            .or_else(|_| codec::decode::<LegacyIdentity>(bytes, BYTES_MAX).map(Identity::from))
             .map_err(|err| format!("cannot decode the identity record of this node: {err}"))
     }
 
@@ -77,8 +77,8 @@ impl Identity {
     }
 }
 
-impl From<Before> for Identity {
-    fn from(Before { node, cluster_id, incarnation }: Before) -> Identity {
+impl From<LegacyIdentity> for Identity {
+    fn from(LegacyIdentity { node, cluster_id, incarnation }: LegacyIdentity) -> Identity {
         let starts = Starts { incarnation, marks: Vec::new() };
         Identity { node, cluster_id, starts, members: BTreeMap::new(), retired: None }
     }
@@ -86,7 +86,7 @@ impl From<Before> for Identity {
 
 /// How many starts a data directory remembers. A member that knows none of them has been away for
 /// that many starts.
-const REMEMBERED: usize = 64;
+const REMEMBERED_STARTS_MAX: usize = 64;
 
 /// One start of a node, as the other members remember it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ pub(crate) struct Starts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
     /// It is the directory's current start.
-    Present,
+    Current,
     /// It is one of the directory's earlier starts.
     Earlier,
     /// It is the start of a different copy of the directory.
@@ -120,13 +120,13 @@ pub(super) enum Relation {
 
 impl Starts {
     /// Returns the history extended by a new start with `mark`.
-    pub(super) fn with(mut self, mark: u64) -> Starts {
+    pub(super) fn with_start(mut self, mark: u64) -> Starts {
         self.marks.push(mark);
-        self.marks.drain(..self.marks.len().saturating_sub(REMEMBERED));
+        self.marks.drain(..self.marks.len().saturating_sub(REMEMBERED_STARTS_MAX));
         Starts { incarnation: self.incarnation + 1, ..self }
     }
 
-    pub(crate) fn present(&self) -> Start {
+    pub(crate) fn current(&self) -> Start {
         let mark = *self.marks.last().expect("each start adds one");
         Start { incarnation: self.incarnation, mark }
     }
@@ -142,7 +142,7 @@ impl Starts {
 
         match self.marks.iter().rev().nth(starts_ago) {
             Some(mark) if *mark != known.mark => Relation::Foreign,
-            Some(_) if starts_ago == 0 => Relation::Present,
+            Some(_) if starts_ago == 0 => Relation::Current,
             _ => Relation::Earlier,
         }
     }
@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn legacy_record_keeps_its_incarnation_count() {
-        let legacy = codec::encode(&Before { node: 3, cluster_id: 77, incarnation: 4 });
+        let legacy = codec::encode(&LegacyIdentity { node: 3, cluster_id: 77, incarnation: 4 });
         let next = Identity::next(3, 9, Some(&legacy)).unwrap();
-        assert_eq!((next.cluster_id, next.starts.present().incarnation), (77, 5));
+        assert_eq!((next.cluster_id, next.starts.current().incarnation), (77, 5));
         assert_eq!(Identity::decode(&next.encode()).unwrap(), next);
     }
 
@@ -186,38 +186,38 @@ mod tests {
         assert!(Identity::next(3, 9, Some(b"garbage")).is_err());
     }
 
-    fn started(marks: impl IntoIterator<Item = u64>) -> Starts {
+    fn starts_with_marks(marks: impl IntoIterator<Item = u64>) -> Starts {
         let none = Starts { incarnation: 0, marks: Vec::new() };
-        marks.into_iter().fold(none, Starts::with)
+        marks.into_iter().fold(none, Starts::with_start)
     }
 
     #[test]
     fn copy_is_distinguished_from_original_after_any_number_of_starts() {
-        let original = started([1, 2, 3]);
-        assert_eq!(original.relation(original.present()), Relation::Present);
+        let original = starts_with_marks([1, 2, 3]);
+        assert_eq!(original.relation(original.current()), Relation::Current);
 
         // The directory was copied during the second start, or during the third.
-        for copied in [started([1, 2]), original.clone()] {
-            assert_ne!(copied.relation(started([1]).present()), Relation::Foreign);
-            let copy = copied.clone().with(70);
-            assert_eq!(copy.relation(copied.present()), Relation::Earlier);
+        for copied in [starts_with_marks([1, 2]), original.clone()] {
+            assert_ne!(copied.relation(starts_with_marks([1]).current()), Relation::Foreign);
+            let copy = copied.clone().with_start(70);
+            assert_eq!(copy.relation(copied.current()), Relation::Earlier);
 
-            let restarted = original.clone().with(4);
-            assert_eq!(copy.relation(restarted.present()), Relation::Foreign);
+            let restarted = original.clone().with_start(4);
+            assert_eq!(copy.relation(restarted.current()), Relation::Foreign);
 
             // Further rejected starts do not make the copy legitimate.
-            let again = (71..80).fold(copy.clone(), Starts::with);
-            assert_eq!(again.relation(restarted.present()), Relation::Foreign);
-            assert_eq!(restarted.relation(again.present()), Relation::Foreign);
-            assert_eq!(again.relation(copy.present()), Relation::Earlier);
+            let again = (71..80).fold(copy.clone(), Starts::with_start);
+            assert_eq!(again.relation(restarted.current()), Relation::Foreign);
+            assert_eq!(restarted.relation(again.current()), Relation::Foreign);
+            assert_eq!(again.relation(copy.current()), Relation::Earlier);
         }
     }
 
     #[test]
     fn a_member_that_was_away_for_many_starts_still_knows_the_node() {
-        let first = started([1]);
-        let later = (2..1_000).fold(first.clone(), Starts::with);
-        assert_eq!(later.marks.len(), REMEMBERED);
-        assert_eq!(later.relation(first.present()), Relation::Earlier);
+        let first = starts_with_marks([1]);
+        let later = (2..1_000).fold(first.clone(), Starts::with_start);
+        assert_eq!(later.marks.len(), REMEMBERED_STARTS_MAX);
+        assert_eq!(later.relation(first.current()), Relation::Earlier);
     }
 }

@@ -14,36 +14,37 @@ use crate::node::apply::channels::CloseReason;
 use crate::node::{Node, NodeCluster};
 
 /// The minimum time without a leader before a node counts as isolated, in milliseconds.
-const PATIENCE_MS: u64 = 3_000;
+const ISOLATION_THRESHOLD_MS: u64 = 3_000;
 /// The same minimum as a multiple of the election timeout. Elections almost always take less.
-const ELECTIONS: u64 = 4;
-const INTERVAL: Duration = Duration::from_millis(200);
+const ISOLATION_THRESHOLD_ELECTIONS: u64 = 4;
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How many consecutive checks must find no leader. After a process pause, the first few checks run
 /// before the leader's next message arrives.
-const CHECKS: u32 = 3;
+const CONSECUTIVE_CHECKS: u32 = 3;
 
 /// How long an isolated node rejects read-only clients, in milliseconds. They send a request at
 /// least every 30 s, and move to their next server after an error.
-const FAREWELL_MS: u64 = 60_000;
+const REJECT_READERS_MS: u64 = 60_000;
 /// The minimum time for which an isolated node serves a new client, in milliseconds, since the
 /// other nodes may have no leader either. The actual time is randomized up to twice this, so that
 /// the clients do not all leave at once.
-const STAY_MS: u64 = 10_000;
+const NEW_CLIENT_GRACE_MS: u64 = 10_000;
 
 impl NodeCluster<'_> {
     /// Returns whether this node has had no leader for so long that its clients should move to
     /// another node.
     pub fn is_isolated(self) -> bool {
         // A leader may have appeared since the last check.
-        *self.node.inner.cluster.is_isolated.borrow() && self.leaderless_ms() > self.patience_ms()
+        *self.node.inner.cluster.is_isolated.borrow()
+            && self.leaderless_ms() > self.isolation_threshold_ms()
     }
 
-    fn patience_ms(self) -> u64 {
-        PATIENCE_MS.max(ELECTIONS * self.lease_ms())
+    fn isolation_threshold_ms(self) -> u64 {
+        ISOLATION_THRESHOLD_MS.max(ISOLATION_THRESHOLD_ELECTIONS * self.lease_ms())
     }
 
     /// Returns the leader, unless this node has lost contact with it.
-    pub fn present_leader(self) -> Option<NodeId> {
+    pub fn reachable_leader(self) -> Option<NodeId> {
         self.node.leadership().leader.filter(|_| !self.is_isolated())
     }
 
@@ -55,12 +56,13 @@ impl NodeCluster<'_> {
 
     /// Returns whether read-only clients should get an error that makes them try their next server.
     /// After a while they are served again, since no other server appears to be better.
-    pub fn refuses_readers(self) -> bool {
-        self.is_isolated() && self.leaderless_ms() < self.patience_ms() + FAREWELL_MS
+    pub fn rejects_readers(self) -> bool {
+        self.is_isolated()
+            && self.leaderless_ms() < self.isolation_threshold_ms() + REJECT_READERS_MS
     }
 
     /// Waits until this node [is isolated](NodeCluster::is_isolated).
-    pub async fn isolated(self) {
+    pub async fn wait_until_isolated(self) {
         let mut isolation = self.node.inner.cluster.is_isolated.subscribe();
         while isolation.wait_for(|is_isolated| *is_isolated).await.is_ok() {
             if self.is_isolated() || isolation.changed().await.is_err() {
@@ -71,27 +73,27 @@ impl NodeCluster<'_> {
 
     /// Resolves when a waiting client should move to another node. If this node is already
     /// isolated, the client first gets a grace period.
-    pub async fn better_elsewhere(self) {
+    pub async fn wait_for_failover(self) {
         if self.is_isolated() {
-            let grace_ms = STAY_MS + self.node.random() % STAY_MS;
+            let grace_ms = NEW_CLIENT_GRACE_MS + self.node.random() % NEW_CLIENT_GRACE_MS;
             tokio::time::sleep(Duration::from_millis(grace_ms)).await;
         }
-        self.isolated().await;
+        self.wait_until_isolated().await;
     }
 }
 
 /// Periodically checks whether the node is isolated, and closes its client connections while it is.
 pub(crate) async fn run(node: Node) {
     let sender = &node.inner.cluster.is_isolated;
-    let threshold_ms = node.cluster().patience_ms();
+    let threshold_ms = node.cluster().isolation_threshold_ms();
     let mut checks = 0;
 
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let is_leaderless =
             node.cluster_id().is_some() && node.cluster().leaderless_ms() > threshold_ms;
         checks = if is_leaderless { checks + 1 } else { 0 };
-        let is_isolated = checks >= CHECKS;
+        let is_isolated = checks >= CONSECUTIVE_CHECKS;
 
         let has_changed = sender
             .send_if_modified(|previous| std::mem::replace(previous, is_isolated) != is_isolated);
@@ -107,7 +109,37 @@ pub(crate) async fn run(node: Node) {
 
         if is_isolated {
             let applier = &node.inner.applier;
-            applier.inform(|subscribers| subscribers.channels.end_all(CloseReason::Leaderless));
+            applier.with_subscribers(|subscribers| {
+                subscribers.channels.disconnect_all(CloseReason::Leaderless)
+            });
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeCluster<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `reachable_leader`")]
+    pub fn present_leader(self) -> Option<NodeId> {
+        self.reachable_leader()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `rejects_readers`")]
+    pub fn refuses_readers(self) -> bool {
+        self.rejects_readers()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `wait_until_isolated`")]
+    pub async fn isolated(self) {
+        self.wait_until_isolated().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `wait_for_failover`")]
+    pub async fn better_elsewhere(self) {
+        self.wait_for_failover().await
     }
 }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{MutexGuard, oneshot};
 
 use roost_core::types::{
-    Error, FEATURE_LEVEL_MAX, Feature, FeatureLevel, Member, NodeId, Op, Program, Requirement,
+    Error, FEATURE_LEVEL_MAX, Feature, FeatureLevel, Member, MemberInfo, NodeId, Op, Requirement,
     SessionId, Txn,
 };
 
@@ -28,11 +28,11 @@ use crate::node::{Node, NodeCluster};
 use crate::peer::{CallKind, Peer, PeerError};
 
 /// The interval between polls of the members, in milliseconds.
-const ASK_INTERVAL_MS: u64 = 1_000;
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MS: u64 = 1_000;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request waits for the leader to poll all members and raise the level.
-const RAISE_PATIENCE: Duration = Duration::from_secs(5);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a node reports about itself. It is encoded as JSON, so that later versions can add fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -42,16 +42,16 @@ struct NodeFacts {
     feature_level: FeatureLevel,
     wall_ms: u64,
     /// The versions of the members, if this node is the leader.
-    members: BTreeMap<NodeId, Program>,
+    members: BTreeMap<NodeId, MemberInfo>,
 }
 
 /// The versions that the members run, as last polled by this node while it was the leader.
 #[derive(Default)]
-pub(crate) struct Programs {
-    known: Mutex<BTreeMap<NodeId, Program>>,
+pub(crate) struct MemberVersions {
+    known: Mutex<BTreeMap<NodeId, MemberInfo>>,
     /// Held while the level is being raised or a node is joining, so that the two exclude each
     /// other.
-    settling: tokio::sync::Mutex<()>,
+    level_lock: tokio::sync::Mutex<()>,
 }
 
 /// Polls the members while this node is the leader: immediately in a new term, and periodically
@@ -68,9 +68,9 @@ pub(crate) async fn run(node: Node, interval: Duration) {
             continue;
         }
 
-        (last_term, next_poll_ms) = (term, now_ms + ASK_INTERVAL_MS);
+        (last_term, next_poll_ms) = (term, now_ms + POLL_INTERVAL_MS);
         match term {
-            Some(term) => look(&node, term).await,
+            Some(term) => poll_members(&node, term).await,
             None => node.inner.cluster.programs.known.lock().clear(),
         }
     }
@@ -78,8 +78,8 @@ pub(crate) async fn run(node: Node, interval: Duration) {
 
 /// Polls the version of every member, and raises the feature level if all of them support a higher
 /// one.
-async fn look(node: &Node, term: u64) {
-    let _level_guard = node.inner.cluster.programs.settling.lock().await;
+async fn poll_members(node: &Node, term: u64) {
+    let _level_guard = node.inner.cluster.programs.level_lock.lock().await;
 
     let members = node.consensus().status().members;
     let queries = members.iter().map(|status| async {
@@ -88,7 +88,7 @@ async fn look(node: &Node, term: u64) {
             return (id, Some(own_program()));
         }
         let peer = node.inner.peers.peer(id);
-        let response = async { ask(node, &peer?).await };
+        let response = async { query_version(node, &peer?).await };
         (id, response.await.ok().flatten())
     });
     let programs = join_all(queries).await;
@@ -102,7 +102,7 @@ async fn look(node: &Node, term: u64) {
 
     let level = supported_by_all.unwrap_or(0).min(FEATURE_LEVEL_MAX);
     if level > node.local().feature_level()
-        && let Some(to) = Requirement::of(level)
+        && let Some(to) = Requirement::for_level(level)
     {
         tracing::info!(level, "raising the feature level: every member supports it");
         raise(node, to, term).await;
@@ -120,22 +120,22 @@ async fn raise(node: &Node, to: Requirement, term: u64) {
     }
 }
 
-fn own_program() -> Program {
+fn own_program() -> MemberInfo {
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    Program { version, feature_level: FEATURE_LEVEL_MAX, clock_ahead_ms: 0 }
+    MemberInfo { version, feature_level: FEATURE_LEVEL_MAX, clock_ahead_ms: 0 }
 }
 
 /// Parses the numeric components of `version`, for comparison.
-fn numbers(version: &str) -> Vec<u64> {
+fn version_numbers(version: &str) -> Vec<u64> {
     let core = version.split(['-', '+']).next().unwrap_or_default();
     core.split('.').map(|number| number.parse().unwrap_or(0)).collect()
 }
 
 /// Asks `peer` for its version. Returns `None` if that version does not understand the request.
-async fn ask(node: &Node, peer: &Peer) -> Result<Option<Program>, PeerError> {
-    let ahead_ms = compare_clocks(node);
-    let about = question(peer).await?;
-    Ok(about.map(|NodeFacts { version, feature_level, wall_ms, .. }| Program {
+async fn query_version(node: &Node, peer: &Peer) -> Result<Option<MemberInfo>, PeerError> {
+    let ahead_ms = measure_clock_skew(node);
+    let about = query_facts(peer).await?;
+    Ok(about.map(|NodeFacts { version, feature_level, wall_ms, .. }| MemberInfo {
         version,
         feature_level,
         clock_ahead_ms: ahead_ms(wall_ms),
@@ -145,7 +145,7 @@ async fn ask(node: &Node, peer: &Peer) -> Result<Option<Program>, PeerError> {
 /// Starts measuring another node's clock skew. Call this just before sending the request. The
 /// returned closure takes the wall-clock time from the response, and returns how far ahead the
 /// remote clock is, in milliseconds.
-pub(crate) fn compare_clocks(node: &Node) -> impl FnOnce(u64) -> i64 {
+pub(crate) fn measure_clock_skew(node: &Node) -> impl FnOnce(u64) -> i64 {
     let clock = node.inner.applier.clock.clone();
     let sent_ms = clock.wall_ms();
     let sent_us = clock.now_micros();
@@ -157,8 +157,8 @@ pub(crate) fn compare_clocks(node: &Node) -> impl FnOnce(u64) -> i64 {
 }
 
 /// Sends an `About` request. Returns `None` if the peer does not understand it.
-async fn question(peer: &Peer) -> Result<Option<NodeFacts>, PeerError> {
-    match peer.call(CallKind::About, Bytes::new(), ASK_PATIENCE).await {
+async fn query_facts(peer: &Peer) -> Result<Option<NodeFacts>, PeerError> {
+    match peer.call(CallKind::About, Bytes::new(), QUERY_TIMEOUT).await {
         Ok(response) => serde_json::from_slice(&response)
             .map(Some)
             .map_err(|err| PeerError::Failed(format!("cannot decode its answer: {err}"))),
@@ -170,7 +170,7 @@ async fn question(peer: &Peer) -> Result<Option<NodeFacts>, PeerError> {
 /// Handles an `About` request. A node without a cluster responds too, because it is queried before
 /// it joins.
 pub(crate) fn serve_about(node: &Node) -> Result<Bytes, String> {
-    let Program { version, feature_level, .. } = own_program();
+    let MemberInfo { version, feature_level, .. } = own_program();
     let (wall_ms, members) = (node.wall_ms(), node.inner.cluster.programs.known.lock().clone());
     let about = NodeFacts { version, feature_level, wall_ms, members };
     serde_json::to_vec(&about).map(Bytes::from).map_err(|err| err.to_string())
@@ -182,22 +182,28 @@ pub(crate) async fn admit<'a>(
     node: &'a Node,
     member: &Member,
 ) -> Result<MutexGuard<'a, ()>, Error> {
-    let guard = node.inner.cluster.programs.settling.lock().await;
+    let guard = node.inner.cluster.programs.level_lock.lock().await;
 
     // A previous leader may have raised the level in an entry that is not applied yet.
     let index = node.consensus().read_index().await?;
-    node.inner.applier.reached(index).await?;
+    node.inner.applier.wait_until_applied(index).await?;
 
-    knows(node, member, node.local().feature_level()).await.map_err(Error::Refused)?;
+    check_supports_level(node, member, node.local().feature_level())
+        .await
+        .map_err(Error::Refused)?;
     Ok(guard)
 }
 
 /// Checks that the version running on `member` supports `level`.
-pub(crate) async fn knows(node: &Node, member: &Member, level: FeatureLevel) -> Result<(), String> {
-    let Some(needed) = Requirement::of(level) else { return Ok(()) };
+pub(crate) async fn check_supports_level(
+    node: &Node,
+    member: &Member,
+    level: FeatureLevel,
+) -> Result<(), String> {
+    let Some(needed) = Requirement::for_level(level) else { return Ok(()) };
     let Member { node: id, peer_addr, .. } = member;
 
-    let response = question(&node.inner.peers.dial(*id, peer_addr, None)).await;
+    let response = query_facts(&node.inner.peers.dial(*id, peer_addr, None)).await;
     let about = response.map_err(|err| format!("node {id} at {peer_addr}: {err}"))?;
     if about.is_some_and(|about| about.feature_level >= needed.level()) {
         return Ok(());
@@ -212,10 +218,10 @@ pub(crate) async fn knows(node: &Node, member: &Member, level: FeatureLevel) -> 
 
 /// Describes each member that does not support `feature`. Returns nothing if `programs` is empty,
 /// which means that no leader has polled them.
-fn lacking(
+fn describe_unsupported(
     feature: Feature,
     members: &[NodeId],
-    programs: &BTreeMap<NodeId, Program>,
+    programs: &BTreeMap<NodeId, MemberInfo>,
 ) -> Vec<String> {
     if programs.is_empty() {
         return Vec::new();
@@ -232,10 +238,10 @@ fn lacking(
 impl NodeCluster<'_> {
     /// Waits briefly for `feature` to become active, and returns whether it did. The leader of a
     /// new cluster needs some time to poll all members.
-    pub async fn comes_into_force(self, feature: Feature) -> bool {
+    pub async fn wait_for_feature(self, feature: Feature) -> bool {
         let mut progress = self.node.inner.applier.progress();
         let waiting = progress.wait_for(|_| self.node.local().has(feature));
-        tokio::time::timeout(RAISE_PATIENCE, waiting).await.is_ok_and(|outcome| outcome.is_ok())
+        tokio::time::timeout(RAISE_TIMEOUT, waiting).await.is_ok_and(|outcome| outcome.is_ok())
     }
 
     /// Waits until `feature` is active. Fails with `Refused`, listing the members that do not
@@ -245,17 +251,17 @@ impl NodeCluster<'_> {
             return Ok(());
         }
 
-        let supports_feature = |program: &Program| program.feature_level >= feature.level();
-        let all_support = self.programs().await.values().all(supports_feature);
-        if all_support && self.comes_into_force(feature).await {
+        let supports_feature = |program: &MemberInfo| program.feature_level >= feature.level();
+        let all_support = self.member_versions().await.values().all(supports_feature);
+        if all_support && self.wait_for_feature(feature).await {
             return Ok(());
         }
 
-        let programs = self.programs().await;
+        let programs = self.member_versions().await;
         let members = self.node.consensus().status().members.into_iter();
         let members: Vec<NodeId> = members.map(|status| status.member.node).collect();
-        let unsupported = lacking(feature, &members, &programs);
-        match Requirement::of(feature.level()) {
+        let unsupported = describe_unsupported(feature, &members, &programs);
+        match Requirement::for_level(feature.level()) {
             Some(needed) if !unsupported.is_empty() => Err(Error::Refused(format!(
                 "this needs roost {} on every member: {}",
                 needed.version(),
@@ -266,14 +272,14 @@ impl NodeCluster<'_> {
     }
 
     /// Returns whether any member runs a newer version than this node, as during a rolling upgrade.
-    pub async fn has_later_member(self) -> bool {
-        let own = numbers(env!("CARGO_PKG_VERSION"));
-        self.programs().await.values().any(|program| numbers(&program.version) > own)
+    pub async fn has_newer_member(self) -> bool {
+        let own = version_numbers(env!("CARGO_PKG_VERSION"));
+        self.member_versions().await.values().any(|program| version_numbers(&program.version) > own)
     }
 
     /// Returns the members that do not respond to the leader. The list is empty if that is unknown.
-    pub async fn silent_members(self) -> Vec<NodeId> {
-        let programs = self.programs().await;
+    pub async fn unresponsive_members(self) -> Vec<NodeId> {
+        let programs = self.member_versions().await;
         let members = self.local_status().members.into_iter().map(|status| status.member.node);
         // The leader always knows its own version, so an empty map means that there is no
         // information.
@@ -282,17 +288,39 @@ impl NodeCluster<'_> {
 
     /// Returns the members' versions as known to the leader. The map is empty if the leader does
     /// not respond.
-    pub(crate) async fn programs(self) -> BTreeMap<NodeId, Program> {
+    pub(crate) async fn member_versions(self) -> BTreeMap<NodeId, MemberInfo> {
         match self.node.leadership().leader {
             Some(leader) if leader == self.node.id() => {
                 self.node.inner.cluster.programs.known.lock().clone()
             }
             Some(leader) => match self.node.inner.peers.peer(leader) {
-                Ok(peer) => question(&peer).await.ok().flatten().unwrap_or_default().members,
+                Ok(peer) => query_facts(&peer).await.ok().flatten().unwrap_or_default().members,
                 Err(_) => BTreeMap::new(),
             },
             None => BTreeMap::new(),
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeCluster<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `wait_for_feature`")]
+    pub async fn comes_into_force(self, feature: Feature) -> bool {
+        self.wait_for_feature(feature).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `has_newer_member`")]
+    pub async fn has_later_member(self) -> bool {
+        self.has_newer_member().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `unresponsive_members`")]
+    pub async fn silent_members(self) -> Vec<NodeId> {
+        self.unresponsive_members().await
     }
 }
 
@@ -319,7 +347,7 @@ mod tests {
     }
 
     /// Waits until the node's state has reached the feature `level`.
-    async fn level(node: &Node, level: FeatureLevel) {
+    async fn wait_for_level(node: &Node, level: FeatureLevel) {
         let mut progress = node.inner.applier.progress();
         let waiting = progress.wait_for(|_| node.local().feature_level() == level);
         tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the level").unwrap();
@@ -327,7 +355,7 @@ mod tests {
 
     /// Creates a znode and returns its ctime.
     async fn created_ms(node: &Node, path: &str) -> u64 {
-        node.done(SessionId::NONE, create(path, "")).await;
+        node.submit_ok(SessionId::NONE, create(path, "")).await;
         node.local().get(path).unwrap().stat().ctime_ms
     }
 
@@ -337,7 +365,7 @@ mod tests {
         let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
         nodes[0].cluster().init(vec![member(1), member(2)]).await.unwrap();
         for node in &nodes {
-            level(node, FEATURE_LEVEL_MAX).await;
+            wait_for_level(node, FEATURE_LEVEL_MAX).await;
         }
 
         // Timestamps go back when the wall clocks are corrected.
@@ -381,7 +409,7 @@ mod tests {
     async fn new_cluster_activates_features_within_the_timeout() {
         let node = Node::lone_at(&MemoryLinks::default(), 1).await;
         node.cluster().init(vec![member(1)]).await.unwrap();
-        assert!(node.cluster().comes_into_force(Feature::Users).await);
+        assert!(node.cluster().wait_for_feature(Feature::Users).await);
         node.stop().await;
     }
 
@@ -389,25 +417,25 @@ mod tests {
     fn error_names_the_members_that_lack_a_feature() {
         let program = |version: &str, feature_level| {
             let version = version.to_owned();
-            Program { version, feature_level, clock_ahead_ms: 0 }
+            MemberInfo { version, feature_level, clock_ahead_ms: 0 }
         };
         let known = BTreeMap::from([(1, program("0.5.0", 4)), (2, program("0.4.0", 3))]);
-        let lacking = |known| lacking(Feature::Keys, &[1, 2, 3], known);
+        let lacking = |known| describe_unsupported(Feature::Keys, &[1, 2, 3], known);
         assert_eq!(lacking(&known), ["node 2 runs 0.4.0", "node 3 does not answer"]);
         assert!(lacking(&BTreeMap::new()).is_empty());
     }
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        assert!(numbers("0.10.0") > numbers("0.9.3"));
-        assert!(numbers("1.0.0") > numbers("0.10.0"));
-        assert!(numbers("0.2.0-dev+1") <= numbers("0.2.0"));
+        assert!(version_numbers("0.10.0") > version_numbers("0.9.3"));
+        assert!(version_numbers("1.0.0") > version_numbers("0.10.0"));
+        assert!(version_numbers("0.2.0-dev+1") <= version_numbers("0.2.0"));
     }
 
     /// A stub of a node that runs the first version.
-    struct First;
+    struct FirstVersionNode;
 
-    impl Handler for First {
+    impl Handler for FirstVersionNode {
         fn call(
             &self,
             _: &Hello,
@@ -435,12 +463,12 @@ mod tests {
         let links = MemoryLinks::default();
         let node = Node::lone_at(&links, 1).await;
         node.cluster().init(vec![member(1)]).await.unwrap();
-        level(&node, FEATURE_LEVEL_MAX).await;
+        wait_for_level(&node, FEATURE_LEVEL_MAX).await;
 
         let acceptor = links.at("2:1").listen("2:1").await.unwrap();
         let identity = NodeIdentity::new(2, 0, Secret::new(b"a secret of tests"));
         let stop = CancellationToken::new();
-        tokio::spawn(serve(acceptor, identity, Arc::new(First), stop.clone()));
+        tokio::spawn(serve(acceptor, identity, Arc::new(FirstVersionNode), stop.clone()));
 
         let Err(Error::Refused(reason)) = node.cluster().add_learner(member(2)).await else {
             panic!()

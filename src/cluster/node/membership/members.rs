@@ -21,25 +21,25 @@ use super::addresses::{self, Addresses};
 use super::level;
 use super::own::invite;
 use crate::blocking;
-use crate::node::membership::BELONGS_NOWHERE;
+use crate::node::membership::NO_CLUSTER_PREFIX;
 use crate::node::{Node, NodeCluster};
 use crate::peer::{CallKind, PeerError};
 use crate::raft::MembershipChange;
 
 /// The timeout for an invitation, or for a request that the leader can serve immediately.
-pub(super) const ASK: Duration = Duration::from_secs(2);
+pub(super) const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for another member to report that its disk is empty.
-const ASK_EMPTY: Duration = Duration::from_millis(500);
+const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The message for a node that has never belonged to a cluster.
 const UNINITIALIZED: &str = "this node belongs to no cluster yet: run `roost init` to create one, `roost restore` to start one with a \
                              backup, or `roost join` to join one";
 /// How long a status request waits for the leader to prove that it can commit.
-const CONFIRM: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The low 32 bits of the id of a cluster created by version 0.2.0 or later. Older ids end in
 /// random bits. This tells every node which defaults apply, starting with the very first
 /// transaction.
-pub(super) const ID_END: u32 = 0x0200_c1d5;
+pub(super) const CLUSTER_ID_SUFFIX: u32 = 0x0200_c1d5;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum LeaderRequest {
@@ -76,15 +76,15 @@ impl NodeCluster<'_> {
     /// this again completes a partially created cluster.
     pub async fn init(self, members: Vec<Member>) -> Result<ClusterId, Error> {
         let node = self.node.clone();
-        self.node.carry_on(async move { node.cluster().found(members).await }).await?
+        self.node.run_detached(async move { node.cluster().create_cluster(members).await }).await?
     }
 
-    async fn found(self, members: Vec<Member>) -> Result<ClusterId, Error> {
-        if let Some(warning) = self.node.inner.cluster.membership.survivors() {
+    async fn create_cluster(self, members: Vec<Member>) -> Result<ClusterId, Error> {
+        if let Some(warning) = self.node.inner.cluster.membership.survivors_warning() {
             return Err(Error::Refused(warning));
         }
 
-        let cluster_id = self.unite(&members, ID_END).await?;
+        let cluster_id = self.enroll_members(&members, CLUSTER_ID_SUFFIX).await?;
         let members = members.into_iter().map(|member| (member.node, member)).collect();
         self.node.inner.consensus.initialize(members).await?;
         Ok(cluster_id)
@@ -92,7 +92,7 @@ impl NodeCluster<'_> {
 
     /// Assigns a new cluster id that ends in `id_suffix` to all `members`, none of which may have
     /// any state yet.
-    async fn unite(self, members: &[Member], id_suffix: u32) -> Result<ClusterId, Error> {
+    async fn enroll_members(self, members: &[Member], id_suffix: u32) -> Result<ClusterId, Error> {
         check_members(members)?;
         if !members.iter().any(|member| member.node == self.node.id()) {
             return Err(Error::Refused(format!(
@@ -110,8 +110,9 @@ impl NodeCluster<'_> {
             )));
         }
 
-        let member_addrs: Vec<_> = members.iter().flat_map(addresses::of).collect();
-        let probed = addresses::visit(self.node, self.node.cluster_id(), &member_addrs).await;
+        let member_addrs: Vec<_> = members.iter().flat_map(addresses::member_addresses).collect();
+        let probed =
+            addresses::probe_addresses(self.node, self.node.cluster_id(), &member_addrs).await;
         probed.map_err(Error::Refused)?;
 
         // Reuse the id from an earlier attempt that did not finish.
@@ -142,11 +143,12 @@ impl NodeCluster<'_> {
         members: Vec<Member>,
     ) -> Result<ClusterId, Error> {
         let node = self.node.clone();
-        let restoring = async move { node.cluster().begin_with(tree, before, members).await };
-        self.node.carry_on(restoring).await?
+        let restoring =
+            async move { node.cluster().create_cluster_from_backup(tree, before, members).await };
+        self.node.run_detached(restoring).await?
     }
 
-    async fn begin_with(
+    async fn create_cluster_from_backup(
         self,
         tree: Tree,
         before: Option<ClusterId>,
@@ -154,7 +156,9 @@ impl NodeCluster<'_> {
     ) -> Result<ClusterId, Error> {
         for member in members.iter().filter(|member| member.node != self.node.id()) {
             // Older versions do not support restored sessions that wait for their clients.
-            level::knows(self.node, member, FEATURE_LEVEL_MAX).await.map_err(Error::Refused)?;
+            level::check_supports_level(self.node, member, FEATURE_LEVEL_MAX)
+                .await
+                .map_err(Error::Refused)?;
         }
 
         // Two different initial states would diverge forever, so only one node may restore, and
@@ -170,8 +174,8 @@ impl NodeCluster<'_> {
 
         // Keep the suffix of the old id, because it selects the defaults that the clients are used
         // to.
-        let id_suffix = before.map_or(ID_END, |id| id as u32);
-        let cluster_id = self.unite(&members, id_suffix).await?;
+        let id_suffix = before.map_or(CLUSTER_ID_SUFFIX, |id| id as u32);
+        let cluster_id = self.enroll_members(&members, id_suffix).await?;
 
         let now_us = self.node.inner.applier.clock.wall_ms().saturating_mul(1_000);
         let node = self.node.clone();
@@ -181,7 +185,7 @@ impl NodeCluster<'_> {
 
         let members = members.into_iter().map(|member| (member.node, member)).collect();
         let storing =
-            self.node.inner.consensus.begin_with(&self.node.inner.snapshots, tree, members);
+            self.node.inner.consensus.bootstrap_from(&self.node.inner.snapshots, tree, members);
         storing.await.map_err(|reason| {
             Error::Io(format!(
                 "cannot store the state, so check node.data_dir of node {}, and repeat this: {reason}",
@@ -202,14 +206,15 @@ impl NodeCluster<'_> {
     /// responds.
     pub async fn status(self) -> Result<ClusterStatus, Error> {
         let mut status = self.node.inner.consensus.status();
-        let members_request = self.ask_leader(&LeaderRequest::Members, ASK);
-        let (members, programs) = futures::join!(members_request, self.programs());
+        let members_request =
+            self.request_from_leader(&LeaderRequest::Members, PEER_REQUEST_TIMEOUT);
+        let (members, programs) = futures::join!(members_request, self.member_versions());
 
-        status.obstacle = self.obstacle(members.as_deref()).await;
+        status.obstacle = self.write_obstacle(members.as_deref()).await;
         if let Ok(members) = members {
             status.members = members;
         }
-        Ok(self.described(ClusterStatus { programs, ..status }))
+        Ok(self.with_local_state(ClusterStatus { programs, ..status }))
     }
 
     /// Returns the status as this node knows it, without waiting. Other nodes may already know that
@@ -217,11 +222,11 @@ impl NodeCluster<'_> {
     pub fn known_status(self) -> ClusterStatus {
         let obstacle = self.node.readiness().err();
         let status = self.local_status();
-        self.described(ClusterStatus { obstacle, ..status })
+        self.with_local_state(ClusterStatus { obstacle, ..status })
     }
 
     /// Fills in the fields of `status` that come from the local state.
-    fn described(self, status: ClusterStatus) -> ClusterStatus {
+    fn with_local_state(self, status: ClusterStatus) -> ClusterStatus {
         let tree = self.node.local();
         ClusterStatus {
             cluster_id: self.node.cluster_id(),
@@ -236,14 +241,19 @@ impl NodeCluster<'_> {
 
     /// Returns why writes through this node would fail, if they would: no quorum confirms the
     /// leader, or this node is missing entries of the leader's log.
-    async fn obstacle(self, members: Result<&[MemberStatus], &Error>) -> Option<String> {
+    async fn write_obstacle(self, members: Result<&[MemberStatus], &Error>) -> Option<String> {
         if self.node.cluster_id().is_none() {
             return Some(
-                self.node.inner.cluster.membership.survivors().unwrap_or(UNINITIALIZED.into()),
+                self.node
+                    .inner
+                    .cluster
+                    .membership
+                    .survivors_warning()
+                    .unwrap_or(UNINITIALIZED.into()),
             );
         }
         let Some(leader) = self.node.leadership().leader else {
-            return Some("there is no leader".to_owned() + &self.empty_members().await);
+            return Some("there is no leader".to_owned() + &self.empty_members_advice().await);
         };
 
         // Confirm that everything the leader has replicated so far gets committed and applied here.
@@ -255,7 +265,7 @@ impl NodeCluster<'_> {
                 let index = loop {
                     match self.node.inner.barrier.read_index().await.ok() {
                         index if index >= last_matched => break index,
-                        _ => tokio::time::sleep(POLL).await,
+                        _ => tokio::time::sleep(POLL_INTERVAL).await,
                     }
                 };
                 // A new leader may return an index that is not committed yet.
@@ -267,25 +277,25 @@ impl NodeCluster<'_> {
                     .await
                     .is_ok()
             };
-            if matches!(tokio::time::timeout(CONFIRM, committing).await, Ok(true)) {
+            if matches!(tokio::time::timeout(CONFIRM_TIMEOUT, committing).await, Ok(true)) {
                 return None;
             }
         }
 
-        let empty = self.empty_members().await;
+        let empty = self.empty_members_advice().await;
         Some(format!("no majority confirms the last leader, node {leader}{empty}"))
     }
 
     /// Returns a suffix for a status message that names the members with empty disks and says what
     /// to do. The string is empty if there are none.
-    async fn empty_members(self) -> String {
+    async fn empty_members_advice(self) -> String {
         let members = self.local_status().members.into_iter().map(|status| status.member.node);
         let others = members.filter(|id| *id != self.node.id());
         let queries = join_all(others.map(async |id| {
             let response =
-                self.node.inner.peers.call(id, CallKind::Standing, Bytes::new(), ASK_EMPTY).await;
+                self.node.inner.peers.call(id, CallKind::Standing, Bytes::new(), EMPTY_CHECK_TIMEOUT).await;
             let is_empty =
-                matches!(response, Err(PeerError::Failed(message)) if message.starts_with(BELONGS_NOWHERE));
+                matches!(response, Err(PeerError::Failed(message)) if message.starts_with(NO_CLUSTER_PREFIX));
             is_empty.then(|| format!("node {id}"))
         }));
 
@@ -309,7 +319,7 @@ impl NodeCluster<'_> {
     }
 
     /// Sends `request` to the leader, or handles it locally if this node is the leader.
-    pub(super) async fn ask_leader(
+    pub(super) async fn request_from_leader(
         self,
         request: &LeaderRequest,
         timeout: Duration,
@@ -320,10 +330,10 @@ impl NodeCluster<'_> {
         let leader = self.node.leadership().leader.ok_or(Error::NoLeader)?;
 
         let response: LeaderResponse = if leader == self.node.id() {
-            answer(self.node, request).await
+            execute_request(self.node, request).await
         } else {
             let result =
-                self.node.inner.peers.ask(leader, CallKind::Status, request, timeout).await;
+                self.node.inner.peers.query(leader, CallKind::Status, request, timeout).await;
             result.map_err(|err| Error::Io(format!("the leader, node {leader}: {err}")))?
         };
         response
@@ -349,16 +359,16 @@ pub(crate) async fn serve(node: &Node, payload: &[u8]) -> Result<Bytes, String> 
     let request: LeaderRequest = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
     let leader = node.clone();
     let response = match request {
-        LeaderRequest::Members => answer(node, &request).await,
+        LeaderRequest::Members => execute_request(node, &request).await,
         change => {
-            let changing = async move { answer(&leader, &change).await };
-            node.carry_on(changing).await.map_err(|err| err.to_string())?
+            let changing = async move { execute_request(&leader, &change).await };
+            node.run_detached(changing).await.map_err(|err| err.to_string())?
         }
     };
     Ok(codec::encode(&response).into())
 }
 
-async fn answer(node: &Node, request: &LeaderRequest) -> LeaderResponse {
+async fn execute_request(node: &Node, request: &LeaderRequest) -> LeaderResponse {
     let result = match request {
         LeaderRequest::Members if node.is_leading() => Ok(()),
         LeaderRequest::Members => Err(Error::NoLeader),
@@ -404,7 +414,7 @@ async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
     let change = MembershipChange::Remove(id);
     // Check first, so that a rejected change does not mark the member's id as used.
     node.inner.consensus.check(&change).await?;
-    note_used(node, id).await?;
+    mark_id_used(node, id).await?;
     node.inner.consensus.change(&change).await
 }
 
@@ -412,7 +422,7 @@ async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
 ///
 /// This proposes a no-op transaction with the node as its origin. The transaction uses incarnation
 /// 0, which precedes the node's first start, so it cannot collide with real ones.
-async fn note_used(node: &Node, id: NodeId) -> Result<(), Error> {
+async fn mark_id_used(node: &Node, id: NodeId) -> Result<(), Error> {
     if node.local().origin_last(id).is_some() {
         return Ok(());
     }
@@ -439,8 +449,8 @@ pub(super) fn check_members(members: &[Member]) -> Result<(), Error> {
         }
     }
 
-    let member_addrs: Vec<_> = members.iter().flat_map(addresses::of).collect();
-    addresses::check(&member_addrs, &[]).map_err(Error::Refused)
+    let member_addrs: Vec<_> = members.iter().flat_map(addresses::member_addresses).collect();
+    addresses::validate_addresses(&member_addrs, &[]).map_err(Error::Refused)
 }
 
 #[cfg(test)]

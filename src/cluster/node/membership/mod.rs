@@ -29,7 +29,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use roost_core::checkup::RefusedClient;
+use roost_core::checkup::RejectedClient;
 use roost_core::limits::CLUSTER_CHANGES_MAX;
 use roost_core::types::NodeId;
 use roost_net::probe::NodeFinder;
@@ -38,15 +38,15 @@ use super::NodeCluster;
 use crate::ordered_watch;
 
 /// The prefix of the error that a node without a cluster returns. It is the same in all versions.
-pub(super) const BELONGS_NOWHERE: &str = "this node belongs to no cluster";
+pub(super) const NO_CLUSTER_PREFIX: &str = "this node belongs to no cluster";
 
 pub(super) struct ClusterState {
     pub(super) membership: Arc<own::Membership>,
     pub(super) participation: participation::ParticipationState,
     /// For each node, the last rejected process that ran on a copy of its data directory, with the
     /// number of such rejections since this node started.
-    pub(super) copies: Mutex<BTreeMap<NodeId, RefusedClient>>,
-    programs: level::Programs,
+    pub(super) copies: Mutex<BTreeMap<NodeId, RejectedClient>>,
+    programs: level::MemberVersions,
     /// The latest verdict of the `isolation` task.
     is_isolated: ordered_watch::Sender<bool>,
     /// Held while this node initializes a cluster from a backup. `true` once that has been
@@ -88,7 +88,10 @@ impl NodeCluster<'_> {
         node.spawn_essential("the task that finishes membership changes", finishing);
 
         let membership = node.inner.cluster.membership.clone();
-        node.spawn_essential("the task that follows the leader", membership.follow(node.clone()));
+        node.spawn_essential(
+            "the task that follows the leader",
+            membership.track_leadership(node.clone()),
+        );
 
         let raising = level::run(node.clone(), tick / 2);
         node.spawn_essential("the task for the feature level", raising);
@@ -96,7 +99,7 @@ impl NodeCluster<'_> {
         let isolating = isolation::run(node.clone());
         node.spawn_essential("the task that sends clients away from an isolated node", isolating);
 
-        participation::begin(node).await?;
+        participation::start(node).await?;
         let participating = participation::run(node.clone());
         node.spawn_essential("the task that checks the membership of this node", participating);
         Ok(())

@@ -13,7 +13,7 @@ use roost_core::types::{ClusterId, Error, Member, NodeId, ensure};
 use roost_net::clock::Clock;
 
 use super::identity::{Identity, Relation, Start, Starts};
-use super::members::{ASK, ID_END};
+use super::members::{CLUSTER_ID_SUFFIX, PEER_REQUEST_TIMEOUT};
 use crate::node::Node;
 use crate::node::peers::Peers;
 use crate::peer::{self, CallKind, Hello, PeerError, Secret};
@@ -22,7 +22,7 @@ use crate::storage::{LogRecord, WalHandle, Write};
 
 /// How long a member counts as running after its last call, in milliseconds. Members call each
 /// other every second.
-const PRESENT_MS: u64 = 3_000;
+const SURVIVOR_TIMEOUT_MS: u64 = 3_000;
 
 /// Members that treat this node as one of their own although it has no cluster, each with its
 /// cluster id and the time of its last call.
@@ -33,14 +33,14 @@ const PRESENT_MS: u64 = 3_000;
 struct Survivors(Mutex<BTreeMap<NodeId, (ClusterId, u64)>>);
 
 impl Survivors {
-    fn note(&self, from: NodeId, cluster: ClusterId, now_ms: u64) {
+    fn record(&self, from: NodeId, cluster: ClusterId, now_ms: u64) {
         self.0.lock().insert(from, (cluster, now_ms));
     }
 
     /// Returns a warning for the operator of the empty `node`, if any member has called recently.
     fn warning(&self, node: NodeId, now_ms: u64) -> Option<String> {
         let mut known = self.0.lock();
-        known.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) <= PRESENT_MS);
+        known.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) <= SURVIVOR_TIMEOUT_MS);
         let cluster = known.values().next()?.0;
 
         let nodes: Vec<String> = known.keys().map(ToString::to_string).collect();
@@ -62,7 +62,7 @@ type Invitation = (ClusterId, NodeId);
 pub(crate) struct Membership {
     identity: Mutex<Identity>,
     /// Serializes updates of the identity record.
-    storing: tokio::sync::Mutex<()>,
+    store_lock: tokio::sync::Mutex<()>,
     peer_identity: peer::NodeIdentity,
     wal: WalHandle,
     clock: Clock,
@@ -80,7 +80,7 @@ impl Membership {
     ) -> Arc<Membership> {
         Arc::new(Membership {
             identity: Mutex::new(identity),
-            storing: Default::default(),
+            store_lock: Default::default(),
             peer_identity,
             wal,
             changed_at_ms: Mutex::new(clock.now_ms()),
@@ -99,16 +99,16 @@ impl Membership {
 
     /// Records a call that only a fellow member would make. If this node has no cluster, that means
     /// it has lost its disk.
-    pub(crate) fn note_member(&self, caller: &Hello) {
+    pub(crate) fn record_member_call(&self, caller: &Hello) {
         if caller.cluster != 0 && self.cluster_id().is_none() {
             let now_ms = self.clock.now_ms();
-            self.survivors.note(caller.from, caller.cluster, now_ms);
+            self.survivors.record(caller.from, caller.cluster, now_ms);
         }
     }
 
     /// Returns a warning for an operator who is about to create a cluster here while members of the
     /// old one are still running.
-    pub(super) fn survivors(&self) -> Option<String> {
+    pub(super) fn survivors_warning(&self) -> Option<String> {
         let node = self.identity.lock().node;
         self.survivors.warning(node, self.clock.now_ms())
     }
@@ -117,12 +117,12 @@ impl Membership {
     /// says otherwise. A cluster that an older version created keeps the behaviour that its clients
     /// are used to.
     pub(crate) fn shows_to_curator(&self) -> bool {
-        self.cluster_id().is_some_and(|id| id as u32 == ID_END)
+        self.cluster_id().is_some_and(|id| id as u32 == CLUSTER_ID_SUFFIX)
     }
 
     /// Watches the leadership, recording when it last changed and how long each election took. Also
     /// keeps the Curator default in sync with the cluster id.
-    pub(super) async fn follow(self: Arc<Self>, node: Node) {
+    pub(super) async fn track_leadership(self: Arc<Self>, node: Node) {
         let clock = &self.clock;
         let applier = &node.inner.applier;
         let mut leadership = node.consensus().leadership();
@@ -142,7 +142,7 @@ impl Membership {
             } else if leader != previous_leader {
                 let election_us =
                     leaderless_since_us.take().map_or(0, |since_us| now_us - since_us);
-                applier.counters.elections.lock().took(election_us);
+                applier.counters.elections.lock().record_duration(election_us);
             }
 
             // A failed election does not count as a leader change.
@@ -162,7 +162,7 @@ impl Membership {
     /// Durably records that this node belongs to `cluster_id`. Fails if it already belongs to
     /// another cluster.
     pub(super) async fn adopt(&self, cluster_id: ClusterId) -> Result<(), String> {
-        self.store(|identity| match identity.cluster_id {
+        self.update_identity(|identity| match identity.cluster_id {
             own if own == cluster_id => Ok(false),
             0 => {
                 identity.cluster_id = cluster_id;
@@ -181,18 +181,18 @@ impl Membership {
 
     /// Applies `change` to the identity record, and waits until the result is durable. `change`
     /// returns whether it modified anything.
-    async fn store(
+    async fn update_identity(
         &self,
         change: impl FnOnce(&mut Identity) -> Result<bool, String>,
     ) -> Result<(), String> {
-        let _guard = self.storing.lock().await;
+        let _guard = self.store_lock.lock().await;
         let mut identity = self.identity.lock().clone();
         if !change(&mut identity)? {
             return Ok(());
         }
 
         let write = Write::Put(LogRecord::Identity, identity.encode().into());
-        let stored = raft::store(&self.wal, write).await;
+        let stored = raft::write_durably(&self.wal, write).await;
         stored.map_err(|err| match err.kind() {
             // The log has been closed.
             io::ErrorKind::BrokenPipe => "this node is stopping".to_owned(),
@@ -221,17 +221,17 @@ impl Membership {
         starts: &Starts,
         location: String,
     ) -> Result<(), String> {
-        self.store(|identity| {
+        self.update_identity(|identity| {
             let relation = identity.members.get(&member).map(|(known, _)| starts.relation(*known));
             match relation {
-                Some(Relation::Present) => return Ok(false),
+                Some(Relation::Current) => return Ok(false),
                 Some(Relation::Foreign) => {
                     return Err(format!("node {member} was started from another copy"));
                 }
                 Some(Relation::Earlier) | None => {}
             }
 
-            identity.members.insert(member, (starts.present(), location));
+            identity.members.insert(member, (starts.current(), location));
             Ok(true)
         })
         .await
@@ -239,7 +239,7 @@ impl Membership {
 
     /// Durably marks the data directory as unusable, for this process and all later ones.
     pub(super) async fn retire(&self, reason: &str) -> Result<(), String> {
-        self.store(|identity| {
+        self.update_identity(|identity| {
             identity.retired = Some(reason.to_owned());
             Ok(true)
         })
@@ -276,8 +276,10 @@ pub(super) async fn invite(
     member: &Member,
 ) -> Result<(), Error> {
     let payload = codec::encode::<Invitation>(&(cluster_id, member.node)).into();
-    let response =
-        peers.dial(member.node, &member.peer_addr, None).call(CallKind::Join, payload, ASK).await;
+    let response = peers
+        .dial(member.node, &member.peer_addr, None)
+        .call(CallKind::Join, payload, PEER_REQUEST_TIMEOUT)
+        .await;
 
     response.map(drop).map_err(|err| {
         // A client port with TLS does not respond, because it is waiting for a handshake that never
@@ -307,9 +309,9 @@ mod tests {
         let survivors = Survivors::default();
         assert_eq!(survivors.warning(1, 0), None);
 
-        survivors.note(3, 7, 1_000);
+        survivors.record(3, 7, 1_000);
         let warning = survivors.warning(1, 2_000).unwrap();
         assert!(warning.contains("node 3 still has the data of cluster"), "{warning}");
-        assert_eq!(survivors.warning(1, 1_001 + PRESENT_MS), None, "it was stopped");
+        assert_eq!(survivors.warning(1, 1_001 + SURVIVOR_TIMEOUT_MS), None, "it was stopped");
     }
 }

@@ -33,17 +33,19 @@ use roost_core::codec;
 use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::types::{MemberStatus, NodeId};
 
-use super::claim::{self, AtAddress, Claim, ClaimVerdict, MOVED_MS, NodeRecord, Step};
+use super::claim::{
+    self, AddressOccupant, Claim, ClaimStep, ClaimVerdict, MOVE_DELAY_MS, NodeRecord,
+};
 use crate::blocking;
 use crate::node::{Node, NodeCluster};
 use crate::ordered_watch;
 use crate::peer::{CallKind, PeerError};
 
-const ASK: Duration = Duration::from_secs(1);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between rounds of claims.
-const PAUSE: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between rounds until the node participates.
-const PAUSE_AT_START: Duration = Duration::from_millis(100);
+const STARTUP_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// The acknowledged indexes are saved once per this many rounds.
 const ROUNDS_PER_SAVE: u32 = 10;
 
@@ -54,45 +56,45 @@ pub(crate) enum Participation {
     Unknown,
     Member,
     /// The node must not participate any more, for the given reason.
-    Out(String),
+    Excluded(String),
 }
 
 /// This node's participation, which changes at most twice per process, and what it knows about the
 /// other members.
 pub(crate) struct ParticipationState {
-    present: ordered_watch::Sender<Participation>,
+    current: ordered_watch::Sender<Participation>,
     pub(in crate::node) acknowledged: Acknowledged,
     /// Whether this node participates but failed to reach a quorum in the last round.
     is_cut_off: AtomicBool,
     /// When the process started, in milliseconds.
-    since_ms: u64,
+    started_ms: u64,
     /// Whether the reason why this process is waiting has been logged.
-    has_said: AtomicBool,
+    has_logged_wait: AtomicBool,
 }
 
 impl ParticipationState {
     pub(crate) fn new(acknowledged: Acknowledged, started_ms: u64) -> ParticipationState {
         ParticipationState {
-            present: ordered_watch::channel(Participation::Unknown).0,
+            current: ordered_watch::channel(Participation::Unknown).0,
             acknowledged,
             is_cut_off: AtomicBool::new(false),
-            since_ms: started_ms,
-            has_said: AtomicBool::new(false),
+            started_ms,
+            has_logged_wait: AtomicBool::new(false),
         }
     }
 
     /// Returns whether this process has run for long enough that the original process, if it still
     /// existed, would have responded.
     fn may_have_moved(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.since_ms) >= MOVED_MS
+        now_ms.saturating_sub(self.started_ms) >= MOVE_DELAY_MS
     }
 
-    fn say_that_it_waits(&self, node: NodeId) {
-        if !self.has_said.swap(true, Relaxed) {
+    fn log_waiting_once(&self, node: NodeId) {
+        if !self.has_logged_wait.swap(true, Relaxed) {
             tracing::warn!(
                 "the other members do not find this process at the address of node {node}. If the node has moved, run `roost address`. \
                  Otherwise this process takes part after {} s, if enough other members answer and the node does not answer there",
-                MOVED_MS / 1_000
+                MOVE_DELAY_MS / 1_000
             );
         }
     }
@@ -104,21 +106,21 @@ impl ParticipationState {
     }
 
     /// Returns why this node has been excluded, if it has.
-    pub(crate) fn out(&self) -> Option<String> {
-        match &*self.present.borrow() {
-            Participation::Out(reason) => Some(reason.clone()),
+    pub(crate) fn exclusion_reason(&self) -> Option<String> {
+        match &*self.current.borrow() {
+            Participation::Excluded(reason) => Some(reason.clone()),
             _ => None,
         }
     }
 
     /// Fails if this node must not accept consensus messages, either yet or any more.
     pub(crate) fn check(&self) -> Result<(), String> {
-        match &*self.present.borrow() {
+        match &*self.current.borrow() {
             Participation::Member => Ok(()),
             Participation::Unknown => {
                 Err("this node is still starting: it checks with the other members whether its data are complete".into())
             }
-            Participation::Out(reason) => Err(reason.clone()),
+            Participation::Excluded(reason) => Err(reason.clone()),
         }
     }
 }
@@ -132,24 +134,24 @@ impl NodeCluster<'_> {
     }
 
     /// Waits until the other members have confirmed this node.
-    pub(crate) async fn takes_part(self) {
-        let mut participation = self.node.inner.cluster.participation.present.subscribe();
+    pub(crate) async fn wait_until_participating(self) {
+        let mut participation = self.node.inner.cluster.participation.current.subscribe();
         // The sender lives as long as the node.
         drop(participation.wait_for(|participation| *participation == Participation::Member).await);
     }
 
     /// Returns whether the cluster has excluded this node. This is one of the causes that
     /// [`Node::fatal`] reports.
-    pub fn is_out(self) -> bool {
-        self.node.inner.cluster.participation.out().is_some()
+    pub fn is_excluded(self) -> bool {
+        self.node.inner.cluster.participation.exclusion_reason().is_some()
     }
 }
 
 /// Makes a new process's first attempt to participate. Fails with the reason if it is excluded. If
 /// too few members respond, [`run`] keeps trying.
-pub(crate) async fn begin(node: &Node) -> Result<(), String> {
-    ask_as_started(node).await;
-    node.inner.cluster.participation.out().map_or(Ok(()), Err)
+pub(crate) async fn start(node: &Node) -> Result<(), String> {
+    try_to_participate(node).await;
+    node.inner.cluster.participation.exclusion_reason().map_or(Ok(()), Err)
 }
 
 /// Repeats the claim until the node is excluded or stops.
@@ -157,11 +159,11 @@ pub(crate) async fn run(node: Node) {
     for round in 1.. {
         let participation = &node.inner.cluster.participation;
         let is_member = participation.check().is_ok();
-        tokio::time::sleep(if is_member { PAUSE } else { PAUSE_AT_START }).await;
+        tokio::time::sleep(if is_member { ROUND_INTERVAL } else { STARTUP_ROUND_INTERVAL }).await;
         if is_member {
-            ask_as_member(&node).await;
+            recheck_membership(&node).await;
         } else {
-            ask_as_started(&node).await;
+            try_to_participate(&node).await;
         }
 
         if round % ROUNDS_PER_SAVE == 0 {
@@ -171,27 +173,27 @@ pub(crate) async fn run(node: Node) {
             drop(saved.await);
         }
 
-        if participation.out().is_some() {
+        if participation.exclusion_reason().is_some() {
             return;
         }
     }
 }
 
 /// Checks that a participating node is still a member, and whether it can reach a quorum.
-async fn ask_as_member(node: &Node) {
-    let (standing, _) = ask(node, Step::Acts).await;
+async fn recheck_membership(node: &Node) {
+    let (standing, _) = send_claims(node, ClaimStep::Acts).await;
     node.inner.cluster.participation.is_cut_off.store(standing == Participation::Unknown, Relaxed);
-    if let Participation::Out(reason) = standing {
+    if let Participation::Excluded(reason) = standing {
         leave(node, reason).await;
     }
 }
 
 /// Asks for permission to participate and, if it is granted, registers this start and joins
 /// consensus.
-async fn ask_as_started(node: &Node) {
-    let (mut standing, mut term) = ask(node, Step::Asks).await;
+async fn try_to_participate(node: &Node) {
+    let (mut standing, mut term) = send_claims(node, ClaimStep::Asks).await;
     if standing == Participation::Member {
-        (standing, term) = ask(node, Step::Registers).await;
+        (standing, term) = send_claims(node, ClaimStep::Registers).await;
     }
 
     match standing {
@@ -199,29 +201,29 @@ async fn ask_as_started(node: &Node) {
         Participation::Member => {
             // This fails only if consensus has stopped.
             if node.consensus().abstain(term).await.is_ok() {
-                node.inner.cluster.participation.present.set(Participation::Member);
-                node.consensus().let_stand(true);
+                node.inner.cluster.participation.current.set(Participation::Member);
+                node.consensus().set_may_campaign(true);
             }
         }
-        Participation::Out(reason) => leave(node, reason).await,
+        Participation::Excluded(reason) => leave(node, reason).await,
     }
 }
 
 /// Stops participating, and retires the data directory.
 async fn leave(node: &Node, why: String) {
     tracing::warn!(%why, "this process does not belong to the cluster and stops serving");
-    node.consensus().let_stand(false);
+    node.consensus().set_may_campaign(false);
 
     let membership = node.inner.cluster.membership.clone();
     let reason = why.clone();
     // The write continues past the timeout rather than being cancelled, so that a later write of
     // the same record cannot undo it.
     let retiring = node.inner.tasks.spawn(async move { membership.retire(&reason).await });
-    if !matches!(tokio::time::timeout(ASK, retiring).await, Ok(Ok(Ok(())))) {
+    if !matches!(tokio::time::timeout(CLAIM_TIMEOUT, retiring).await, Ok(Ok(Ok(())))) {
         tracing::warn!("cannot mark the data directory as unusable: do not use it again");
     }
 
-    node.inner.cluster.participation.present.set(Participation::Out(why));
+    node.inner.cluster.participation.current.set(Participation::Excluded(why));
 }
 
 /// Sends one round of claims to the members. Returns the resulting participation and the highest
@@ -229,9 +231,9 @@ async fn leave(node: &Node, why: String) {
 ///
 /// For `ClaimStep::Asks`, the leader's consent is sufficient. Otherwise enough voters must agree to
 /// form a quorum together with this node, which it needs anyway. See [`claim`].
-async fn ask(node: &Node, step: Step) -> (Participation, u64) {
+async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
     let participation = &node.inner.cluster.participation;
-    let claim = Claim::of(node, step);
+    let claim = Claim::new(node, step);
     let payload = Bytes::from(codec::encode(&claim));
     let members = node.cluster().local_status().members;
     let voters = members.iter().filter(|status| status.voter).count();
@@ -240,35 +242,41 @@ async fn ask(node: &Node, step: Step) -> (Participation, u64) {
 
     // The first step also calls this node's own address, where a copy would find the original.
     let recipients =
-        members.iter().filter(|status| status.member.node != node.id() || step == Step::Asks);
+        members.iter().filter(|status| status.member.node != node.id() || step == ClaimStep::Asks);
     let mut responses: FuturesUnordered<_> = recipients
         .map(|status| {
-            let response =
-                node.inner.peers.call(status.member.node, CallKind::Standing, payload.clone(), ASK);
+            let response = node.inner.peers.call(
+                status.member.node,
+                CallKind::Standing,
+                payload.clone(),
+                CLAIM_TIMEOUT,
+            );
             async move { (status, response.await) }
         })
         .collect();
 
-    let mut agreed = Agreed::default();
+    let mut agreed = Consents::default();
     let mut term = 0;
     let mut has_leader_consent = false;
-    let is_enough = |agreed: Agreed| match step {
-        Step::Acts => agreed.all >= voters / 2,
+    let is_enough = |agreed: Consents| match step {
+        ClaimStep::Acts => agreed.all >= voters / 2,
         _ => {
-            agreed.here >= voters / 2
-                || participation.may_have_moved(node.now_ms()) && agreed.is_free(voters, others)
+            agreed.at_address >= voters / 2
+                || participation.may_have_moved(node.now_ms()) && agreed.allows_move(voters, others)
         }
     };
     let mut legacy_objection = None;
 
     while let Some((MemberStatus { member, voter, .. }, response)) = responses.next().await {
         let is_own = member.node == node.id();
-        let Some((verdict, is_older)) = read(node.id(), &claim, response) else { continue };
-        participation.acknowledged.learn(verdict.known.acknowledged.iter().copied());
+        let Some((verdict, is_older)) = decode_verdict(node.id(), &claim, response) else {
+            continue;
+        };
+        participation.acknowledged.merge(verdict.known.acknowledged.iter().copied());
         match verdict.objection {
             _ if is_own && is_older => {
-                let reason = claim::runs_already(node.id(), &member.peer_addr);
-                return (Participation::Out(reason), term);
+                let reason = claim::already_running_objection(node.id(), &member.peer_addr);
+                return (Participation::Excluded(reason), term);
             }
             // An older version does not probe for the original, which may be at this node's
             // address, so wait for the other responses.
@@ -276,33 +284,37 @@ async fn ask(node: &Node, step: Step) -> (Participation, u64) {
                 legacy_objection = Some(reason);
                 continue;
             }
-            Some(reason) => return (Participation::Out(reason), term),
+            Some(reason) => return (Participation::Excluded(reason), term),
             None if is_own => continue,
             None => {}
         }
 
         if let Some(their_claim) = &verdict.claim {
-            claim::accept_answerer(node, member.node, their_claim).await;
+            claim::accept_responder(node, member.node, their_claim).await;
         }
         term = term.max(verdict.term);
         if *voter {
             agreed.add(verdict.found);
         }
 
-        let is_at_address = verdict.found == AtAddress::Itself;
+        let is_at_address = verdict.found == AddressOccupant::Itself;
         has_leader_consent =
-            verdict.known.leads && is_at_address && !is_older && step == Step::Asks;
-        if has_leader_consent || step == Step::Registers && is_enough(agreed) {
+            verdict.known.leads && is_at_address && !is_older && step == ClaimStep::Asks;
+        if has_leader_consent || step == ClaimStep::Registers && is_enough(agreed) {
             break;
         }
     }
 
-    if step == Step::Asks && !has_leader_consent && !is_enough(agreed) && agreed.all > agreed.here {
-        participation.say_that_it_waits(node.id());
+    if step == ClaimStep::Asks
+        && !has_leader_consent
+        && !is_enough(agreed)
+        && agreed.all > agreed.at_address
+    {
+        participation.log_waiting_once(node.id());
     }
 
     let standing = match legacy_objection {
-        Some(reason) => Participation::Out(reason),
+        Some(reason) => Participation::Excluded(reason),
         None if has_leader_consent || is_enough(agreed) => Participation::Member,
         None => Participation::Unknown,
     };
@@ -312,30 +324,31 @@ async fn ask(node: &Node, step: Step) -> (Participation, u64) {
 /// Counts the voters that consent to a process participating, by what they found at its node's
 /// address.
 #[derive(Clone, Copy, Debug, Default)]
-struct Agreed {
+struct Consents {
     all: usize,
     /// The voters that found this process there.
-    here: usize,
+    at_address: usize,
     /// The voters that found either this process or a closed port.
     certain: usize,
 }
 
-impl Agreed {
-    fn add(&mut self, found: AtAddress) {
+impl Consents {
+    fn add(&mut self, found: AddressOccupant) {
         self.all += 1;
-        self.here += usize::from(found == AtAddress::Itself);
-        self.certain += usize::from(matches!(found, AtAddress::Itself | AtAddress::Nobody));
+        self.at_address += usize::from(found == AddressOccupant::Itself);
+        self.certain +=
+            usize::from(matches!(found, AddressOccupant::Itself | AddressOccupant::Nobody));
     }
 
     /// Returns whether the consents suffice for a process that is not at its node's address.
-    fn is_free(self, voters: usize, others: usize) -> bool {
+    fn allows_move(self, voters: usize, others: usize) -> bool {
         self.certain >= voters / 2 || self.all >= voters.div_ceil(2).min(others)
     }
 }
 
 /// Decodes a member's verdict on `claim`, and also returns whether the member runs a version before
 /// 0.4.0. Returns `None` if there is no usable response.
-fn read(
+fn decode_verdict(
     node: NodeId,
     claim: &Claim,
     response: Result<Bytes, PeerError>,
@@ -355,7 +368,7 @@ fn read(
 }
 
 /// The name of the file in the data directory that holds one `<node> <log index>` line per member.
-pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
+pub(crate) const ACKNOWLEDGED_FILE: &str = "acknowledged";
 
 /// The last committed log index that each member has acknowledged.
 ///
@@ -391,7 +404,7 @@ impl Acknowledged {
     }
 
     /// Merges `reported` indexes into the known ones, which never decrease.
-    pub(crate) fn learn(&self, reported: impl IntoIterator<Item = (NodeId, u64)>) {
+    pub(crate) fn merge(&self, reported: impl IntoIterator<Item = (NodeId, u64)>) {
         let mut known = self.known.lock();
         for (node, index) in reported {
             let current = known.indexes.entry(node).or_default();
@@ -420,6 +433,16 @@ impl Acknowledged {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeCluster<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `is_excluded`")]
+    pub fn is_out(self) -> bool {
+        self.is_excluded()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -427,10 +450,10 @@ mod tests {
     #[test]
     fn acknowledged_indexes_only_grow_and_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join(ACKNOWLEDGED);
+        let file = dir.path().join(ACKNOWLEDGED_FILE);
         let first = Acknowledged::open(Some(file.clone()));
-        first.learn([(1, 10), (2, 20)]);
-        first.learn([(1, 9), (2, 21)]);
+        first.merge([(1, 10), (2, 20)]);
+        first.merge([(1, 9), (2, 21)]);
         assert_eq!(first.all(), [(1, 10), (2, 21)]);
 
         first.save();

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use roost_core::checkup::Busy;
+use roost_core::checkup::BusyClient;
 
 use crate::node::NodeMonitoring;
 
 /// On average, one in this many requests is counted.
-const SAMPLE: u64 = 16;
+const SAMPLE_RATIO: u64 = 16;
 /// The number of counters. A request that makes up more than `1 / COUNTERS` of the samples is
 /// guaranteed to be tracked.
 const COUNTERS: usize = 64;
@@ -27,7 +27,7 @@ const SHOWN_CHARS: usize = 200;
 type Key = (String, String);
 
 #[derive(Default)]
-pub(crate) struct Requests {
+pub(crate) struct RequestSampler {
     count: AtomicU64,
     window: Mutex<Window>,
 }
@@ -37,7 +37,7 @@ struct Window {
     since_ms: u64,
     counts: HashMap<Key, u64>,
     /// The busy clients of the previous window.
-    busy: Vec<Busy>,
+    busy: Vec<BusyClient>,
 }
 
 impl Window {
@@ -49,8 +49,8 @@ impl Window {
         }
 
         let busy = self.counts.drain().filter_map(|((address, request), count)| {
-            let per_s = count * SAMPLE * 1_000 / elapsed_ms;
-            (per_s >= BUSY_PER_S).then_some(Busy { address, request, per_s })
+            let per_s = count * SAMPLE_RATIO * 1_000 / elapsed_ms;
+            (per_s >= BUSY_PER_S).then_some(BusyClient { address, request, per_s })
         });
         self.busy = busy.collect();
         self.busy.sort_by(|a, b| (b.per_s, &a.address).cmp(&(a.per_s, &b.address)));
@@ -73,12 +73,17 @@ impl Window {
     }
 }
 
-impl Requests {
-    fn note(&self, now_ms: impl FnOnce() -> u64, address: &str, request: impl FnOnce() -> String) {
+impl RequestSampler {
+    fn record(
+        &self,
+        now_ms: impl FnOnce() -> u64,
+        address: &str,
+        request: impl FnOnce() -> String,
+    ) {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         // Fibonacci hashing spreads the samples evenly, regardless of the order in which clients
         // send requests.
-        if number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >= u64::MAX / SAMPLE {
+        if number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >= u64::MAX / SAMPLE_RATIO {
             return;
         }
 
@@ -88,7 +93,7 @@ impl Requests {
         window.count((address.to_owned(), request));
     }
 
-    fn latest(&self, now_ms: u64) -> Vec<Busy> {
+    fn latest(&self, now_ms: u64) -> Vec<BusyClient> {
         let mut window = self.window.lock();
         window.roll(now_ms);
         window.busy.clone()
@@ -98,14 +103,24 @@ impl Requests {
 impl NodeMonitoring<'_> {
     /// Records a read by the client at `address`. `request` produces a human-readable description,
     /// and is called only if the read is sampled.
-    pub fn note_request(self, address: &str, request: impl FnOnce() -> String) {
-        self.node.inner.monitoring.requests.note(|| self.node.now_ms(), address, request);
+    pub fn record_request(self, address: &str, request: impl FnOnce() -> String) {
+        self.node.inner.monitoring.requests.record(|| self.node.now_ms(), address, request);
     }
 
     /// Returns the clients that repeated a request at a high rate during the last minute, busiest
     /// first.
-    pub(crate) fn busy_clients(self) -> Vec<Busy> {
+    pub(crate) fn busy_clients(self) -> Vec<BusyClient> {
         self.node.inner.monitoring.requests.latest(self.node.now_ms())
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeMonitoring<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_request`")]
+    pub fn note_request(self, address: &str, request: impl FnOnce() -> String) {
+        self.record_request(address, request)
     }
 }
 
@@ -115,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_client_in_a_tight_loop_is_found_among_thousands_of_others() {
-        let requests = Requests::default();
+        let requests = RequestSampler::default();
         // One client sends 500 requests per second, and all others together send as many.
         for n in 0..60_000u64 {
             let now_ms = WINDOW_MS + n;
@@ -123,7 +138,7 @@ mod tests {
                 0 => ("10.0.0.5".to_owned(), "GET /v1/services/web".to_owned()),
                 _ => (format!("10.0.1.{}", n % 199), format!("GET /v1/services/{}", n % 997)),
             };
-            requests.note(|| now_ms, &address, || request);
+            requests.record(|| now_ms, &address, || request);
         }
 
         let found = requests.latest(2 * WINDOW_MS);

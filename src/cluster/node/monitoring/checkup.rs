@@ -8,30 +8,30 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use roost_core::checkup::{
-    COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsAnswer, Urgency, examine,
+    COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency, examine,
 };
 use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
 
 use crate::blocking;
-use crate::node::access::refusals::is_news;
-use crate::node::membership::level::compare_clocks;
+use crate::node::access::refusals::is_recent;
+use crate::node::membership::level::measure_clock_skew;
 use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::peer::{CallKind, PeerError};
 
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The suffix of the error that a node returns for a request it does not understand. It is the same
 /// in all versions.
 const UNKNOWN_KIND: &str = "is known here";
 
 /// The minimum interval between the checkups for the `roost_problems` metric.
-const EXAMINED_EVERY: Duration = Duration::from_secs(60);
+const CHECKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum pause after a checkup, as a multiple of the checkup's duration.
-const REST: u32 = 200;
+const PAUSE_FACTOR: u32 = 200;
 
 /// Information about the process that hosts the node.
 #[derive(Clone, Default)]
-pub struct Surroundings {
+pub struct ProcessInfo {
     /// The settings that should be equal on all nodes, by configuration key.
     pub settings: BTreeMap<String, String>,
     /// Returns the metrics that are collected outside the node.
@@ -45,9 +45,9 @@ impl NodeMonitoring<'_> {
     /// per member, plus O(znodes).
     pub async fn checkup(self, authority: Vec<AclId>) -> Result<Checkup, Error> {
         let status = self.node.cluster().status().await?;
-        let members = self.ask_all(&status.members).await;
+        let members = self.collect_facts(&status.members).await;
         let has_responded =
-            |member: &&CheckedMember| !matches!(member.answer, FactsAnswer::Nothing(_));
+            |member: &&CheckedMember| !matches!(member.answer, FactsResponse::Nothing(_));
         let answered = members.iter().filter(has_responded).map(|member| member.node).collect();
 
         let tree = self.node.local();
@@ -76,42 +76,42 @@ impl NodeMonitoring<'_> {
 
     /// Collects the facts that each member reports about itself.
     pub async fn members(self) -> Vec<CheckedMember> {
-        self.ask_all(&self.node.cluster().local_status().members).await
+        self.collect_facts(&self.node.cluster().local_status().members).await
     }
 
-    async fn ask_all(self, members: &[MemberStatus]) -> Vec<CheckedMember> {
+    async fn collect_facts(self, members: &[MemberStatus]) -> Vec<CheckedMember> {
         let queries = members.iter().map(async |status| {
             let node = status.member.node;
             let answer = if node == self.node.id() {
-                FactsAnswer::Facts(Box::new(self.facts()), 0)
+                FactsResponse::Facts(Box::new(self.local_facts()), 0)
             } else {
-                self.ask_other(node).await
+                self.query_facts(node).await
             };
             CheckedMember { node, is_voter: status.voter, lag: status.lag, answer }
         });
         join_all(queries).await
     }
 
-    async fn ask_other(self, node: NodeId) -> FactsAnswer {
-        let ahead_ms = compare_clocks(self.node);
+    async fn query_facts(self, node: NodeId) -> FactsResponse {
+        let ahead_ms = measure_clock_skew(self.node);
         let response =
-            self.node.inner.peers.call(node, CallKind::Facts, Bytes::new(), ASK_PATIENCE).await;
+            self.node.inner.peers.call(node, CallKind::Facts, Bytes::new(), QUERY_TIMEOUT).await;
 
         match response.map(|bytes| serde_json::from_slice::<Facts>(&bytes)) {
             Ok(Ok(facts)) => {
                 let ahead_ms = ahead_ms(facts.wall_ms);
-                FactsAnswer::Facts(Box::new(facts), ahead_ms)
+                FactsResponse::Facts(Box::new(facts), ahead_ms)
             }
-            Ok(Err(err)) => FactsAnswer::Nothing(format!("cannot decode its answer: {err}")),
+            Ok(Err(err)) => FactsResponse::Nothing(format!("cannot decode its answer: {err}")),
             Err(PeerError::Failed(message)) if message.ends_with(UNKNOWN_KIND) => {
-                FactsAnswer::Older
+                FactsResponse::Older
             }
-            Err(err) => FactsAnswer::Nothing(err.to_string()),
+            Err(err) => FactsResponse::Nothing(err.to_string()),
         }
     }
 
-    fn facts(self) -> Facts {
-        let Surroundings { settings, gauges, certificate } =
+    fn local_facts(self) -> Facts {
+        let ProcessInfo { settings, gauges, certificate } =
             &self.node.inner.monitoring.surroundings;
         let process_gauges = gauges.as_ref().map(|gauges| gauges()).unwrap_or_default();
         let gauges = self.gauges().into_iter().chain(process_gauges);
@@ -119,7 +119,7 @@ impl NodeMonitoring<'_> {
 
         let wall_ms = self.node.wall_ms();
         let mut copies = self.node.inner.cluster.copies.lock().clone();
-        copies.retain(|_, rejection| is_news(rejection, wall_ms));
+        copies.retain(|_, rejection| is_recent(rejection, wall_ms));
 
         Facts {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -143,7 +143,7 @@ impl NodeMonitoring<'_> {
 impl Node {
     /// Periodically runs a checkup while this node is the leader, to feed
     /// [`NodeMonitoring::problems`]. Never returns.
-    pub async fn look_for_problems(self) {
+    pub async fn run_periodic_checkups(self) {
         let clock = self.inner.applier.clock.clone();
         loop {
             let started_us = clock.now_micros();
@@ -162,12 +162,24 @@ impl Node {
             *self.inner.monitoring.problems.lock() = counts;
 
             let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
-            tokio::time::sleep(EXAMINED_EVERY.max(took * REST)).await;
+            tokio::time::sleep(CHECKUP_INTERVAL.max(took * PAUSE_FACTOR)).await;
         }
     }
 }
 
 /// Handles another node's request for this node's facts.
 pub(crate) fn serve(node: &Node) -> Result<Bytes, String> {
-    serde_json::to_vec(&node.monitoring().facts()).map(Bytes::from).map_err(|err| err.to_string())
+    serde_json::to_vec(&node.monitoring().local_facts())
+        .map(Bytes::from)
+        .map_err(|err| err.to_string())
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Node {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `run_periodic_checkups`")]
+    pub async fn look_for_problems(self) {
+        self.run_periodic_checkups().await
+    }
 }

@@ -7,22 +7,22 @@ use roost_core::limits::{
 };
 use roost_core::types::{Silence, Zxid};
 
-use crate::node::apply::applier::{Applier, Tasks};
+use crate::node::apply::applier::{Applier, OperationStats};
 use crate::node::apply::spread;
 use crate::node::{Gauge, Inner, NodeMonitoring};
 use crate::storage::StorageStats;
 
 /// A node's statistics since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Measures {
+pub struct NodeStats {
     /// Leader changes, and the time without a leader before each one.
-    pub elections: Tasks,
+    pub elections: OperationStats,
     /// Entries that the node proposed as the leader, timed until they were applied locally.
-    pub proposals: Tasks,
+    pub proposals: OperationStats,
     /// Durable commits to the log.
-    pub log_commits: Tasks,
+    pub log_commits: OperationStats,
     /// Snapshots that the node has taken.
-    pub snapshots: Tasks,
+    pub snapshots: OperationStats,
     /// The zxid of the latest snapshot, and when it was completed, in milliseconds since the Unix
     /// epoch.
     pub last_snapshot: Option<(Zxid, u64)>,
@@ -34,7 +34,7 @@ pub struct Measures {
     pub leading_ms: Option<u64>,
 }
 
-impl Measures {
+impl NodeStats {
     /// Returns the last, smallest and largest size of the proposed entries in bytes, with -1 for
     /// each if there has been none. Returns `None` unless the node is the leader.
     pub fn leading_proposal_bytes(&self) -> Option<(i64, i64, i64)> {
@@ -48,20 +48,24 @@ impl Measures {
 
 impl NodeMonitoring<'_> {
     /// Returns this node's statistics since it started.
-    pub fn measures(self) -> Measures {
+    pub fn stats(self) -> NodeStats {
         let counters = &self.node.inner.applier.counters;
         let log = self.node.inner.wal.stats();
         let snapshots = self.node.inner.snapshots.stats();
         let is_leader = self.node.is_leading();
 
-        Measures {
+        NodeStats {
             elections: *counters.elections.lock(),
             proposals: *counters.proposals.lock(),
-            log_commits: Tasks { count: log.commits, us: log.commit_micros_sum, bytes: None },
+            log_commits: OperationStats {
+                count: log.commits,
+                us: log.commit_micros_sum,
+                bytes: None,
+            },
             last_snapshot: snapshots.last,
-            snapshots: Tasks { count: snapshots.count, us: snapshots.us, bytes: None },
+            snapshots: OperationStats { count: snapshots.count, us: snapshots.us, bytes: None },
             expired: counters.expired_as_leader.load(Ordering::Relaxed),
-            reads_waiting: self.node.inner.barrier.waiting(),
+            reads_waiting: self.node.inner.barrier.queue_len(),
             leading_ms: is_leader.then(|| self.node.inner.cluster.membership.unchanged_ms()),
         }
     }
@@ -88,8 +92,8 @@ impl NodeMonitoring<'_> {
 
         let (watches, (channels, notices, delayed_channels), window_ms, events_per_s) = {
             let mut subscribers = applier.subscribers.lock();
-            let window_ms = subscribers.pacer.note(now_ms, 0);
-            let events_per_s = subscribers.events.note(now_ms, 0);
+            let window_ms = subscribers.pacer.record(now_ms, 0);
+            let events_per_s = subscribers.events.record(now_ms, 0);
             (subscribers.hub.counters(), subscribers.channels.counts(), window_ms, events_per_s)
         };
 
@@ -138,7 +142,7 @@ impl NodeMonitoring<'_> {
             ("roost_line_notices", notices as f64),
             ("roost_notify_window_seconds", window_ms as f64 / 1e3),
             ("roost_notify_deferred", (delayed_channels + watches.held) as f64),
-            ("roost_notify_active", spread::active(tree.policies(), events_per_s) as f64),
+            ("roost_notify_active", spread::count_active(tree.policies(), events_per_s) as f64),
             ("roost_watch_changes", watches.published as f64),
             ("roost_watch_messages", watches.delivered as f64),
             ("roost_watch_overflows", watches.overflows as f64),
@@ -157,11 +161,11 @@ impl NodeMonitoring<'_> {
             ("roost_watched_paths_max", FILTERS_MAX as f64),
         ];
 
-        gauges.extend(expired(applier));
+        gauges.extend(expiry_gauges(applier));
         gauges.extend(self.vital_gauges());
         gauges.extend(self.node.sessions().arrival_gauges());
         gauges.extend(self.node.sessions().unread_gauges());
-        gauges.extend(storage(&wal.stats()));
+        gauges.extend(storage_gauges(&wal.stats()));
         gauges
     }
 }
@@ -172,7 +176,7 @@ pub(super) fn flag(is_true: bool) -> f64 {
 }
 
 /// Returns the number of sessions that have expired since this node started, by reason.
-fn expired(applier: &Applier) -> [Gauge; 3] {
+fn expiry_gauges(applier: &Applier) -> [Gauge; 3] {
     let count = |reason: Silence| applier.counters.expired[reason as usize].load(Ordering::Relaxed);
     // A session that was held before it expired counts as silent too.
     let silent = count(Silence::Silent) + count(Silence::Answers) + count(Silence::Disconnected);
@@ -183,7 +187,7 @@ fn expired(applier: &Applier) -> [Gauge; 3] {
     ]
 }
 
-fn storage(stats: &StorageStats) -> [Gauge; 6] {
+fn storage_gauges(stats: &StorageStats) -> [Gauge; 6] {
     [
         ("roost_log_commits", stats.commits as f64),
         ("roost_log_entries", stats.entries as f64),
@@ -192,4 +196,14 @@ fn storage(stats: &StorageStats) -> [Gauge; 6] {
         ("roost_log_commit_seconds", stats.commit_micros_sum as f64 / 1e6),
         ("roost_log_commit_recent_seconds", stats.commit_micros_recent as f64 / 1e6),
     ]
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeMonitoring<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `stats`")]
+    pub fn measures(self) -> NodeStats {
+        self.stats()
+    }
 }

@@ -22,20 +22,20 @@ use parking_lot::Mutex;
 use roost_core::types::ZnodePath;
 
 use super::NodeMonitoring;
-use super::journal::departures::look_for_missed;
+use super::journal::departures::check_empty_services;
 
 #[derive(Default)]
 pub(super) struct MonitoringState {
-    requests: busy::Requests,
+    requests: busy::RequestSampler,
     /// The number of problems of each kind that the leader's last checkup found, excluding those
     /// that have their own metric.
     problems: Mutex<BTreeMap<&'static str, u64>>,
     samples: Mutex<VecDeque<samples::Sample>>,
     /// The lists of services that still have subscribers although their last instance has
     /// deregistered.
-    pub(super) missed: Mutex<BTreeSet<ZnodePath>>,
+    pub(super) empty_with_subscribers: Mutex<BTreeSet<ZnodePath>>,
     pub(super) vitals: vitals::Vitals,
-    surroundings: checkup::Surroundings,
+    surroundings: checkup::ProcessInfo,
     /// How long the node took to start, in milliseconds.
     start_ms: u64,
 }
@@ -43,7 +43,7 @@ pub(super) struct MonitoringState {
 impl MonitoringState {
     pub(super) fn new(
         data_dir: Option<&Path>,
-        surroundings: checkup::Surroundings,
+        surroundings: checkup::ProcessInfo,
         start_ms: u64,
     ) -> MonitoringState {
         let vitals = vitals::Vitals::new(data_dir);
@@ -58,6 +58,6 @@ impl NodeMonitoring<'_> {
         node.spawn_essential("the task that detects pauses", vitals::watch_process(node.clone()));
         let watching = vitals::watch_files(node.clone());
         node.spawn_essential("the task that watches the data directory", watching);
-        node.accompany(look_for_missed(node.clone()));
+        node.spawn(check_empty_services(node.clone()));
     }
 }

@@ -17,11 +17,11 @@ use crate::node::{Gauge, Node, NodeMonitoring};
 /// How often the node checks that its files still exist.
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the node checks for stalls.
-const INTERVAL: Duration = Duration::from_millis(100);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A check that is at least this many milliseconds late counts as a stall.
-const LATE_MS: u64 = 50;
+const STALL_MS_MIN: u64 = 50;
 /// A stall of at least this many milliseconds is logged as a warning.
-const LOGGED_MS: u64 = 1_000;
+const STALL_WARNING_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Vitals {
@@ -32,7 +32,7 @@ pub(crate) struct Vitals {
     stalls: Mutex<LastMinute>,
     /// When the threads that serve clients last ran a task, in milliseconds. 0 if that is not
     /// measured.
-    time_for_clients_ms: AtomicU64,
+    client_tick_ms: AtomicU64,
 }
 
 impl Vitals {
@@ -49,8 +49,8 @@ impl Vitals {
     }
 
     /// Returns how long the threads that serve clients have been unresponsive, in milliseconds.
-    fn unheard_ms(&self, now_ms: u64) -> u64 {
-        match self.time_for_clients_ms.load(Relaxed) {
+    fn client_stall_ms(&self, now_ms: u64) -> u64 {
+        match self.client_tick_ms.load(Relaxed) {
             0 => 0,
             time_ms => now_ms.saturating_sub(time_ms),
         }
@@ -64,37 +64,40 @@ impl Node {
     pub fn fatal(&self) -> Option<String> {
         let task_exited = |name| format!("{name} has ended");
         let lost_data = self.inner.monitoring.vitals.check_data().err();
-        let consensus = || self.inner.consensus.fatal();
-        let excluded = || self.inner.cluster.participation.out();
+        let consensus = || self.inner.consensus.fatal_error();
+        let excluded = || self.inner.cluster.participation.exclusion_reason();
         // Consensus only notices failures of its own writes, and a leader without a quorum may not
         // have any.
         let broken =
-            || self.inner.wal.broken().map(|reason| format!("its log is broken: {reason}"));
+            || self.inner.wal.failure().map(|reason| format!("its log is broken: {reason}"));
 
         lost_data
             .or_else(consensus)
             .or_else(excluded)
             .or_else(broken)
-            .or_else(|| self.inner.ended.get().map(task_exited))
+            .or_else(|| self.inner.failed_task.get().map(task_exited))
     }
 }
 
 /// Detects stalls of the process, and reports them so that they do not count against sessions.
 pub(crate) async fn watch_process(node: Node) {
-    let interval_ms = INTERVAL.as_millis() as u64;
+    let interval_ms = STALL_CHECK_INTERVAL.as_millis() as u64;
     let vitals = &node.inner.monitoring.vitals;
     let mut last_ms = node.now_ms();
 
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(STALL_CHECK_INTERVAL).await;
         let now_ms = node.now_ms();
         let late_ms = now_ms.saturating_sub(last_ms + interval_ms);
-        if late_ms >= LATE_MS {
-            vitals.stalls.lock().note(now_ms, late_ms);
+        if late_ms >= STALL_MS_MIN {
+            vitals.stalls.lock().record(now_ms, late_ms);
         }
 
-        node.inner.sessions.reports.deaf(vitals.unheard_ms(now_ms).max(late_ms));
-        if late_ms >= LOGGED_MS {
+        node.inner
+            .sessions
+            .reports
+            .record_client_stall(vitals.client_stall_ms(now_ms).max(late_ms));
+        if late_ms >= STALL_WARNING_MS {
             tracing::warn!(late_ms, "this process stood still: it was frozen or got no CPU time");
         }
         last_ms = now_ms;
@@ -132,15 +135,15 @@ pub(crate) async fn watch_files(node: Node) {
 impl NodeMonitoring<'_> {
     /// Returns the name of a missing file of the log or of the current snapshot, if there is one.
     pub fn missing_file(self) -> Option<String> {
-        self.node.inner.wal.missing().or_else(|| self.node.inner.snapshots.missing())
+        self.node.inner.wal.missing_file().or_else(|| self.node.inner.snapshots.missing_file())
     }
 
     /// Records that the threads that serve clients are responsive. If they are separate from the
     /// node's threads, they must call this at least every 100 ms. Time during which clients cannot
     /// be heard does not count against their sessions.
-    pub fn note_time_for_clients(self) {
+    pub fn record_client_tick(self) {
         let now_ms = self.node.now_ms();
-        self.node.inner.monitoring.vitals.time_for_clients_ms.store(now_ms, Relaxed);
+        self.node.inner.monitoring.vitals.client_tick_ms.store(now_ms, Relaxed);
     }
 
     /// Returns the percentage of the last minute during which this process was stalled. Stalls may
@@ -157,7 +160,7 @@ impl NodeMonitoring<'_> {
         let resources = [
             ("process_open_fds", process::descriptors()),
             ("process_max_fds", process::descriptors_max()),
-            ("roost_client_fds_max", process::descriptors_for(process::Holder::Client)),
+            ("roost_client_fds_max", process::descriptors_for(process::ConnectionClass::Client)),
             ("process_resident_memory_bytes", process::resident_bytes()),
             ("roost_memory_max_bytes", process::memory_bytes_max()),
             ("roost_disk_free_bytes", disk.map(|(free, _)| free)),
@@ -171,6 +174,16 @@ impl NodeMonitoring<'_> {
             .filter_map(|(name, value)| Some((name, value? as f64)))
             .chain([lost_data, stalled])
             .collect()
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeMonitoring<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_client_tick`")]
+    pub fn note_time_for_clients(self) {
+        self.record_client_tick()
     }
 }
 

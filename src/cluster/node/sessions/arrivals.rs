@@ -3,7 +3,7 @@
 
 use tokio::net::TcpListener;
 
-use roost_core::identity::address_of;
+use roost_core::identity::client_address;
 use roost_core::limits::BACKLOG_MAX;
 use roost_core::types::{Error, Txn};
 use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
@@ -29,12 +29,12 @@ impl NodeSessions<'_> {
         if !request.op.opens_session() {
             return Ok(None);
         }
-        if self.node.local().has_share_of_sessions(address_of(&request.authority)) {
+        if self.node.local().has_share_of_sessions(client_address(&request.authority)) {
             let what = "the share of all sessions that one address can have";
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
         }
 
-        let turn = self.node.inner.sessions.request_gate.turn_in_time().await;
+        let turn = self.node.inner.sessions.request_gate.turn_with_timeout().await;
         turn.map(Some).map_err(|retry_after_ms| Error::Busy {
             what: "the queue of clients that open sessions",
             retry_after_ms,
@@ -61,8 +61,8 @@ impl NodeSessions<'_> {
 
     /// Reports that connections were kept waiting for `behind_ms`, so that this time does not count
     /// against their sessions.
-    pub fn note_backlog(self, behind_ms: u64) {
-        self.node.inner.sessions.reports.deaf(behind_ms);
+    pub fn record_backlog(self, behind_ms: u64) {
+        self.node.inner.sessions.reports.record_client_stall(behind_ms);
     }
 
     pub(crate) fn arrival_gauges(self) -> [Gauge; 5] {
@@ -81,9 +81,19 @@ impl NodeSessions<'_> {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeSessions<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_backlog`")]
+    pub fn note_backlog(self, behind_ms: u64) {
+        self.record_backlog(behind_ms)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use roost_core::identity::of_address;
+    use roost_core::identity::address_identity;
     use roost_core::limits::SESSIONS_OPENING_MAX;
     use roost_core::types::{Op, SessionId};
 
@@ -118,10 +128,10 @@ mod tests {
 
     #[tokio::test]
     async fn address_cannot_exceed_its_share_of_sessions() {
-        let node = Node::with_room_for(4).await;
+        let node = Node::with_session_limit(4).await;
         let open = async |address: [u8; 4]| {
             let op = Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
-            let authority = vec![of_address(address.into())];
+            let authority = vec![address_identity(address.into())];
             node.submit(Txn::new(SessionId::NONE, authority, op)).await
         };
 

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use roost_core::limits::EPHEMERALS_SEEN_MAX;
-use roost_core::policy::{Kind, Mode, Terms};
+use roost_core::policy::{Kind, Mode, PolicySpec};
 use roost_core::tree::Tree;
 use roost_core::types::{Owner, SessionId, ZnodePath};
 
@@ -14,8 +14,8 @@ use crate::node::NodeSessions;
 impl NodeSessions<'_> {
     /// Records that a connection from `host` has closed, with the `session` that it carried, if
     /// any. The leader then probes the providers on that host.
-    pub fn connection_ended(self, host: IpAddr, session: SessionId) {
-        self.node.inner.sessions.reports.gone(host, session);
+    pub fn on_connection_closed(self, host: IpAddr, session: SessionId) {
+        self.node.inner.sessions.reports.record_closed_connection(host, session);
     }
 
     /// Records that the client itself closed its connection. ZooKeeper has no equivalent of this.
@@ -26,12 +26,12 @@ impl NodeSessions<'_> {
     ///
     /// This is ignored unless the node has been healthy for a full session timeout, because clients
     /// also leave a node that has problems.
-    pub fn client_left(self, session: SessionId, owner: Option<Owner>) {
+    pub fn on_client_disconnect(self, session: SessionId, owner: Option<Owner>) {
         let root = self.node.local();
         let record = root.session(session).filter(|record| record.owner() == owner);
         let Some(timeout_ms) = record.map(|record| record.timeout_ms()) else { return };
 
-        let shortest = |mode| owner.and_then(|_| shortest(&root, session, mode));
+        let shortest = |mode| owner.and_then(|_| shortest_grace(&root, session, mode));
         let enforced = shortest(Mode::Enforce);
         let observed = shortest(Mode::Observe);
         let is_provider = root.provided_by(session).next().is_some();
@@ -50,14 +50,14 @@ impl NodeSessions<'_> {
             let reason =
                 format!("the session would expire {grace_ms} ms after its connection was closed");
             let action = ("disconnect", path.as_str());
-            self.node.access().note_observed(session, action, policy, reason);
+            self.node.access().record_observed_denial(session, action, policy, reason);
         }
 
         let grace_ms = enforced.map(|(grace_ms, ..)| grace_ms);
         if grace_ms.is_some() || is_provider {
             let grace_ms = grace_ms.unwrap_or(timeout_ms);
             let lost = (session, owner.unwrap_or(NO_OWNER), grace_ms);
-            self.node.inner.sessions.reports.lose(lost);
+            self.node.inner.sessions.reports.record_disconnect(lost);
         }
     }
 }
@@ -66,21 +66,21 @@ impl NodeSessions<'_> {
 /// milliseconds, or `None` if no policy applies. Cost: O(the session's ephemeral znodes), with an
 /// upper bound.
 pub fn grace_ms(tree: &Tree, session: SessionId) -> Option<u32> {
-    shortest(tree, session, Mode::Enforce).map(|(grace_ms, ..)| grace_ms)
+    shortest_grace(tree, session, Mode::Enforce).map(|(grace_ms, ..)| grace_ms)
 }
 
 /// Returns the shortest grace period that a policy in `mode` gives `session`, along with the
 /// policy's name and the znode that it matched.
-fn shortest(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &ZnodePath)> {
+fn shortest_grace(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &ZnodePath)> {
     let policies = tree.policies();
     if policies.has_none(Kind::Disconnect) {
         return None;
     }
 
     let grace_for = |path| {
-        let (name, policy) = policies.prevailing(Kind::Disconnect, ZnodePath::as_str(path))?;
+        let (name, policy) = policies.effective(Kind::Disconnect, ZnodePath::as_str(path))?;
         match policy.terms {
-            Terms::Disconnect { grace_ms } if policy.mode == mode => {
+            PolicySpec::Disconnect { grace_ms } if policy.mode == mode => {
                 Some((grace_ms, &**name, path))
             }
             _ => None,
@@ -95,4 +95,20 @@ fn shortest(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &
 
     let graces = tree.ephemerals(session).take(EPHEMERALS_SEEN_MAX).filter_map(grace_for);
     graces.min_by_key(|(grace_ms, ..)| *grace_ms)
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeSessions<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `on_connection_closed`")]
+    pub fn connection_ended(self, host: IpAddr, session: SessionId) {
+        self.on_connection_closed(host, session)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `on_client_disconnect`")]
+    pub fn client_left(self, session: SessionId, owner: Option<Owner>) {
+        self.on_client_disconnect(session, owner)
+    }
 }

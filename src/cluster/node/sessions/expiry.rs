@@ -5,11 +5,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use roost_core::limits::CLOSES_PER_TICK_MAX;
-use roost_core::tree::{Fate, Tree};
+use roost_core::tree::{ExpiryDecision, Tree};
 use roost_core::types::{Error, Feature, Op, SessionId, Silence};
 
 use super::protection;
-use crate::node::instances::health::is_governed;
+use crate::node::instances::health::has_probe_policy;
 use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::writing::propose::propose;
 use crate::node::{Node, NodeSessions};
@@ -17,11 +17,11 @@ use crate::peer::CallKind;
 
 /// How long a session's expiry is postponed to await a probe that a policy requires, in
 /// milliseconds.
-const ANSWER_MS: u64 = 1_000;
+const PROBE_WAIT_MS: u64 = 1_000;
 /// The number of ticks over which all sessions are scanned for late heartbeats.
-const LATE_LOOKS: usize = 5;
+const LATE_SCAN_TICKS: usize = 5;
 /// The minimum number of sessions to scan per tick.
-const LATE_SEEN_MIN: usize = 1_000;
+const LATE_SCAN_SESSIONS_MIN: usize = 1_000;
 
 /// Proposes to expire the sessions that have timed out, as the leader of `leading_term`.
 pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64>) {
@@ -40,27 +40,27 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
             continue;
         };
 
-        if has_to_answer(node, &root, session) {
-            node.inner.instances.liveness_checks.raise([LivenessCheck::Session(session)]);
-            node.inner.applier.expiry.lock().postpone(session, now_ms + ANSWER_MS);
+        if needs_probe(node, &root, session) {
+            node.inner.instances.liveness_checks.request([LivenessCheck::Session(session)]);
+            node.inner.applier.expiry.lock().postpone(session, now_ms + PROBE_WAIT_MS);
             continue;
         }
 
-        let silence = silence_of(node, &root, session);
+        let silence = classify_silence(node, &root, session);
         let fate = root.fate(session, silence, cluster_ms);
         let mut expiry = node.inner.applier.expiry.lock();
         match fate {
-            Fate::Lives => {
+            ExpiryDecision::Lives => {
                 expiry.touch(session, record.timeout_ms(), now_ms);
             }
-            Fate::Stays(for_ms) => {
+            ExpiryDecision::Stays(for_ms) => {
                 expiry.postpone(session, now_ms + for_ms);
             }
             fate => expiring.push((session, record.owner(), silence, fate)),
         }
     }
 
-    protection::report(&root, &expiring);
+    protection::log_timeouts(&root, &expiring);
     for (session, unless_moved_from, silence, _) in expiring {
         // The owner protects a session that reattaches elsewhere before this is applied. The term
         // protects one that the next leader has renewed.
@@ -70,26 +70,26 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
 
 /// Returns whether a policy requires a probe of the session's provider whose result is still
 /// unknown. The leader waits for it only once.
-fn has_to_answer(node: &Node, tree: &Tree, session: SessionId) -> bool {
+fn needs_probe(node: &Node, tree: &Tree, session: SessionId) -> bool {
     let is_known = || {
         let expiry = node.inner.applier.expiry.lock();
-        expiry.is_postponed(session) || expiry.answers(session).is_some()
+        expiry.is_postponed(session) || expiry.probe_result(session).is_some()
     };
 
     node.inner.instances.prober.is_some()
-        && is_governed(tree, session)
+        && has_probe_policy(tree, session)
         && !is_known()
         && !tree.must_end_on_time(session)
 }
 
 /// Classifies a silent session by the strongest evidence that the leader has.
-pub(super) fn silence_of(node: &Node, tree: &Tree, session: SessionId) -> Silence {
+pub(super) fn classify_silence(node: &Node, tree: &Tree, session: SessionId) -> Silence {
     if tree.is_dead(session) {
         return Silence::Refused;
     }
 
     let expiry = node.inner.applier.expiry.lock();
-    if expiry.answers(session) == Some(true) {
+    if expiry.probe_result(session) == Some(true) {
         Silence::Answers
     } else if tree.has(Feature::DisconnectsAreDeaths) && expiry.is_disconnected(session) {
         Silence::Disconnected
@@ -104,14 +104,14 @@ pub(crate) fn request_liveness_checks(node: &Node, now_ms: u64) {
     let checks = &node.inner.instances.liveness_checks;
     let (late, returned) = {
         let mut expiry = node.inner.applier.expiry.lock();
-        let scan_count = (expiry.count() / LATE_LOOKS).max(LATE_SEEN_MIN);
-        let has_providers = checks.knows_programs.load(Relaxed);
-        let late = if has_providers { expiry.late(now_ms, scan_count) } else { Vec::new() };
+        let scan_count = (expiry.count() / LATE_SCAN_TICKS).max(LATE_SCAN_SESSIONS_MIN);
+        let has_providers = checks.has_providers.load(Relaxed);
+        let late = if has_providers { expiry.scan_late(now_ms, scan_count) } else { Vec::new() };
         (late, expiry.take_returned())
     };
 
     let late = late.into_iter().map(LivenessCheck::Late);
-    checks.raise(returned.into_iter().map(LivenessCheck::Returned).chain(late));
+    checks.request(returned.into_iter().map(LivenessCheck::Returned).chain(late));
 }
 
 impl NodeSessions<'_> {
@@ -127,17 +127,33 @@ impl NodeSessions<'_> {
 
     /// Returns how long `session` will live without another heartbeat, in milliseconds. Fails with
     /// `NoLeader` if the leader does not respond.
-    pub async fn left_ms(self, session: SessionId) -> Result<u64, Error> {
+    pub async fn remaining_ms(self, session: SessionId) -> Result<u64, Error> {
         self.node
-            .ask_leader(CallKind::TimeLeft, &session, |node, session| left_here_ms(node, *session))
+            .query_leader(CallKind::TimeLeft, &session, |node, session| {
+                local_remaining_ms(node, *session)
+            })
             .await
     }
 }
 
 /// Returns the remaining lifetime of `session`, or `None` if this node is not the leader.
-pub(crate) fn left_here_ms(node: &Node, session: SessionId) -> Option<u64> {
+pub(crate) fn local_remaining_ms(node: &Node, session: SessionId) -> Option<u64> {
     let applier = &node.inner.applier;
-    applier.expiry.lock().left_ms(session, applier.clock.now_ms()).filter(|_| node.is_leading())
+    applier
+        .expiry
+        .lock()
+        .remaining_ms(session, applier.clock.now_ms())
+        .filter(|_| node.is_leading())
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeSessions<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `remaining_ms`")]
+    pub async fn left_ms(self, session: SessionId) -> Result<u64, Error> {
+        self.remaining_ms(session).await
+    }
 }
 
 #[cfg(test)]
@@ -152,38 +168,44 @@ mod tests {
     const WEB: &str = "/services/web/providers";
     const TIMEOUT_MS: u32 = 5_000;
 
-    async fn make(node: &Node, session: SessionId, znode: &str, data: &str, mode: CreateMode) {
+    async fn create_znode(
+        node: &Node,
+        session: SessionId,
+        znode: &str,
+        data: &str,
+        mode: CreateMode,
+    ) {
         let znode = path(znode);
         let data = Some(Data::new(data.as_bytes()));
         let parent = znode.parent().unwrap();
         let name = znode.name().to_owned();
-        node.done(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
+        node.submit_ok(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
     }
 
     /// Returns a node that has been healthy for longer than the sessions' timeout.
-    async fn healthy() -> Node {
+    async fn healthy_node() -> Node {
         let node = Node::in_memory().await;
         for parent in ["/services", "/services/web", WEB] {
-            make(&node, SessionId::NONE, parent, "", CreateMode::Persistent).await;
+            create_znode(&node, SessionId::NONE, parent, "", CreateMode::Persistent).await;
         }
-        node.pass(u64::from(TIMEOUT_MS) + 1_000).await;
+        node.advance_time(u64::from(TIMEOUT_MS) + 1_000).await;
         node
     }
 
     async fn register(node: &Node, port: u16) -> SessionId {
         let open = Op::OpenSession { timeout_ms: TIMEOUT_MS, password: [0; 16], owner: None };
-        let Reply::Session { session, .. } = node.done(SessionId::NONE, open).await else {
+        let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
             panic!("it opens")
         };
 
         let data = format!(r#"{{"host":"10.0.0.5","port":{port}}}"#);
-        make(node, session, &format!("{WEB}/{port}"), &data, CreateMode::Ephemeral).await;
+        create_znode(node, session, &format!("{WEB}/{port}"), &data, CreateMode::Ephemeral).await;
         session
     }
 
     /// Closes a client's connection, and waits until the leader knows about it.
     async fn disconnect(node: &Node, session: SessionId) {
-        node.sessions().client_left(session, None);
+        node.sessions().on_client_disconnect(session, None);
         let is_known = || node.inner.applier.expiry.lock().has_lost_connection(session);
         while !is_known() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -196,28 +218,28 @@ mod tests {
 
     #[tokio::test]
     async fn crash_looping_provider_leaves_no_dead_instances() {
-        let node = healthy().await;
+        let node = healthy_node().await;
         for port in 1..=4 {
             let session = register(&node, port).await;
             disconnect(&node, session).await;
         }
         assert_eq!(providers(&node), 4, "none has been silent for its timeout");
 
-        node.pass(u64::from(TIMEOUT_MS) + 2_000).await;
+        node.advance_time(u64::from(TIMEOUT_MS) + 2_000).await;
         assert_eq!((providers(&node), node.local().suspect_count()), (0, 0));
         node.stop().await;
     }
 
     #[tokio::test]
     async fn restarted_provider_replaces_its_dead_registration_without_a_departure() {
-        let node = healthy().await;
+        let node = healthy_node().await;
         register(&node, 1).await;
 
         let instance = path(&format!("{WEB}/1"));
         let czxid = node.local().get(instance.as_str()).unwrap().stat().czxid;
         let instances = vec![(instance, czxid, None)];
         let term = node.leadership().term;
-        node.done(SessionId::NONE, Op::SetDead { instances, dead: true, term }).await;
+        node.submit_ok(SessionId::NONE, Op::SetDead { instances, dead: true, term }).await;
 
         register(&node, 1).await;
         let history =
@@ -228,7 +250,7 @@ mod tests {
 
     #[tokio::test]
     async fn providers_that_lose_their_connections_together_are_protected() {
-        let node = healthy().await;
+        let node = healthy_node().await;
         let mut sessions = Vec::new();
         for port in 1..=4 {
             sessions.push(register(&node, port).await);
@@ -238,7 +260,7 @@ mod tests {
             disconnect(&node, session).await;
         }
 
-        node.pass(u64::from(TIMEOUT_MS) + 2_000).await;
+        node.advance_time(u64::from(TIMEOUT_MS) + 2_000).await;
         assert_eq!((providers(&node), node.local().suspect_count()), (2, 2));
         node.stop().await;
     }

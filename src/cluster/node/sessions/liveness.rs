@@ -28,7 +28,7 @@ use roost_core::limits::{
     EPHEMERALS_SEEN_MAX, LOST_CONNECTIONS_MAX, PEER_PAYLOAD_BYTES_MAX, RENEWALS_MAX,
     TOUCHES_PER_REPORT_MAX,
 };
-use roost_core::session::Steadiness;
+use roost_core::session::NodeStability;
 use roost_core::tree::Tree;
 use roost_core::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
 
@@ -37,7 +37,7 @@ use crate::node::{Inner, Node};
 use crate::peer::CallKind;
 
 /// The timeout for one report to the leader.
-const ATTEMPT: Duration = Duration::from_millis(500);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
@@ -45,11 +45,11 @@ const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 /// because of that.
 const STALL_MS: u64 = 1_000;
 /// If clients are kept waiting for this many milliseconds, live sessions may appear silent.
-const DEAF_MS: u64 = 500;
+const CLIENT_STALL_MS_MIN: u64 = 500;
 
 /// The heartbeats that have not been reported yet.
 #[derive(Default)]
-struct Heard {
+struct PendingHeartbeats {
     touched: BTreeSet<SessionId>,
     /// When the touches must be reported at the latest, or `None` if there are none.
     due_ms: Option<u64>,
@@ -61,22 +61,22 @@ pub(super) const NO_OWNER: Owner = Owner { node: 0, generation: 0 };
 
 /// A session whose client closed its connection, its owner at that time, and the grace period in
 /// milliseconds, counted from when the leader receives the report.
-pub(crate) type Lost = (SessionId, Owner, u32);
+pub(crate) type Disconnect = (SessionId, Owner, u32);
 
 /// Everything that this node has yet to report to the leader.
 pub(crate) struct Reports {
-    heard: Mutex<Heard>,
+    pending: Mutex<PendingHeartbeats>,
     /// Held while a report is in flight.
-    turn: tokio::sync::Mutex<()>,
+    in_flight: tokio::sync::Mutex<()>,
 
     /// Wakes the reporting task before its interval has elapsed.
     urgent: Notify,
-    lost: Mutex<Vec<Lost>>,
+    disconnects: Mutex<Vec<Disconnect>>,
     /// The client address and session of each connection that has closed.
-    gone: Mutex<BTreeSet<(IpAddr, SessionId)>>,
-    steadiness: Mutex<Steadiness>,
+    closed_connections: Mutex<BTreeSet<(IpAddr, SessionId)>>,
+    steadiness: Mutex<NodeStability>,
     /// How long this node was unable to serve its clients, in milliseconds.
-    deaf_ms: AtomicU64,
+    client_stall_ms: AtomicU64,
     /// Whether regular reports are so frequent that a renewal can wait for the next one.
     is_frequent: AtomicBool,
 }
@@ -84,13 +84,13 @@ pub(crate) struct Reports {
 impl Default for Reports {
     fn default() -> Reports {
         Reports {
-            heard: Mutex::default(),
-            turn: Default::default(),
+            pending: Mutex::default(),
+            in_flight: Default::default(),
             urgent: Notify::new(),
-            lost: Mutex::default(),
-            gone: Mutex::default(),
-            steadiness: Mutex::new(Steadiness::new(STALL_MS)),
-            deaf_ms: AtomicU64::new(0),
+            disconnects: Mutex::default(),
+            closed_connections: Mutex::default(),
+            steadiness: Mutex::new(NodeStability::new(STALL_MS)),
+            client_stall_ms: AtomicU64::new(0),
             is_frequent: AtomicBool::new(false),
         }
     }
@@ -99,24 +99,28 @@ impl Default for Reports {
 impl Reports {
     /// Records a heartbeat for `session` that must be reported by `due_ms`.
     pub(crate) fn touch(&self, session: SessionId, due_ms: u64) {
-        let mut pending = self.heard.lock();
+        let mut pending = self.pending.lock();
         pending.touched.insert(session);
         pending.due_ms = Some(pending.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
     }
 
     /// Takes all pending heartbeats if any of them is due or `is_urgent` is set, and otherwise
     /// none.
-    fn take(&self, now_ms: u64, is_urgent: bool) -> Heard {
-        let mut pending = self.heard.lock();
+    fn take(&self, now_ms: u64, is_urgent: bool) -> PendingHeartbeats {
+        let mut pending = self.pending.lock();
         let is_due =
             !pending.renewals.is_empty() || pending.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
-        if is_due || is_urgent { std::mem::take(&mut *pending) } else { Heard::default() }
+        if is_due || is_urgent {
+            std::mem::take(&mut *pending)
+        } else {
+            PendingHeartbeats::default()
+        }
     }
 
     /// Records that a client closed its connection. Beyond the limit this is dropped, and the
     /// session keeps its full timeout.
-    pub(crate) fn lose(&self, disconnect: Lost) {
-        let mut disconnects = self.lost.lock();
+    pub(crate) fn record_disconnect(&self, disconnect: Disconnect) {
+        let mut disconnects = self.disconnects.lock();
         if disconnects.len() < LOST_CONNECTIONS_MAX {
             disconnects.push(disconnect);
             self.urgent.notify_one();
@@ -124,17 +128,17 @@ impl Reports {
     }
 
     /// Records that a connection from `host` has closed. Beyond the limit this is dropped.
-    pub(crate) fn gone(&self, host: IpAddr, session: SessionId) {
-        let mut closed = self.gone.lock();
+    pub(crate) fn record_closed_connection(&self, host: IpAddr, session: SessionId) {
+        let mut closed = self.closed_connections.lock();
         if closed.len() < LOST_CONNECTIONS_MAX && closed.insert((host.to_canonical(), session)) {
             self.urgent.notify_one();
         }
     }
 
     /// Records that clients were kept waiting for `ms`.
-    pub(crate) fn deaf(&self, ms: u64) {
-        if ms >= DEAF_MS {
-            self.deaf_ms.fetch_max(ms, Relaxed);
+    pub(crate) fn record_client_stall(&self, ms: u64) {
+        if ms >= CLIENT_STALL_MS_MIN {
+            self.client_stall_ms.fetch_max(ms, Relaxed);
         }
     }
 
@@ -144,17 +148,17 @@ impl Reports {
     }
 
     pub(crate) fn renewals_waiting(&self) -> usize {
-        self.heard.lock().renewals.len()
+        self.pending.lock().renewals.len()
     }
 
     /// Requeues heartbeats that could not be delivered. Returns whether any client is waiting for a
     /// renewal.
-    fn put_back(
+    fn requeue(
         &self,
         touched: BTreeSet<SessionId>,
         renewals: Vec<(SessionId, oneshot::Sender<bool>)>,
     ) -> bool {
-        let mut pending = self.heard.lock();
+        let mut pending = self.pending.lock();
         pending.touched.extend(touched);
         // A renewal is still a heartbeat if its client has stopped waiting for the response.
         pending.touched.extend(renewals.iter().map(|(session, _)| *session));
@@ -171,7 +175,7 @@ impl Reports {
     pub(crate) async fn renew(&self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {
         let (waiter, is_known) = oneshot::channel();
         {
-            let mut pending = self.heard.lock();
+            let mut pending = self.pending.lock();
             if pending.renewals.len() >= RENEWALS_MAX {
                 return Err(Error::Busy {
                     what: "the node's queue of session renewals",
@@ -190,7 +194,7 @@ impl Reports {
 
 /// Resets the timeout of each of `sessions` on the leader. Returns those that are unknown or
 /// already closing, since an `Expire` in the log would break the promise that a renewal makes.
-fn take_report(node: &Node, sessions: &[SessionId]) -> Vec<SessionId> {
+fn apply_heartbeats(node: &Node, sessions: &[SessionId]) -> Vec<SessionId> {
     let applier = &node.inner.applier;
     let now_ms = applier.clock.now_ms();
     let root = applier.root();
@@ -210,47 +214,50 @@ fn take_report(node: &Node, sessions: &[SessionId]) -> Vec<SessionId> {
 
 /// Sends reports every `interval`, and immediately when an urgent one is queued. Only one report is
 /// in flight at a time, so renewals that arrive in the meantime share the next one.
-pub(crate) async fn report(node: Node, interval: Duration) {
+pub(crate) async fn run(node: Node, interval: Duration) {
     let Inner { applier, consensus, .. } = &*node.inner;
     let reports = &node.inner.sessions.reports;
     reports.is_frequent.store(interval <= RENEWAL_DELAY_MAX, Relaxed);
 
     loop {
         drop(tokio::time::timeout(interval, reports.urgent.notified()).await);
-        let leader = consensus.present_leadership().leader;
+        let leader = consensus.current_leadership().leader;
 
         // With pre-vote, a node keeps remembering a leader that it no longer hears from.
         let silence_ms_max = STALL_MS.max(node.cluster().lease_ms());
         let hears_leader = consensus.age_ms().is_some_and(|age_ms| age_ms <= silence_ms_max);
-        reports.steadiness.lock().note(applier.clock.now_ms(), leader.is_some() && hears_leader);
+        reports.steadiness.lock().observe(applier.clock.now_ms(), leader.is_some() && hears_leader);
 
-        let stall_ms = leader.map_or(0, |_| reports.deaf_ms.swap(0, Relaxed));
+        let stall_ms = leader.map_or(0, |_| reports.client_stall_ms.swap(0, Relaxed));
         if stall_ms > 0 {
             // Sessions must not expire because this node was unable to hear their clients.
-            tell(&node, leader, CallKind::Deaf, take_deaf, &stall_ms).await;
+            send_to_leader(&node, leader, CallKind::Deaf, handle_client_stall, &stall_ms).await;
         }
 
         // Send both reports concurrently, because an unresponsive leader would delay each of them.
         let reachable_leader = leader.filter(|_| hears_leader);
-        tokio::join!(report_gone(&node, reachable_leader), report_heard(&node, leader, false));
+        tokio::join!(
+            report_closed_connections(&node, reachable_leader),
+            report_heartbeats(&node, leader, false)
+        );
     }
 }
 
 /// Reports heartbeats, followed by the sessions whose clients have disconnected. With `is_last`,
 /// heartbeats that are not due yet are included.
-pub(super) async fn report_heard(node: &Node, leader: Option<NodeId>, is_last: bool) {
+pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_last: bool) {
     let reports = &node.inner.sessions.reports;
-    let _guard = reports.turn.lock().await;
-    let disconnects = std::mem::take(&mut *reports.lost.lock());
+    let _guard = reports.in_flight.lock().await;
+    let disconnects = std::mem::take(&mut *reports.disconnects.lock());
     let is_urgent = is_last || !disconnects.is_empty();
-    let Heard { touched, renewals, .. } = reports.take(node.now_ms(), is_urgent);
+    let PendingHeartbeats { touched, renewals, .. } = reports.take(node.now_ms(), is_urgent);
 
     let mut sessions = touched.clone();
     sessions.extend(renewals.iter().map(|(session, _)| *session));
     let sessions: Vec<SessionId> = sessions.into_iter().collect();
     if !sessions.is_empty() {
-        let Some(unknown) = deliver(node, &sessions).await else {
-            let has_waiters = reports.put_back(touched, renewals);
+        let Some(unknown) = send_heartbeats(node, &sessions).await else {
+            let has_waiters = reports.requeue(touched, renewals);
             if has_waiters {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 reports.urgent.notify_one();
@@ -267,14 +274,14 @@ pub(super) async fn report_heard(node: &Node, leader: Option<NodeId>, is_last: b
     if !disconnects.is_empty() {
         // This must follow the heartbeats, which would reset the grace period. If it fails, the
         // sessions keep their full timeout.
-        tell(node, leader, CallKind::Lost, take_lost, &disconnects).await;
+        send_to_leader(node, leader, CallKind::Lost, handle_disconnects, &disconnects).await;
     }
 }
 
 /// Sends `report` to the leader, or passes it to `handle_locally` if this node is the leader.
 /// Returns whether it was delivered. Leaders that run older versions do not understand every kind
 /// of report.
-async fn tell<T: Serialize + Clone + Sync>(
+async fn send_to_leader<T: Serialize + Clone + Sync>(
     node: &Node,
     leader: Option<NodeId>,
     kind: CallKind,
@@ -287,7 +294,7 @@ async fn tell<T: Serialize + Clone + Sync>(
         return true;
     }
 
-    let result = node.inner.peers.ask::<()>(leader, kind, report, ATTEMPT).await;
+    let result = node.inner.peers.query::<()>(leader, kind, report, REPORT_TIMEOUT).await;
     if let Err(why) = &result {
         tracing::debug!(%why, ?kind, "the leader has not taken a report");
     }
@@ -295,49 +302,53 @@ async fn tell<T: Serialize + Clone + Sync>(
 }
 
 /// Tells the leader which hosts' connections have closed, so that it probes the providers there.
-async fn report_gone(node: &Node, leader: Option<NodeId>) {
+async fn report_closed_connections(node: &Node, leader: Option<NodeId>) {
     let applier = &node.inner.applier;
     let reports = &node.inner.sessions.reports;
-    let closed = std::mem::take(&mut *reports.gone.lock());
+    let closed = std::mem::take(&mut *reports.closed_connections.lock());
     if closed.is_empty() || !applier.root().has(Feature::DeadPrograms) {
         return;
     }
 
-    if !tell(node, leader, CallKind::Gone, take_gone, &closed).await {
+    if !send_to_leader(node, leader, CallKind::Gone, handle_closed_connections, &closed).await {
         // Requeue the report, for the next leader or a later attempt.
-        let mut pending = reports.gone.lock();
+        let mut pending = reports.closed_connections.lock();
         let capacity = LOST_CONNECTIONS_MAX.saturating_sub(pending.len());
         pending.extend(closed.into_iter().take(capacity));
     }
 }
 
 /// Handles a report, on the leader, that a node could not serve its clients for `stall_ms`.
-pub(crate) fn take_deaf(node: &Node, stall_ms: u64) {
+pub(crate) fn handle_client_stall(node: &Node, stall_ms: u64) {
     let applier = &node.inner.applier;
-    applier.expiry.lock().leave_out(applier.clock.now_ms(), stall_ms);
+    applier.expiry.lock().discount(applier.clock.now_ms(), stall_ms);
 }
 
 /// Handles a report of closed connections on the leader, by requesting liveness checks.
-pub(crate) fn take_gone(node: &Node, closed: BTreeSet<(IpAddr, SessionId)>) {
+pub(crate) fn handle_closed_connections(node: &Node, closed: BTreeSet<(IpAddr, SessionId)>) {
     let checks = closed.into_iter().flat_map(|(host, session)| {
         let session = (!session.is_none()).then_some(LivenessCheck::Session(session));
         std::iter::once(LivenessCheck::Host(host)).chain(session)
     });
-    node.inner.instances.liveness_checks.raise(checks);
+    node.inner.instances.liveness_checks.request(checks);
 }
 
 /// Sends heartbeats to the leader. Returns the sessions that it does not know, sorted, or `None` if
 /// it does not respond.
-async fn deliver(node: &Node, sessions: &[SessionId]) -> Option<Vec<SessionId>> {
+async fn send_heartbeats(node: &Node, sessions: &[SessionId]) -> Option<Vec<SessionId>> {
     let leader = node.leadership().leader?;
     if leader == node.id() {
-        return take_confirmed(node, sessions).await.ok();
+        return apply_and_confirm(node, sessions).await.ok();
     }
 
     let mut unknown = Vec::new();
     for chunk in sessions.chunks(TOUCHES_PER_REPORT_MAX) {
-        let response =
-            node.inner.peers.ask::<Vec<SessionId>>(leader, CallKind::Touch, &chunk, ATTEMPT);
+        let response = node.inner.peers.query::<Vec<SessionId>>(
+            leader,
+            CallKind::Touch,
+            &chunk,
+            REPORT_TIMEOUT,
+        );
         unknown.extend(response.await.ok()?);
     }
     Some(unknown)
@@ -346,7 +357,7 @@ async fn deliver(node: &Node, sessions: &[SessionId]) -> Option<Vec<SessionId>> 
 /// Handles a report of client disconnects on the leader. A session that still belongs to the closed
 /// connection is cut down to its grace period. This also records whether other providers of the
 /// same services disconnected at the same time.
-pub(crate) fn take_lost(node: &Node, disconnects: Vec<Lost>) {
+pub(crate) fn handle_disconnects(node: &Node, disconnects: Vec<Disconnect>) {
     let applier = &node.inner.applier;
     let now_ms = applier.clock.now_ms();
     let root = applier.root();
@@ -354,8 +365,8 @@ pub(crate) fn take_lost(node: &Node, disconnects: Vec<Lost>) {
     for (session, owner, grace_ms) in disconnects {
         let owner = Some(owner).filter(|owner| *owner != NO_OWNER);
         let is_same_owner = root.session(session).is_some_and(|record| record.owner() == owner);
-        if is_same_owner && applier.expiry.lock().hasten(session, grace_ms, now_ms) {
-            let recent = applier.expiry.lock().lately_disconnected(now_ms);
+        if is_same_owner && applier.expiry.lock().start_grace_period(session, grace_ms, now_ms) {
+            let recent = applier.expiry.lock().recently_disconnected(now_ms);
             let neighbours = neighbours(&root, session, &recent);
             applier.expiry.lock().disconnect(session, neighbours, now_ms, root.zxid());
             tracing::debug!(%session, grace_ms, "the client closed its connection: its session ends unless it comes back");
@@ -382,20 +393,20 @@ fn neighbours(tree: &Tree, session: SessionId, others: &[SessionId]) -> Vec<(Ses
 /// Handles heartbeats from another node on the leader, and responds with the unknown sessions.
 pub(crate) async fn serve_report(node: &Node, payload: &[u8]) -> Result<Bytes, String> {
     let sessions: Vec<SessionId> = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
-    let unknown = take_confirmed(node, &sessions).await?;
+    let unknown = apply_and_confirm(node, &sessions).await?;
     Ok(codec::encode(&unknown).into())
 }
 
 /// Applies heartbeats, and then has a quorum confirm that this node was the leader when it did.
 /// Returns the sessions that were not renewed.
-async fn take_confirmed(node: &Node, sessions: &[SessionId]) -> Result<Vec<SessionId>, String> {
-    let unknown = take_report(node, sessions);
+async fn apply_and_confirm(node: &Node, sessions: &[SessionId]) -> Result<Vec<SessionId>, String> {
+    let unknown = apply_heartbeats(node, sessions);
 
     let confirming = async {
         let index = node.consensus().read_index().await?;
-        node.inner.applier.reached(index).await
+        node.inner.applier.wait_until_applied(index).await
     };
-    match tokio::time::timeout(ATTEMPT, confirming).await {
+    match tokio::time::timeout(REPORT_TIMEOUT, confirming).await {
         Ok(confirmed) => confirmed.map_err(|err| err.to_string())?,
         Err(_) => return Err("no majority confirms that this node is the leader".into()),
     }
@@ -419,7 +430,7 @@ mod tests {
     fn an_undelivered_renewal_counts_although_its_client_has_timed_out() {
         let reports = Reports::default();
         let (waiter, _) = oneshot::channel();
-        reports.put_back(BTreeSet::new(), vec![(SessionId(1), waiter)]);
+        reports.requeue(BTreeSet::new(), vec![(SessionId(1), waiter)]);
 
         assert_eq!(reports.take(0, false).touched, BTreeSet::from([SessionId(1)]));
     }
@@ -454,7 +465,7 @@ mod tests {
         assert_eq!(taken(3_000, true), 1);
 
         // Heartbeats that could not be delivered are due again immediately.
-        reports.put_back(BTreeSet::from([SessionId(3)]), Vec::new());
+        reports.requeue(BTreeSet::from([SessionId(3)]), Vec::new());
         assert_eq!(taken(3_000, false), 1);
     }
 }

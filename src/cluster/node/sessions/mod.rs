@@ -24,7 +24,7 @@ use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Txn, Zxid};
 use roost_net::clock::Clock;
 use roost_net::overload::Gate;
 
-use crate::node::{Consistency, NodeSessions, REQUEST_PATIENCE};
+use crate::node::{Consistency, NodeSessions, REQUEST_TIMEOUT};
 
 /// From this many sessions on, sending one report per renewal would use a noticeable share of the
 /// CPU.
@@ -56,7 +56,7 @@ impl SessionsState {
 
 impl NodeSessions<'_> {
     pub(super) fn start(self, tick: Duration) {
-        let reporting = liveness::report(self.node.clone(), tick / 2);
+        let reporting = liveness::run(self.node.clone(), tick / 2);
         self.node.spawn_essential("the task that reports live sessions", reporting);
     }
 
@@ -80,7 +80,7 @@ impl NodeSessions<'_> {
     /// batched with others, and reported within a sixteenth of the timeout or one second, whichever
     /// is shorter.
     pub fn touch_soon(self, session: SessionId, authority: &[AclId]) {
-        self.node.access().note_client(session, authority);
+        self.node.access().record_client(session, authority);
         let timeout_ms = self.node.local().session(session).map_or(0, |record| record.timeout_ms());
         let due_ms = self.node.inner.applier.clock.now_ms() + u64::from(timeout_ms / 16).min(1_000);
         self.node.inner.sessions.reports.touch(session, due_ms);
@@ -88,8 +88,8 @@ impl NodeSessions<'_> {
 
     /// Reports all pending heartbeats immediately. Call this before the node stops, because its
     /// clients have been told that their sessions were renewed.
-    pub async fn report_last(self) {
-        liveness::report_heard(self.node, self.node.leadership().leader, true).await;
+    pub async fn flush_heartbeats(self) {
+        liveness::report_heartbeats(self.node, self.node.leadership().leader, true).await;
     }
 
     /// Renews `session`.
@@ -127,7 +127,7 @@ impl NodeSessions<'_> {
             }
         };
 
-        match tokio::time::timeout(REQUEST_PATIENCE, renewing).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, renewing).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::NoLeader),
         }
@@ -140,7 +140,7 @@ impl NodeSessions<'_> {
     /// Returns whether the client must open a new session. If so, the session's ephemeral znodes
     /// are deleted, except for its providers, which are replaced when the client registers again.
     /// Call this only after the client has proved that it owns the session.
-    pub async fn end_unless_current(
+    pub async fn close_unless_current(
         self,
         session: SessionId,
         seen: Option<Zxid>,
@@ -181,5 +181,25 @@ impl NodeSessions<'_> {
         let request = Txn::new(SessionId::NONE, Vec::new(), op);
         // If the session has ended in the meantime, its client will find out by itself.
         self.node.submit(request).await.map(drop)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeSessions<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `flush_heartbeats`")]
+    pub async fn report_last(self) {
+        self.flush_heartbeats().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `close_unless_current`")]
+    pub async fn end_unless_current(
+        self,
+        session: SessionId,
+        seen: Option<Zxid>,
+    ) -> Result<bool, Error> {
+        self.close_unless_current(session, seen).await
     }
 }

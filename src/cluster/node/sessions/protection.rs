@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use roost_core::limits::{SUSPECT_EPHEMERALS_PER_LOOK_MAX, SUSPECTS_PER_LOOK_MAX};
 use roost_core::traffic::Suspect;
-use roost_core::tree::{Fate, Tree};
+use roost_core::tree::{ExpiryDecision, Tree};
 use roost_core::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
 
-use super::expiry::silence_of;
+use super::expiry::classify_silence;
 use crate::node::writing::propose::{leading_term, propose_as_super};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
@@ -31,12 +31,14 @@ impl NodeSessions<'_> {
     /// date here, because suspect records are only removed at the leader's next check. Fails with
     /// `NoLeader` if the leader does not respond.
     pub async fn still_silent(self, sessions: &[SessionId]) -> Result<StillSilent, Error> {
-        self.node.ask_leader(CallKind::Silent, &sessions, |node, ids| silent_here(node, ids)).await
+        self.node
+            .query_leader(CallKind::Silent, &sessions, |node, ids| local_still_silent(node, ids))
+            .await
     }
 }
 
 /// Returns which of `sessions` are still silent, or `None` if this node is not the leader.
-pub(crate) fn silent_here(node: &Node, sessions: &[SessionId]) -> Option<StillSilent> {
+pub(crate) fn local_still_silent(node: &Node, sessions: &[SessionId]) -> Option<StillSilent> {
     let term = leading_term(node)?;
     let expiry = node.inner.applier.expiry.lock();
     let is_silent = |id: &&SessionId| expiry.is_postponed(**id) || expiry.is_closing(**id);
@@ -49,7 +51,7 @@ pub(crate) fn silent_here(node: &Node, sessions: &[SessionId]) -> Option<StillSi
 ///
 /// Removes the record of a session whose heartbeats have resumed, and makes a session due for
 /// expiry once the removal limit allows it. Returns the value of `after` for the next call.
-pub(crate) fn look(node: &Node, after: &str, now_ms: u64) -> String {
+pub(crate) fn check_suspects(node: &Node, after: &str, now_ms: u64) -> String {
     let root = node.local();
     if root.suspect_count() == 0 {
         return String::new();
@@ -88,8 +90,8 @@ pub(crate) fn look(node: &Node, after: &str, now_ms: u64) -> String {
             continue;
         }
 
-        let silence = silence_of(node, &root, session);
-        if !matches!(root.fate(session, silence, cluster_ms), Fate::Held { .. }) {
+        let silence = classify_silence(node, &root, session);
+        if !matches!(root.fate(session, silence, cluster_ms), ExpiryDecision::Held { .. }) {
             node.inner.applier.expiry.lock().make_due(session, now_ms);
         }
     }
@@ -105,14 +107,17 @@ fn remove_suspect_record(node: &Node, root: &Tree, path: ZnodePath) {
 }
 
 /// Logs what happens to each timed-out session.
-pub(crate) fn report(tree: &Tree, silent: &[(SessionId, Option<Owner>, Silence, Fate)]) {
+pub(crate) fn log_timeouts(
+    tree: &Tree,
+    silent: &[(SessionId, Option<Owner>, Silence, ExpiryDecision)],
+) {
     for (session, _, silence, fate) in silent.iter().take(REPORTED_PER_TICK_MAX) {
         match fate {
-            Fate::Ends(Some(service)) => tracing::warn!(
+            ExpiryDecision::Ends(Some(service)) => tracing::warn!(
                 %session, %service,
                 "a silent session expires; a removal policy in observe mode would hold it"
             ),
-            Fate::Held { services, policy, .. } if tree.suspect(*session).is_none() => {
+            ExpiryDecision::Held { services, policy, .. } if tree.suspect(*session).is_none() => {
                 tracing::warn!(
                     %session,
                     ?services,
@@ -121,7 +126,7 @@ pub(crate) fn report(tree: &Tree, silent: &[(SessionId, Option<Owner>, Silence, 
                     "removal protection holds a silent session: its providers stay registered. To remove them, run `roost protection confirm`"
                 )
             }
-            Fate::Held { .. } => {}
+            ExpiryDecision::Held { .. } => {}
             _ => tracing::info!(%session, reason = silence.reason(), "a session has timed out"),
         }
     }

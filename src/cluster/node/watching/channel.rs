@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use roost_core::identity::address_of;
+use roost_core::identity::client_address;
 use roost_core::limits::WATCHES_REMOVED_AT_ONCE;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Error, EventType, Op, Owner, SessionId, Txn, ZnodePath};
@@ -18,7 +18,7 @@ use roost_core::watch::{WatchMode, WatcherId, Watches, WatchesFull};
 use crate::fair_limit::{ClientNetwork, Permit};
 use crate::node::Node;
 use crate::node::access::admit::reach_of_watch;
-use crate::node::access::permit::may_follow;
+use crate::node::access::permit::may_subscribe;
 use crate::node::apply::channels::{self, Inbox};
 use crate::node::apply::outbox::Waiter;
 use crate::node::apply::subscribers::Subscribers;
@@ -31,20 +31,20 @@ pub struct Channel {
     owner: Owner,
     session: SessionId,
     authority: Vec<AclId>,
-    bell: Arc<Notify>,
+    waker: Arc<Notify>,
     /// The memory reserved for the paths that the channel watches.
-    watched: Mutex<Permit>,
+    watch_memory: Mutex<Permit>,
 }
 
 /// Access to a channel's watches while it is being polled.
-pub struct OwnWatches<'a> {
+pub struct ChannelWatches<'a> {
     watches: &'a mut Watches,
     id: WatcherId,
     /// Whether the clients at this address have used up their share of the memory for watches.
     is_full: bool,
 }
 
-impl OwnWatches<'_> {
+impl ChannelWatches<'_> {
     /// Sets a watch. Fails if the node or the client's address has reached its limit.
     pub fn add(&mut self, path: &ZnodePath, mode: WatchMode) -> Result<(), WatchesFull> {
         if self.is_full && !self.has(path.as_str(), mode) {
@@ -76,11 +76,11 @@ impl Node {
         let shared: Arc<[AclId]> = authority.clone().into();
         let id = applier.subscribers.lock().channels.open(owner, shared, waker.clone())?;
 
-        let network = ClientNetwork::named(address_of(&authority));
-        let watched = Mutex::new(self.inner.watching.watched.none(network));
+        let network = ClientNetwork::parse_lossy(client_address(&authority));
+        let watched = Mutex::new(self.inner.watching.watched.empty_permit(network));
         let node = self.clone();
         let session = SessionId::NONE;
-        Ok(Channel { node, id, owner, session, authority, bell: waker, watched })
+        Ok(Channel { node, id, owner, session, authority, waker, watch_memory: watched })
     }
 }
 
@@ -107,7 +107,7 @@ impl Channel {
     }
 
     /// Adds an authenticated identity, unless the client already has it.
-    pub fn prove(&mut self, identity: AclId) {
+    pub fn add_identity(&mut self, identity: AclId) {
         if self.authority.contains(&identity) {
             return;
         }
@@ -115,7 +115,7 @@ impl Channel {
 
         let shared: Arc<[AclId]> = self.authority.clone().into();
         let applier = &self.node.inner.applier;
-        applier.inform(|subscribers| {
+        applier.with_subscribers(|subscribers| {
             let root = applier.root();
             subscribers.channels.set_authority(self.id, shared);
             // No reconnect is needed: the client itself retries the requests that were rejected
@@ -129,18 +129,20 @@ impl Channel {
     pub fn bind(&mut self, session: SessionId) {
         self.session = session;
         let applier = &self.node.inner.applier;
-        applier.inform(|subscribers| subscribers.channels.bind(self.id, session, &applier.root()));
+        applier.with_subscribers(|subscribers| {
+            subscribers.channels.bind(self.id, session, &applier.root())
+        });
     }
 
     /// Returns the deletions that must precede `ops`, for znodes that the client cannot see: the
     /// empty directories of services.
-    fn directories(&self, ops: &[Op]) -> Vec<Op> {
+    fn hidden_deletions(&self, ops: &[Op]) -> Vec<Op> {
         let tree = self.node.local();
         let by_default = self.curator_by_default();
 
         let hidden = ops.iter().filter_map(|op| {
             let Op::Delete { path, version } = op else { return None };
-            match tree.deletion(path, *version, by_default) {
+            match tree.translate_delete(path, *version, by_default) {
                 Ok(Some(Op::Multi(mut deletions))) => {
                     // The last op is the client's own deletion.
                     deletions.pop();
@@ -157,11 +159,11 @@ impl Channel {
     pub fn submit(&mut self, mut op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
         // Translate deletions from the client's view of the tree to the real one.
         if let Op::Multi(ops) = &mut *op {
-            let directories = self.directories(ops);
+            let directories = self.hidden_deletions(ops);
             ops.splice(0..0, directories);
         }
         if let Op::Delete { path, version } = &*op {
-            match self.node.local().deletion(path, *version, self.curator_by_default()) {
+            match self.node.local().translate_delete(path, *version, self.curator_by_default()) {
                 Ok(None) => {}
                 Ok(Some(deletion)) => *op = deletion,
                 Err(_) => {
@@ -194,7 +196,7 @@ impl Channel {
     /// Returns whether the client may restore a watch from an earlier connection. If it only lacks
     /// the permission, the watch fires as soon as the permission is granted, because the client may
     /// have missed changes.
-    pub fn admit_watch_again(&self, path: &str, mode: WatchMode) -> bool {
+    pub fn admit_restored_watch(&self, path: &str, mode: WatchMode) -> bool {
         let missed = match mode {
             WatchMode::Data => Some(EventType::NodeDataChanged),
             WatchMode::Child => Some(EventType::NodeChildrenChanged),
@@ -209,13 +211,13 @@ impl Channel {
     fn admit(&self, path: &str, mode: WatchMode, missed: Option<EventType>) -> Result<(), Error> {
         let reach = reach_of_watch(mode);
         let access = self.node.access();
-        let permitted = access.permit_following(self.session, &self.authority, path, reach);
+        let permitted = access.permit_subscription(self.session, &self.authority, path, reach);
         if let Err(err) = permitted {
             let applier = &self.node.inner.applier;
             let mut subscribers = applier.subscribers.lock();
             // Check again under the lock. If the permission was granted in the meantime, nothing
             // would ever revisit the withheld watch.
-            if !may_follow(applier.root().access(), &self.authority, path, reach) {
+            if !may_subscribe(applier.root().access(), &self.authority, path, reach) {
                 if let Ok(path) = ZnodePath::parse(path) {
                     subscribers.channels.withhold(self.id, &path, missed);
                 }
@@ -227,8 +229,8 @@ impl Channel {
     }
 
     /// Waits until there is something to poll. This method is cancel safe.
-    pub async fn rung(&self) {
-        self.bell.notified().await;
+    pub async fn notified(&self) {
+        self.waker.notified().await;
     }
 
     /// Collects the channel's responses and notifications into `inbox`, consistently with one root.
@@ -241,26 +243,29 @@ impl Channel {
     /// Returns the result of `f`, and whether all notifications up to the root were taken. `f` runs
     /// under the lock that applying entries needs, so it should only set watches and read a few
     /// znodes.
-    pub fn look<R>(
+    pub fn poll<R>(
         &self,
         inbox: &mut Inbox,
         wants_notices: bool,
-        f: impl FnOnce(&Arc<Tree>, &Inbox, OwnWatches<'_>) -> (R, bool),
+        f: impl FnOnce(&Arc<Tree>, &Inbox, ChannelWatches<'_>) -> (R, bool),
     ) -> (R, bool) {
         let applier = &self.node.inner.applier;
         let mut subscribers = applier.subscribers.lock();
         let root = applier.root();
-        let Subscribers { channels, ahead, .. } = &mut *subscribers;
-        channels.look(self.id, inbox);
+        let Subscribers { channels, clock_offset: ahead, .. } = &mut *subscribers;
+        channels.poll(self.id, inbox);
 
-        let mut watched = self.watched.lock();
-        let is_full = !watched.has_room();
-        let (result, reveals_state) =
-            f(&root, inbox, OwnWatches { watches: &mut channels.watches, id: self.id, is_full });
+        let mut watched = self.watch_memory.lock();
+        let is_full = !watched.has_capacity();
+        let (result, reveals_state) = f(
+            &root,
+            inbox,
+            ChannelWatches { watches: &mut channels.watches, id: self.id, is_full },
+        );
         watched.set(channels.watches.path_bytes(self.id));
 
         let now = || ahead.moment(applier.clock.now_ms());
-        let has_all = wants_notices && channels.take(self.id, reveals_state, now, inbox);
+        let has_all = wants_notices && channels.take_notices(self.id, reveals_state, now, inbox);
         (result, has_all)
     }
 }
@@ -268,8 +273,8 @@ impl Channel {
 #[cfg(any(test, feature = "testing"))]
 impl Channel {
     /// Tells the connection to close, as applying an entry can.
-    pub fn end(&self, reason: channels::CloseReason) {
-        self.node.inner.applier.subscribers.lock().channels.end(self.id, reason);
+    pub fn disconnect(&self, reason: channels::CloseReason) {
+        self.node.inner.applier.subscribers.lock().channels.disconnect(self.id, reason);
     }
 }
 
@@ -280,7 +285,54 @@ impl Drop for Channel {
 
         // Remove the watches in batches, so that the lock is not held for a million of them at
         // once.
-        while !applier.subscribers.lock().channels.watches.leave(self.id, WATCHES_REMOVED_AT_ONCE) {
-        }
+        while !applier
+            .subscribers
+            .lock()
+            .channels
+            .watches
+            .unregister(self.id, WATCHES_REMOVED_AT_ONCE)
+        {}
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Channel {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `add_identity`")]
+    pub fn prove(&mut self, identity: AclId) {
+        self.add_identity(identity)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `admit_restored_watch`")]
+    pub fn admit_watch_again(&self, path: &str, mode: WatchMode) -> bool {
+        self.admit_restored_watch(path, mode)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `notified`")]
+    pub async fn rung(&self) {
+        self.notified().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `poll`")]
+    pub fn look<R>(
+        &self,
+        inbox: &mut Inbox,
+        wants_notices: bool,
+        f: impl FnOnce(&Arc<Tree>, &Inbox, ChannelWatches<'_>) -> (R, bool),
+    ) -> (R, bool) {
+        self.poll(inbox, wants_notices, f)
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Channel {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `disconnect`")]
+    pub fn end(&self, reason: channels::CloseReason) {
+        self.disconnect(reason)
     }
 }

@@ -11,14 +11,14 @@ use roost_core::types::{Event, EventKind, Feature, NodeId, SessionId, Stat, Znod
 use roost_core::watch::{Change, Filter, Hub, ServiceName, WatchMode, Watched};
 
 use crate::node::NodeWatching;
-use crate::node::apply::subscribers::concerned_at;
+use crate::node::apply::subscribers::affected_service_at;
 use crate::peer::CallKind;
 
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client that subscribes to a znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Follower {
+pub struct SubscriberInfo {
     /// The node that the client is connected to.
     pub node: NodeId,
     /// The session of a ZooKeeper client with a watch, or `None` for a stream.
@@ -26,16 +26,16 @@ pub struct Follower {
     /// The client has received all changes up to at least this zxid.
     pub upto: Zxid,
     /// The IP address of a stream's client, if known. It is not serialized, because older versions
-    /// do not expect it in [`CallKind::Followers`].
+    /// do not expect it in [`CallKind::SubscriberList`].
     #[serde(skip)]
     pub address: Option<String>,
 }
 
 /// The subscribers of a znode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Followers {
+pub struct SubscriberList {
     /// The subscribers, grouped by node, with each node's streams first.
-    pub all: Vec<Follower>,
+    pub all: Vec<SubscriberInfo>,
     /// Whether the list is truncated because a node has more than [`FOLLOWERS_MAX`].
     pub more: bool,
     /// The nodes that did not respond.
@@ -44,42 +44,48 @@ pub struct Followers {
 
 /// The response to [`CallKind::Watchers`]: a node's subscribers with their addresses, and whether
 /// the list is truncated.
-type FollowersAnswer = (Vec<(Follower, Option<String>)>, bool);
+type WatchersResponse = (Vec<(SubscriberInfo, Option<String>)>, bool);
 
 impl NodeWatching<'_> {
     /// Asks every member for the clients that subscribe to the children of `parent`. Costs one call
     /// per member.
-    pub async fn followers(self, parent: &ZnodePath) -> Followers {
+    pub async fn child_subscribers(self, parent: &ZnodePath) -> SubscriberList {
         if self.node.local().has(Feature::AddressesOfFollowers) {
-            return self.ask_watchers(parent, true).await;
+            return self.query_watchers(parent, true).await;
         }
-        let local = Some(self.followers_here(parent));
-        sum(self.node.ask_members(CallKind::Followers, parent, ASK_PATIENCE, local).await)
+        let local = Some(self.local_child_subscribers(parent));
+        merge_responses(
+            self.node.query_members(CallKind::Followers, parent, QUERY_TIMEOUT, local).await,
+        )
     }
 
     /// Asks every member for the clients that watch the data at `path`. Costs one call per member.
-    pub async fn watchers(self, path: &ZnodePath) -> Followers {
-        self.ask_watchers(path, false).await
+    pub async fn watchers(self, path: &ZnodePath) -> SubscriberList {
+        self.query_watchers(path, false).await
     }
 
-    async fn ask_watchers(self, path: &ZnodePath, of_children: bool) -> Followers {
+    async fn query_watchers(self, path: &ZnodePath, of_children: bool) -> SubscriberList {
         let request = (path, of_children);
-        let local = Some(self.answer(path, of_children));
+        let local = Some(self.watchers_response(path, of_children));
         let responses =
-            self.node.ask_members(CallKind::Watchers, &request, ASK_PATIENCE, local).await;
+            self.node.query_members(CallKind::Watchers, &request, QUERY_TIMEOUT, local).await;
 
-        let to_list = |(all, more): FollowersAnswer| {
-            let all =
-                all.into_iter().map(|(subscriber, address)| Follower { address, ..subscriber });
-            Followers { all: all.collect(), more, unknown: Vec::new() }
+        let to_list = |(all, more): WatchersResponse| {
+            let all = all
+                .into_iter()
+                .map(|(subscriber, address)| SubscriberInfo { address, ..subscriber });
+            SubscriberList { all: all.collect(), more, unknown: Vec::new() }
         };
-        sum(responses.into_iter().map(|(id, response)| (id, response.map(to_list))))
+        merge_responses(responses.into_iter().map(|(id, response)| (id, response.map(to_list))))
     }
 
     /// Builds this node's response to a `CallKind::Watchers` request.
-    pub(crate) fn answer(self, path: &ZnodePath, of_children: bool) -> FollowersAnswer {
-        let Followers { all, more, .. } =
-            if of_children { self.followers_here(path) } else { self.watchers_here(path) };
+    pub(crate) fn watchers_response(self, path: &ZnodePath, of_children: bool) -> WatchersResponse {
+        let SubscriberList { all, more, .. } = if of_children {
+            self.local_child_subscribers(path)
+        } else {
+            self.local_data_watchers(path)
+        };
 
         let all = all.into_iter().map(|mut subscriber| {
             let address = subscriber.address.take();
@@ -88,61 +94,63 @@ impl NodeWatching<'_> {
         (all.collect(), more)
     }
 
-    pub(crate) fn followers_here(self, parent: &ZnodePath) -> Followers {
+    pub(crate) fn local_child_subscribers(self, parent: &ZnodePath) -> SubscriberList {
         // A client subscribes to the list if it would be notified of a new child.
-        let Ok(path) = parent.child("child") else { return Followers::default() };
-        let event = change(EventKind::Created, path);
+        let Ok(path) = parent.child("child") else { return SubscriberList::default() };
+        let event = probe_event(EventKind::Created, path);
 
         let subscribers = self.node.inner.applier.subscribers.lock();
         let root = self.node.local();
         let mirrored = root.client_event(&event, subscribers.curator_by_default).also;
-        let mut channels = subscribers.channels.following(parent.as_str(), WatchMode::Child);
+        let mut channels =
+            subscribers.channels.watching_sessions(parent.as_str(), WatchMode::Child);
 
         if let Some(service) = mirrored.first().and_then(|event| event.path.parent_str()) {
             // Curator consumers subscribe to the same providers at the service's path.
-            channels.extend(subscribers.channels.following(service, WatchMode::Child));
+            channels.extend(subscribers.channels.watching_sessions(service, WatchMode::Child));
             channels.sort_unstable();
             channels.dedup();
         }
 
-        self.found_here(&subscribers.hub, event, channels, root.zxid())
+        self.collect_subscribers(&subscribers.hub, event, channels, root.zxid())
     }
 
-    fn watchers_here(self, path: &ZnodePath) -> Followers {
-        let event = change(EventKind::DataChanged, path.clone());
+    fn local_data_watchers(self, path: &ZnodePath) -> SubscriberList {
+        let event = probe_event(EventKind::DataChanged, path.clone());
         let subscribers = self.node.inner.applier.subscribers.lock();
-        let channels = subscribers.channels.following(path.as_str(), WatchMode::Data);
-        self.found_here(&subscribers.hub, event, channels, self.node.local().zxid())
+        let channels = subscribers.channels.watching_sessions(path.as_str(), WatchMode::Data);
+        self.collect_subscribers(&subscribers.hub, event, channels, self.node.local().zxid())
     }
 
     /// Lists this node's subscribers as of `zxid`: the streams that would receive `event`, followed
     /// by `channels`.
-    fn found_here(
+    fn collect_subscribers(
         self,
         hub: &Hub,
         event: Event,
         channels: Vec<(SessionId, Option<Zxid>)>,
         at: Zxid,
-    ) -> Followers {
+    ) -> SubscriberList {
         let node = self.node.id();
-        let service = concerned_at(self.node.local().layouts(), &event.path);
-        let change = Change::new(at, vec![event]).concerning(vec![service]);
+        let service = affected_service_at(self.node.local().layouts(), &event.path);
+        let change = Change::new(at, vec![event]).with_services(vec![service]);
 
         let streams = hub.subscribers_of(&change, &|_| true).into_iter().filter_map(|id| {
             let subscriber = hub.subscriber(id)?;
             let address = Some(subscriber.address.to_string())
                 .filter(|address_string| !address_string.is_empty());
-            Some(Follower { node, session: None, upto: subscriber.upto, address })
+            Some(SubscriberInfo { node, session: None, upto: subscriber.upto, address })
         });
         let channels = channels.into_iter().map(|(session, oldest_pending)| {
             let upto = oldest_pending.map_or(at, |pending| Zxid(pending.0.saturating_sub(1)));
-            Follower { node, session: Some(session), upto, address: None }
+            SubscriberInfo { node, session: Some(session), upto, address: None }
         });
 
-        let mut all: Vec<Follower> = streams.chain(channels).take(FOLLOWERS_MAX + 1).collect();
+        let mut all: Vec<SubscriberInfo> =
+            streams.chain(channels).take(FOLLOWERS_MAX + 1).collect();
         let more = all.len() > FOLLOWERS_MAX;
         all.truncate(FOLLOWERS_MAX);
-        Followers { all, more, unknown: Vec::new() }
+        SubscriberList { all, more, unknown: Vec::new() }
     }
 
     /// Returns the session and the watched paths of every channel that has a session. Cost: O(all
@@ -189,8 +197,10 @@ impl NodeWatching<'_> {
 }
 
 /// Merges the members' responses, and lists the members that did not respond.
-fn sum(responses: impl IntoIterator<Item = (NodeId, Option<Followers>)>) -> Followers {
-    let mut merged = Followers::default();
+fn merge_responses(
+    responses: impl IntoIterator<Item = (NodeId, Option<SubscriberList>)>,
+) -> SubscriberList {
+    let mut merged = SubscriberList::default();
     for (id, response) in responses {
         match response {
             Some(response) => {
@@ -204,7 +214,7 @@ fn sum(responses: impl IntoIterator<Item = (NodeId, Option<Followers>)>) -> Foll
 }
 
 /// Returns a hypothetical event, for finding out who would be notified of it.
-fn change(kind: EventKind, path: ZnodePath) -> Event {
+fn probe_event(kind: EventKind, path: ZnodePath) -> Event {
     Event {
         kind,
         path,
@@ -215,5 +225,15 @@ fn change(kind: EventKind, path: ZnodePath) -> Event {
         is_silent: false,
         former: None,
         key_states: None,
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeWatching<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `child_subscribers`")]
+    pub async fn followers(self, parent: &ZnodePath) -> SubscriberList {
+        self.child_subscribers(parent).await
     }
 }

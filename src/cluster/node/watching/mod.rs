@@ -18,16 +18,17 @@ use super::{Node, NodeWatching};
 
 impl NodeWatching<'_> {
     pub(super) fn start(self) {
-        self.node.spawn_essential("the task that delays notices", release(self.node.clone()));
+        self.node
+            .spawn_essential("the task that delays notices", release_delayed(self.node.clone()));
     }
 }
 
 /// Wakes clients with delayed notifications as soon as their delay has elapsed.
-async fn release(node: Node) {
+async fn release_delayed(node: Node) {
     let applier = &node.inner.applier;
     loop {
         let now_ms = node.now_ms();
-        let next_due_ms = applier.inform(|subscribers| {
+        let next_due_ms = applier.with_subscribers(|subscribers| {
             subscribers.release_until(now_ms, now_ms);
             subscribers.next_due_ms()
         });

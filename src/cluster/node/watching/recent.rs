@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use roost_core::limits::DELTA_CHANGES_MAX;
-use roost_core::types::{AclId, Code, Event, KeyTxn, KeysDone, ZnodePath, Zxid};
+use roost_core::types::{AclId, Code, Event, KeyTxn, KeyTxnReply, ZnodePath, Zxid};
 use roost_core::watch::Change;
 
 use crate::node::NodeWatching;
@@ -13,7 +13,7 @@ use crate::ordered_watch;
 
 /// A recently changed znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recent {
+pub struct RecentChange {
     /// The transaction that changed the znode.
     pub zxid: Zxid,
     /// The path of the znode.
@@ -23,14 +23,14 @@ pub struct Recent {
 }
 
 impl NodeWatching<'_> {
-    /// Returns the events after `since` that satisfy `is_wanted`, oldest first. Returns `None` if
+    /// Returns the events after `since` that satisfy `is_selected`, oldest first. Returns `None` if
     /// the node no longer retains all changes since then, or if there are too many for one
     /// response.
     pub fn events_since(
         self,
         since: Zxid,
         is_wanted: impl Fn(&Event) -> bool,
-    ) -> Option<Vec<Recent>> {
+    ) -> Option<Vec<RecentChange>> {
         let changes: Vec<Arc<Change>> = {
             let subscribers = self.node.inner.applier.subscribers.lock();
             let changes = subscribers.hub.ring().since(since)?;
@@ -43,7 +43,7 @@ impl NodeWatching<'_> {
         let mut events = Vec::new();
         for change in &changes {
             let wanted = change.events().iter().filter(|event| is_wanted(event));
-            events.extend(wanted.map(|event| Recent {
+            events.extend(wanted.map(|event| RecentChange {
                 zxid: change.zxid(),
                 path: event.path.clone(),
                 is_silent: event.is_silent,
@@ -72,7 +72,7 @@ impl NodeWatching<'_> {
         at: Zxid,
         txn: &KeyTxn,
         authority: &[AclId],
-    ) -> Option<Result<KeysDone, Code>> {
+    ) -> Option<Result<KeyTxnReply, Code>> {
         let applier = &self.node.inner.applier;
         let (tree, changes) = {
             // The root is published under this lock, so it matches the changes.
@@ -86,19 +86,19 @@ impl NodeWatching<'_> {
     }
 
     /// Returns a stream of this node's zxids, starting with the current one.
-    pub fn zxids(self) -> Zxids {
-        Zxids { progress: self.node.inner.applier.progress(), last: Zxid(0) }
+    pub fn zxids(self) -> ZxidStream {
+        ZxidStream { progress: self.node.inner.applier.progress(), last: Zxid(0) }
     }
 }
 
 /// A stream of the zxids that this node has applied, starting with the current one. A slow reader
 /// skips some.
-pub struct Zxids {
+pub struct ZxidStream {
     progress: ordered_watch::Receiver<Progress>,
     last: Zxid,
 }
 
-impl Zxids {
+impl ZxidStream {
     /// Waits for a zxid greater than the last one returned. Returns `None` if the node has stopped.
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Zxid> {

@@ -7,25 +7,25 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use roost_core::identity::address_of;
+use roost_core::identity::client_address;
 use roost_core::limits::{
     FILTER_BYTES, FILTERS_MAX, MESSAGES_PER_DELIVERY_MAX, SUBSCRIPTIONS_MAX, WATCHED_BYTES_MAX,
 };
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Error, ZnodePath, Zxid};
 use roost_core::watch::{Message, Start, SubscriberId, Watched};
-use roost_net::process::memory_part;
+use roost_net::process::memory_budget;
 
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::node::apply::applier::Applier;
-use crate::node::apply::spread::paths_of;
+use crate::node::apply::spread::watched_paths;
 use crate::node::{Consistency, Node};
 
 /// How long a client should wait before retrying if its address has too many subscriptions, in
 /// milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;
 /// The minimum time that a resumed subscription gets to verify that its zxid exists.
-const AHEAD_PATIENCE: Duration = Duration::from_secs(1);
+const VERIFY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Why a subscriber receives a snapshot although it had a position in the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,21 +67,21 @@ pub enum Delivery {
 /// A subscription to changes, which is cancelled on drop.
 pub struct Subscription {
     node: Node,
-    woken: Arc<Notify>,
+    waker: Arc<Notify>,
     /// Whether there is nothing to take until the subscription is woken.
     drained: bool,
     /// The zxid to resume from, as long as it is unknown whether the cluster has reached it.
-    ahead: Option<Zxid>,
+    unverified_zxid: Option<Zxid>,
     /// Whether the first delivery must be a snapshot.
-    takes_snapshot: bool,
+    needs_snapshot: bool,
     /// Whether the subscriber wants every retained change, even if a snapshot would be smaller.
-    takes_each: bool,
+    wants_every_change: bool,
     /// The reason to report with the next snapshot. Initially `None` for a new subscription, and
     /// `TooOld` for a resumed one.
     reset: Option<ResetReason>,
     list: WatchList,
     /// The client's slot in the node's subscription budget.
-    _place: Option<Permit>,
+    _permit: Option<Permit>,
 }
 
 /// The set of things that a subscription watches. Clones refer to the same set, so it can be
@@ -112,8 +112,8 @@ impl Default for SubscriptionBudget {
     fn default() -> SubscriptionBudget {
         SubscriptionBudget {
             subscriptions: FairLimit::new(SUBSCRIPTIONS_MAX),
-            filters: FairLimit::new(memory_part(FILTERS_MAX * FILTER_BYTES) / FILTER_BYTES),
-            watched: FairLimit::new(memory_part(WATCHED_BYTES_MAX)),
+            filters: FairLimit::new(memory_budget(FILTERS_MAX * FILTER_BYTES) / FILTER_BYTES),
+            watched: FairLimit::new(memory_budget(WATCHED_BYTES_MAX)),
         }
     }
 }
@@ -131,7 +131,7 @@ impl Node {
         since: Option<Zxid>,
         turn: u64,
     ) -> Result<Subscription, Error> {
-        self.enter(watched, &[], |_| since, turn, false)
+        self.subscribe_with(watched, &[], |_| since, turn, false)
     }
 
     /// Like [`Node::subscribe`] for the services that have `lists`, but always starts with a
@@ -143,20 +143,20 @@ impl Node {
         seen: Option<Zxid>,
         turn: u64,
     ) -> Result<Subscription, Error> {
-        self.enter(watched, lists, |_| seen, turn, true)
+        self.subscribe_with(watched, lists, |_| seen, turn, true)
     }
 
     /// Like [`Node::subscribe`], but only for future changes. The caller reads the current state
     /// after subscribing.
-    pub fn subscribe_to_later(
+    pub fn subscribe_from_now(
         &self,
         watched: Vec<Watched>,
         turn: u64,
     ) -> Result<Subscription, Error> {
-        self.enter(watched, &[], |root| Some(root.zxid()), turn, false)
+        self.subscribe_with(watched, &[], |root| Some(root.zxid()), turn, false)
     }
 
-    fn enter(
+    fn subscribe_with(
         &self,
         watched: Vec<impl Into<Watched>>,
         lists: &[&ZnodePath],
@@ -181,9 +181,10 @@ impl Node {
 
         // Changes that the subscriber has missed may be spread. A request without a position is
         // served immediately.
-        let paths = paths_of(&watched).chain(lists.iter().copied());
-        let wait = since.and_then(|_| subscribers.wait(&applier.root(), paths, turn, now_ms));
-        let filters = watched.iter().map(Watched::places).sum();
+        let paths = watched_paths(&watched).chain(lists.iter().copied());
+        let wait =
+            since.and_then(|_| subscribers.shortest_wait(&applier.root(), paths, turn, now_ms));
+        let filters = watched.iter().map(Watched::slots).sum();
         let (id, start) = subscribers.hub.subscribe(watched, since, turn, wake)?;
         let is_deferred = wait.is_some_and(|wait| subscribers.hub.defer(id, wait, now_ms));
         drop(subscribers);
@@ -201,14 +202,14 @@ impl Node {
         };
         Ok(Subscription {
             node: self.clone(),
-            woken: waker,
+            waker,
             drained: ahead.is_some() || is_deferred,
-            ahead,
-            takes_snapshot: needs_snapshot,
-            takes_each: false,
+            unverified_zxid: ahead,
+            needs_snapshot,
+            wants_every_change: false,
             reset: since.map(|_| ResetReason::TooOld),
             list,
-            _place: None,
+            _permit: None,
         })
     }
 }
@@ -216,9 +217,9 @@ impl Node {
 impl Subscription {
     /// Attributes the subscription to the client with `authority`, recording its address for
     /// operators. Fails if the clients at that address have used up their share of subscriptions.
-    pub fn of(mut self, authority: &[AclId]) -> Result<Subscription, Error> {
-        let address = address_of(authority);
-        let network = ClientNetwork::named(address);
+    pub fn with_client(mut self, authority: &[AclId]) -> Result<Subscription, Error> {
+        let address = client_address(authority);
+        let network = ClientNetwork::parse_lossy(address);
         let budget = &self.node.inner.watching;
 
         {
@@ -227,19 +228,19 @@ impl Subscription {
                 .subscriptions
                 .take(network, 1)
                 .zip(budget.filters.take(network, usage.slots));
-            let (subscription_permit, filter_permit) = permits.ok_or_else(share_taken)?;
-            self._place = Some(subscription_permit);
+            let (subscription_permit, filter_permit) = permits.ok_or_else(share_exhausted)?;
+            self._permit = Some(subscription_permit);
             usage.permit = Some(filter_permit);
         }
 
-        self.list.applier.subscribers.lock().hub.note_address(self.list.id, address);
+        self.list.applier.subscribers.lock().hub.set_address(self.list.id, address);
         Ok(self)
     }
 
     /// Makes the subscription receive every change, as long as this node retains them. Otherwise a
     /// policy may substitute a snapshot.
-    pub fn of_each_change(mut self) -> Subscription {
-        self.takes_each = true;
+    pub fn with_every_change(mut self) -> Subscription {
+        self.wants_every_change = true;
         self
     }
 
@@ -261,10 +262,10 @@ impl Subscription {
     /// method is cancel safe.
     pub async fn next(&mut self, wait: Duration) -> Option<Delivery> {
         // A position ahead of this node is verified first, with a linearizable read.
-        if let Some(since) = self.ahead {
+        if let Some(since) = self.unverified_zxid {
             let read = self.node.read(Consistency::Linearizable, Zxid(0));
-            match tokio::time::timeout(wait.max(AHEAD_PATIENCE), read).await {
-                Ok(Ok(_)) => self.ahead = None,
+            match tokio::time::timeout(wait.max(VERIFY_TIMEOUT_MIN), read).await {
+                Ok(Ok(_)) => self.unverified_zxid = None,
                 // The read has not completed yet. The next call tries again.
                 Err(_) => return Some(Delivery::Idle { upto: since }),
                 Ok(Err(_)) => {
@@ -273,7 +274,7 @@ impl Subscription {
                 }
             }
 
-            if let Some(snapshot) = self.begin_again_unless_reached(since) {
+            if let Some(snapshot) = self.restart_unless_reached(since) {
                 return snapshot;
             }
         }
@@ -284,7 +285,7 @@ impl Subscription {
                 tokio::select! {
                     biased;
                     () = self.node.inner.stop.cancelled() => return None,
-                    () = self.woken.notified() => {}
+                    () = self.waker.notified() => {}
                     () = timeout.as_mut() => {
                         let upto = self.list.applier.subscribers.lock().hub.upto(self.list.id)?;
                         return Some(Delivery::Idle { upto });
@@ -292,7 +293,7 @@ impl Subscription {
                 }
             }
 
-            if let Some(delivery) = self.take()? {
+            if let Some(delivery) = self.take_delivery()? {
                 return Some(delivery);
             }
             // Yield, because it can take many steps through the ring to find a change for this
@@ -303,14 +304,14 @@ impl Subscription {
 
     /// Takes the next delivery. Returns `Some(None)` if there is none, and `None` if the
     /// subscription has ended.
-    fn take(&mut self) -> Option<Option<Delivery>> {
+    fn take_delivery(&mut self) -> Option<Option<Delivery>> {
         let now_ms = self.list.applier.clock.now_ms();
         let mut subscribers = self.list.applier.subscribers.lock();
 
-        if std::mem::take(&mut self.takes_snapshot) {
+        if std::mem::take(&mut self.needs_snapshot) {
             subscribers.hub.skip(self.list.id);
-        } else if !self.takes_each
-            && subscribers.is_state_less(&self.list.applier.root(), self.list.id, now_ms)
+        } else if !self.wants_every_change
+            && subscribers.is_snapshot_cheaper(&self.list.applier.root(), self.list.id, now_ms)
         {
             subscribers.hub.skip(self.list.id);
             self.reset = Some(ResetReason::Skipped);
@@ -347,7 +348,7 @@ impl Subscription {
     /// Any zxid that a client has seen was committed, and this node has just confirmed that it has
     /// all committed entries. A greater zxid is therefore bogus, and waiting for it would silently
     /// skip all changes up to it.
-    fn begin_again_unless_reached(&mut self, since: Zxid) -> Option<Option<Delivery>> {
+    fn restart_unless_reached(&mut self, since: Zxid) -> Option<Option<Delivery>> {
         let mut subscribers = self.list.applier.subscribers.lock();
         let hub = &mut subscribers.hub;
         let tree = self.list.applier.root();
@@ -366,12 +367,12 @@ impl WatchList {
     /// Starts watching `more`. Fails with `Busy` or `Refused` at the limits of the hub or of the
     /// client's address.
     pub fn add(&self, more: Vec<Watched>) -> Result<(), Error> {
-        let wanted: usize = more.iter().map(Watched::places).sum();
+        let wanted: usize = more.iter().map(Watched::slots).sum();
         let mut usage = self.usage.lock();
         if let Some(permit) = &mut usage.permit
             && !permit.grow(wanted)
         {
-            return Err(share_taken());
+            return Err(share_exhausted());
         }
 
         // Release the part of the reservation that turns out not to be needed.
@@ -390,7 +391,7 @@ impl WatchList {
         let removed: usize = {
             let mut subscribers = self.applier.subscribers.lock();
             let removed = less.iter().filter(|watched| subscribers.hub.unwatch(self.id, watched));
-            removed.map(Watched::places).sum()
+            removed.map(Watched::slots).sum()
         };
 
         usage.slots -= removed;
@@ -400,7 +401,7 @@ impl WatchList {
     }
 }
 
-fn share_taken() -> Error {
+fn share_exhausted() -> Error {
     let what = "the share of one address of the subscriptions";
     Error::Busy { what, retry_after_ms: RETRY_AFTER_MS }
 }
@@ -408,5 +409,33 @@ fn share_taken() -> Error {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.list.applier.subscribers.lock().unsubscribe(self.list.id);
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Node {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `subscribe_from_now`")]
+    pub fn subscribe_to_later(
+        &self,
+        watched: Vec<Watched>,
+        turn: u64,
+    ) -> Result<Subscription, Error> {
+        self.subscribe_from_now(watched, turn)
+    }
+}
+
+impl Subscription {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_client`")]
+    pub fn of(self, authority: &[AclId]) -> Result<Subscription, Error> {
+        self.with_client(authority)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `with_every_change`")]
+    pub fn of_each_change(self) -> Subscription {
+        self.with_every_change()
     }
 }

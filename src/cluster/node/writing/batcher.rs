@@ -37,7 +37,7 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
     let mut typical_txns: usize = 0;
 
     loop {
-        while pending.has_room() {
+        while pending.has_capacity() {
             match chunks.try_recv() {
                 Ok(chunk) => pending.add(chunk),
                 Err(_) => break,
@@ -47,12 +47,12 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
         let is_ready = match in_flight.len() {
             0 => !pending.is_empty(),
             BATCHES_IN_FLIGHT_MAX.. => false,
-            _ => pending.txns >= typical_txns || !pending.has_room(),
+            _ => pending.txns >= typical_txns || !pending.has_capacity(),
         };
         if !is_ready {
             tokio::select! {
                 biased;
-                chunk = chunks.recv(), if pending.has_room() => match chunk {
+                chunk = chunks.recv(), if pending.has_capacity() => match chunk {
                     Some(chunk) => pending.add(chunk),
                     None => return,
                 },
@@ -71,7 +71,7 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
         typical_txns = txns.len().max(typical_txns - typical_txns.div_ceil(8));
 
         let encoded = batch::encode(node.batch_time(), &txns);
-        applier.counters.proposals.lock().size(encoded.len() as u64);
+        applier.counters.proposals.lock().record_size(encoded.len() as u64);
         let (applier, started_us) = (applier.clone(), applier.clock.now_micros());
 
         debug_assert!(
@@ -83,7 +83,7 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
         in_flight.spawn(async move {
             if outcome.await.is_ok() {
                 let took_us = applier.clock.now_micros().saturating_sub(started_us);
-                applier.counters.proposals.lock().took(took_us);
+                applier.counters.proposals.lock().record_duration(took_us);
             } else {
                 for lane in &lanes {
                     lane.cancel();
@@ -106,7 +106,7 @@ impl Pending {
         self.chunks.is_empty()
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.txns < BATCH_TXNS_MAX && self.bytes < BATCH_BYTES_MAX
     }
 

@@ -22,9 +22,9 @@ use crate::raft::Leadership;
 
 /// The delay before the same leader is tried again after a rejection. A new leader rejects writes
 /// until a quorum has confirmed it.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The delay before closing a stream that carries a transaction that this node cannot decode.
-const UNKNOWN_RETRY: Duration = Duration::from_secs(1);
+const UNKNOWN_TXN_DELAY: Duration = Duration::from_secs(1);
 
 /// Forwards the outbox to whichever node is the leader.
 ///
@@ -33,25 +33,29 @@ const UNKNOWN_RETRY: Duration = Duration::from_secs(1);
 pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
     let Inner { applier, consensus, peers, .. } = &*node.inner;
     let mut leadership = consensus.leadership();
-    node.cluster().takes_part().await;
+    node.cluster().wait_until_participating().await;
 
     loop {
         let Leadership { leader, .. } = *leadership.borrow_and_update();
         let sending = async {
             match leader {
                 None => std::future::pending().await,
-                Some(leader) if leader == applier.node => feed(applier, &batcher).await,
+                Some(leader) if leader == applier.node => {
+                    send_to_local_batcher(applier, &batcher).await
+                }
                 Some(leader) => {
                     let opening = async { peers.peer(leader)?.open_stream(CallKind::Submit).await };
                     match opening.await {
-                        Ok((sender, receiver)) => send(applier, sender, receiver).await,
+                        Ok((sender, receiver)) => {
+                            send_to_remote_leader(applier, sender, receiver).await
+                        }
                         Err(why) => {
                             tracing::debug!(leader, %why, "cannot send writes to the leader: trying again")
                         }
                     }
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         };
 
         tokio::select! {
@@ -63,7 +67,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
 }
 
 /// Passes transactions to the local batcher until the lane breaks or there is a gap.
-async fn feed(applier: &Applier, batcher: &mpsc::Sender<Chunk>) {
+async fn send_to_local_batcher(applier: &Applier, batcher: &mpsc::Sender<Chunk>) {
     let lane = CancellationToken::new();
     let send = |txns| batcher.send(Chunk { lane: lane.clone(), txns });
     send_until(applier, lane.cancelled(), send).await;
@@ -71,7 +75,11 @@ async fn feed(applier: &Applier, batcher: &mpsc::Sender<Chunk>) {
 
 /// Sends transactions over a stream until it closes or there is a gap. The leader never responds.
 /// It only closes the stream.
-async fn send(applier: &Applier, sender: StreamSender, mut receiver: StreamReceiver) {
+async fn send_to_remote_leader(
+    applier: &Applier,
+    sender: StreamSender,
+    mut receiver: StreamReceiver,
+) {
     let send = |txns: Vec<Bytes>| sender.send(encode_chunk(&txns));
     send_until(applier, receiver.next(), send).await;
 }
@@ -129,7 +137,7 @@ pub(crate) async fn receive(batcher: mpsc::Sender<Chunk>, mut receiver: StreamRe
                 );
                 // Slow down the other node, which will immediately send the same transactions
                 // again.
-                tokio::time::sleep(UNKNOWN_RETRY).await;
+                tokio::time::sleep(UNKNOWN_TXN_DELAY).await;
                 return;
             }
         }

@@ -8,43 +8,46 @@
 use sha2::{Digest, Sha256};
 
 use roost_core::limits::IDEMPOTENCY_KEY_BYTES_MAX;
-use roost_core::tree::PRINT_MARK;
+use roost_core::tree::FINGERPRINT_SEPARATOR;
 use roost_core::types::{Error, Feature, Txn};
 
 use crate::node::Node;
 
 /// The length of a fingerprint. It may be followed by an attempt number.
-const PRINT_BYTES: usize = 16;
+const FINGERPRINT_BYTES: usize = 16;
 
 impl Node {
     /// Rewrites the request's idempotency key into the form under which the cluster stores the
     /// result. Fails if the key was already used for a different request.
-    pub(crate) fn settle_key(&self, request: &mut Txn) -> Result<(), Error> {
-        let parts = request.idempotency_key.as_deref().and_then(|key| key.split_once(PRINT_MARK));
+    pub(crate) fn normalize_idempotency_key(&self, request: &mut Txn) -> Result<(), Error> {
+        let parts = request
+            .idempotency_key
+            .as_deref()
+            .and_then(|key| key.split_once(FINGERPRINT_SEPARATOR));
         let Some((key, rest)) = parts else { return Ok(()) };
-        let (fingerprint, attempt) = rest.split_at_checked(PRINT_BYTES).unwrap_or((rest, ""));
+        let (fingerprint, attempt) = rest.split_at_checked(FINGERPRINT_BYTES).unwrap_or((rest, ""));
         let key = format!("{key}{attempt}");
 
         // Use the bare key until fingerprints are active, and for results that were stored before
         // that.
         let tree = self.local();
         let session = request.session;
-        if !tree.has(Feature::KeysWithPrints) || tree.kept_result(session, &key).is_some() {
+        if !tree.has(Feature::KeysWithPrints) || tree.stored_result(session, &key).is_some() {
             request.idempotency_key = Some(key);
             return Ok(());
         }
 
-        let is_too_long =
-            key.len() + PRINT_MARK.len_utf8() + fingerprint.len() > IDEMPOTENCY_KEY_BYTES_MAX;
+        let is_too_long = key.len() + FINGERPRINT_SEPARATOR.len_utf8() + fingerprint.len()
+            > IDEMPOTENCY_KEY_BYTES_MAX;
         let prefix = if is_too_long {
-            format!("{:x}{PRINT_MARK}", Sha256::digest(&key))
+            format!("{:x}{FINGERPRINT_SEPARATOR}", Sha256::digest(&key))
         } else {
-            format!("{key}{PRINT_MARK}")
+            format!("{key}{FINGERPRINT_SEPARATOR}")
         };
         let stored_key = format!("{prefix}{fingerprint}");
 
-        if tree.kept_result(session, &stored_key).is_none()
-            && tree.has_kept_result(session, &prefix)
+        if tree.stored_result(session, &stored_key).is_none()
+            && tree.has_stored_result(session, &prefix)
         {
             let reason =
                 "this Idempotency-Key was used for another request: use a new key for each request";
@@ -65,7 +68,7 @@ mod tests {
     #[tokio::test]
     async fn key_of_any_length_is_bound_to_one_request() {
         let node = Node::in_memory().await;
-        assert!(node.cluster().comes_into_force(Feature::KeysWithPrints).await);
+        assert!(node.cluster().wait_for_feature(Feature::KeysWithPrints).await);
         let submit = async |key: String, path: &str| {
             let request = Txn::new(SessionId::NONE, Vec::new(), create(path, ""));
             let request = Txn { idempotency_key: Some(key), ..request };
@@ -77,7 +80,7 @@ mod tests {
         {
             let first_path = format!("/{index}");
             let other_path = format!("/{index}-other");
-            let key_with = |fingerprint: &str| format!("{key}{PRINT_MARK}{fingerprint}");
+            let key_with = |fingerprint: &str| format!("{key}{FINGERPRINT_SEPARATOR}{fingerprint}");
             let first = submit(key_with("0123456789abcdef"), &first_path).await.unwrap();
             assert!(first.is_ok(), "{first:?}");
             assert_eq!(submit(key_with("0123456789abcdef"), &first_path).await.unwrap(), first);
@@ -90,7 +93,7 @@ mod tests {
         // Results from before the feature was active have no fingerprint.
         let first = submit("old".to_owned(), "/old").await.unwrap();
         assert_eq!(
-            submit(format!("old{PRINT_MARK}0123456789abcdef"), "/old").await.unwrap(),
+            submit(format!("old{FINGERPRINT_SEPARATOR}0123456789abcdef"), "/old").await.unwrap(),
             first
         );
         node.stop().await;

@@ -58,7 +58,7 @@ async fn a_slow_call_does_not_hold_up_a_fast_one() {
 
     let slow = peer.call(CallKind::Append, Bytes::from("slow"), LONG);
     let fast = async {
-        node.begun.acquire().await.unwrap().forget();
+        node.started.acquire().await.unwrap().forget();
         let response = echo(&peer, b"fast").await;
         node.gate.add_permits(1);
         response
@@ -78,15 +78,15 @@ async fn a_call_over_the_in_flight_limit_waits_for_a_free_slot() {
         tokio::spawn(async move { peer.call(CallKind::Append, Bytes::new(), LONG).await })
     });
     let calls: Vec<_> = calls.collect();
-    node.begun.acquire_many(PEER_IN_FLIGHT_MAX as u32).await.unwrap().forget();
+    node.started.acquire_many(PEER_IN_FLIGHT_MAX as u32).await.unwrap().forget();
 
     // All slots are taken on both sides, so this call cannot overtake the others.
     let over_limit = peer.call(CallKind::Vote, Bytes::new(), Duration::from_millis(20)).await;
     assert_eq!(over_limit, Err(PeerError::Timeout));
-    assert_eq!(node.begun.available_permits(), 0, "one call more than allowed has begun");
+    assert_eq!(node.started.available_permits(), 0, "one call more than allowed has begun");
 
     node.gate.add_permits(1);
-    node.begun.acquire().await.unwrap().forget();
+    node.started.acquire().await.unwrap().forget();
     node.gate.add_permits(PEER_IN_FLIGHT_MAX);
     for response in join_all(calls).await {
         response.unwrap().unwrap();

@@ -12,7 +12,7 @@ async fn with_a_waiting_call() -> (MemoryLinks, Node, Peer, JoinHandle<Result<By
     let caller = peer.clone();
     let call =
         tokio::spawn(async move { caller.call(CallKind::Append, Bytes::from("x"), LONG).await });
-    node.begun.acquire().await.unwrap().forget();
+    node.started.acquire().await.unwrap().forget();
     (links, node, peer, call)
 }
 

@@ -7,7 +7,7 @@ use crate::peer::handshake::{HelloFrame, hello_body};
 
 use super::*;
 
-async fn refusal(peer: &Peer) -> String {
+async fn expect_rejection(peer: &Peer) -> String {
     match echo(peer, b"").await {
         Err(PeerError::Refused(reason)) => reason,
         other => panic!("expected a refusal, got {other:?}"),
@@ -19,7 +19,7 @@ async fn a_wrong_secret_is_rejected() {
     let node = Node::tcp().await;
     let stranger = NodeIdentity::new(1, CLUSTER, Secret::new(b"guess"));
     let peer = node.peer_as(stranger, 2);
-    assert_eq!(refusal(&peer).await, "the caller does not know the cluster's secret");
+    assert_eq!(expect_rejection(&peer).await, "the caller does not know the cluster's secret");
     let stream = peer.open_stream(CallKind::Submit).await;
     assert!(matches!(stream, Err(PeerError::Refused(_))));
     node.stop().await;
@@ -32,8 +32,8 @@ async fn can_call(caller: &Secret, acceptor: &Secret) -> bool {
     let [us, them] = [(1, caller), (2, acceptor)]
         .map(|(id, secret)| NodeIdentity::new(id, CLUSTER, secret.clone()));
     let (initiated, accepted) = tokio::join!(
-        handshake::call_out(Box::new(near), &us, 2, None),
-        handshake::take_in(Box::new(far), &them, members)
+        handshake::initiate_handshake(Box::new(near), &us, 2, None),
+        handshake::accept_handshake(Box::new(far), &them, admit_members)
     );
     assert_eq!(initiated.is_ok(), accepted.is_ok());
     initiated.is_ok()
@@ -80,7 +80,7 @@ fn guessable_secrets_are_detected() {
 async fn admission_rejects_another_cluster_with_a_one_line_reason() {
     let node = Node::tcp().await;
     let peer = node.peer_as(NodeIdentity::new(1, 8, secret()), 2);
-    assert_eq!(refusal(&peer).await, "cluster 8 is not this one");
+    assert_eq!(expect_rejection(&peer).await, "cluster 8 is not this one");
     node.stop().await;
 }
 
@@ -89,7 +89,7 @@ async fn a_caller_that_joins_a_cluster_is_admitted_afterwards() {
     let node = Node::tcp().await;
     let joiner = NodeIdentity::new(1, 0, secret());
     let peer = node.peer_as(joiner.clone(), 2);
-    assert_eq!(refusal(&peer).await, "cluster 0 is not this one");
+    assert_eq!(expect_rejection(&peer).await, "cluster 0 is not this one");
 
     joiner.set_cluster(CLUSTER);
     let peer = node.peer_as(joiner, 2);
@@ -105,7 +105,9 @@ async fn callers_are_checked_again_after_the_node_joins_a_cluster() {
         own if own != 0 && own != hello.cluster => Err(format!("cluster {own} is here")),
         _ => Ok(()),
     };
-    let node = Node::admitting(&TcpNet::default(), "127.0.0.1:0", newcomer.clone(), admits).await;
+    let node =
+        Node::start_with_admission(&TcpNet::default(), "127.0.0.1:0", newcomer.clone(), admits)
+            .await;
 
     let joiner = NodeIdentity::new(3, 0, secret());
     let member = node.peer();
@@ -121,7 +123,7 @@ async fn callers_are_checked_again_after_the_node_joins_a_cluster() {
 
     // The existing connection is closed without a response. The next attempt gets the reason.
     assert!(matches!(echo(&foreign, b"").await, Err(PeerError::Unreachable(_))));
-    assert_eq!(refusal(&foreign).await, "cluster 7 is here");
+    assert_eq!(expect_rejection(&foreign).await, "cluster 7 is here");
     assert!(matches!(echo(&joiner_peer, b"").await, Err(PeerError::Unreachable(_))));
     assert!(echo(&joiner_peer, b"").await.is_ok(), "it says by now where it belongs");
     node.stop().await;
@@ -131,7 +133,7 @@ async fn callers_are_checked_again_after_the_node_joins_a_cluster() {
 async fn a_connection_to_the_wrong_node_is_rejected() {
     let node = Node::tcp().await;
     let peer = node.peer_as(identity(1), 3);
-    assert_eq!(refusal(&peer).await, "this is node 2, not node 3");
+    assert_eq!(expect_rejection(&peer).await, "this is node 2, not node 3");
     let any_node = node.peer_as(identity(1), 0);
     assert!(echo(&any_node, b"").await.is_ok());
     node.stop().await;
@@ -150,8 +152,8 @@ async fn both_sides_learn_each_others_start_and_admission_sees_the_caller() {
     };
 
     let (initiated, accepted) = tokio::join!(
-        handshake::call_out(Box::new(near), &us, 2, stream),
-        handshake::take_in(Box::new(far), &them, record_caller)
+        handshake::initiate_handshake(Box::new(near), &us, 2, stream),
+        handshake::accept_handshake(Box::new(far), &them, record_caller)
     );
 
     assert_eq!(initiated.map(|opened| opened.start), Ok(Some(9)));
@@ -167,8 +169,8 @@ async fn a_caller_rejects_an_acceptor_of_another_cluster() {
     let us = identity(1);
     let them = NodeIdentity::new(2, 9, secret());
     let (initiated, _) = tokio::join!(
-        handshake::call_out(Box::new(near), &us, 2, None),
-        handshake::take_in(Box::new(far), &them, |_| Ok(()))
+        handshake::initiate_handshake(Box::new(near), &us, 2, None),
+        handshake::accept_handshake(Box::new(far), &them, |_| Ok(()))
     );
     let reason = PeerError::Refused("node 2 belongs to another cluster".to_owned());
     assert_eq!(initiated.map(drop), Err(reason));
@@ -189,7 +191,7 @@ async fn a_caller_rejects_an_acceptor_that_does_not_know_the_secret() {
     };
 
     let (initiated, _far) =
-        tokio::join!(handshake::call_out(Box::new(near), &us, 2, None), impostor);
+        tokio::join!(handshake::initiate_handshake(Box::new(near), &us, 2, None), impostor);
     let reason = "the node that answered does not know the cluster's secret";
     assert_eq!(initiated.map(drop), Err(PeerError::Refused(reason.to_owned())));
 }
@@ -199,7 +201,7 @@ fn frame(body: &[u8]) -> Vec<u8> {
 }
 
 /// Sends a hello with protocol `version` to an acceptor, and returns the body of its response.
-async fn answer_to(version: u16, hello: &HelloFrame) -> Bytes {
+async fn response_to(version: u16, hello: &HelloFrame) -> Bytes {
     let (mut near, far) = tokio::io::duplex(4096);
     let them = identity(2);
     near.write_all(&frame(&hello_body(version, hello))).await.unwrap();
@@ -208,7 +210,7 @@ async fn answer_to(version: u16, hello: &HelloFrame) -> Bytes {
     tokio::select! {
         body = reader.next() => body.unwrap(),
         _ = async {
-            drop(handshake::take_in(Box::new(far), &them, members).await);
+            drop(handshake::accept_handshake(Box::new(far), &them, admit_members).await);
             std::future::pending::<()>().await
         } => unreachable!("it waits for ever"),
     }
@@ -219,20 +221,24 @@ async fn other_versions_are_rejected_with_a_reason() {
     let hello = || HelloFrame { cluster: CLUSTER, from: 1, to: 2, purpose: 0, nonce: [0; 32] };
     for version in [0, PROTOCOL_VERSION + 1, u16::MAX] {
         let expected = format!("\0node 2 speaks version 1 of the protocol, not {version}");
-        assert_eq!(answer_to(version, &hello()).await, expected);
+        assert_eq!(response_to(version, &hello()).await, expected);
     }
-    assert_eq!(answer_to(PROTOCOL_VERSION, &hello()).await[0], 1, "its own version is challenged");
+    assert_eq!(
+        response_to(PROTOCOL_VERSION, &hello()).await[0],
+        1,
+        "its own version is challenged"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_peer_times_out_the_handshake() {
     let them = identity(2);
     let (_near, far) = tokio::io::duplex(4096);
-    let accepted = handshake::take_in(Box::new(far), &them, members).await;
+    let accepted = handshake::accept_handshake(Box::new(far), &them, admit_members).await;
     assert!(matches!(accepted, Err(PeerError::Unreachable(_))));
 
     let (near, _far) = tokio::io::duplex(4096);
-    let initiated = handshake::call_out(Box::new(near), &them, 1, None).await;
+    let initiated = handshake::initiate_handshake(Box::new(near), &them, 1, None).await;
     assert!(matches!(initiated, Err(PeerError::Unreachable(_))));
 }
 

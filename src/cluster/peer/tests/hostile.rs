@@ -9,7 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use roost_core::limits::PEER_FRAME_BYTES_MAX;
 
 use crate::peer::frame::{FrameReader, frame_header};
-use crate::peer::handshake::{HelloFrame, Opened, call_out, hello_body, take_in};
+use crate::peer::handshake::{
+    Established, HelloFrame, accept_handshake, hello_body, initiate_handshake,
+};
 use crate::peer::message::Message;
 use crate::peer::outbox::FrameWriter;
 
@@ -63,7 +65,7 @@ async fn a_truncated_frame_is_eof_and_a_flipped_bit_fails_the_checksum() {
 async fn an_unknown_kind_fails_the_call_but_not_the_connection() {
     let node = Node::tcp().await;
     let io = TcpNet::default().connect(&node.addr).await.unwrap();
-    let mut opened = call_out(io, &identity(1), 2, None).await.map_err(drop).unwrap();
+    let mut opened = initiate_handshake(io, &identity(1), 2, None).await.map_err(drop).unwrap();
 
     for (kind, id) in [(0, 1), (99, 2), (CallKind::Vote.number(), 3)] {
         let call = Message::Call { kind, id, payload: Bytes::new() };
@@ -76,7 +78,7 @@ async fn an_unknown_kind_fails_the_call_but_not_the_connection() {
             Message::Failure { id: 1 | 2, reason } if reason.contains("no call of kind") => {
                 failures += 1
             }
-            Message::Answer { id: 3, .. } => {}
+            Message::Response { id: 3, .. } => {}
             other => panic!("{other:?}"),
         }
         if failures == 2 {
@@ -92,10 +94,10 @@ async fn an_unexpected_message_closes_the_connection() {
     for message in [
         Message::End,
         Message::Item(Bytes::new()),
-        Message::Answer { id: 1, payload: Bytes::new() },
+        Message::Response { id: 1, payload: Bytes::new() },
     ] {
         let io = TcpNet::default().connect(&node.addr).await.unwrap();
-        let mut opened = call_out(io, &identity(1), 2, None).await.map_err(drop).unwrap();
+        let mut opened = initiate_handshake(io, &identity(1), 2, None).await.map_err(drop).unwrap();
         opened.writer.write(message).await.unwrap();
         assert!(opened.reader.next().await.is_err());
     }
@@ -114,7 +116,7 @@ fn messages() -> impl Strategy<Value = Message> {
             id,
             payload
         }),
-        (any::<u64>(), payload()).prop_map(|(id, payload)| Message::Answer { id, payload }),
+        (any::<u64>(), payload()).prop_map(|(id, payload)| Message::Response { id, payload }),
         (any::<u64>(), "[a-zäß ]{0,99}").prop_map(|(id, reason)| Message::Failure { id, reason }),
     ]
 }
@@ -158,19 +160,19 @@ fn garbage() -> impl Strategy<Value = Vec<u8>> {
 
 fn encode(message: Message) -> Vec<u8> {
     let mut header = BytesMut::new();
-    let payload = message.split(&mut header);
+    let payload = message.encode_header(&mut header);
     frame(&[header, BytesMut::from(payload)].concat())
 }
 
 /// Sends `garbage`, hangs up, and reads until the other side hangs up too.
-async fn attack(mut io: DuplexStream, garbage: &[u8]) {
+async fn send_garbage(mut io: DuplexStream, garbage: &[u8]) {
     io.write_all(garbage).await.ok();
     io.shutdown().await.ok();
     io.read_to_end(&mut Vec::new()).await.ok();
 }
 
 /// Like `send_garbage`, but after a successful handshake.
-async fn betray(mut opened: Opened, garbage: &[u8]) {
+async fn send_garbage_after_handshake(mut opened: Established, garbage: &[u8]) {
     opened.writer.io.write_all(garbage).await.ok();
     opened.writer.shutdown().await.ok();
     while opened.reader.next().await.is_ok() {}
@@ -178,7 +180,7 @@ async fn betray(mut opened: Opened, garbage: &[u8]) {
 
 /// Starts node 2 on one end of an in-memory connection, and returns the other end with the server's
 /// task.
-async fn served(stop: &CancellationToken) -> (DuplexStream, JoinHandle<()>) {
+async fn serve_one_connection(stop: &CancellationToken) -> (DuplexStream, JoinHandle<()>) {
     struct One(Option<DuplexStream>);
     impl Acceptor for One {
         fn accept(&mut self) -> BoxFuture<'_, std::io::Result<(Box<dyn Duplex>, String)>> {
@@ -194,16 +196,16 @@ async fn served(stop: &CancellationToken) -> (DuplexStream, JoinHandle<()>) {
 
     let (near, far) = tokio::io::duplex(1 << 20);
     let open = || Arc::new(Semaphore::new(1_000));
-    let fixture = Fixture::new(open(), open(), members);
+    let fixture = Fixture::new(open(), open(), admit_members);
     let acceptor = Box::new(One(Some(far)));
     let serving = serve(acceptor, identity(2), Arc::new(fixture), stop.clone());
     (near, tokio::spawn(serving))
 }
 
 /// A network that hands the far end of each new connection to the test.
-struct Caught(tokio::sync::mpsc::UnboundedSender<DuplexStream>);
+struct InterceptingNet(tokio::sync::mpsc::UnboundedSender<DuplexStream>);
 
-impl Net for Caught {
+impl Net for InterceptingNet {
     fn connect(&self, _: &str) -> BoxFuture<'static, std::io::Result<Box<dyn Duplex>>> {
         let (near, far) = tokio::io::duplex(1 << 20);
         self.0.send(far).ok();
@@ -254,21 +256,21 @@ proptest! {
     fn a_server_survives_garbage_at_every_stage(stage in 0..4, garbage in garbage()) {
         run_and_count_panics(async {
             let stop = CancellationToken::new();
-            let (mut io, serving) = served(&stop).await;
+            let (mut io, serving) = serve_one_connection(&stop).await;
 
             match stage {
-                0 => attack(io, &garbage).await,
+                0 => send_garbage(io, &garbage).await,
                 1 => {
                     let hello =
                         HelloFrame { cluster: CLUSTER, from: 1, to: 2, purpose: 0, nonce: [0; 32] };
                     io.write_all(&frame(&hello_body(PROTOCOL_VERSION, &hello))).await.unwrap();
-                    attack(io, &garbage).await;
+                    send_garbage(io, &garbage).await;
                 }
                 _ => {
                     let us = identity(1);
 let stream = (stage == 3).then_some(CallKind::Submit);
-                    let opened = call_out(Box::new(io), &us, 2, stream).await;
-                    betray(opened.map_err(drop).unwrap(), &garbage).await;
+                    let opened = initiate_handshake(Box::new(io), &us, 2, stream).await;
+                    send_garbage_after_handshake(opened.map_err(drop).unwrap(), &garbage).await;
                 }
             }
 
@@ -282,18 +284,18 @@ let stream = (stage == 3).then_some(CallKind::Submit);
         run_and_count_panics(async {
             let (sender, mut caught) = tokio::sync::mpsc::unbounded_channel();
             let stop = CancellationToken::new();
-            let peer = Peer::new(Arc::new(Caught(sender)), identity(1), 2, "", None, &stop);
+            let peer = Peer::new(Arc::new(InterceptingNet(sender)), identity(1), 2, "", None, &stop);
 
             let hostile = async {
                 let mut io = caught.recv().await.unwrap();
                 if stage > 1 {
-                    let taken = take_in(Box::new(io), &identity(2), members).await;
-                    return betray(taken.map_err(drop).unwrap().1, &garbage).await;
+                    let taken = accept_handshake(Box::new(io), &identity(2), admit_members).await;
+                    return send_garbage_after_handshake(taken.map_err(drop).unwrap().1, &garbage).await;
                 }
                 if stage == 1 {
                     io.write_all(&frame(&[&[1u8][..], &[5; 32]].concat())).await.unwrap();
                 }
-                attack(io, &garbage).await;
+                send_garbage(io, &garbage).await;
             };
 
             let using = async {

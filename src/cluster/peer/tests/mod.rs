@@ -35,7 +35,7 @@ fn identity(node: NodeId) -> NodeIdentity {
 }
 
 /// Admits only nodes of the test cluster. The error has a line break, to test that it is removed.
-fn members(hello: &Hello) -> Result<(), String> {
+fn admit_members(hello: &Hello) -> Result<(), String> {
     match hello.cluster {
         CLUSTER => Ok(()),
         other => Err(format!("cluster {other} is\nnot this one")),
@@ -47,9 +47,9 @@ struct Fixture {
     /// Each `Append` call waits for one permit.
     gate: Arc<Semaphore>,
     /// Gains a permit whenever an `Append` call starts.
-    begun: Arc<Semaphore>,
+    started: Arc<Semaphore>,
     /// Counts `Lost` calls. Each one responds with the number of calls before it.
-    numbered: AtomicU32,
+    call_count: AtomicU32,
     admits: Admits,
 }
 
@@ -61,7 +61,7 @@ impl Fixture {
         begun: Arc<Semaphore>,
         admits: impl Fn(&Hello) -> Result<(), String> + Send + Sync + 'static,
     ) -> Fixture {
-        Fixture { gate, begun, numbered: AtomicU32::new(0), admits: Box::new(admits) }
+        Fixture { gate, started: begun, call_count: AtomicU32::new(0), admits: Box::new(admits) }
     }
 }
 
@@ -77,10 +77,10 @@ impl Handler for Fixture {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
         let gate = self.gate.clone();
-        let begun = self.begun.clone();
+        let begun = self.started.clone();
         let from = caller.from;
         if kind == CallKind::Lost {
-            let number = self.numbered.fetch_add(1, Ordering::Relaxed);
+            let number = self.call_count.fetch_add(1, Ordering::Relaxed);
             return std::future::ready(Ok(Bytes::from(number.to_string()))).boxed();
         }
 
@@ -130,17 +130,17 @@ impl Handler for Fixture {
 struct Node {
     addr: String,
     gate: Arc<Semaphore>,
-    begun: Arc<Semaphore>,
+    started: Arc<Semaphore>,
     shutdown: CancellationToken,
     serving: JoinHandle<()>,
 }
 
 impl Node {
     async fn start(net: &dyn Net, addr: &str, id: NodeId) -> Node {
-        Node::admitting(net, addr, identity(id), members).await
+        Node::start_with_admission(net, addr, identity(id), admit_members).await
     }
 
-    async fn admitting(
+    async fn start_with_admission(
         net: &dyn Net,
         addr: &str,
         identity: NodeIdentity,
@@ -154,7 +154,7 @@ impl Node {
         let begun = Arc::new(Semaphore::new(0));
         let fixture = Fixture::new(gate.clone(), begun.clone(), admits);
         let serving = serve(acceptor, identity, Arc::new(fixture), shutdown.clone());
-        Node { addr, gate, begun, shutdown, serving: tokio::spawn(serving) }
+        Node { addr, gate, started: begun, shutdown, serving: tokio::spawn(serving) }
     }
 
     async fn tcp() -> Node {

@@ -29,11 +29,11 @@ use crate::storage::{
 
 /// A sink that remembers the latest state.
 #[derive(Default)]
-struct Seen {
+struct RecordingSink {
     tree: Mutex<Tree>,
 }
 
-impl ApplySink for Seen {
+impl ApplySink for RecordingSink {
     fn applied(&self, _: u64, _: u64, tree: &Tree, _: Vec<(Txn, Outcome)>) {
         *self.tree.lock() = tree.clone();
     }
@@ -49,7 +49,7 @@ struct Store {
     log: LogStore,
     snapshots: Arc<Snapshots>,
     machine: StateMachine,
-    seen: Arc<Seen>,
+    sink: Arc<RecordingSink>,
 }
 
 impl Store {
@@ -59,10 +59,10 @@ impl Store {
     ) -> Store {
         let (log, recovered) = Log::open(disk).unwrap();
         let wal = spawn_writer(log, Box::new(|| 0)).unwrap();
-        Store::over(wal, recovered, open_snapshots)
+        Store::from_wal(wal, recovered, open_snapshots)
     }
 
-    fn over(
+    fn from_wal(
         wal: WalHandle,
         recovered: Recovered,
         open_snapshots: impl FnOnce(Option<u64>) -> SnapshotStore,
@@ -73,9 +73,9 @@ impl Store {
         let snapshots = Snapshots::open(store, wal.clone(), snapshot, Clock::system());
         let snapshots = snapshots.unwrap();
 
-        let seen = Arc::new(Seen::default());
+        let seen = Arc::new(RecordingSink::default());
         let machine = StateMachine::new(snapshots.clone(), seen.clone(), Tree::new());
-        Store { wal, log, snapshots, machine, seen }
+        Store { wal, log, snapshots, machine, sink: seen }
     }
 
     fn in_memory(disk: &MemoryDisk, disks: &MemoryDisks) -> Store {
@@ -101,7 +101,7 @@ pub(super) fn entry(term: u64, index: u64, bytes: usize) -> Entry {
 }
 
 /// Returns an entry that creates a znode with `data_bytes` bytes of data.
-fn creation(index: u64, data_bytes: usize) -> Entry {
+fn create_entry(index: u64, data_bytes: usize) -> Entry {
     let op = Op::Create {
         parent: ZnodePath::root(),
         name: format!("z{index:05}"),
@@ -109,10 +109,10 @@ fn creation(index: u64, data_bytes: usize) -> Entry {
         acl: Vec::new(),
         mode: CreateMode::Persistent,
     };
-    batch_of(index, &[Txn::new(SessionId::NONE, Vec::new(), op)])
+    batch_entry(index, &[Txn::new(SessionId::NONE, Vec::new(), op)])
 }
 
-fn batch_of(index: u64, txns: &[Txn]) -> Entry {
+fn batch_entry(index: u64, txns: &[Txn]) -> Entry {
     let txns: Vec<_> = txns.iter().map(|txn| Bytes::from(batch::encode_txn(txn))).collect();
     let payload = EntryPayload::Normal(EncodedBatch(batch::encode(TxnTime::default(), &txns)));
     openraft::Entry { log_id: log_id(1, index), payload }

@@ -14,17 +14,17 @@ use super::{Store, append, entry, log_id, vote};
 use crate::storage::{Log, MemoryDisk, MemoryDisks, SnapshotStore, WalWriter, wal};
 
 /// Returns a store whose writer only runs when the test steps it.
-fn by_hand(disk: &MemoryDisk) -> (Store, WalWriter) {
+fn manual_store(disk: &MemoryDisk) -> (Store, WalWriter) {
     let (log, recovered) = Log::open(Arc::new(disk.clone())).unwrap();
     let (handle, writer) = wal(log, Box::new(|| 0), Box::new(|| ()));
     let open_snapshots = |current| SnapshotStore::in_memory(MemoryDisks::new(), current).unwrap();
-    (Store::over(handle, recovered, open_snapshots), writer)
+    (Store::from_wal(handle, recovered, open_snapshots), writer)
 }
 
 /// Returns what a node would recover from `disk` right now: the term of its vote, its last log
 /// index and its commit index.
-async fn found(disk: &MemoryDisk) -> (u64, Option<u64>, Option<u64>) {
-    let (mut store, _writer) = by_hand(disk);
+async fn recover(disk: &MemoryDisk) -> (u64, Option<u64>, Option<u64>) {
+    let (mut store, _writer) = manual_store(disk);
     let vote = store.log.read_vote().await.unwrap();
     let last = store.log.get_log_state().await.unwrap().last_log_id;
     let committed = store.log.read_committed().await.unwrap();
@@ -38,24 +38,24 @@ async fn found(disk: &MemoryDisk) -> (u64, Option<u64>, Option<u64>) {
 #[tokio::test]
 async fn an_entry_is_readable_before_it_is_durable_and_acknowledged_only_then() {
     let disk = MemoryDisk::new();
-    let (mut store, mut writer) = by_hand(&disk);
+    let (mut store, mut writer) = manual_store(&disk);
     let mut reader = store.log.get_log_reader().await;
 
     let mut durable = append(&mut store.log, vec![entry(1, 0, 10), entry(1, 1, 10)]).await;
     let read = reader.try_get_log_entries(0..9).await.unwrap();
     assert_eq!(read, [entry(1, 0, 10), entry(1, 1, 10)]);
     assert!((&mut durable).now_or_never().is_none(), "nothing has been written yet");
-    assert_eq!(found(&disk).await.1, None);
+    assert_eq!(recover(&disk).await.1, None);
 
     assert!(writer.step());
     durable.now_or_never().expect("it is acknowledged").unwrap().unwrap();
-    assert_eq!(found(&disk).await.1, Some(1));
+    assert_eq!(recover(&disk).await.1, Some(1));
 }
 
 #[tokio::test]
 async fn a_vote_is_ordered_after_earlier_entries_and_only_readable_once_durable() {
     let disk = MemoryDisk::new();
-    let (mut store, mut writer) = by_hand(&disk);
+    let (mut store, mut writer) = manual_store(&disk);
 
     // This entry is too large to share a commit with the vote.
     let _durable = append(&mut store.log, vec![entry(1, 0, WAL_COMMIT_BYTES_MAX)]).await;
@@ -66,7 +66,7 @@ async fn a_vote_is_ordered_after_earlier_entries_and_only_readable_once_durable(
     assert_eq!(reader.read_vote().await.unwrap(), None);
 
     assert!(writer.step());
-    assert_eq!(found(&disk).await, (0, Some(0), None), "the entry alone");
+    assert_eq!(recover(&disk).await, (0, Some(0), None), "the entry alone");
     assert!(
         (&mut saving).now_or_never().is_none(),
         "a vote that a crash could take back is not given"
@@ -75,7 +75,7 @@ async fn a_vote_is_ordered_after_earlier_entries_and_only_readable_once_durable(
     assert!(writer.step());
     saving.now_or_never().expect("it is saved").unwrap();
     assert_eq!(reader.read_vote().await.unwrap(), Some(vote(2)));
-    assert_eq!(found(&disk).await, (2, Some(0), None));
+    assert_eq!(recover(&disk).await, (2, Some(0), None));
 }
 
 #[derive(Clone, Debug)]
@@ -103,9 +103,9 @@ type DurableState = (u64, u64, u64);
 
 /// Runs `steps` and cuts the power. Checks that the recovered state is one that existed, and is no
 /// older than the last acknowledged one.
-async fn cut_after(steps: Vec<Step>, kept: usize) {
+async fn check_power_cut(steps: Vec<Step>, kept: usize) {
     let disk = MemoryDisk::new();
-    let (mut store, mut writer) = by_hand(&disk);
+    let (mut store, mut writer) = manual_store(&disk);
     let mut states: Vec<DurableState> = vec![(0, 0, 0)];
     let mut acknowledged = 0;
 
@@ -142,7 +142,7 @@ async fn cut_after(steps: Vec<Step>, kept: usize) {
 
     drop((store, writer));
     disk.crash(kept);
-    let (term, last, committed) = found(&disk).await;
+    let (term, last, committed) = recover(&disk).await;
     let len = last.map_or(0, |index| index + 1);
     assert!(
         committed.is_none_or(|index| index < len),
@@ -170,7 +170,7 @@ proptest! {
         kept in 0..4usize,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(cut_after(steps, kept));
+        runtime.block_on(check_power_cut(steps, kept));
     }
 }
 

@@ -14,7 +14,7 @@ use roost_core::limits::LOG_ROOM_BYTES;
 use roost_core::tree::{SnapshotWriter, Tree};
 use roost_net::clock::Clock;
 
-use super::{Store, creation, log_id, vote};
+use super::{Store, create_entry, log_id, vote};
 use crate::peer::{
     CallKind, Handler, Hello, MemoryLinks, Net, NodeIdentity, Peer, Secret, StreamReceiver,
     StreamSender, serve,
@@ -29,7 +29,7 @@ const ENTRIES: u64 = 40;
 
 /// Applies enough entries for a snapshot of several chunks.
 async fn fill(store: &mut Store) {
-    store.apply((0..ENTRIES).map(|index| creation(index, 10_000)).collect()).await;
+    store.apply((0..ENTRIES).map(|index| create_entry(index, 10_000)).collect()).await;
 }
 
 async fn build(store: &mut Store) -> Snapshot {
@@ -48,20 +48,20 @@ async fn an_installed_snapshot_has_the_same_state_even_after_a_restart() {
 
     let mut source = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut source).await;
-    let digest = source.seen.tree.lock().digest();
+    let digest = source.sink.tree.lock().digest();
     let built = build(&mut source).await;
     assert_eq!(built.meta.last_log_id, Some(log_id(1, ENTRIES - 1)));
 
     let mut target = open();
-    target.apply(vec![creation(0, 1)]).await;
+    target.apply(vec![create_entry(0, 1)]).await;
     target.machine.install_snapshot(&built.meta, built.snapshot).await.unwrap();
-    assert_eq!(target.seen.tree.lock().digest(), digest);
+    assert_eq!(target.sink.tree.lock().digest(), digest);
     assert_eq!(target.machine.applied_state().await.unwrap().0, built.meta.last_log_id);
 
     // The target's earlier state is gone, and later entries apply on top of the snapshot.
-    source.apply(vec![creation(ENTRIES, 1)]).await;
-    target.apply(vec![creation(ENTRIES, 1)]).await;
-    assert_eq!(target.seen.tree.lock().digest(), source.seen.tree.lock().digest());
+    source.apply(vec![create_entry(ENTRIES, 1)]).await;
+    target.apply(vec![create_entry(ENTRIES, 1)]).await;
+    assert_eq!(target.sink.tree.lock().digest(), source.sink.tree.lock().digest());
 
     target.wal.close();
     drop(target);
@@ -69,32 +69,32 @@ async fn an_installed_snapshot_has_the_same_state_even_after_a_restart() {
     let current = reopened.machine.get_current_snapshot().await.unwrap().expect("it was stored");
     assert_eq!(current.meta, built.meta);
     reopened.machine.install_snapshot(&current.meta, current.snapshot).await.unwrap();
-    assert_eq!(reopened.seen.tree.lock().digest(), digest);
+    assert_eq!(reopened.sink.tree.lock().digest(), digest);
 }
 
 #[tokio::test]
 async fn a_snapshot_excludes_entries_applied_after_it_started() {
     let mut store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut store).await;
-    let digest = store.seen.tree.lock().digest();
+    let digest = store.sink.tree.lock().digest();
 
     let mut builder = store.machine.get_snapshot_builder().await;
-    store.apply(vec![creation(ENTRIES, 1)]).await;
+    store.apply(vec![create_entry(ENTRIES, 1)]).await;
     let built = builder.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, Some(log_id(1, ENTRIES - 1)));
 
     store.machine.install_snapshot(&built.meta, built.snapshot).await.unwrap();
-    assert_eq!(store.seen.tree.lock().digest(), digest);
+    assert_eq!(store.sink.tree.lock().digest(), digest);
 }
 
 /// A handler that receives snapshots and reports the result of each.
-struct Taker {
+struct SnapshotReceiver {
     snapshots: Arc<Snapshots>,
     consensus: Consensus,
     outcomes: mpsc::UnboundedSender<Result<(), String>>,
 }
 
-impl Handler for Taker {
+impl Handler for SnapshotReceiver {
     fn call(&self, _: &Hello, _: CallKind, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         std::future::ready(Err("only snapshots".to_owned())).boxed()
     }
@@ -118,24 +118,24 @@ impl Handler for Taker {
 }
 
 /// Node 2, which receives snapshots, and node 1's connection to it.
-struct Bed {
+struct TestBed {
     links: MemoryLinks,
     disks: MemoryDisks,
     snapshots: Arc<Snapshots>,
-    seen: Arc<super::Seen>,
+    sink: Arc<super::RecordingSink>,
     outcomes: mpsc::UnboundedReceiver<Result<(), String>>,
     peer: Peer,
     stop: CancellationToken,
 }
 
-impl Bed {
-    async fn new() -> Bed {
+impl TestBed {
+    async fn new() -> TestBed {
         let links = MemoryLinks::default();
         let disks = MemoryDisks::new();
         let stop = CancellationToken::new();
         let identity = |node| NodeIdentity::new(node, 7, Secret::new(b"a secret of tests"));
         let store = Store::in_memory(&MemoryDisk::new(), &disks);
-        let Store { log, snapshots, machine, seen, .. } = store;
+        let Store { log, snapshots, machine, sink: seen, .. } = store;
 
         let net = links.at("2:1");
         let token = stop.clone();
@@ -148,13 +148,14 @@ impl Bed {
         let consensus = starting.await.unwrap();
 
         let (sender, outcomes) = mpsc::unbounded_channel();
-        let handler = Taker { snapshots: snapshots.clone(), consensus, outcomes: sender };
+        let handler =
+            SnapshotReceiver { snapshots: snapshots.clone(), consensus, outcomes: sender };
         let acceptor = links.at("2:1").listen("2:1").await.unwrap();
         let serving = serve(acceptor, identity(2), Arc::new(handler), stop.clone());
         tokio::spawn(serving);
 
         let peer = Peer::new(Arc::new(links.at("1:1")), identity(1), 2, "2:1", None, &stop);
-        Bed { links, disks, snapshots, seen, outcomes, peer, stop }
+        TestBed { links, disks, snapshots, sink: seen, outcomes, peer, stop }
     }
 
     /// Sends a snapshot like a leader would, after letting `corrupt` modify the stream's items.
@@ -189,7 +190,7 @@ impl Bed {
     }
 }
 
-impl Drop for Bed {
+impl Drop for TestBed {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -198,13 +199,13 @@ impl Drop for Bed {
 fn header(vote_term: u64, meta: &SnapshotMeta) -> Bytes {
     let mut vote = vote(vote_term);
     vote.committed = true;
-    wire::encode(&(vote, Meta::of(meta)))
+    wire::encode(&(vote, Meta::from_openraft(meta)))
 }
 
 /// Loads the current snapshot from a freshly opened `store`.
 fn read_back(store: &SnapshotStore, snapshots: &Arc<Snapshots>) -> Tree {
     let current = snapshots.current().unwrap().unwrap().snapshot.stored.unwrap();
-    load(&store.keep(current.pointer).unwrap()).unwrap()
+    load(&store.pin(current.pointer).unwrap()).unwrap()
 }
 
 /// Returns a sample state and its snapshot metadata.
@@ -215,17 +216,17 @@ async fn sample() -> (Tree, SnapshotMeta) {
         last_log_id: Some(log_id(1, ENTRIES - 1)),
         last_membership: StoredMembership::default(),
     };
-    let tree = source.seen.tree.lock().clone();
+    let tree = source.sink.tree.lock().clone();
     (tree, meta)
 }
 
 #[tokio::test]
 async fn a_received_snapshot_is_installed_and_stored() {
-    let mut bed = Bed::new().await;
+    let mut bed = TestBed::new().await;
     let (tree, meta) = sample().await;
     bed.send(1, &meta, |_| ()).await;
     assert_eq!(bed.outcome().await, Ok(()));
-    assert_eq!(bed.seen.tree.lock().digest(), tree.digest());
+    assert_eq!(bed.sink.tree.lock().digest(), tree.digest());
     assert_eq!(bed.snapshots.current().unwrap().unwrap().meta, meta);
 
     let reopened = SnapshotStore::in_memory(bed.disks.clone(), Some(1)).unwrap();
@@ -251,7 +252,7 @@ async fn a_damaged_or_partial_snapshot_is_rejected_and_leaves_nothing_behind() {
         ("a piece twice", |items| items.insert(2, items[2].clone())),
     ];
 
-    let mut bed = Bed::new().await;
+    let mut bed = TestBed::new().await;
     let (_, meta) = sample().await;
     for (what, corrupt) in cases {
         bed.send(1, &meta, corrupt).await;
@@ -263,7 +264,7 @@ async fn a_damaged_or_partial_snapshot_is_rejected_and_leaves_nothing_behind() {
     assert!(bed.outcome().await.is_err(), "a flipped bit");
     assert!(bed.disks.generations().is_empty());
     assert!(bed.snapshots.current().unwrap().is_none());
-    assert_eq!(bed.seen.tree.lock().digest(), Tree::new().digest());
+    assert_eq!(bed.sink.tree.lock().digest(), Tree::new().digest());
 
     bed.send(1, &meta, |_| ()).await;
     assert_eq!(bed.outcome().await, Ok(()), "and a good one is taken after all of these");
@@ -271,7 +272,7 @@ async fn a_damaged_or_partial_snapshot_is_rejected_and_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn a_snapshot_whose_sender_is_cut_off_leaves_nothing_behind() {
-    let mut bed = Bed::new().await;
+    let mut bed = TestBed::new().await;
     let (tree, meta) = sample().await;
 
     let (sender, _receiver) = bed.peer.open_stream(CallKind::Snapshot).await.unwrap();
@@ -289,7 +290,7 @@ async fn a_snapshot_whose_sender_is_cut_off_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn an_outdated_snapshot_leaves_nothing_behind() {
-    let mut bed = Bed::new().await;
+    let mut bed = TestBed::new().await;
     let (_, meta) = sample().await;
     bed.send(5, &meta, |_| ()).await;
     assert_eq!(bed.outcome().await, Ok(()));
@@ -316,7 +317,7 @@ async fn a_local_snapshot_that_finishes_late_does_not_replace_a_newer_one() {
     let newer = build(&mut source).await;
 
     let mut store = Store::in_memory(&disk, &disks);
-    store.apply((0..3).map(|index| creation(index, 10)).collect()).await;
+    store.apply((0..3).map(|index| create_entry(index, 10)).collect()).await;
     let mut builder = store.machine.get_snapshot_builder().await;
     store.machine.install_snapshot(&newer.meta, newer.snapshot).await.unwrap();
 
@@ -335,9 +336,9 @@ async fn a_received_snapshot_survives_a_concurrent_local_one() {
     let (tree, meta) = sample().await;
     let disks = MemoryDisks::new();
     let mut store = Store::in_memory(&MemoryDisk::new(), &disks);
-    store.apply((0..3).map(|index| creation(index, 10)).collect()).await;
+    store.apply((0..3).map(|index| create_entry(index, 10)).collect()).await;
 
-    let stored = store.snapshots.write(tree.clone(), &Meta::of(&meta)).unwrap();
+    let stored = store.snapshots.write(tree.clone(), &Meta::from_openraft(&meta)).unwrap();
     let received = store.snapshots.data(Some(stored), Some(tree.clone()));
     build(&mut store).await;
     store.machine.install_snapshot(&meta, received).await.unwrap();
@@ -363,7 +364,7 @@ async fn a_node_without_disk_space_keeps_its_previous_snapshot() {
         (Some(log_id(1, 39)), None)
     );
 
-    store.apply(vec![creation(ENTRIES, 1)]).await;
+    store.apply(vec![create_entry(ENTRIES, 1)]).await;
     disks.set_free_bytes(Some(0));
     assert_eq!(build(&mut store).await.meta, first.meta);
     let failure = store.snapshots.stats().failure.unwrap();

@@ -15,9 +15,9 @@ use roost_core::codec;
 use roost_core::types::{Error, Member};
 use roost_net::clock::Clock;
 
-use super::{Store, creation, entry, log_id, vote};
+use super::{Store, create_entry, entry, log_id, vote};
 use crate::peer::{CallKind, MemoryLinks, NodeIdentity, Peer, Secret};
-use crate::raft::consensus::leads_with_all;
+use crate::raft::consensus::is_established_leader;
 use crate::raft::typ::{Entry, TypeConfig, Vote};
 use crate::raft::{Consensus, Dial, EncodedBatch, Options};
 use crate::storage::{MemoryDisk, MemoryDisks};
@@ -100,8 +100,8 @@ async fn a_follower_is_current_once_its_leader_has_committed_an_entry_itself() {
         follower.age_ms()
     };
 
-    assert_eq!(apply_and_get_age(creation(0, 1)).await, None, "others may have committed more");
-    let own = Entry { log_id: log_id(2, 1), ..creation(1, 1) };
+    assert_eq!(apply_and_get_age(create_entry(0, 1)).await, None, "others may have committed more");
+    let own = Entry { log_id: log_id(2, 1), ..create_entry(1, 1) };
     assert!(apply_and_get_age(own).await.is_some());
     follower.shutdown().await;
 }
@@ -114,18 +114,18 @@ fn a_leader_is_current_once_it_has_applied_an_entry_of_its_term() {
         [(None, false), (Some(log_id(1, 9)), false), (Some(log_id(2, 10)), true)]
     {
         metrics.last_applied = applied;
-        assert_eq!(leads_with_all(&metrics), is_current, "{applied:?}");
+        assert_eq!(is_established_leader(&metrics), is_current, "{applied:?}");
     }
 
     metrics.state = ServerState::Follower;
-    assert!(!leads_with_all(&metrics));
+    assert!(!is_established_leader(&metrics));
 }
 
 /// Waits until Raft stops with a fatal error, and returns that error.
-async fn ended(consensus: &Consensus) -> String {
+async fn wait_for_fatal_error(consensus: &Consensus) -> String {
     let polling = async {
         loop {
-            if let Some(reason) = consensus.fatal() {
+            if let Some(reason) = consensus.fatal_error() {
                 return reason;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -136,8 +136,8 @@ async fn ended(consensus: &Consensus) -> String {
 
 /// Returns batches from a future version of roost: one in a newer batch format, and one with an
 /// unknown op.
-fn from_the_future() -> [Bytes; 2] {
-    let creation = creation(0, 1);
+fn future_batches() -> [Bytes; 2] {
+    let creation = create_entry(0, 1);
     let EntryPayload::Normal(EncodedBatch(known)) = creation.payload else { unreachable!() };
     let mut format = known.to_vec();
     format[0] += 1;
@@ -153,11 +153,11 @@ fn from_the_future() -> [Bytes; 2] {
 
 #[tokio::test]
 async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
-    for unknown in from_the_future() {
+    for unknown in future_batches() {
         let disk = MemoryDisk::new();
         let disks = MemoryDisks::new();
         let store = Store::in_memory(&disk, &disks);
-        let seen = store.seen.clone();
+        let seen = store.sink.clone();
         let consensus = start(store).await;
         consensus.initialize(BTreeMap::from([(1, member())])).await.unwrap();
         let mut leadership = consensus.leadership();
@@ -167,7 +167,7 @@ async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
         let result = consensus.propose(unknown).await.await;
         assert_eq!(result, Err(Error::Stopping));
         let expected = "written by a newer version of roost: upgrade this node";
-        let reason = consensus.fatal().expect("it has stopped");
+        let reason = consensus.fatal_error().expect("it has stopped");
         assert!(reason.contains(expected), "{reason}");
         assert_eq!(seen.tree.lock().digest(), before);
         consensus.shutdown().await;
@@ -175,7 +175,7 @@ async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
         // A restart does not help either, until the node is upgraded.
         let reason = match try_start(Store::in_memory(&disk, &disks)).await {
             Err(error) => error.to_string(),
-            Ok(restarted) => ended(&restarted).await,
+            Ok(restarted) => wait_for_fatal_error(&restarted).await,
         };
         assert!(reason.contains(expected), "{reason}");
     }
@@ -213,7 +213,7 @@ async fn a_node_that_may_not_campaign_does_not_even_if_the_leader_is_down() {
     consensus.initialize(BTreeMap::from([(1, member())])).await.unwrap();
     let mut leadership = consensus.leadership();
     leadership.wait_for(|now| now.leader == Some(1)).await.unwrap();
-    consensus.let_stand(false);
+    consensus.set_may_campaign(false);
 
     // Another node becomes the leader and then goes silent.
     let rpc = AppendEntriesRequest::<TypeConfig> {
@@ -226,10 +226,10 @@ async fn a_node_that_may_not_campaign_does_not_even_if_the_leader_is_down() {
     consensus.serve_append(&heartbeat).await.unwrap();
     leadership.wait_for(|now| now.leader == Some(2)).await.unwrap();
 
-    consensus.stand(0).await;
-    assert_eq!(consensus.present_leadership().term, 9);
+    consensus.campaign(0).await;
+    assert_eq!(consensus.current_leadership().term, 9);
 
-    consensus.let_stand(true);
+    consensus.set_may_campaign(true);
     leadership.wait_for(|now| now.leader == Some(1)).await.unwrap();
     consensus.shutdown().await;
 }

@@ -11,18 +11,18 @@ use parking_lot::Mutex;
 use roost_core::tree::Tree;
 use roost_core::types::{CreateMode, Op, Outcome, SessionId, Txn, ZnodePath};
 
-use super::{ApplySink, StateMachine, Store, batch_of};
+use super::{ApplySink, StateMachine, Store, batch_entry};
 use crate::storage::{MemoryDisk, MemoryDisks};
 
 /// A sink that, when a session closes, spawns a task and blocks until that task has run.
 #[derive(Default)]
-struct WaitsForOthers {
+struct BlockingSink {
     session: Mutex<SessionId>,
     /// Whether the spawned task ran.
     has_run: Mutex<bool>,
 }
 
-impl ApplySink for WaitsForOthers {
+impl ApplySink for BlockingSink {
     fn applied(&self, _: u64, _: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>) {
         if let Some((session, _)) = tree.sessions().next() {
             *self.session.lock() = session;
@@ -41,12 +41,12 @@ impl ApplySink for WaitsForOthers {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
     let store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
-    let sink = Arc::new(WaitsForOthers::default());
+    let sink = Arc::new(BlockingSink::default());
     let mut machine = StateMachine::new(store.snapshots.clone(), sink.clone(), Tree::new());
 
     let task = tokio::spawn(async move {
         let open = Op::OpenSession { timeout_ms: 9_000, password: [7; 16], owner: None };
-        let opened = batch_of(1, &[Txn::new(SessionId::NONE, Vec::new(), open)]);
+        let opened = batch_entry(1, &[Txn::new(SessionId::NONE, Vec::new(), open)]);
         machine.apply(stream::iter([Ok((opened, None))])).await.unwrap();
 
         let session = *sink.session.lock();
@@ -61,7 +61,7 @@ async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
 
         let close = Op::CloseSession { session, unless_moved_from: None };
         let close = Txn::new(session, Vec::new(), close);
-        let entries = [batch_of(2, &creations), batch_of(3, &[close])];
+        let entries = [batch_entry(2, &creations), batch_entry(3, &[close])];
         machine.apply(stream::iter(entries.map(|entry| Ok((entry, None))))).await.unwrap();
         *sink.has_run.lock()
     });

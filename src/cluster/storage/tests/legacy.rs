@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::super::sled_store::SledStore;
-use super::super::{Log, LogEntry, LogFiles, LogRecord, Recovered, look_at_log};
+use super::super::{Log, LogEntry, LogFiles, LogRecord, Recovered, inspect_log};
 use super::{entry, is_damaged, open_files, read_all};
 
 /// The most bytes of an entry that those versions stored in one value.
@@ -106,7 +106,7 @@ fn expected() -> Recovered {
 }
 
 #[track_caller]
-fn opens_whole(dir: &Path, entries: &[LogEntry]) {
+fn assert_opens_intact(dir: &Path, entries: &[LogEntry]) {
     let (log, recovered) = Log::open(open_files(dir)).unwrap();
     assert_eq!(recovered, expected());
     assert_eq!(read_all(&log), entries);
@@ -117,8 +117,8 @@ fn an_old_store_is_migrated_and_then_locks_out_old_versions() {
     let dir = tempfile::tempdir().unwrap();
     let entries = write_old(dir.path());
 
-    opens_whole(dir.path(), &entries);
-    opens_whole(dir.path(), &entries);
+    assert_opens_intact(dir.path(), &entries);
+    assert_opens_intact(dir.path(), &entries);
     for leftover in ["log.new", "small"] {
         assert!(!dir.path().join(leftover).exists(), "{leftover}");
     }
@@ -133,7 +133,7 @@ fn an_old_store_is_migrated_and_then_locks_out_old_versions() {
 
     // A log that has disappeared must not be mistaken for a new store.
     fs::remove_dir_all(dir.path().join("log")).unwrap();
-    for err in [LogFiles::open(dir.path()).err(), look_at_log(dir.path()).err()] {
+    for err in [LogFiles::open(dir.path()).err(), inspect_log(dir.path()).err()] {
         let err = err.unwrap();
         assert!(is_damaged(&err), "{err}");
     }
@@ -147,11 +147,11 @@ fn a_power_cut_during_the_migration_loses_nothing() {
     // The power fails before the old store is stamped with the new format.
     fs::create_dir(dir.path().join("log.new")).unwrap();
     fs::write(dir.path().join("log.new/1"), "half").unwrap();
-    opens_whole(dir.path(), &entries);
+    assert_opens_intact(dir.path(), &entries);
 
     // The power fails before the new log is renamed, after the old log was removed.
     fs::rename(dir.path().join("log"), dir.path().join("log.new")).unwrap();
-    opens_whole(dir.path(), &entries);
+    assert_opens_intact(dir.path(), &entries);
 
     // The same, but with the old log still in place.
     let other = tempfile::tempdir().unwrap();
@@ -162,8 +162,8 @@ fn a_power_cut_during_the_migration_loses_nothing() {
     store.db.insert(b"\0format", seal("format", &5u32.to_le_bytes())).unwrap();
     store.sync().unwrap();
     drop(store);
-    assert_eq!(Log::open(look_at_log(other.path()).unwrap()).unwrap().1, expected());
-    opens_whole(other.path(), &entries);
+    assert_eq!(Log::open(inspect_log(other.path()).unwrap()).unwrap().1, expected());
+    assert_opens_intact(other.path(), &entries);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn inspecting_an_old_store_does_not_migrate_it() {
     let dir = tempfile::tempdir().unwrap();
     let entries = write_old(dir.path());
     for _ in 0..2 {
-        let (log, recovered) = Log::open(look_at_log(dir.path()).unwrap()).unwrap();
+        let (log, recovered) = Log::open(inspect_log(dir.path()).unwrap()).unwrap();
         assert_eq!(recovered, expected());
         assert_eq!(read_all(&log), entries);
     }
@@ -238,5 +238,5 @@ fn an_unfinished_sled_index_is_ignored() {
     {
         fs::write(dir.path().join(name), bytes).unwrap();
     }
-    opens_whole(dir.path(), &entries);
+    assert_opens_intact(dir.path(), &entries);
 }

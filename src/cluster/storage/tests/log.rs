@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::super::sled_store::lock;
 use super::super::{Disk, Log, LogFiles, LogRecord, MemoryDisk, SnapshotPointer, Write};
 use super::{
-    Stubborn, append, entry, is_damaged, open_error, open_files, open_uncached, purge, read_all,
+    FaultyDisk, append, entry, is_damaged, open_error, open_files, open_uncached, purge, read_all,
 };
 
 fn indexes(log: &Log) -> Vec<u64> {
@@ -322,7 +322,7 @@ fn data_from_a_failed_sync_is_made_durable_before_the_next_acknowledgement() {
 }
 
 /// Writes a log in `dir`. Returns the path of its only file, and the number of bytes used in it.
-fn written(dir: &std::path::Path) -> (std::path::PathBuf, usize) {
+fn write_sample_log(dir: &std::path::Path) -> (std::path::PathBuf, usize) {
     let (mut log, _) = Log::open(open_files(dir)).unwrap();
     log.write_now(vec![Write::Put(LogRecord::Vote, Bytes::from("vote"))]).unwrap();
     for index in 0..40 {
@@ -337,7 +337,7 @@ fn written(dir: &std::path::Path) -> (std::path::PathBuf, usize) {
 #[test]
 fn damage_anywhere_in_a_log_is_found_when_it_is_opened() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, used) = written(dir.path());
+    let (file, used) = write_sample_log(dir.path());
     let intact = std::fs::read(&file).unwrap();
 
     let assert_rejected = |damaged: &[u8], what: &str| {
@@ -370,7 +370,7 @@ fn damage_anywhere_in_a_log_is_found_when_it_is_opened() {
 #[test]
 fn a_missing_or_invalid_mark_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
-    written(dir.path());
+    write_sample_log(dir.path());
     let mark = dir.path().join("log/mark");
     for bytes in [&b""[..], &[0; 16], &[255; 16], b"garbage that is longer than a mark"] {
         std::fs::write(&mark, bytes).unwrap();
@@ -384,7 +384,7 @@ fn a_missing_or_invalid_mark_is_ignored() {
 #[test]
 fn without_a_mark_damage_is_detected_by_later_commits() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, used) = written(dir.path());
+    let (file, used) = write_sample_log(dir.path());
     std::fs::remove_file(dir.path().join("log/mark")).unwrap();
 
     let mut bytes = std::fs::read(&file).unwrap();
@@ -439,19 +439,19 @@ fn a_directory_in_use_is_rejected_with_a_one_line_error() {
 
 #[test]
 fn failed_housekeeping_does_not_stop_the_log() {
-    let disk = Arc::new(Stubborn::default());
+    let disk = Arc::new(FaultyDisk::default());
     let (mut log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
     for index in 0..50 {
         log.write_now(vec![append(index..index + 1, 1, 1_000)]).unwrap();
     }
     let files = disk.files().unwrap().len();
 
-    disk.refuse_to_tidy(true);
+    disk.fail_housekeeping(true);
     log.write_now(vec![purge(48)]).unwrap();
     log.write_now(vec![append(50..51, 1, 1_000)]).unwrap();
     assert_eq!(disk.files().unwrap().len(), files);
 
-    disk.refuse_to_tidy(false);
+    disk.fail_housekeeping(false);
     for _ in 0..files {
         log.tend(None);
     }

@@ -59,18 +59,18 @@ type Hook = Box<dyn FnOnce() + Send>;
 
 /// A disk that can fail commits, block them, or run a hook just before a read.
 #[derive(Default)]
-struct Stubborn {
+struct FaultyDisk {
     disk: MemoryDisk,
     fails: AtomicBool,
     /// Whether removing files and writing the mark fail.
-    is_untidy: AtomicBool,
+    fails_housekeeping: AtomicBool,
     held: Mutex<bool>,
     released: Condvar,
     /// How many reads to let pass before running the hook, and the hook.
     before_read: Mutex<Option<(usize, Hook)>>,
 }
 
-impl Stubborn {
+impl FaultyDisk {
     fn hold(&self, held: bool) {
         *self.held.lock() = held;
         self.released.notify_all();
@@ -80,19 +80,19 @@ impl Stubborn {
         self.fails.store(fails, Ordering::SeqCst);
     }
 
-    fn refuse_to_tidy(&self, refuses: bool) {
-        self.is_untidy.store(refuses, Ordering::SeqCst);
+    fn fail_housekeeping(&self, refuses: bool) {
+        self.fails_housekeeping.store(refuses, Ordering::SeqCst);
     }
 
-    fn tidy(&self) -> io::Result<()> {
-        if self.is_untidy.load(Ordering::SeqCst) {
+    fn check_housekeeping(&self) -> io::Result<()> {
+        if self.fails_housekeeping.load(Ordering::SeqCst) {
             Err(io::ErrorKind::PermissionDenied.into())
         } else {
             Ok(())
         }
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_commit(&self) -> io::Result<()> {
         self.released.wait_while(&mut self.held.lock(), |held| *held);
         if self.fails.load(Ordering::SeqCst) {
             Err(io::Error::other("the disk is full"))
@@ -102,7 +102,7 @@ impl Stubborn {
     }
 }
 
-impl Disk for Stubborn {
+impl Disk for FaultyDisk {
     fn name(&self) -> &str {
         "stubborn"
     }
@@ -116,12 +116,12 @@ impl Disk for Stubborn {
     }
 
     fn create(&self, file: u64, content: &[u8]) -> io::Result<()> {
-        self.check()?;
+        self.check_commit()?;
         self.disk.create(file, content)
     }
 
     fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.check()?;
+        self.check_commit()?;
         self.disk.write(at, bytes)
     }
 
@@ -138,12 +138,12 @@ impl Disk for Stubborn {
     }
 
     fn remove(&self, file: u64) -> io::Result<()> {
-        self.tidy()?;
+        self.check_housekeeping()?;
         self.disk.remove(file)
     }
 
     fn mark(&self, mark: &[u8]) -> io::Result<()> {
-        self.tidy()?;
+        self.check_housekeeping()?;
         self.disk.mark(mark)
     }
 

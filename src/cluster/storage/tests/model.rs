@@ -128,14 +128,14 @@ impl Model {
 }
 
 /// A log that can be closed and reopened, and also crashed if it is in memory.
-struct Bench<'a> {
+struct Harness<'a> {
     log: Option<Log>,
     open: &'a dyn Fn() -> Arc<dyn Disk>,
     memory: Option<&'a MemoryDisk>,
     cache_bytes_max: usize,
 }
 
-impl Bench<'_> {
+impl Harness<'_> {
     /// Reopens the log, asserts that it matches one of the `possible` models, and returns that
     /// model.
     fn reopen(&mut self, possible: &[&Model]) -> Model {
@@ -179,14 +179,14 @@ impl Bench<'_> {
             log.write_now(writes).unwrap();
             model.check(log);
             for step in steps {
-                self.look(step, &mut model);
+                self.run_read_or_restart(step, &mut model);
             }
         }
         self.reopen(&[&model]);
     }
 
     /// Performs the steps that are not writes.
-    fn look(&mut self, step: &Step, model: &mut Model) {
+    fn run_read_or_restart(&mut self, step: &Step, model: &mut Model) {
         match (step, self.memory) {
             (Step::Read { from, to }, _) => {
                 let range = model.first() + from..model.first() + to;
@@ -215,7 +215,7 @@ proptest! {
     ) {
         let disk = MemoryDisk::new();
         let open = || Arc::new(disk.clone()) as Arc<dyn Disk>;
-        Bench { log: None, open: &open, memory: Some(&disk), cache_bytes_max }.run(&script);
+        Harness { log: None, open: &open, memory: Some(&disk), cache_bytes_max }.run(&script);
     }
 }
 
@@ -226,6 +226,6 @@ proptest! {
     fn a_log_in_files_behaves_like_a_vector_through_reopens(script in script()) {
         let dir = tempfile::tempdir().unwrap();
         let open = || open_files(dir.path()) as Arc<dyn Disk>;
-        Bench { log: None, open: &open, memory: None, cache_bytes_max: 5_000 }.run(&script);
+        Harness { log: None, open: &open, memory: None, cache_bytes_max: 5_000 }.run(&script);
     }
 }

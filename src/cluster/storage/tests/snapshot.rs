@@ -9,7 +9,7 @@ use super::super::{MemoryDisks, SnapshotPointer, SnapshotStore, StoredSnapshot};
 use super::is_damaged;
 
 /// Returns chunks of awkward sizes, some compressible and some not.
-fn pieces(seed: u64) -> Vec<Vec<u8>> {
+fn sample_chunks(seed: u64) -> Vec<Vec<u8>> {
     let noise = |len: usize| {
         let mut state = seed | 1;
         let next = move || {
@@ -32,21 +32,21 @@ fn pieces(seed: u64) -> Vec<Vec<u8>> {
     ]
 }
 
-fn keep(store: &SnapshotStore, generation: u64) -> StoredSnapshot {
+fn write_and_hold(store: &SnapshotStore, generation: u64) -> StoredSnapshot {
     let mut writer = store.begin(generation, 0).unwrap();
-    for chunk in pieces(generation) {
+    for chunk in sample_chunks(generation) {
         writer.push(&chunk).unwrap();
     }
     writer.finish(Bytes::from("meta")).unwrap()
 }
 
 fn write(store: &SnapshotStore, generation: u64) -> SnapshotPointer {
-    keep(store, generation).pointer
+    write_and_hold(store, generation).pointer
 }
 
 fn read(store: &SnapshotStore, pointer: &SnapshotPointer) -> io::Result<Vec<Vec<u8>>> {
-    let mut reader = store.keep(pointer.clone())?.read()?;
-    std::iter::from_fn(|| reader.next_piece().transpose()).collect()
+    let mut reader = store.pin(pointer.clone())?.read()?;
+    std::iter::from_fn(|| reader.next_chunk().transpose()).collect()
 }
 
 /// Runs `test` both in memory and on disk. Its argument reopens the store, given the current
@@ -64,9 +64,9 @@ fn a_snapshot_is_read_back_in_chunks_even_after_a_reopen() {
         let store = reopen(None);
         let pointer = write(&store, 3);
         assert_eq!((pointer.generation, pointer.meta.as_ref()), (3, b"meta".as_ref()));
-        assert_eq!(read(&store, &pointer).unwrap(), pieces(3));
+        assert_eq!(read(&store, &pointer).unwrap(), sample_chunks(3));
         drop(store);
-        assert_eq!(read(&reopen(Some(3)), &pointer).unwrap(), pieces(3));
+        assert_eq!(read(&reopen(Some(3)), &pointer).unwrap(), sample_chunks(3));
     });
 }
 
@@ -87,14 +87,14 @@ fn later_generations_are_removed_on_open_and_earlier_ones_on_cleanup() {
         drop(store);
 
         let store = reopen(Some(2));
-        assert_eq!(read(&store, &pointers[0]).unwrap(), pieces(1));
+        assert_eq!(read(&store, &pointers[0]).unwrap(), sample_chunks(1));
         assert!(read(&store, &pointers[2]).is_err_and(|err| is_damaged(&err)));
 
-        let current = store.keep(pointers[1].clone()).unwrap();
-        store.tidy().unwrap();
+        let current = store.pin(pointers[1].clone()).unwrap();
+        store.remove_unused().unwrap();
         assert!(read(&store, &pointers[0]).is_err_and(|err| is_damaged(&err)));
-        assert_eq!(read(&store, &current.pointer).unwrap(), pieces(2));
-        assert!(store.keep(pointers[2].clone()).is_err_and(|err| is_damaged(&err)));
+        assert_eq!(read(&store, &current.pointer).unwrap(), sample_chunks(2));
+        assert!(store.pin(pointers[2].clone()).is_err_and(|err| is_damaged(&err)));
     });
 }
 
@@ -110,7 +110,7 @@ fn an_unfinished_snapshot_leaves_nothing() {
         assert!(read(&store, &pointer).is_err_and(|err| is_damaged(&err)));
 
         let pointer = write(&store, 1);
-        assert_eq!(read(&store, &pointer).unwrap(), pieces(1));
+        assert_eq!(read(&store, &pointer).unwrap(), sample_chunks(1));
     });
 }
 
@@ -119,19 +119,19 @@ fn a_snapshot_in_use_is_neither_removed_nor_replaced() {
     on_both(|reopen| {
         let store = reopen(None);
         let pointer = write(&store, 1);
-        let mut reader = store.keep(pointer.clone()).unwrap().read().unwrap();
+        let mut reader = store.pin(pointer.clone()).unwrap().read().unwrap();
         let mut writer = store.begin(2, 0).unwrap();
 
-        store.tidy().unwrap();
+        store.remove_unused().unwrap();
         let err = store.begin(1, 0).err().unwrap();
         assert_eq!(err.kind(), io::ErrorKind::AlreadyExists);
-        assert_eq!(reader.next_piece().unwrap(), Some(vec![]));
+        assert_eq!(reader.next_chunk().unwrap(), Some(vec![]));
 
         writer.push(&[1]).unwrap();
         let second = writer.finish(Bytes::new()).unwrap();
 
         drop(reader);
-        store.tidy().unwrap();
+        store.remove_unused().unwrap();
         assert_eq!(read(&store, &second.pointer).unwrap(), [[1]]);
         assert!(read(&store, &pointer).is_err_and(|err| is_damaged(&err)));
     });
@@ -141,17 +141,17 @@ fn a_snapshot_in_use_is_neither_removed_nor_replaced() {
 fn a_finished_snapshot_stays_as_long_as_it_is_held() {
     on_both(|reopen| {
         let store = reopen(None);
-        let (received, _) = (keep(&store, 1), write(&store, 2));
-        let built = keep(&store, 3);
-        store.tidy().unwrap();
-        assert_eq!(read(&store, &received.pointer).unwrap(), pieces(1));
-        assert_eq!(read(&store, &built.pointer).unwrap(), pieces(3));
+        let (received, _) = (write_and_hold(&store, 1), write(&store, 2));
+        let built = write_and_hold(&store, 3);
+        store.remove_unused().unwrap();
+        assert_eq!(read(&store, &received.pointer).unwrap(), sample_chunks(1));
+        assert_eq!(read(&store, &built.pointer).unwrap(), sample_chunks(3));
 
         let pointer = received.pointer.clone();
         drop(received);
-        store.tidy().unwrap();
+        store.remove_unused().unwrap();
         assert!(read(&store, &pointer).is_err());
-        assert_eq!(read(&store, &built.pointer).unwrap(), pieces(3));
+        assert_eq!(read(&store, &built.pointer).unwrap(), sample_chunks(3));
     });
 }
 
@@ -197,7 +197,7 @@ fn a_finished_snapshot_survives_a_crash() {
     let store = SnapshotStore::in_memory(disks.clone(), None).unwrap();
     let pointer = write(&store, 1);
     disks.crash(0);
-    assert_eq!(read(&store, &pointer).unwrap(), pieces(1));
+    assert_eq!(read(&store, &pointer).unwrap(), sample_chunks(1));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use roost_core::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX};
 
 use super::super::{Clock, Disk, Log, LogRecord, MemoryDisk, Write, spawn_writer, wal};
-use super::{Stubborn, append, entry, open_files, read_all};
+use super::{FaultyDisk, append, entry, open_files, read_all};
 
 /// An entry size at which each entry needs its own disk read.
 const LARGE: usize = 40_000;
@@ -30,7 +30,7 @@ fn ignore() -> super::super::Done {
 
 #[test]
 fn appended_entries_are_readable_before_they_are_durable() {
-    let disk = Arc::new(Stubborn::default());
+    let disk = Arc::new(FaultyDisk::default());
     let (log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
 
@@ -114,7 +114,7 @@ fn a_commit_takes_a_bounded_share_of_the_queue_and_a_large_job_alone() {
 
 #[test]
 fn after_a_failed_commit_nothing_is_acknowledged() {
-    let disk = Arc::new(Stubborn::default());
+    let disk = Arc::new(FaultyDisk::default());
     let (log, _) = Log::open(disk.clone()).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
     handle.write(vec![append(0..1, 1, 9)]).unwrap();
@@ -122,7 +122,7 @@ fn after_a_failed_commit_nothing_is_acknowledged() {
     disk.fail(true);
     let err = handle.write(vec![append(1..2, 1, 9)]).unwrap_err();
     assert_eq!(err.to_string(), "stubborn: the disk is full");
-    assert_eq!(handle.broken(), Some(err.to_string()));
+    assert_eq!(handle.failure(), Some(err.to_string()));
 
     disk.fail(false);
     for write in [
@@ -140,7 +140,7 @@ fn after_a_failed_commit_nothing_is_acknowledged() {
 
 #[test]
 fn an_explicitly_failed_log_acknowledges_nothing_more() {
-    let disk = Arc::new(Stubborn::default());
+    let disk = Arc::new(FaultyDisk::default());
     let (log, _) = Log::open(disk.clone()).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
     handle.write(vec![append(0..1, 1, 9)]).unwrap();
@@ -159,7 +159,7 @@ fn an_explicitly_failed_log_acknowledges_nothing_more() {
 
 #[test]
 fn a_full_queue_makes_the_caller_wait_until_there_is_capacity() {
-    let disk = Arc::new(Stubborn::default());
+    let disk = Arc::new(FaultyDisk::default());
     let (log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
     disk.hold(true);
@@ -240,7 +240,7 @@ fn dropping_the_writer_fails_its_pending_jobs() {
 #[test]
 fn a_read_that_races_with_a_truncation_does_not_mix_histories() {
     for reads in 0..4 {
-        let disk = Arc::new(Stubborn::default());
+        let disk = Arc::new(FaultyDisk::default());
         let (mut log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
         for index in 0..6 {
             log.write_now(vec![append(index..index + 1, 1, LARGE)]).unwrap();
@@ -261,7 +261,7 @@ fn a_read_that_races_with_a_truncation_does_not_mix_histories() {
 
 #[test]
 fn a_read_that_races_with_a_purge_returns_the_remaining_entries() {
-    let disk = Arc::new(Stubborn::default());
+    let disk = Arc::new(FaultyDisk::default());
     let (mut log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
     for index in 0..6 {
         log.write_now(vec![append(index..index + 1, 1, LARGE)]).unwrap();

@@ -21,7 +21,7 @@ fn golden() -> BTreeMap<&'static str, Vec<u8>> {
 
 /// Asserts that `value` encodes to the golden record `name`, and that the record decodes to
 /// `value`.
-fn same<T: Jute + PartialEq + Debug>(name: &str, value: &T) {
+fn assert_golden<T: Jute + PartialEq + Debug>(name: &str, value: &T) {
     let golden = &golden()[name];
     assert_eq!(&encoded(value), golden, "{name}");
     assert_eq!(decoded::<T>(golden).as_ref(), Ok(value), "{name}");
@@ -35,11 +35,11 @@ fn rule(perms: u32, scheme: &str, id: &str) -> Acl {
     Acl { perms: Perms(perms), id: AclId::new(scheme, id) }
 }
 
-fn open() -> Vec<Acl> {
+fn open_acl() -> Vec<Acl> {
     vec![rule(31, "world", "anyone")]
 }
 
-fn two() -> Vec<Acl> {
+fn two_entry_acl() -> Vec<Acl> {
     vec![rule(1, "digest", "u:h"), rule(17, "ip", "10.0.0.0/8")]
 }
 
@@ -81,11 +81,14 @@ fn set_watches(child: Vec<String>, exist: Vec<String>) -> SetWatches {
 
 fn writes() -> Vec<(&'static str, WriteOp)> {
     let set = SetData { path: "/a".into(), data: data(), version: 4 };
-    let ttl = CreateTtl { create: create("/a", data(), open(), 5), ttl_ms: 86_400_000 };
+    let ttl = CreateTtl { create: create("/a", data(), open_acl(), 5), ttl_ms: 86_400_000 };
     vec![
-        ("create", WriteOp::Create(create("/a", data(), open(), 2))),
-        ("create_null", WriteOp::Create2(create("/a", None, two(), 0))),
-        ("create_empty", WriteOp::CreateContainer(create("/a", Some(Data::new(&[])), open(), 0))),
+        ("create", WriteOp::Create(create("/a", data(), open_acl(), 2))),
+        ("create_null", WriteOp::Create2(create("/a", None, two_entry_acl(), 0))),
+        (
+            "create_empty",
+            WriteOp::CreateContainer(create("/a", Some(Data::new(&[])), open_acl(), 0)),
+        ),
         ("create_ttl", WriteOp::CreateTtl(ttl)),
         ("delete", WriteOp::Delete(version("/a", -1))),
         ("set_data", WriteOp::SetData(set)),
@@ -96,9 +99,9 @@ fn writes() -> Vec<(&'static str, WriteOp)> {
 fn multi() -> Ops<WriteOp> {
     let set = SetData { path: "/b".into(), data: data(), version: -1 };
     Ops(vec![
-        WriteOp::Create(create("/a", data(), open(), 0)),
-        WriteOp::CreateContainer(create("/b", None, open(), 4)),
-        WriteOp::CreateTtl(CreateTtl { create: create("/c", data(), open(), 5), ttl_ms: 5 }),
+        WriteOp::Create(create("/a", data(), open_acl(), 0)),
+        WriteOp::CreateContainer(create("/b", None, open_acl(), 4)),
+        WriteOp::CreateTtl(CreateTtl { create: create("/c", data(), open_acl(), 5), ttl_ms: 5 }),
         WriteOp::Delete(version("/a", 1)),
         WriteOp::SetData(set),
         WriteOp::Check(version("/c", 0)),
@@ -128,7 +131,10 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("get_children", Request::Read(ReadOp::GetChildren(watch(true)))),
         ("get_children2", Request::GetChildren2(watch(true))),
         ("get_acl", Request::GetAcl("/a".into())),
-        ("set_acl", Request::SetAcl(SetAcl { path: "/a".into(), acl: self::two(), version: 1 })),
+        (
+            "set_acl",
+            Request::SetAcl(SetAcl { path: "/a".into(), acl: self::two_entry_acl(), version: 1 }),
+        ),
         ("sync", Request::Sync("/a".into())),
         ("reconfig", Request::Reconfig(reconfig)),
         ("check_watches", Request::CheckWatches(kind(3))),
@@ -183,7 +189,11 @@ fn responses() -> Vec<(&'static str, i32, Response)> {
             op::GET_DATA,
             Response::Data(DataStat { data: data(), stat: stat() }),
         ),
-        ("get_acl_response", op::GET_ACL, Response::Acl(AclStat { acl: two(), stat: stat() })),
+        (
+            "get_acl_response",
+            op::GET_ACL,
+            Response::Acl(AclStat { acl: two_entry_acl(), stat: stat() }),
+        ),
         ("get_children_response", op::GET_CHILDREN, Response::Names(texts(["b", "c"]))),
         ("get_children2_response", op::GET_CHILDREN2, Response::NamesStat(children)),
         ("error_response", op::ADD_WATCH, Response::Number(0)),
@@ -207,10 +217,16 @@ fn replies_match_zookeepers_bytes() {
 
 #[test]
 fn headers_and_events_match_zookeepers_bytes() {
-    same("request_header", &RequestHeader { xid: 7, opcode: op::CREATE2 });
-    same("reply_header", &ReplyHeader { xid: 7, zxid: 0x1_0000_0002, err: Code::NoNode.number() });
+    assert_golden("request_header", &RequestHeader { xid: 7, opcode: op::CREATE2 });
+    assert_golden(
+        "reply_header",
+        &ReplyHeader { xid: 7, zxid: 0x1_0000_0002, err: Code::NoNode.number() },
+    );
     let event = EventType::NodeChildrenChanged;
-    same("event", &WatcherEvent { event, state: KEEPER_STATE_CONNECTED, path: "/a".into() });
+    assert_golden(
+        "event",
+        &WatcherEvent { event, state: KEEPER_STATE_CONNECTED, path: "/a".into() },
+    );
 }
 
 #[test]
@@ -223,7 +239,7 @@ fn the_handshake_has_the_read_only_byte_only_if_the_client_sent_it() {
         password: Some(Data::new(&[0; 16])),
         read_only: None,
     };
-    same("connect_request", &request);
+    assert_golden("connect_request", &request);
 
     let password: Vec<u8> = (0..16).collect();
     let mut response = ConnectResponse {
@@ -233,7 +249,7 @@ fn the_handshake_has_the_read_only_byte_only_if_the_client_sent_it() {
         password: Some(Data::new(&password)),
         read_only: None,
     };
-    same("connect_response", &response);
+    assert_golden("connect_response", &response);
     assert_eq!(encoded(&ConnectResponse::expired(&request)).len(), 36);
 
     (request.read_only, response.read_only) = (Some(true), Some(false));

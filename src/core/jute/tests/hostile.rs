@@ -68,7 +68,7 @@ fn damaged(mut bytes: Vec<u8>, damages: &[Damage]) -> Vec<u8> {
 }
 
 /// Checks that `body` either fails to decode as a request, or round-trips without growing too much.
-fn take_request(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
+fn check_request(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
     let Ok(request) = Request::decode(opcode, body) else { return Ok(()) };
     prop_assert_eq!(request.opcode(), opcode);
     let reencoded = bytes(|writer| request.encode(writer));
@@ -83,7 +83,7 @@ fn take_request(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
 }
 
 /// Like `check_request`, for a reply.
-fn take_response(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
+fn check_response(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
     let Ok(response) = Response::decode(opcode, body) else { return Ok(()) };
     let reencoded = bytes(|writer| response.encode(writer));
     prop_assert!(
@@ -97,7 +97,7 @@ fn take_response(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
 }
 
 /// Returns a configuration with more cases than the default, because each case is cheap.
-fn many() -> ProptestConfig {
+fn many_cases() -> ProptestConfig {
     let default = ProptestConfig::default();
     ProptestConfig { cases: default.cases.saturating_mul(8), ..default }
 }
@@ -107,7 +107,7 @@ fn opcode() -> impl Strategy<Value = i32> {
 }
 
 proptest! {
-    #![proptest_config(many())]
+    #![proptest_config(many_cases())]
 
     #[test]
     fn damaged_requests_are_rejected_or_round_trip(
@@ -116,7 +116,7 @@ proptest! {
         other in prop::option::weighted(0.2, opcode()),
     ) {
         let body = damaged(bytes(|writer| request.encode(writer)), &damages);
-        take_request(other.unwrap_or(request.opcode()), &body)?;
+        check_request(other.unwrap_or(request.opcode()), &body)?;
     }
 
     #[test]
@@ -124,7 +124,7 @@ proptest! {
         (opcode, response) in response(),
         damages in vec(damage(), 1..5),
     ) {
-        take_response(opcode, &damaged(bytes(|writer| response.encode(writer)), &damages))?;
+        check_response(opcode, &damaged(bytes(|writer| response.encode(writer)), &damages))?;
     }
 
     #[test]
@@ -132,8 +132,8 @@ proptest! {
         opcode in opcode(),
         body in vec(prop_oneof![3 => Just(0u8), 1 => Just(0xff), 2 => any::<u8>()], 0..200),
     ) {
-        take_request(opcode, &body)?;
-        take_response(opcode, &body)?;
+        check_request(opcode, &body)?;
+        check_response(opcode, &body)?;
 
         if let Ok(request) = Reader::new(&body).read::<ConnectRequest>() {
             prop_assert!(encoded(&request).len() <= body.len());

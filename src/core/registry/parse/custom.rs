@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 
 use super::{Instance, json, url};
 use crate::registry::edition::Edition;
-use crate::registry::instance::object;
-use crate::types::{normal_host, parse_address};
+use crate::registry::instance::parse_object;
+use crate::types::{normalize_host, parse_address};
 
 /// The part of an entry that contains the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum ValueSource {
 
 /// The format of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum EntryFormat {
     /// A URL, whose parameters become the metadata.
     Url(ValueSource),
     /// `host:port`.
@@ -69,27 +69,27 @@ impl Default for FieldNames {
 
 /// Parses an entry of the custom layout named `layout`. Fails with the reason if it is not an
 /// instance.
-pub(super) fn instance(
+pub(super) fn parse_entry(
     edition: Edition,
     layout: &str,
-    reading: &Reading,
+    reading: &EntryFormat,
     name: &str,
     data: Option<&[u8]>,
 ) -> Result<Instance, String> {
     let mut instance = match reading {
-        Reading::Url(ValueSource::Name) => url::dubbo(edition, name)?,
-        Reading::Url(ValueSource::Data) => url::motan(data)?,
-        Reading::Address(source) => {
+        EntryFormat::Url(ValueSource::Name) => url::parse_dubbo(edition, name)?,
+        EntryFormat::Url(ValueSource::Data) => url::parse_motan(data)?,
+        EntryFormat::Address(source) => {
             let text = match source {
                 ValueSource::Name => percent_decode_str(name).decode_utf8_lossy(),
                 ValueSource::Data => String::from_utf8_lossy(data.unwrap_or_default()),
             };
-            at(layout, text.trim())?
+            from_address(layout, text.trim())?
         }
-        Reading::Json(fields) => of_json(edition, layout, fields, &object(data)?)?,
-        Reading::Curator => json::curator(edition, data)?,
-        Reading::Kratos => json::kratos(data)?,
-        Reading::Serverset => json::serverset(edition, data)?,
+        EntryFormat::Json(fields) => from_json(edition, layout, fields, &parse_object(data)?)?,
+        EntryFormat::Curator => json::parse_curator(edition, data)?,
+        EntryFormat::Kratos => json::parse_kratos(data)?,
+        EntryFormat::Serverset => json::parse_serverset(edition, data)?,
     };
 
     layout.clone_into(instance.layout.to_mut());
@@ -97,16 +97,16 @@ pub(super) fn instance(
 }
 
 /// Creates an instance from the address `host:port` in `text`.
-pub(super) fn at(layout: &str, text: &str) -> Result<Instance, String> {
+pub(super) fn from_address(layout: &str, text: &str) -> Result<Instance, String> {
     let excerpt = || text.chars().take(80).collect::<String>();
     match parse_address(text) {
-        Some((host, Some(port))) => Instance::at(layout.to_owned(), &host, port),
+        Some((host, Some(port))) => Instance::new(layout.to_owned(), &host, port),
         _ => Err(format!("{:?} is not host:port", excerpt())),
     }
 }
 
 /// Creates an instance from the given `fields` of a JSON object.
-pub(super) fn of_json(
+pub(super) fn from_json(
     edition: Edition,
     layout: &str,
     fields: &FieldNames,
@@ -117,23 +117,26 @@ pub(super) fn of_json(
     let label = |keys: &Keys| keys.join("/");
 
     let mut instance = match &fields.address {
-        Some(keys) => at(layout, text(keys).ok_or_else(|| format!("it has no {}", label(keys)))?)?,
+        Some(keys) => {
+            from_address(layout, text(keys).ok_or_else(|| format!("it has no {}", label(keys)))?)?
+        }
         None => {
             let host = text(&fields.host);
             let host = host.ok_or_else(|| format!("it has no {}", label(&fields.host)))?;
             let port = find(&fields.port).and_then(|value| {
                 // Unlike the built-in formats, this one has accepted a string as the port since the
                 // first edition.
-                let port = edition.whole(value).or_else(|| value.as_str()?.parse().ok())?;
+                let port = edition.parse_integer(value).or_else(|| value.as_str()?.parse().ok())?;
                 u16::try_from(port).ok()
             });
             let port = port.ok_or_else(|| format!("it has no {}", label(&fields.port)))?;
-            Instance::at(layout.to_owned(), &normal_host(host), port)?
+            Instance::new(layout.to_owned(), &normalize_host(host), port)?
         }
     };
 
     if let Some(raw_weight) = find(&fields.weight).filter(|weight| !weight.is_null()) {
-        let weight = edition.whole(raw_weight).and_then(|weight| u32::try_from(weight).ok());
+        let weight =
+            edition.parse_integer(raw_weight).and_then(|weight| u32::try_from(weight).ok());
         instance.weight = weight.ok_or_else(|| {
             format!("{} is {raw_weight}, not a whole number", label(&fields.weight))
         })?;
@@ -144,8 +147,8 @@ pub(super) fn of_json(
     }
     instance.group = text(&fields.group).map(str::to_owned);
     instance.release = text(&fields.release).map(str::to_owned);
-    instance.metadata =
-        find(&fields.metadata).map_or_else(BTreeMap::new, |metadata| json::texts(Some(metadata)));
+    instance.metadata = find(&fields.metadata)
+        .map_or_else(BTreeMap::new, |metadata| json::to_string_map(Some(metadata)));
     Ok(instance)
 }
 
@@ -168,8 +171,8 @@ fn lookup<'a>(edition: Edition, json: &'a Map<String, Value>, keys: &Keys) -> Op
 mod tests {
     use super::*;
 
-    fn read(reading: &Reading, name: &str, data: &str) -> Result<Instance, String> {
-        instance(Edition::Present, "ours", reading, name, Some(data.as_bytes()))
+    fn read(reading: &EntryFormat, name: &str, data: &str) -> Result<Instance, String> {
+        parse_entry(Edition::Present, "ours", reading, name, Some(data.as_bytes()))
     }
 
     fn address(instance: Instance) -> (String, u16) {
@@ -181,14 +184,14 @@ mod tests {
     fn entry_is_parsed_in_the_format_of_its_layout() {
         let url = "tri%3A%2F%2F10.0.0.1%3A80%2Fs%3Fweight%3D7%26zone%3Db";
         for (reading, name, data) in [
-            (Reading::Url(ValueSource::Name), url, ""),
-            (Reading::Url(ValueSource::Data), "x", "tri://10.0.0.1:80/s?weight=7"),
-            (Reading::Address(ValueSource::Name), "10.0.0.1%3A80", "{}"),
-            (Reading::Address(ValueSource::Data), "x", " 10.0.0.1:80\n"),
-            (Reading::Json(FieldNames::default()), "x", r#"{"host":"10.0.0.1","port":"80"}"#),
-            (Reading::Curator, "x", r#"{"address":"10.0.0.1","port":80}"#),
-            (Reading::Kratos, "x", r#"{"endpoints":["grpc://10.0.0.1:80"]}"#),
-            (Reading::Serverset, "x", r#"{"serviceEndpoint":{"host":"10.0.0.1","port":80}}"#),
+            (EntryFormat::Url(ValueSource::Name), url, ""),
+            (EntryFormat::Url(ValueSource::Data), "x", "tri://10.0.0.1:80/s?weight=7"),
+            (EntryFormat::Address(ValueSource::Name), "10.0.0.1%3A80", "{}"),
+            (EntryFormat::Address(ValueSource::Data), "x", " 10.0.0.1:80\n"),
+            (EntryFormat::Json(FieldNames::default()), "x", r#"{"host":"10.0.0.1","port":"80"}"#),
+            (EntryFormat::Curator, "x", r#"{"address":"10.0.0.1","port":80}"#),
+            (EntryFormat::Kratos, "x", r#"{"endpoints":["grpc://10.0.0.1:80"]}"#),
+            (EntryFormat::Serverset, "x", r#"{"serviceEndpoint":{"host":"10.0.0.1","port":80}}"#),
         ] {
             let read = read(&reading, name, data).unwrap_or_else(|err| panic!("{data}: {err}"));
             assert_eq!(address(read), ("10.0.0.1".to_owned(), 80), "{reading:?}");
@@ -198,7 +201,7 @@ mod tests {
     #[test]
     fn json_is_parsed_with_the_configured_field_names() {
         let keys = |text: &str| text.split('/').map(str::to_owned).collect::<Keys>();
-        let named = Reading::Json(FieldNames {
+        let named = EntryFormat::Json(FieldNames {
             address: Some(keys("net/addr")),
             weight: keys("w"),
             status: keys("state"),
@@ -226,7 +229,7 @@ mod tests {
             assert!(err.contains(word), "{data}: {err}");
         }
 
-        let plain = Reading::Json(FieldNames::default());
+        let plain = EntryFormat::Json(FieldNames::default());
         for (data, word) in [
             (r#"{"port":1}"#, "host"),
             (r#"{"host":"h"}"#, "port"),
@@ -238,6 +241,6 @@ mod tests {
             assert!(err.contains(word), "{data}: {err}");
         }
 
-        assert!(read(&Reading::Address(ValueSource::Name), "leader", "").is_err());
+        assert!(read(&EntryFormat::Address(ValueSource::Name), "leader", "").is_err());
     }
 }

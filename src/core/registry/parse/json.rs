@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use super::url::Url;
 use super::{Endpoint, Instance};
 use crate::registry::edition::Edition;
-use crate::registry::instance::{WEIGHT_DEFAULT, object};
-use crate::types::{map_of, normal_host};
+use crate::registry::instance::{WEIGHT_DEFAULT, parse_object};
+use crate::types::{map_of, normalize_host};
 
 /// The layout name of instances registered through Dubbo's application-level discovery. Each
 /// application provides one or more interfaces.
@@ -17,13 +17,13 @@ pub const DUBBO_APPLICATION: &str = "dubbo_application";
 
 /// The weight that corresponds to a Spring weight of 1, so that Spring instances can share a
 /// service's traffic with other instances.
-const SPRING_WEIGHT: u32 = WEIGHT_DEFAULT;
+const SPRING_WEIGHT_SCALE: u32 = WEIGHT_DEFAULT;
 
 type Object = Map<String, Value>;
 
 /// Converts a JSON object to a string map. Numbers and booleans are converted to strings, and
 /// nested values are skipped.
-pub(super) fn texts(object: Option<&Value>) -> BTreeMap<String, String> {
+pub(super) fn to_string_map(object: Option<&Value>) -> BTreeMap<String, String> {
     let to_entry = |(key, value): (&String, &Value)| match value {
         Value::String(string) => Some((key.clone(), string.clone())),
         Value::Number(_) | Value::Bool(_) => Some((key.clone(), value.to_string())),
@@ -33,12 +33,12 @@ pub(super) fn texts(object: Option<&Value>) -> BTreeMap<String, String> {
 }
 
 /// Parses the port in the field `name`. Returns `None` if the field is null or missing.
-fn port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, String> {
+fn parse_port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, String> {
     match object.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) if text.is_empty() && edition != Edition::First => Ok(None),
         Some(value) => {
-            let port = edition.whole(value).and_then(|port| u16::try_from(port).ok());
+            let port = edition.parse_integer(value).and_then(|port| u16::try_from(port).ok());
             port.map(Some).ok_or_else(|| format!("its {name} is {value}"))
         }
     }
@@ -46,22 +46,26 @@ fn port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, St
 
 /// Parses the host in the field `name` and its port. A non-zero `sslPort` takes precedence over
 /// `port`.
-fn address(edition: Edition, object: &Object, name: &str) -> Result<(String, u16), String> {
+fn parse_host_and_port(
+    edition: Edition,
+    object: &Object,
+    name: &str,
+) -> Result<(String, u16), String> {
     let host =
         object.get(name).and_then(Value::as_str).ok_or_else(|| format!("it has no {name}"))?;
-    let port = match port(edition, object, "sslPort")?.filter(|port| *port != 0) {
+    let port = match parse_port(edition, object, "sslPort")?.filter(|port| *port != 0) {
         Some(port) => Some(port),
-        None => port(edition, object, "port")?,
+        None => parse_port(edition, object, "port")?,
     };
-    Ok((normal_host(host), port.ok_or("it has no port")?))
+    Ok((normalize_host(host), port.ok_or("it has no port")?))
 }
 
 /// Parses a Curator service discovery entry, a format that several frameworks use.
-pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
-    let json = object(data)?;
-    let (host, port) = address(edition, &json, "address")?;
+pub(super) fn parse_curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
+    let json = parse_object(data)?;
+    let (host, port) = parse_host_and_port(edition, &json, "address")?;
     let payload = json.get("payload").and_then(Value::as_object);
-    let metadata = texts(payload.and_then(|payload| payload.get("metadata")));
+    let metadata = to_string_map(payload.and_then(|payload| payload.get("metadata")));
 
     let class = payload.and_then(|payload| payload.get("@class")).and_then(Value::as_str);
     let is_dubbo = metadata.keys().any(|key| key.starts_with("dubbo."));
@@ -70,7 +74,7 @@ pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance,
         Some(class) if class.starts_with("org.springframework.") => "spring",
         _ => "curator",
     };
-    let mut instance = Instance::at(layout, &host, port)?;
+    let mut instance = Instance::new(layout, &host, port)?;
 
     let is_disabled = match json.get("enabled") {
         Some(Value::Bool(enabled)) => !enabled,
@@ -86,10 +90,10 @@ pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance,
 
     instance.metadata_revision = metadata.get("dubbo.metadata.revision").cloned();
     if let Some(endpoints) = metadata.get("dubbo.endpoints") {
-        instance.endpoints = dubbo_endpoints(edition, &host, endpoints);
+        instance.endpoints = parse_dubbo_endpoints(edition, &host, endpoints);
     }
     if let Some(weight) = metadata.get("weight").and_then(|weight| weight.parse::<u32>().ok()) {
-        let scale = if layout == "spring" { SPRING_WEIGHT } else { 1 };
+        let scale = if layout == "spring" { SPRING_WEIGHT_SCALE } else { 1 };
         instance.weight = weight.saturating_mul(scale);
     }
 
@@ -100,19 +104,19 @@ pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance,
 }
 
 /// Parses the JSON list in the metadata key `dubbo.endpoints`. Invalid endpoints are skipped.
-fn dubbo_endpoints(edition: Edition, host: &str, text: &str) -> Vec<Endpoint> {
+fn parse_dubbo_endpoints(edition: Edition, host: &str, text: &str) -> Vec<Endpoint> {
     let objects: Vec<Object> = serde_json::from_slice(text.as_bytes()).unwrap_or_default();
     let endpoint = |object: Object| {
         let protocol = object.get("protocol")?.as_str()?.to_owned();
-        let port = port(edition, &object, "port").ok()??;
+        let port = parse_port(edition, &object, "port").ok()??;
         Some(Endpoint { protocol, host: host.to_owned(), port })
     };
     objects.into_iter().filter_map(endpoint).collect()
 }
 
 /// Parses a Kratos entry. The first endpoint is used as the instance's address.
-pub(super) fn kratos(data: Option<&[u8]>) -> Result<Instance, String> {
-    let json = object(data)?;
+pub(super) fn parse_kratos(data: Option<&[u8]>) -> Result<Instance, String> {
+    let json = parse_object(data)?;
     let urls = json.get("endpoints").and_then(Value::as_array);
     let mut endpoints = Vec::new();
     for url in urls.into_iter().flatten().filter_map(Value::as_str) {
@@ -122,28 +126,32 @@ pub(super) fn kratos(data: Option<&[u8]>) -> Result<Instance, String> {
     }
 
     let first = endpoints.first().ok_or("it has no endpoints")?;
-    let instance = Instance::at("kratos", &first.host, first.port)?;
+    let instance = Instance::new("kratos", &first.host, first.port)?;
 
     let release = json.get("version").and_then(Value::as_str).filter(|text| !text.is_empty());
     let release = release.map(str::to_owned);
-    let metadata = texts(json.get("metadata"));
+    let metadata = to_string_map(json.get("metadata"));
     let weight = metadata.get("weight").and_then(|weight| weight.parse().ok());
     let weight = weight.unwrap_or(instance.weight);
     Ok(Instance { endpoints, release, metadata, weight, ..instance })
 }
 
 /// Parses a serverset member.
-pub(super) fn serverset(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
-    let json = object(data)?;
+pub(super) fn parse_serverset(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
+    let json = parse_object(data)?;
     let service = json.get("serviceEndpoint").and_then(Value::as_object);
-    let (host, port) = address(edition, service.ok_or("it has no serviceEndpoint")?, "host")?;
-    let mut instance = Instance::at("serverset", &host, port)?;
+    let (host, port) =
+        parse_host_and_port(edition, service.ok_or("it has no serviceEndpoint")?, "host")?;
+    let mut instance = Instance::new("serverset", &host, port)?;
     instance.endpoints.push(Endpoint { protocol: String::new(), host, port });
 
     let additional = json.get("additionalEndpoints").and_then(Value::as_object);
     for (name, endpoint) in additional.into_iter().flatten() {
-        let (host, port) =
-            address(edition, endpoint.as_object().ok_or("an endpoint is not an object")?, "host")?;
+        let (host, port) = parse_host_and_port(
+            edition,
+            endpoint.as_object().ok_or("an endpoint is not an object")?,
+            "host",
+        )?;
         instance.endpoints.push(Endpoint { protocol: name.clone(), host, port });
     }
 
@@ -155,7 +163,7 @@ pub(super) fn serverset(edition: Edition, data: Option<&[u8]>) -> Result<Instanc
         other => other.to_ascii_lowercase(),
     };
 
-    instance.metadata = texts(json.get("metadata"));
+    instance.metadata = to_string_map(json.get("metadata"));
     if let Some(shard) = json.get("shard").filter(|shard| shard.is_number()) {
         instance.metadata.insert("shard".to_owned(), shard.to_string());
     }

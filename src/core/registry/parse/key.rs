@@ -15,10 +15,10 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::custom::{FieldNames, at, of_json};
+use super::custom::{FieldNames, from_address, from_json};
 use super::{Instance, json, url};
 use crate::registry::edition::Edition;
-use crate::registry::instance::{WEIGHT_DEFAULT, object};
+use crate::registry::instance::{WEIGHT_DEFAULT, parse_object};
 
 /// The longest JSON value that can be a registration, in bytes. Every node inspects the value of
 /// each key while it applies transactions, so this bounds the cost of a write.
@@ -69,7 +69,7 @@ pub(in crate::registry) fn is_registration(
         return false;
     }
 
-    match read(Edition::Present, name, data) {
+    match parse_key(Edition::Present, name, data) {
         // Dubbo-go's etcd client can create keys with `If(version < 1)`, so a condition does not
         // rule out a framework.
         Ok((_, KeyFormat::Framework)) => true,
@@ -81,12 +81,12 @@ pub(in crate::registry) fn is_registration(
 
 /// Parses the key whose znode is called `name`. Fails if the key is not in any of the known
 /// formats.
-pub(super) fn instance(
+pub(super) fn parse_entry(
     edition: Edition,
     name: &str,
     data: Option<&[u8]>,
 ) -> Result<Instance, String> {
-    let (instance, _) = read(edition, name, data)?;
+    let (instance, _) = parse_key(edition, name, data)?;
     Ok(Instance { layout: "etcd".into(), ..instance })
 }
 
@@ -94,7 +94,7 @@ fn unknown_format() -> String {
     "it is not a registration".to_owned()
 }
 
-fn read(
+fn parse_key(
     edition: Edition,
     name: &str,
     data: Option<&[u8]>,
@@ -103,11 +103,11 @@ fn read(
     let text = str::from_utf8(data.unwrap_or_default()).map_err(|_| unknown_format())?;
 
     if text.starts_with('{') {
-        return read_json(edition, name, text);
+        return parse_json_value(edition, name, text);
     }
 
     if text.is_empty() {
-        let instance = url::dubbo(edition, name)?;
+        let instance = url::parse_dubbo(edition, name)?;
 
         // A lock can be named after a URL too, but only Dubbo's URLs have an interface.
         if !instance.metadata.contains_key("interface") {
@@ -120,31 +120,35 @@ fn read(
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(unknown_format());
     }
-    Ok((at("etcd", text.trim())?, KeyFormat::Address))
+    Ok((from_address("etcd", text.trim())?, KeyFormat::Address))
 }
 
-fn read_json(edition: Edition, name: &str, text: &str) -> Result<(Instance, KeyFormat), String> {
+fn parse_json_value(
+    edition: Edition,
+    name: &str,
+    text: &str,
+) -> Result<(Instance, KeyFormat), String> {
     if text.len() > JSON_BYTES_MAX || !FIELD_NAMES.iter().any(|field| text.contains(field)) {
         return Err(unknown_format());
     }
     let data = Some(text.as_bytes());
-    let json = object(data).map_err(|_| unknown_format())?;
+    let json = parse_object(data).map_err(|_| unknown_format())?;
 
     let instance = if json.contains_key("Op") {
-        of_json(edition, "etcd", &ENDPOINT, &json)?
+        from_json(edition, "etcd", &ENDPOINT, &json)?
     } else if json.get("id").and_then(Value::as_str) == Some(name) {
-        json::kratos(data)?
+        json::parse_kratos(data)?
     } else if json.contains_key("ServiceName") {
-        of_json(edition, "etcd", &APPLICATION, &json)?
+        from_json(edition, "etcd", &APPLICATION, &json)?
     } else if edition != Edition::Present {
         // Nodes of version 0.5 do not know the remaining formats.
         return Err(unknown_format());
     } else if json.contains_key("Addr") {
-        return Ok((of_json(edition, "etcd", &ENDPOINT, &json)?, KeyFormat::Address));
+        return Ok((from_json(edition, "etcd", &ENDPOINT, &json)?, KeyFormat::Address));
     } else if json.contains_key("nodes") {
-        read_go_micro(name, &json)?
+        parse_go_micro(name, &json)?
     } else {
-        read_kitex(name, &json)?
+        parse_kitex(name, &json)?
     };
 
     Ok((instance, KeyFormat::Framework))
@@ -152,7 +156,7 @@ fn read_json(edition: Edition, name: &str, text: &str) -> Result<(Instance, KeyF
 
 /// Parses a go-micro registration. go-micro stores a copy of the service for each node, with only
 /// that node in `nodes`.
-fn read_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, String> {
+fn parse_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, String> {
     let node = service.get("nodes").and_then(|nodes| nodes.get(0)).ok_or_else(unknown_format)?;
 
     // The key is the id with each slash replaced by a dash.
@@ -161,22 +165,22 @@ fn read_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, S
         return Err(unknown_format());
     }
 
-    let mut instance = at("etcd", node["address"].as_str().ok_or_else(unknown_format)?)?;
-    instance.metadata = json::texts(node.get("metadata"));
+    let mut instance = from_address("etcd", node["address"].as_str().ok_or_else(unknown_format)?)?;
+    instance.metadata = json::to_string_map(node.get("metadata"));
 
     let version = service.get("version").and_then(Value::as_str);
     instance.release = version.filter(|version| !version.is_empty()).map(str::to_owned);
     Ok(instance)
 }
 
-fn read_kitex(name: &str, json: &Map<String, Value>) -> Result<Instance, String> {
+fn parse_kitex(name: &str, json: &Map<String, Value>) -> Result<Instance, String> {
     let address = json.get("address").and_then(Value::as_str);
     if address != Some(name) || !json.contains_key("network") {
         return Err(unknown_format());
     }
 
-    let mut instance = at("etcd", name)?;
-    instance.metadata = json::texts(json.get("tags"));
+    let mut instance = from_address("etcd", name)?;
+    instance.metadata = json::to_string_map(json.get("tags"));
 
     // Kitex's resolver uses its default unless the weight is positive.
     let weight = json.get("weight").and_then(Value::as_u64).filter(|weight| *weight > 0);
@@ -212,7 +216,7 @@ mod tests {
             ("=shop-1", GO_MICRO, false),
         ] {
             let data = Some(value.as_bytes());
-            let read = instance(Edition::Present, name, data).unwrap();
+            let read = parse_entry(Edition::Present, name, data).unwrap();
             assert_eq!((read.host.as_str(), read.port, &*read.layout), ("10.0.0.7", 80, "etcd"));
             assert!(is_registration(name, data, true, false), "{name} {value}");
             assert_eq!(is_registration(name, data, false, false), !needs_lease, "{name} {value}");
@@ -221,10 +225,10 @@ mod tests {
 
     #[test]
     fn kitex_and_go_micro_instances_keep_their_weight_version_and_labels() {
-        let kitex = instance(Edition::Present, "=10.0.0.7:80", Some(KITEX.as_bytes())).unwrap();
+        let kitex = parse_entry(Edition::Present, "=10.0.0.7:80", Some(KITEX.as_bytes())).unwrap();
         assert_eq!((kitex.weight, kitex.metadata["a"].as_str()), (50, "b"));
 
-        let micro = instance(Edition::Present, "=shop-1", Some(GO_MICRO.as_bytes())).unwrap();
+        let micro = parse_entry(Edition::Present, "=shop-1", Some(GO_MICRO.as_bytes())).unwrap();
         assert_eq!((micro.release.as_deref(), micro.metadata["a"].as_str()), (Some("v2"), "b"));
     }
 
@@ -233,7 +237,7 @@ mod tests {
         for (name, value) in
             [("=any", r#"{"Addr":"10.0.0.7:80"}"#), ("=10.0.0.7:80", KITEX), ("=shop-1", GO_MICRO)]
         {
-            assert!(instance(Edition::Second, name, Some(value.as_bytes())).is_err(), "{value}");
+            assert!(parse_entry(Edition::Second, name, Some(value.as_bytes())).is_err(), "{value}");
         }
     }
 

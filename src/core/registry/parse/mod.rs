@@ -14,40 +14,47 @@ use super::place::{Category, LayoutKind, List};
 use super::role::is_contender;
 use crate::api::Endpoint;
 
-pub use custom::{FieldNames as JsonFields, Keys, Reading, ValueSource};
+pub use custom::{EntryFormat, FieldNames as JsonFields, Keys, ValueSource};
 pub use json::DUBBO_APPLICATION;
 pub(super) use key::is_registration;
-pub use rule::{DubboRule, DubboRules, RULE_STATUS, is_of_rule, parameter, rule, rule_by};
+pub use rule::{
+    DubboRule, DubboRules, RULE_STATUS, escape_parameter, is_reserved_parameter, parse_rule,
+    parse_rule_with_edition,
+};
 pub(super) use url::Url;
 
 /// Parses an entry of an instance list. Fails with a human-readable reason if it is not an
 /// instance. Runs in O(length).
-pub fn instance(list: &List<'_>, name: &str, data: Option<&[u8]>) -> Result<Instance, String> {
-    instance_by(Edition::Present, list, name, data)
+pub fn parse_instance(
+    list: &List<'_>,
+    name: &str,
+    data: Option<&[u8]>,
+) -> Result<Instance, String> {
+    parse_instance_with_edition(Edition::Present, list, name, data)
 }
 
 /// Like `parse_instance`, but parses according to `edition`.
-pub(super) fn instance_by(
+pub(super) fn parse_instance_with_edition(
     edition: Edition,
     list: &List<'_>,
     name: &str,
     data: Option<&[u8]>,
 ) -> Result<Instance, String> {
-    let data = edition.content(data);
+    let data = edition.unwrap_data(data);
     if edition == Edition::Present && is_contender(list.layout, name, data) {
         return Err("it belongs to a lock or an election".to_owned());
     }
 
     let mut instance = match list.layout {
-        LayoutKind::Roost => Instance::own(edition, data)?,
-        LayoutKind::Dubbo => url::dubbo(edition, name)?,
-        LayoutKind::Motan => url::motan(data)?,
-        LayoutKind::Curator => json::curator(edition, data)?,
-        LayoutKind::Kratos => json::kratos(data)?,
-        LayoutKind::Serverset => json::serverset(edition, data)?,
-        LayoutKind::Etcd => key::instance(edition, name, data)?,
+        LayoutKind::Roost => Instance::parse_native(edition, data)?,
+        LayoutKind::Dubbo => url::parse_dubbo(edition, name)?,
+        LayoutKind::Motan => url::parse_motan(data)?,
+        LayoutKind::Curator => json::parse_curator(edition, data)?,
+        LayoutKind::Kratos => json::parse_kratos(data)?,
+        LayoutKind::Serverset => json::parse_serverset(edition, data)?,
+        LayoutKind::Etcd => key::parse_entry(edition, name, data)?,
         LayoutKind::Custom(layout) => {
-            custom::instance(edition, &layout.name, &layout.reading, name, data)?
+            custom::parse_entry(edition, &layout.name, &layout.reading, name, data)?
         }
     };
 
@@ -62,15 +69,15 @@ pub(super) fn instance_by(
 }
 
 /// Parses an entry of a consumer list and returns its metadata. Fails with a human-readable reason.
-pub fn consumer(
+pub fn parse_consumer(
     list: &List<'_>,
     name: &str,
     data: Option<&[u8]>,
 ) -> Result<BTreeMap<String, String>, String> {
-    let data = Edition::Present.content(data);
+    let data = Edition::Present.unwrap_data(data);
     match list.layout {
-        LayoutKind::Dubbo => url::parameters(name),
-        LayoutKind::Motan => url::motan(data).map(|instance| instance.metadata),
+        LayoutKind::Dubbo => url::parse_parameters(name),
+        LayoutKind::Motan => url::parse_motan(data).map(|instance| instance.metadata),
         _ => super::Consumer::from_data(data).map(|consumer| consumer.metadata),
     }
 }
@@ -92,7 +99,7 @@ mod tests {
 
     fn read(path: &str, data: &[u8]) -> Result<Instance, String> {
         let (parent, name) = path.rsplit_once('/').unwrap();
-        instance(&list_at(parent).unwrap(), name, Some(data))
+        parse_instance(&list_at(parent).unwrap(), name, Some(data))
     }
 
     #[test]
@@ -235,10 +242,13 @@ mod tests {
     fn consumers_are_parsed_in_their_frameworks_format() {
         let list = list_at("/dubbo/S/consumers").unwrap();
         let name = "consumer%3A%2F%2F10.0.0.5%2FS%3Fapplication%3Dshop%26check%3Dfalse";
-        assert_eq!(consumer(&list, name, None).unwrap()["application"], "shop");
+        assert_eq!(parse_consumer(&list, name, None).unwrap()["application"], "shop");
 
         let native = list_at("/services/web/consumers").unwrap();
-        assert_eq!(consumer(&native, "c", Some(br#"{"metadata":{"a":"b"}}"#)).unwrap()["a"], "b");
-        assert!(consumer(&native, "c", None).is_err());
+        assert_eq!(
+            parse_consumer(&native, "c", Some(br#"{"metadata":{"a":"b"}}"#)).unwrap()["a"],
+            "b"
+        );
+        assert!(parse_consumer(&native, "c", None).is_err());
     }
 }

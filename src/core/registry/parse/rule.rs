@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use percent_encoding::percent_decode_str;
 
 use super::Instance;
-use super::url::{address, decoded, dubbo};
+use super::url::{parse_authority, parse_dubbo, parse_znode_name};
 use crate::registry::edition::Edition;
-use crate::types::{ensure, map_of, normal_host};
+use crate::types::{ensure, map_of, normalize_host};
 
 /// The parameters that determine when a rule applies. All other parameters are added to the
 /// providers that the rule selects.
-const CONDITIONS: [&str; 14] = [
+const CONDITION_PARAMETERS: [&str; 14] = [
     "application",
     "category",
     "check",
@@ -35,8 +35,8 @@ const ANY_HOST: &str = "0.0.0.0";
 
 /// Returns whether the parameter `name` is a condition, the weight or the status, as opposed to a
 /// label.
-pub fn is_of_rule(name: &str) -> bool {
-    CONDITIONS.contains(&name) || ["weight", "disabled", RULE_STATUS].contains(&name)
+pub fn is_reserved_parameter(name: &str) -> bool {
+    CONDITION_PARAMETERS.contains(&name) || ["weight", "disabled", RULE_STATUS].contains(&name)
 }
 
 /// The characters that would terminate a parameter in a Dubbo URL, which has no way to escape them,
@@ -45,12 +45,12 @@ const SEPARATORS: [(&str, &str); 3] = [("&", "%26"), (";", "%3B"), ("=", "%3D")]
 
 /// Escapes `text` for use as a parameter in a rule that the registry writes. Only separators are
 /// escaped, because Dubbo decodes the URL as a whole exactly once.
-pub fn parameter(text: &str) -> String {
+pub fn escape_parameter(text: &str) -> String {
     SEPARATORS.iter().fold(text.to_owned(), |text, (plain, escaped)| text.replace(plain, escaped))
 }
 
 /// Reverses `escape_parameter`.
-fn parameter_text(text: &str) -> String {
+fn unescape_parameter(text: &str) -> String {
     SEPARATORS.iter().fold(text.to_owned(), |text, (plain, escaped)| text.replace(escaped, plain))
 }
 
@@ -91,29 +91,30 @@ impl DubboRule {
     /// Returns whether the rule selects the Dubbo provider whose znode is called `name`. This is
     /// cheap for providers at other addresses.
     pub fn selects(&self, name: &str) -> bool {
-        address_in(name).is_some_and(|(host, port)| self.is_at(&host, port))
-            && dubbo(self.edition, name).is_ok_and(|instance| self.is_of(&instance))
+        peek_address(name).is_some_and(|(host, port)| self.matches_address(&host, port))
+            && parse_dubbo(self.edition, name)
+                .is_ok_and(|instance| self.matches_conditions(&instance))
     }
 
     /// Returns whether `instance` meets the rule's conditions, apart from its host and port.
-    fn is_of(&self, instance: &Instance) -> bool {
+    fn matches_conditions(&self, instance: &Instance) -> bool {
         let has_parameter =
             |(key, value): (&String, &String)| instance.metadata.get(key) == Some(value);
-        self.requires(&self.group, instance.group.as_ref())
-            && self.requires(&self.version, instance.release.as_ref())
+        self.matches_value(&self.group, instance.group.as_ref())
+            && self.matches_value(&self.version, instance.release.as_ref())
             && self.conditions.iter().all(has_parameter)
-            && (self.addresses.is_empty() || self.names_address_of(instance))
+            && (self.addresses.is_empty() || self.lists_address(instance))
     }
 
     /// Returns whether a provider's group or version is the `expected` one. In the first edition, a
     /// missing value and `*` match anything.
-    fn requires(&self, expected: &Option<String>, actual: Option<&String>) -> bool {
+    fn matches_value(&self, expected: &Option<String>, actual: Option<&String>) -> bool {
         let is_any =
             self.edition == Edition::First && expected.as_ref().is_none_or(|value| value == "*");
         is_any || actual.filter(|value| !value.is_empty()) == expected.as_ref()
     }
 
-    fn names_address_of(&self, instance: &Instance) -> bool {
+    fn lists_address(&self, instance: &Instance) -> bool {
         let Instance { host, port, .. } = instance;
         let forms = [
             host.clone(),
@@ -125,7 +126,7 @@ impl DubboRule {
         self.addresses.iter().any(|address| forms.contains(address))
     }
 
-    fn is_at(&self, host: &str, port: Option<u16>) -> bool {
+    fn matches_address(&self, host: &str, port: Option<u16>) -> bool {
         self.host.as_ref().is_none_or(|expected| expected == host)
             && self.port.is_none_or(|expected| Some(expected) == port)
     }
@@ -148,7 +149,7 @@ impl DubboRule {
 
 /// Extracts the host and port from the URL-encoded znode `name`. Only the start of the name is
 /// decoded, because each rule is compared with every provider.
-fn address_in(name: &str) -> Option<(String, Option<u16>)> {
+fn peek_address(name: &str) -> Option<(String, Option<u16>)> {
     let mut bytes = percent_decode_str(name);
     let mut scheme = Vec::new();
     while !scheme.ends_with(b"://") {
@@ -156,7 +157,7 @@ fn address_in(name: &str) -> Option<(String, Option<u16>)> {
     }
 
     let authority: Vec<u8> = bytes.take_while(|byte| !matches!(byte, b'/' | b'?')).collect();
-    address(&String::from_utf8_lossy(&authority))
+    parse_authority(&String::from_utf8_lossy(&authority))
 }
 
 /// The configurator rules of a Dubbo service.
@@ -188,12 +189,12 @@ impl DubboRules {
     /// Applies the rules that select `instance`, in the same order as Dubbo's consumers do: by
     /// host, then by priority.
     pub fn apply(&self, instance: &mut Instance) {
-        let host = normal_host(&instance.host);
+        let host = normalize_host(&instance.host);
         let port = Some(instance.port);
         for key in [None, Some(host.clone())] {
             let rules = self.by_host.get(&key).into_iter().flatten();
-            for rule in rules.filter(|rule| rule.is_at(&host, port)) {
-                if rule.is_of(instance) {
+            for rule in rules.filter(|rule| rule.matches_address(&host, port)) {
+                if rule.matches_conditions(instance) {
                     rule.apply(instance);
                 }
             }
@@ -202,22 +203,23 @@ impl DubboRules {
 }
 
 /// Parses the znode name of a configurator. Fails with the reason if it is not one.
-pub fn rule(name: &str) -> Result<DubboRule, String> {
-    rule_by(Edition::Present, name)
+pub fn parse_rule(name: &str) -> Result<DubboRule, String> {
+    parse_rule_with_edition(Edition::Present, name)
 }
 
-/// Like `parse_rule`, but parses according to `edition`.
+/// Like `parse_acl_entry`, but parses according to `edition`.
 ///
 /// Consumers apply the rules, and the registry shows the result. A rule that applies only to some
 /// consumers, or only to the providers themselves, therefore changes nothing here.
-pub fn rule_by(edition: Edition, name: &str) -> Result<DubboRule, String> {
-    let mut url = decoded(edition, name)?;
+pub fn parse_rule_with_edition(edition: Edition, name: &str) -> Result<DubboRule, String> {
+    let mut url = parse_znode_name(edition, name)?;
 
     // Rules written by the registry have a `roost` parameter, and their separators are escaped.
     if edition != Edition::First && url.parameters.contains_key("roost") {
         let parameters = std::mem::take(&mut url.parameters).into_iter();
-        url.parameters =
-            map_of(parameters.map(|(key, value)| (parameter_text(&key), parameter_text(&value))));
+        url.parameters = map_of(
+            parameters.map(|(key, value)| (unescape_parameter(&key), unescape_parameter(&value))),
+        );
     }
     ensure!(url.scheme == "override", "it is a {}:// URL, not a configurator", url.scheme);
 
@@ -240,7 +242,7 @@ pub fn rule_by(edition: Edition, name: &str) -> Result<DubboRule, String> {
     let labels = url
         .parameters
         .iter()
-        .filter(|(key, _)| applies && !is_of_rule(key) && !key.starts_with('~'));
+        .filter(|(key, _)| applies && !is_reserved_parameter(key) && !key.starts_with('~'));
     let conditions = url.parameters.iter().filter(|(_, value)| *value != "*");
     let conditions = conditions
         .filter_map(|(key, value)| Some((key.strip_prefix('~')?.to_owned(), value.clone())));
@@ -273,20 +275,21 @@ mod tests {
 
     use super::*;
 
-    fn coded(text: &str) -> String {
+    fn encode(text: &str) -> String {
         utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
     }
 
     fn provider(url: &str) -> Instance {
-        dubbo(Edition::Present, &coded(&format!("dubbo://{url}"))).unwrap()
+        parse_dubbo(Edition::Present, &encode(&format!("dubbo://{url}"))).unwrap()
     }
 
     /// Returns whether a rule changes how a provider is shown, in the first and in the current
     /// edition.
     fn changes(url: &str, provider: &str) -> (bool, bool) {
         let changes_in = |edition| {
-            let rule = rule_by(edition, &coded(&format!("override://{url}"))).unwrap();
-            let name = coded(&format!("dubbo://{provider}"));
+            let rule =
+                parse_rule_with_edition(edition, &encode(&format!("override://{url}"))).unwrap();
+            let name = encode(&format!("dubbo://{provider}"));
             let before = self::provider(provider);
             let mut after = before.clone();
             DubboRules::new([rule.clone()]).apply(&mut after);
@@ -335,9 +338,13 @@ mod tests {
     fn rule_written_by_the_registry_can_contain_any_text() {
         let key = "a=b";
         let value = "100% of x&y; 'z' %3D";
-        let text = format!("override://0.0.0.0/S?{}={}&roost=o", parameter(key), parameter(value));
+        let text = format!(
+            "override://0.0.0.0/S?{}={}&roost=o",
+            escape_parameter(key),
+            escape_parameter(value)
+        );
         let mut shown = provider("10.0.0.1:1/S");
-        DubboRules::new([rule(&coded(&text)).unwrap()]).apply(&mut shown);
+        DubboRules::new([parse_rule(&encode(&text)).unwrap()]).apply(&mut shown);
 
         assert_eq!(shown.metadata[key], "100% of x&y; 'z' =", "an escape of a separator is that");
         assert!(text.contains("100% of x%26y"), "Dubbo shows all but separators as they are");
@@ -345,19 +352,20 @@ mod tests {
 
     #[test]
     fn the_values_of_a_rule_are_encoded_once() {
-        let name = coded("override://0.0.0.0/S?motto=100%25 a=b");
+        let name = encode("override://0.0.0.0/S?motto=100%25 a=b");
         let mut shown = provider("10.0.0.1:1/S");
-        DubboRules::new([rule(&name).unwrap()]).apply(&mut shown);
+        DubboRules::new([parse_rule(&name).unwrap()]).apply(&mut shown);
         assert_eq!(shown.metadata["motto"], "100%25 a=b");
     }
 
     #[test]
     fn a_rule_changes_only_the_instances_that_it_selects() {
         let named = |host: &str| provider(&format!("{host}:20880/S"));
-        let all = rule("override%3A%2F%2F0.0.0.0%2FS%3Fweight%3D0").unwrap();
-        let one = rule("override%3A%2F%2F10.0.0.1%3A20880%2FS%3Fdisabled%3Dtrue").unwrap();
-        let other = rule("override%3A%2F%2F10.0.0.1%3A1%2FS%3Fdisabled%3Dtrue").unwrap();
-        let off = rule("override%3A%2F%2F0.0.0.0%2FS%3Fweight%3D0%26enabled%3Dfalse").unwrap();
+        let all = parse_rule("override%3A%2F%2F0.0.0.0%2FS%3Fweight%3D0").unwrap();
+        let one = parse_rule("override%3A%2F%2F10.0.0.1%3A20880%2FS%3Fdisabled%3Dtrue").unwrap();
+        let other = parse_rule("override%3A%2F%2F10.0.0.1%3A1%2FS%3Fdisabled%3Dtrue").unwrap();
+        let off =
+            parse_rule("override%3A%2F%2F0.0.0.0%2FS%3Fweight%3D0%26enabled%3Dfalse").unwrap();
 
         let after = |rules: &[&DubboRule], host| {
             let mut instance = named(host);
@@ -375,12 +383,12 @@ mod tests {
         assert_eq!(after(&[&all, &one], "10.0.0.1"), (0, "out_of_service".to_owned()));
         assert_eq!(after(&[&all, &one], "10.0.0.2"), (0, "up".to_owned()));
         assert_eq!(after(&[&other, &off], "10.0.0.1"), (100, "up".to_owned()));
-        assert!(rule("route%3A%2F%2F0.0.0.0%2FS").is_err() && rule("x").is_err());
+        assert!(parse_rule("route%3A%2F%2F0.0.0.0%2FS").is_err() && parse_rule("x").is_err());
 
         // Rules are applied by host and then by priority, regardless of their order. Rules for
         // another group, or only for some consumers, are ignored.
         let with_query = |query: &str| {
-            rule(&format!("override%3A%2F%2F10.0.0.1%3A20880%2FS%3F{query}")).unwrap()
+            parse_rule(&format!("override%3A%2F%2F10.0.0.1%3A20880%2FS%3F{query}")).unwrap()
         };
         let high = with_query("weight%3D5%26priority%3D2");
         let low = with_query("weight%3D6%26priority%3D1");
@@ -397,7 +405,7 @@ mod tests {
         );
         DubboRules::new([status]).apply(&mut shown);
         assert_eq!((shown.status.as_str(), shown.metadata["zone"].as_str()), ("draining", "b"));
-        let hidden = original.hidden_by(&shown);
+        let hidden = original.original_values(&shown);
         let expected = [("/metadata/zone", json!(null)), ("/status", json!("up"))];
         assert_eq!(hidden, expected.map(|(key, value)| (key.to_owned(), value)).into());
     }

@@ -19,16 +19,16 @@ pub(in crate::registry) struct Url {
 impl Url {
     /// Parses a URL whose parameters are percent-encoded.
     pub(in crate::registry) fn parse(text: &str) -> Result<Url, String> {
-        Url::read(text, true)
+        Url::parse_with(text, true)
     }
 
     /// Parses a URL taken from a znode name. Dubbo encodes the URL as a whole, and `text` has
     /// already been decoded, so only the first edition decodes the parameters again.
-    pub(in crate::registry) fn of_name(edition: Edition, text: &str) -> Result<Url, String> {
-        Url::read(text, edition == Edition::First)
+    pub(in crate::registry) fn from_name(edition: Edition, text: &str) -> Result<Url, String> {
+        Url::parse_with(text, edition == Edition::First)
     }
 
-    fn read(text: &str, is_encoded: bool) -> Result<Url, String> {
+    fn parse_with(text: &str, is_encoded: bool) -> Result<Url, String> {
         let invalid = || format!("{:?} is not a URL", text.chars().take(80).collect::<String>());
         let is_scheme =
             |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
@@ -38,7 +38,7 @@ impl Url {
         }
 
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (host, port) = address(rest).ok_or_else(invalid)?;
+        let (host, port) = parse_authority(rest).ok_or_else(invalid)?;
 
         let decode = |text: &str| {
             if is_encoded {
@@ -53,9 +53,9 @@ impl Url {
         Ok(Url { scheme: scheme.to_owned(), host, port, parameters })
     }
 
-    fn instance(self, layout: &'static str) -> Result<Instance, String> {
+    fn into_instance(self, layout: &'static str) -> Result<Instance, String> {
         let port = self.port.ok_or("its URL has no port")?;
-        let mut instance = Instance::at(layout, &self.host, port)?;
+        let mut instance = Instance::new(layout, &self.host, port)?;
         instance.endpoints = vec![Endpoint { protocol: self.scheme, host: self.host, port }];
 
         let param = |name: &str| self.parameters.get(name).cloned();
@@ -78,37 +78,37 @@ impl Url {
 }
 
 /// Extracts the host and port from the part of a URL after its scheme.
-pub(super) fn address(rest: &str) -> Option<(String, Option<u16>)> {
+pub(super) fn parse_authority(rest: &str) -> Option<(String, Option<u16>)> {
     let authority = rest.split(['/', '?']).next().unwrap_or(rest);
     parse_address(authority.rsplit('@').next().unwrap_or(authority))
 }
 
 /// Percent-decodes the znode `name` and parses it as a URL.
-pub(super) fn decoded(edition: Edition, name: &str) -> Result<Url, String> {
+pub(super) fn parse_znode_name(edition: Edition, name: &str) -> Result<Url, String> {
     let decoded = percent_decode_str(name).decode_utf8();
-    Url::of_name(edition, &decoded.map_err(|_| "its decoded name is not UTF-8".to_owned())?)
+    Url::from_name(edition, &decoded.map_err(|_| "its decoded name is not UTF-8".to_owned())?)
 }
 
 /// Parses the znode name of a Dubbo provider.
-pub(super) fn dubbo(edition: Edition, name: &str) -> Result<Instance, String> {
-    let url = decoded(edition, name)?;
+pub(super) fn parse_dubbo(edition: Edition, name: &str) -> Result<Instance, String> {
+    let url = parse_znode_name(edition, name)?;
     let is_other = matches!(url.scheme.as_str(), "consumer" | "override" | "route" | "empty");
     ensure!(!is_other, "it is a {}:// URL, not a provider", url.scheme);
-    url.instance("dubbo")
+    url.into_instance("dubbo")
 }
 
 /// Returns the parameters of the URL in the znode `name`, plus its host under the key `host`.
-pub(super) fn parameters(name: &str) -> Result<BTreeMap<String, String>, String> {
-    let Url { host, mut parameters, .. } = decoded(Edition::Present, name)?;
+pub(super) fn parse_parameters(name: &str) -> Result<BTreeMap<String, String>, String> {
+    let Url { host, mut parameters, .. } = parse_znode_name(Edition::Present, name)?;
     parameters.insert("host".to_owned(), host);
     Ok(parameters)
 }
 
 /// Parses the data of a Motan entry.
-pub(super) fn motan(data: Option<&[u8]>) -> Result<Instance, String> {
+pub(super) fn parse_motan(data: Option<&[u8]>) -> Result<Instance, String> {
     let data = data.filter(|data| !data.is_empty()).ok_or("it has no data")?;
     let text = std::str::from_utf8(data).map_err(|_| "its data is not UTF-8".to_owned())?;
-    Url::parse(text.trim())?.instance("motan")
+    Url::parse(text.trim())?.into_instance("motan")
 }
 
 #[cfg(test)]

@@ -241,13 +241,13 @@ impl World {
         self.history.push((events, self.state.clone()));
     }
 
-    fn at(&self) -> Moment {
+    fn moment(&self) -> Moment {
         Moment { now_ms: self.now_ms, cluster_ms: self.now_ms }
     }
 
     fn wait(&mut self, ms: u64) {
         self.now_ms += ms;
-        let at = self.at();
+        let at = self.moment();
         for node in &mut self.nodes {
             node.hub.release_until(self.now_ms, at);
             assert!(node.hub.next_due_ms().is_none_or(|due_ms| due_ms > self.now_ms));
@@ -257,8 +257,11 @@ impl World {
     fn apply_next(&mut self, node: usize, window_ms: u64) {
         let waves = (0..4).map(|event| is_spread(window_ms, event).then_some(WAVES));
         let waves: Vec<_> = waves.collect();
-        let timing =
-            Timing { at: self.at(), window_ms, waves: if window_ms == 5 { &waves } else { &[] } };
+        let timing = Timing {
+            at: self.moment(),
+            window_ms,
+            waves: if window_ms == 5 { &waves } else { &[] },
+        };
 
         let target = &mut self.nodes[node];
         let Some((events, _)) = self.history.get(target.applied) else { return };

@@ -36,7 +36,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-type Told = Vec<(WatcherId, EventType, ZnodePath)>;
+type Notifications = Vec<(WatcherId, EventType, ZnodePath)>;
 
 /// The reference model: a plain list of watches.
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl Naive {
         sorted(notified)
     }
 
-    fn fire(&mut self, event: &Event) -> Told {
+    fn fire(&mut self, event: &Event) -> Notifications {
         let path = &event.path;
         let mut notified = Vec::new();
         let mut notify = |ids: Vec<WatcherId>, kind, path: &ZnodePath| {
@@ -99,7 +99,7 @@ fn sorted(mut ids: Vec<WatcherId>) -> Vec<WatcherId> {
     ids
 }
 
-fn fire(watches: &mut Watches, event: &Event) -> Told {
+fn fire(watches: &mut Watches, event: &Event) -> Notifications {
     let mut notified = Vec::new();
     watches.fire(event, None, |id, kind, path, _| notified.push((id, kind, path.clone())));
     notified
@@ -112,7 +112,7 @@ proptest! {
     ) {
         let mut watches = Watches::new(Bounds::default());
 let mut naive = Naive::default();
-        let mut ids: Vec<WatcherId> = (0..4).map(|_| watches.enter().unwrap()).collect();
+        let mut ids: Vec<WatcherId> = (0..4).map(|_| watches.register().unwrap()).collect();
 
         for step in steps {
             match step {
@@ -134,9 +134,9 @@ let mut naive = Naive::default();
                     prop_assert_eq!(fire(&mut watches, &event), naive.fire(&event));
                 }
                 Step::Replace(watcher, batch) => {
-                    while !watches.leave(ids[watcher], batch) {}
+                    while !watches.unregister(ids[watcher], batch) {}
                     naive.0.retain(|(id, ..)| *id != ids[watcher]);
-                    ids[watcher] = watches.enter().unwrap();
+                    ids[watcher] = watches.register().unwrap();
                 }
             }
 
@@ -149,7 +149,7 @@ let mut naive = Naive::default();
         }
 
         for id in ids {
-            while !watches.leave(id, 1) {}
+            while !watches.unregister(id, 1) {}
         }
         prop_assert!(watches.is_empty() && watches.paths() == 0 && watches.watching() == 0);
     }
@@ -158,8 +158,8 @@ let mut naive = Naive::default();
 #[test]
 fn a_deletion_notifies_a_data_and_child_watcher_only_once() {
     let mut watches = Watches::new(Bounds::default());
-    let both = watches.enter().unwrap();
-    let child = watches.enter().unwrap();
+    let both = watches.register().unwrap();
+    let child = watches.register().unwrap();
     for mode in [WatchMode::Data, WatchMode::Child] {
         watches.add(both, &path(2), mode).unwrap();
     }
@@ -184,7 +184,7 @@ fn a_deletion_notifies_a_data_and_child_watcher_only_once() {
 fn watches_are_limited_per_connection_and_in_total() {
     let bounds = Bounds { watches_max: 5, watches_per_line_max: 3, ..Bounds::default() };
     let mut watches = Watches::new(bounds);
-    let [first, second] = [(); 2].map(|()| watches.enter().unwrap());
+    let [first, second] = [(); 2].map(|()| watches.register().unwrap());
 
     for mode in [WatchMode::Data, WatchMode::Child, WatchMode::Persistent] {
         assert_eq!(watches.add(first, &path(1), mode), Ok(()));
@@ -201,6 +201,6 @@ fn watches_are_limited_per_connection_and_in_total() {
     assert!(watches.remove(first, path(1).as_str(), WatchMode::Data));
     assert_eq!(watches.add(second, &path(4), WatchMode::Data), Ok(()));
     assert_eq!(watches.add(first, &path(2), WatchMode::Data), Err(WatchesFull));
-    assert!(watches.leave(second, usize::MAX));
+    assert!(watches.unregister(second, usize::MAX));
     assert_eq!(watches.add(first, &path(2), WatchMode::Data), Ok(()));
 }

@@ -12,7 +12,7 @@ use crate::consul::limits::CONSUL_WRITES_MAX;
 
 #[tokio::test]
 async fn unsupported_features_fail_instead_of_returning_empty_results() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     for (request_line, status, expected) in [
         ("GET /v1/kv/config", 501, "key-value"),
         ("GET /v1/kv/?recurse", 501, "key-value"),
@@ -63,7 +63,7 @@ async fn unsupported_features_fail_instead_of_returning_empty_results() {
 }
 
 /// Mostly values that real clients never send, mixed with a few valid ones.
-const ODD: [&str; 16] = [
+const ODD_VALUES: [&str; 16] = [
     "",
     "0",
     "-1",
@@ -126,7 +126,7 @@ const QUERIES: [&str; 12] = [
 
 #[tokio::test]
 async fn no_request_breaks_the_node() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let mut rng = StdRng::seed_from_u64(7);
 
     for _ in 0..600 {
@@ -136,7 +136,7 @@ async fn no_request_breaks_the_node() {
             format!("{method} /v1/{}?{}", pick(&PATHS), pick(&QUERIES).replace('"', "%22"));
         let fields: Vec<String> = (0..4)
             .map(|_| {
-                let value = pick(&ODD);
+                let value = pick(&ODD_VALUES);
                 format!(
                     "\"{}\":{}",
                     pick(&FIELDS),
@@ -154,7 +154,7 @@ async fn no_request_breaks_the_node() {
 
         check_request(format!("{}\n{body}", request_line.split_once('?').unwrap().1).as_bytes());
         let sending = bed.send(HOST, &request_line, body.clone());
-        let response = tokio::time::timeout(PATIENCE, sending).await.unwrap();
+        let response = tokio::time::timeout(TEST_TIMEOUT, sending).await.unwrap();
         assert!(
             response.status < 500,
             "{request_line} {body}: {} {}",
@@ -164,13 +164,13 @@ async fn no_request_breaks_the_node() {
     }
 
     bed.register(json!({"Name": "fine", "Port": 80})).await;
-    assert_eq!(bed.statuses("/v1/health/service/fine").await, one("fine", "passing"));
+    assert_eq!(bed.statuses("/v1/health/service/fine").await, only("fine", "passing"));
     bed.node.stop().await;
 }
 
 #[tokio::test]
 async fn blocking_queries_do_not_retain_old_states() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
     let index = bed.get("/v1/catalog/services").await.index();
     let hash = bed.get("/v1/agent/service/a").await.json()["ContentHash"].take();
@@ -183,7 +183,7 @@ async fn blocking_queries_do_not_retain_old_states() {
         let state = Arc::downgrade(&bed.node.local());
         let changing = async {
             for _ in 0..10 {
-                bed.node.pass(500).await;
+                bed.node.advance_time(500).await;
                 if state.strong_count() == 0 {
                     return true;
                 }
@@ -206,7 +206,7 @@ async fn blocking_queries_do_not_retain_old_states() {
 
 #[tokio::test]
 async fn request_whose_body_never_arrives_times_out() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let stalled = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
     let request_line = "PUT /v1/agent/service/register";
     let sending = bed.send(HOST, request_line, Body::from_stream(stalled));
@@ -214,20 +214,20 @@ async fn request_whose_body_never_arrives_times_out() {
     // Jump past the deadline in one step, as on a stalled machine, so that every timer of the
     // request has expired when it is polled again.
     let stalling = async {
-        bed.node.pass(1_000).await;
+        bed.node.advance_time(1_000).await;
         tokio::time::pause();
         tokio::time::advance(std::time::Duration::from_millis(HTTP_BODY_MS_MAX)).await;
         tokio::time::resume();
     };
 
-    let (response, ()) = tokio::join!(tokio::time::timeout(PATIENCE * 2, sending), stalling);
+    let (response, ()) = tokio::join!(tokio::time::timeout(TEST_TIMEOUT * 2, sending), stalling);
     assert_eq!(response.expect("it is answered").status, 408);
     bed.node.stop().await;
 }
 
 #[tokio::test]
 async fn host_with_stalled_requests_does_not_block_other_hosts() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let unfinished = (0..=CONSUL_WRITES_MAX).map(|_| {
         let stalled = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
         bed.send("10.0.0.1", "PUT /v1/agent/service/register", Body::from_stream(stalled))

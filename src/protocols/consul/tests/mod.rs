@@ -28,23 +28,23 @@ use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::{ConsulServer, DATACENTER, router};
 use crate::http_server::testing::permissions::check_permissions;
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 use crate::services::discovery::{Selection, ServiceView};
 use crate::services::registration::NewRegistration;
 use crate::services::{Caller, registration};
 
 /// A generous timeout that no test is expected to reach.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const HOST: &str = "10.0.0.7";
 
 /// A node with its Consul router, which tests call without a socket.
-struct Bed {
+struct TestBed {
     node: Node,
     server: Arc<ConsulServer>,
     router: Router,
 }
 
-impl Got {
+impl TestResponse {
     fn index(&self) -> u64 {
         self.headers["x-consul-index"].to_str().unwrap().parse().unwrap()
     }
@@ -64,27 +64,29 @@ impl Got {
     }
 }
 
-impl Bed {
-    async fn new() -> Bed {
+impl TestBed {
+    async fn new() -> TestBed {
         let node = Node::in_memory().await;
-        Bed::at(node)
+        TestBed::from_node(node)
     }
 
-    fn at(node: Node) -> Bed {
+    fn from_node(node: Node) -> TestBed {
         let server =
             ConsulServer::new(node.clone(), DATACENTER.to_owned(), CancellationToken::new());
-        Bed { node, router: router(server.clone()), server }
+        TestBed { node, router: router(server.clone()), server }
     }
 
-    async fn send(&self, from: &str, request_line: &str, body: impl Into<Body>) -> Got {
-        Got::whole(send(&self.router, from, request_line, &[], body).await).await
+    async fn send(&self, from: &str, request_line: &str, body: impl Into<Body>) -> TestResponse {
+        TestResponse::read(send(&self.router, from, request_line, &[], body).await).await
     }
 
-    async fn get(&self, uri: &str) -> Got {
-        tokio::time::timeout(PATIENCE, self.send(HOST, &format!("GET {uri}"), "")).await.unwrap()
+    async fn get(&self, uri: &str) -> TestResponse {
+        tokio::time::timeout(TEST_TIMEOUT, self.send(HOST, &format!("GET {uri}"), ""))
+            .await
+            .unwrap()
     }
 
-    async fn put(&self, uri: &str, body: Value) -> Got {
+    async fn put(&self, uri: &str, body: Value) -> TestResponse {
         self.send(HOST, &format!("PUT {uri}"), body.to_string()).await
     }
 
@@ -98,7 +100,7 @@ impl Bed {
     }
 
     /// Registers an instance through another protocol.
-    async fn register_elsewhere(&self, service: &str, host: &str, port: u16, weight: u32) {
+    async fn register_via_other_protocol(&self, service: &str, host: &str, port: u16, weight: u32) {
         let metadata = [("zone", "b"), ("eureka-instance", "{}")];
         let metadata = metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let registration = Registration {
@@ -110,26 +112,26 @@ impl Bed {
             ..Registration::default()
         };
 
-        let entry = NewRegistration::of_provider(&self.node, registration).await.unwrap();
-        let mut caller = Caller::of(Vec::new());
+        let entry = NewRegistration::for_provider(&self.node, registration).await.unwrap();
+        let mut caller = Caller::new(Vec::new());
         registration::register_in_session(&self.node, &mut caller, &entry, None, 10_000)
             .await
             .unwrap();
     }
 }
 
-fn one(id: &str, status: &str) -> Vec<(String, String)> {
+fn only(id: &str, status: &str) -> Vec<(String, String)> {
     vec![(id.to_owned(), status.to_owned())]
 }
 
 #[tokio::test]
 async fn service_lifecycle_from_registration_to_deregistration() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     assert_eq!(bed.get("/v1/health/service/web").await.json(), json!([]));
 
     bed.register(json!({"Name": "web", "ID": "web-1", "Port": 80, "Tags": ["v1"], "Meta": {"zone": "a"}, "Check": {"TTL": "10s"}}))
         .await;
-    assert_eq!(bed.statuses("/v1/health/service/web").await, one("web-1", "critical"));
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("web-1", "critical"));
     assert_eq!(bed.statuses("/v1/health/service/web?passing").await, []);
 
     assert_eq!(
@@ -137,7 +139,7 @@ async fn service_lifecycle_from_registration_to_deregistration() {
         200
     );
     let response = bed.get("/v1/health/service/web?passing=1&tag=v1").await;
-    assert_eq!(response.statuses(), one("web-1", "passing"));
+    assert_eq!(response.statuses(), only("web-1", "passing"));
     let service = &response.json()[0]["Service"];
     assert_eq!((&service["Address"], &service["Port"]), (&json!(HOST), &json!(80)));
     assert_eq!((&service["Tags"], &service["Meta"]), (&json!(["v1"]), &json!({"zone": "a"})));
@@ -172,7 +174,7 @@ async fn service_lifecycle_from_registration_to_deregistration() {
 
 #[tokio::test]
 async fn deregistration_requires_the_delete_permission_in_the_acl() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
 
     for (perms, status, sessions_left) in
@@ -180,7 +182,7 @@ async fn deregistration_requires_the_delete_permission_in_the_acl() {
     {
         let path = ZnodePath::parse("/services/web/providers").unwrap();
         let op = Op::SetAcl { path, acl: vec![Acl::everyone(perms)], aversion: None };
-        bed.node.done(SessionId::NONE, op).await;
+        bed.node.submit_ok(SessionId::NONE, op).await;
 
         let response = bed.put("/v1/agent/service/deregister/a", Value::Null).await;
         assert_eq!(response.status, status, "{}", response.text());
@@ -191,7 +193,7 @@ async fn deregistration_requires_the_delete_permission_in_the_acl() {
 
 #[tokio::test]
 async fn two_hosts_that_register_the_same_id_are_two_instances() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let redis = json!({"Name": "redis", "Port": 6379}).to_string();
     for host in [HOST, "10.0.0.8"] {
         let request_line = "PUT /v1/agent/service/register";
@@ -212,7 +214,7 @@ async fn two_hosts_that_register_the_same_id_are_two_instances() {
 
 #[tokio::test]
 async fn blocking_query_returns_only_when_its_result_changes() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Tags": ["v1"]})).await;
     let first = bed.get("/v1/health/service/web?tag=v1").await;
     let index = first.index();
@@ -262,8 +264,8 @@ async fn blocking_query_returns_only_when_its_result_changes() {
 
 #[tokio::test]
 async fn instances_have_the_same_fields_in_all_protocols() {
-    let bed = Bed::new().await;
-    bed.register_elsewhere("web", "10.0.0.9", 90, 100).await;
+    let bed = TestBed::new().await;
+    bed.register_via_other_protocol("web", "10.0.0.9", 90, 100).await;
     let listed = &bed.get("/v1/catalog/service/web").await.json()[0];
     assert_eq!((&listed["ServiceID"], &listed["ServicePort"]), (&json!("10.0.0.9:90"), &json!(90)));
     assert_eq!(
@@ -274,7 +276,7 @@ async fn instances_have_the_same_fields_in_all_protocols() {
     bed.register(json!({"Name": "web", "ID": "c", "Port": 80, "Weights": {"Passing": 3}, "Meta": {"zone": "a"}})).await;
     let tree = bed.node.local();
     let selection = Selection { service: "web".to_owned(), ..Selection::default() };
-    let view = ServiceView::of(&tree, &[], selection).unwrap();
+    let view = ServiceView::new(&tree, &[], selection).unwrap();
     let instances = view.instances().all;
     let (consul, _) =
         instances.iter().find(|(entry, _)| entry.path.name() == "c@10.0.0.7").unwrap();
@@ -285,7 +287,7 @@ async fn instances_have_the_same_fields_in_all_protocols() {
 
 #[tokio::test]
 async fn maintenance_mode_is_an_override() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
     let uri = "/v1/agent/service/maintenance/a";
     assert_eq!(bed.put(&format!("{uri}?enable=true&reason=disk"), Value::Null).await.status, 200);
@@ -299,45 +301,45 @@ async fn maintenance_mode_is_an_override() {
 
     let tree = bed.node.local();
     let selection = Selection { service: "web".to_owned(), ..Selection::default() };
-    let view = ServiceView::of(&tree, &[], selection).unwrap();
+    let view = ServiceView::new(&tree, &[], selection).unwrap();
     assert_eq!(view.instances().all[0].0.instance.status, "out_of_service");
 
     assert_eq!(bed.put(&format!("{uri}?enable=false"), Value::Null).await.status, 200);
-    assert_eq!(bed.statuses("/v1/health/service/web?passing").await, one("a", "passing"));
+    assert_eq!(bed.statuses("/v1/health/service/web?passing").await, only("a", "passing"));
     assert_eq!(bed.put(uri, Value::Null).await.status, 400);
 
     // Maintenance mode ends when the instance is deregistered.
     assert_eq!(bed.put(&format!("{uri}?enable=true"), Value::Null).await.status, 200);
     assert_eq!(bed.put("/v1/agent/service/deregister/a", Value::Null).await.status, 200);
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
-    assert_eq!(bed.statuses("/v1/health/service/web?passing").await, one("a", "passing"));
+    assert_eq!(bed.statuses("/v1/health/service/web?passing").await, only("a", "passing"));
     bed.node.stop().await;
 }
 
 #[tokio::test]
 async fn instance_is_removed_only_after_being_critical_for_the_configured_time() {
-    let bed = Bed::new().await;
-    bed.node.pass(5_000).await;
+    let bed = TestBed::new().await;
+    bed.node.advance_time(5_000).await;
     let check = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
     bed.register(json!({"Name": "plain", "ID": "p", "Port": 80})).await;
 
-    bed.node.pass(5_000).await;
-    assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "critical"));
+    bed.node.advance_time(5_000).await;
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"));
 
     // The provider comes back.
     assert_eq!(bed.put("/v1/agent/check/pass/service:a", Value::Null).await.status, 200);
-    assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "passing"));
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "passing"));
 
-    bed.node.pass(30_000).await;
-    assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "critical"));
-    bed.node.pass(50_000).await;
+    bed.node.advance_time(30_000).await;
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"));
+    bed.node.advance_time(50_000).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, []);
 
-    bed.node.pass(70_000).await;
+    bed.node.advance_time(70_000).await;
     assert_eq!(
         bed.statuses("/v1/health/service/plain").await,
-        one("p", "passing"),
+        only("p", "passing"),
         "it has no check"
     );
     bed.node.stop().await;
@@ -345,13 +347,13 @@ async fn instance_is_removed_only_after_being_critical_for_the_configured_time()
 
 #[tokio::test]
 async fn service_names_ignore_case() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let waiting = bed.get("/v1/health/service/payservice?index=1&wait=20s");
     let changing = bed.register(json!({"Name": "PayService", "ID": "a", "Port": 80}));
     let (response, ()) = tokio::join!(waiting, changing);
     assert_eq!(
         response.statuses(),
-        one("a", "passing"),
+        only("a", "passing"),
         "a client that waits for another spelling"
     );
 
@@ -371,7 +373,7 @@ async fn service_names_ignore_case() {
 
 #[tokio::test]
 async fn node_ids_distinguish_instances_with_the_same_service_id() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let shop = json!({"Name": "shop", "ID": "shop-8080", "Port": 8080}).to_string();
     for host in [HOST, "10.0.0.8"] {
         let request_line = "PUT /v1/agent/service/register";
@@ -390,10 +392,10 @@ async fn node_ids_distinguish_instances_with_the_same_service_id() {
 
 #[tokio::test]
 async fn instances_of_other_protocols_have_a_passing_check() {
-    let bed = Bed::new().await;
-    bed.register_elsewhere("web", "10.0.0.9", 90, 100).await;
+    let bed = TestBed::new().await;
+    bed.register_via_other_protocol("web", "10.0.0.9", 90, 100).await;
     let passing = "/v1/health/service/web?filter=Checks.Status+==+passing";
-    assert_eq!(bed.statuses(passing).await, one("10.0.0.9:90", "passing"));
+    assert_eq!(bed.statuses(passing).await, only("10.0.0.9:90", "passing"));
 
     // This is how Fabio finds the instances to route to.
     let check = &bed.get("/v1/health/state/any").await.json()[0];
@@ -406,7 +408,7 @@ async fn instances_of_other_protocols_have_a_passing_check() {
 
 #[tokio::test]
 async fn ids_need_not_be_escaped() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let check = json!({"TTL": "10s"});
     bed.register(json!({"Name": "web", "ID": "web/1 a", "Port": 80, "Check": check})).await;
 
@@ -427,7 +429,7 @@ async fn ids_need_not_be_escaped() {
 
 #[tokio::test]
 async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     for port in 1..20 {
         bed.register(json!({"Name": "web", "ID": format!("web-{port}"), "Port": port})).await;
     }
@@ -437,7 +439,8 @@ async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
 
     let accepts = [("accept-encoding", "deflate, gzip;q=1.0")];
     let request_line = "GET /v1/health/service/web";
-    let compressed = Got::whole(send(&bed.router, HOST, request_line, &accepts, "").await).await;
+    let compressed =
+        TestResponse::read(send(&bed.router, HOST, request_line, &accepts, "").await).await;
     assert_eq!(compressed.headers["content-encoding"], "gzip");
     assert!(compressed.body.len() * 4 < plain.body.len());
 
@@ -451,7 +454,7 @@ async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
 async fn burst_of_registrations_succeeds() {
     // More instances than can open sessions concurrently, so the last ones have to queue.
     const INSTANCES: usize = SESSIONS_OPENING_MAX + 20;
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let register = |port: usize| {
         let body = json!({"Name": "web", "ID": format!("web-{port}"), "Port": port});
         bed.put("/v1/agent/service/register", body)
@@ -466,7 +469,7 @@ async fn burst_of_registrations_succeeds() {
 
 #[tokio::test]
 async fn blocked_registrations_do_not_block_ttl_updates() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": {"TTL": "10s"}})).await;
 
     let _waiting = bed.server.writes.all_but(0);
@@ -479,9 +482,9 @@ async fn blocked_registrations_do_not_block_ttl_updates() {
 
 /// A prober that fails for the given ports, each with its reason.
 #[derive(Default)]
-struct Broken(Mutex<BTreeMap<u16, String>>);
+struct FakeProber(Mutex<BTreeMap<u16, String>>);
 
-impl Prober for Broken {
+impl Prober for FakeProber {
     fn allows(&self, _: IpAddr) -> bool {
         true
     }
@@ -497,9 +500,9 @@ impl Prober for Broken {
 
 #[tokio::test]
 async fn each_check_has_its_own_status_and_output() {
-    let broken = Arc::new(Broken::default());
+    let broken = Arc::new(FakeProber::default());
     broken.0.lock().insert(81, "500".to_owned());
-    let bed = Bed::at(Node::probing(Tree::new(), Some(broken.clone())).await);
+    let bed = TestBed::from_node(Node::with_prober(Tree::new(), Some(broken.clone())).await);
     let http = json!({"CheckID": "page", "HTTP": "http://10.0.0.7:81/", "Interval": "1s"});
     let tcp = json!({"CheckID": "port", "TCP": "10.0.0.7:80", "Interval": "1s"});
     let web = json!({"Name": "web", "ID": "a", "Port": 80, "Checks": [http, tcp]});
@@ -514,18 +517,18 @@ async fn each_check_has_its_own_status_and_output() {
         checks.as_array().unwrap().iter().map(text).collect::<Vec<_>>()
     };
 
-    bed.node.pass(3_000).await;
+    bed.node.advance_time(3_000).await;
     assert_eq!(checks("web").await, ["page critical 500", "port passing "]);
     assert_eq!(bed.get("/v1/health/service/web?passing").await.json(), json!([]));
 
     broken.0.lock().clear();
-    bed.node.pass(3_000).await;
+    bed.node.advance_time(3_000).await;
     assert_eq!(checks("web").await, ["page passing ", "port passing "]);
-    assert_eq!(bed.statuses("/v1/health/service/web?passing").await, one("a", "passing passing"));
+    assert_eq!(bed.statuses("/v1/health/service/web?passing").await, only("a", "passing passing"));
 
     broken.0.lock().insert(80, "refused".to_owned());
     bed.register(mixed).await;
-    bed.node.pass(3_000).await;
+    bed.node.advance_time(3_000).await;
     assert_eq!(checks("web").await, ["page passing ", "port critical refused"]);
     assert_eq!(checks("mixed").await, ["own passing ", "page passing ", "port critical refused"]);
 
@@ -540,43 +543,43 @@ async fn removal_protection_holds_unresponsive_instances_for_a_limited_time() {
     let mut tree = Tree::new();
     let policy = r#"{"set_by":"a","reason":"b","pattern":"/services/*/providers","max_hold_s":10}"#;
     testing::put(&mut tree, SessionId::NONE, "/roost/policies/removal/short", policy);
-    let bed = Bed::at(Node::holding(tree).await);
-    bed.node.pass(5_000).await;
+    let bed = TestBed::from_node(Node::with_tree(tree).await);
+    bed.node.advance_time(5_000).await;
 
     for (port, id) in (80..).zip(["a", "b", "c"]) {
         let check = json!({"TTL": "2s", "Status": "passing"});
         bed.register(json!({"Name": "web", "ID": id, "Port": port, "Check": check})).await;
         // Let the first instance's failure be recorded before the others time out. One of the three
         // is then held.
-        bed.node.pass(if id == "a" { 1_000 } else { 0 }).await;
+        bed.node.advance_time(if id == "a" { 1_000 } else { 0 }).await;
     }
 
     let critical = async || {
         let statuses = bed.statuses("/v1/health/service/web").await;
         statuses.iter().filter(|(_, status)| status == "critical").count()
     };
-    bed.node.pass(5_000).await;
+    bed.node.advance_time(5_000).await;
     assert_eq!(critical().await, 2);
-    bed.node.pass(20_000).await;
+    bed.node.advance_time(20_000).await;
     assert_eq!(critical().await, 3);
     bed.node.stop().await;
 }
 
 #[tokio::test]
 async fn instance_that_keeps_reporting_failures_is_deregistered() {
-    let bed = Bed::new().await;
-    bed.node.pass(5_000).await;
+    let bed = TestBed::new().await;
+    bed.node.advance_time(5_000).await;
     let check = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
 
     for _ in 0..5 {
         assert_eq!(bed.put("/v1/agent/check/fail/service:a", Value::Null).await.status, 200);
-        bed.node.pass(10_000).await;
+        bed.node.advance_time(10_000).await;
     }
-    assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "critical"));
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"));
 
     bed.put("/v1/agent/check/fail/service:a", Value::Null).await;
-    bed.node.pass(20_000).await;
+    bed.node.advance_time(20_000).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, []);
     bed.node.stop().await;
 }
@@ -600,11 +603,11 @@ async fn users_on_one_host_can_use_the_same_ids_independently() {
     }
     testing::put(&mut tree, SessionId::NONE, LOGINS, r#"{"required":true}"#);
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     while !node.local().access().are_logins_required() {
         tokio::task::yield_now().await;
     }
-    let bed = Bed::at(node);
+    let bed = TestBed::from_node(node);
 
     for (user, NewToken { token, .. }) in &users {
         let app = json!({"Name": user, "ID": "app", "Port": 80, "Check": {"TTL": "10s"}});
@@ -616,7 +619,7 @@ async fn users_on_one_host_can_use_the_same_ids_independently() {
 
     for (user, NewToken { token, .. }) in &users {
         let uri = format!("/v1/health/service/{user}?token={token}");
-        assert_eq!(bed.statuses(&uri).await, one("app", "passing"), "{user}");
+        assert_eq!(bed.statuses(&uri).await, only("app", "passing"), "{user}");
     }
     bed.node.stop().await;
     tokens.stop().await;
@@ -639,11 +642,11 @@ async fn blocking_query_fails_after_its_token_is_revoked() {
         testing::put(&mut tree, SessionId::NONE, &path, data);
     }
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     while !node.local().access().are_logins_required() {
         tokio::task::yield_now().await;
     }
-    let bed = Bed::at(node);
+    let bed = TestBed::from_node(node);
 
     let first = bed.get(&format!("/v1/health/service/web?token={token}")).await;
     assert_eq!(first.status, 200, "{}", first.text());
@@ -666,13 +669,13 @@ async fn blocking_query_fails_after_its_token_is_revoked() {
 
 #[tokio::test]
 async fn ttl_update_after_a_restart_identifies_an_anonymous_client() {
-    let before = Bed::new().await;
+    let before = TestBed::new().await;
     let check = json!({"CheckID": "ttl", "TTL": "30s"});
     before.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
-    let pass = async |bed: &Bed| bed.put("/v1/agent/check/pass/ttl", Value::Null).await.status;
+    let pass = async |bed: &TestBed| bed.put("/v1/agent/check/pass/ttl", Value::Null).await.status;
     assert_eq!(pass(&before).await, 200);
 
-    let bed = Bed::at(Node::holding(Tree::clone(&before.node.local())).await);
+    let bed = TestBed::from_node(Node::with_tree(Tree::clone(&before.node.local())).await);
     assert_eq!(pass(&bed).await, 200);
 
     let clients = bed.node.access().anonymous_clients(None).await.all;
@@ -684,5 +687,5 @@ async fn ttl_update_after_a_restart_identifies_an_anonymous_client() {
 #[tokio::test]
 async fn every_operation_requires_a_permission_and_leaks_nothing() {
     let operations = include_str!("../mod.rs").matches(".route(\"/v1/").count();
-    check_permissions("consul", operations, |node| Bed::at(node.clone()).router).await;
+    check_permissions("consul", operations, |node| TestBed::from_node(node.clone()).router).await;
 }

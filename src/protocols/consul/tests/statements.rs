@@ -4,7 +4,7 @@ use super::*;
 
 /// Registers the service and check as Vault does, both at startup, when it is still sealed, and
 /// whenever it becomes active or standby.
-async fn register_vault(bed: &Bed, status: &str) {
+async fn register_vault(bed: &TestBed, status: &str) {
     let service = json!({"ID": "vault:10.0.0.7:8200", "Name": "vault", "Tags": ["standby"], "Port": 8200, "Address": "10.0.0.7"});
     bed.register(service).await;
     let check = json!({
@@ -16,7 +16,7 @@ async fn register_vault(bed: &Bed, status: &str) {
 
 #[tokio::test]
 async fn reregistration_keeps_the_status_of_a_check() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let checks = async || {
         let checks = bed.get("/v1/health/checks/vault").await.json();
         let text = |check: &Value| {
@@ -57,7 +57,7 @@ async fn reregistration_keeps_the_status_of_a_check() {
 
 #[tokio::test]
 async fn maintenance_mode_survives_updates_by_the_provider() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let web = |weight: u32| json!({"Name": "web", "ID": "a", "Port": 80, "Weights": {"Passing": weight}, "Check": {"TTL": "1m"}});
     bed.register(web(1)).await;
     let maintain = async |enable: bool| {
@@ -83,23 +83,23 @@ async fn maintenance_mode_survives_updates_by_the_provider() {
 
     maintain(false).await;
     let response = bed.get("/v1/health/service/web?passing").await;
-    assert_eq!(response.statuses(), one("a", "passing"));
+    assert_eq!(response.statuses(), only("a", "passing"));
     assert_eq!(response.json()[0]["Service"]["Weights"]["Passing"], 2);
     bed.node.stop().await;
 }
 
 #[tokio::test]
 async fn tags_can_be_overridden_by_an_operator() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Tags": ["v1"]})).await;
 
     let policy =
         r#"{"set_by":"a","reason":"b","pattern":"/services/web/**","labels":{"tags":"v2,blue"}}"#;
     for path in ["/roost", "/roost/policies", "/roost/policies/overrides"] {
-        bed.node.done(SessionId::NONE, testing::create(path, "")).await;
+        bed.node.submit_ok(SessionId::NONE, testing::create(path, "")).await;
     }
     let op = testing::create("/roost/policies/overrides/tags", policy);
-    bed.node.done(SessionId::NONE, op).await;
+    bed.node.submit_ok(SessionId::NONE, op).await;
 
     // The override may not be applied yet, in which case a blocking query waits for it.
     let index = bed.get("/v1/health/service/web").await.index();
@@ -113,7 +113,7 @@ async fn tags_can_be_overridden_by_an_operator() {
 
 #[tokio::test]
 async fn weights_keep_their_ratio_from_the_registry() {
-    let bed = Bed::new().await;
+    let bed = TestBed::new().await;
     let weights = async || {
         let body = bed.get("/v1/health/service/web").await.json();
         let entries = body.as_array().unwrap().iter();
@@ -121,11 +121,11 @@ async fn weights_keep_their_ratio_from_the_registry() {
         entries.map(weight).collect::<Vec<_>>()
     };
 
-    bed.register_elsewhere("web", "10.0.0.1", 80, 100).await;
-    bed.register_elsewhere("web", "10.0.0.2", 80, 300).await;
+    bed.register_via_other_protocol("web", "10.0.0.1", 80, 100).await;
+    bed.register_via_other_protocol("web", "10.0.0.2", 80, 300).await;
     assert_eq!(weights().await, [1, 3]);
 
-    bed.register_elsewhere("web", "10.0.0.3", 80, 5).await;
+    bed.register_via_other_protocol("web", "10.0.0.3", 80, 5).await;
     assert_eq!(weights().await, [20, 60, 1], "a canary");
     bed.node.stop().await;
 }

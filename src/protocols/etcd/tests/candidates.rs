@@ -7,28 +7,28 @@ use serde_json::{Value, json};
 use roost_cluster::node::Node;
 
 use super::super::messages::{LeaderRequest, LeaderResponse};
-use super::{CLIENT, base64, done, served};
+use super::{CLIENT, base64, post_ok, router_for};
 use crate::http_server::testing::Call;
 
 /// Campaigns with `lease` and wins. Returns the leader key.
 async fn campaign(router: &Router, lease: i64, value: &str) -> Value {
     let campaign = json!({"name": base64("job"), "lease": lease, "value": base64(value)});
-    done(router, "election/campaign", campaign).await["leader"].clone()
+    post_ok(router, "election/campaign", campaign).await["leader"].clone()
 }
 
 async fn proclaim(router: &Router, leader: &Value, value: &str) {
-    done(router, "election/proclaim", json!({"leader": leader, "value": base64(value)})).await;
+    post_ok(router, "election/proclaim", json!({"leader": leader, "value": base64(value)})).await;
 }
 
 async fn leader(router: &Router) -> Value {
-    done(router, "election/leader", json!({"name": base64("job")})).await["kv"].clone()
+    post_ok(router, "election/leader", json!({"name": base64("job")})).await["kv"].clone()
 }
 
 /// Starts a node, grants leases with the given `ids`, and returns its router.
 async fn with_leases(ids: &[i64]) -> Router {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     for id in ids {
-        done(&router, "lease/grant", json!({"TTL": 60, "ID": id})).await;
+        post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": id})).await;
     }
     router
 }
@@ -59,7 +59,7 @@ async fn a_proclaim_without_a_lease_keeps_the_leaders_lease() {
 }
 
 /// Returns the next value that `observer` receives.
-async fn hear(observer: &mut Call) -> Bytes {
+async fn next_value(observer: &mut Call) -> Bytes {
     let response: LeaderResponse = observer.next().await.unwrap();
     response.kv.unwrap().value
 }
@@ -73,14 +73,14 @@ async fn an_observer_receives_every_value() {
     let mut received = Vec::new();
     for (lease, first, more) in [(5, "a", ["b", "c"]), (6, "d", ["e", "f"])] {
         let leader_key = campaign(&router, lease, first).await;
-        received.push(hear(&mut observer).await);
+        received.push(next_value(&mut observer).await);
         for value in more {
             proclaim(&router, &leader_key, value).await;
         }
         for _ in more {
-            received.push(hear(&mut observer).await);
+            received.push(next_value(&mut observer).await);
         }
-        done(&router, "election/resign", json!({"leader": leader_key})).await;
+        post_ok(&router, "election/resign", json!({"leader": leader_key})).await;
     }
 
     assert_eq!(received, ["a", "b", "c", "d", "e", "f"]);

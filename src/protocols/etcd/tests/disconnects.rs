@@ -5,7 +5,7 @@ use serde_json::json;
 
 use roost_cluster::node::Node;
 
-use super::{CLIENT, base64, done, served};
+use super::{CLIENT, base64, post_ok, router_for};
 use crate::http_server::Presence;
 
 /// Stops the heartbeats of a service's two instances, one after the other. Returns whether removal
@@ -13,32 +13,32 @@ use crate::http_server::Presence;
 async fn is_last_instance_protected(closes_connection: bool) -> bool {
     let node = Node::in_memory().await;
     let presence = Presence::default();
-    let router = served(&node).layer(Extension(presence.clone()));
+    let router = router_for(&node).layer(Extension(presence.clone()));
     for id in [1, 2] {
         let key = base64(&format!("service/shop/{id}"));
         let value = base64(&format!("{CLIENT}:900{id}"));
-        done(&router, "lease/grant", json!({"TTL": 6, "ID": id})).await;
-        done(&router, "kv/put", json!({"key": key, "value": value, "lease": id})).await;
+        post_ok(&router, "lease/grant", json!({"TTL": 6, "ID": id})).await;
+        post_ok(&router, "kv/put", json!({"key": key, "value": value, "lease": id})).await;
     }
 
     for _ in 0..5 {
-        node.pass(2_000).await;
-        done(&router, "lease/keepalive", json!({"ID": 2})).await;
+        node.advance_time(2_000).await;
+        post_ok(&router, "lease/keepalive", json!({"ID": 2})).await;
     }
     if closes_connection {
-        presence.end(&node, CLIENT.parse().unwrap());
+        presence.report_disconnect(&node, CLIENT.parse().unwrap());
     }
 
     let key = json!({"key": base64("service/shop/2")});
-    node.pass(3_000).await;
+    node.advance_time(3_000).await;
     assert_eq!(
-        done(&router, "kv/range", key.clone()).await["count"],
+        post_ok(&router, "kv/range", key.clone()).await["count"],
         "1",
         "the TTL is not shortened"
     );
 
-    node.pass(6_000).await;
-    done(&router, "kv/range", key).await["count"] == "1"
+    node.advance_time(6_000).await;
+    post_ok(&router, "kv/range", key).await["count"] == "1"
 }
 
 #[tokio::test]

@@ -8,18 +8,19 @@ use serde_json::{Value, json};
 use roost_cluster::node::Node;
 
 use super::super::messages::{HealthCheckRequest, HealthCheckResponse};
-use super::{CLIENT, base64, done, served, tree, with_login};
+use super::{CLIENT, base64, node_with_user, post_ok, router_for, tree_with};
 use crate::http_server::grpc::Parts;
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 
 async fn get(router: &Router, path: &str) -> (u16, String) {
-    let response = Got::whole(send(router, CLIENT, &format!("GET {path}"), &[], "").await).await;
+    let response =
+        TestResponse::read(send(router, CLIENT, &format!("GET {path}"), &[], "").await).await;
     (response.status, response.text().to_owned())
 }
 
 #[tokio::test]
 async fn a_node_without_a_cluster_is_alive_but_not_ready() {
-    let router = served(&Node::lone().await);
+    let router = router_for(&Node::lone().await);
 
     assert_eq!(get(&router, "/livez").await, (200, "ok\n".to_owned()));
     assert_eq!(get(&router, "/health?serializable=true").await.0, 503);
@@ -37,7 +38,7 @@ async fn a_node_without_a_cluster_is_alive_but_not_ready() {
 #[tokio::test]
 async fn the_status_of_a_node_without_a_leader_says_so() {
     for (node, is_reported) in [(Node::lone().await, true), (Node::in_memory().await, false)] {
-        let status = done(&served(&node), "maintenance/status", json!({})).await;
+        let status = post_ok(&router_for(&node), "maintenance/status", json!({})).await;
         let errors = status["errors"].to_string();
         assert_eq!(errors.contains("etcdserver: no leader"), is_reported, "{status}");
     }
@@ -45,13 +46,13 @@ async fn the_status_of_a_node_without_a_leader_says_so() {
 
 #[tokio::test]
 async fn the_grpc_health_check_knows_only_the_whole_server() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let check = async |service: &str| {
         let request = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
-        let body = Parts(vec![request.into()]).framed().concat();
+        let body = Parts(vec![request.into()]).into_chunks().concat();
         let headers = [("content-type", "application/grpc")];
         let method = "POST /grpc.health.v1.Health/Check";
-        Got::whole(send(&router, CLIENT, method, &headers, body).await).await
+        TestResponse::read(send(&router, CLIENT, method, &headers, body).await).await
     };
 
     assert_eq!(HealthCheckResponse::decode(&check("").await.body[5..]).unwrap().status, 1);
@@ -60,13 +61,13 @@ async fn the_grpc_health_check_knows_only_the_whole_server() {
 
 #[tokio::test]
 async fn one_json_body_can_renew_several_leases_under_either_prefix() {
-    let router = served(&Node::in_memory().await);
-    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    let router = router_for(&Node::in_memory().await);
+    post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
 
     for prefix in ["v3", "v3beta"] {
         let request = format!("POST /{prefix}/lease/keepalive");
         let body = "{\"ID\":6}\n{\"ID\":5}{\"ID\":7}";
-        let response = Got::whole(send(&router, CLIENT, &request, &[], body).await).await;
+        let response = TestResponse::read(send(&router, CLIENT, &request, &[], body).await).await;
 
         let lines =
             response.text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -77,15 +78,15 @@ async fn one_json_body_can_renew_several_leases_under_either_prefix() {
 
 #[tokio::test]
 async fn a_user_of_one_directory_can_omit_the_trailing_slash_except_to_delete() {
-    let keys = tree(&[("app", Some("x")), ("app/1", Some("x")), ("app2/1", Some("x"))]);
-    let (node, token, _) = with_login(keys, "/etcd/app").await;
-    let router = served(&node);
+    let keys = tree_with(&[("app", Some("x")), ("app/1", Some("x")), ("app2/1", Some("x"))]);
+    let (node, token, _) = node_with_user(keys, "/etcd/app").await;
+    let router = router_for(&node);
     let prefix = json!({"key": base64("app"), "range_end": base64("apq")});
     let post = async |request: &str, body: &Value| {
         send(&router, CLIENT, request, &[("token", &token)], body.to_string()).await
     };
 
-    let found = Got::whole(post("POST /v3/kv/range", &prefix).await).await.json();
+    let found = TestResponse::read(post("POST /v3/kv/range", &prefix).await).await.json();
     assert_eq!((&found["count"], &found["kvs"][0]["key"]), (&json!("1"), &json!(base64("app/1"))));
 
     let watch = post("POST /v3/watch", &json!({"create_request": prefix})).await;

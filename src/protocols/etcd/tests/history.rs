@@ -10,16 +10,16 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-use roost_cluster::node::{Leaving, Node, drain_of, on_behalf};
+use roost_cluster::node::{DrainRequest, Node, find_drain, on_behalf};
 use roost_core::limits::{DELETED_KEYS_BYTES_MAX, WATCH_HISTORY_BYTES_MAX};
 use roost_core::types::{Data, KeyRange, KeyRequest, KeyTxn, Op, SessionId, Txn, ZnodePath};
 
 use super::super::events::{DELETE, PUT};
 use super::super::messages::{Event, KeyValue, RangeRequest, RangeResponse};
 use super::resume::overflow_history;
-use super::{CLIENT, Watcher, base64, done, put, served};
+use super::{CLIENT, Watcher, base64, post_ok, put, router_for};
 use crate::http_server::grpc::Parts;
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 
 const KEYS: [&str; 2] = ["service/shop/", "service/shop0"];
 const SERVICE: [&str; 2] = ["roost/shop/", "roost/shop0"];
@@ -30,29 +30,29 @@ type Contents = BTreeMap<Bytes, KeyValue>;
 async fn register(router: &Router, key: &str, port: u16) {
     let value = format!(r#"{{"Op":0,"Addr":"10.0.0.7:{port}","Metadata":null}}"#);
     let put = json!({"key": base64(key), "value": base64(&value), "lease": LEASE});
-    done(router, "kv/put", put).await;
+    post_ok(router, "kv/put", put).await;
 }
 
 async fn delete(router: &Router, key: &str) {
-    done(router, "kv/deleterange", json!({"key": base64(key)})).await;
+    post_ok(router, "kv/deleterange", json!({"key": base64(key)})).await;
 }
 
 /// Starts a drain of the instance at `key`, or ends the drain if it has one. Does nothing if the
 /// instance does not exist.
 async fn toggle_drain(node: &Node, key: &str) {
-    let path = ZnodePath::of_key(key.as_bytes()).unwrap();
+    let path = ZnodePath::from_key(key.as_bytes()).unwrap();
     let tree = node.local();
     if tree.get(path.as_str()).is_none() {
         return;
     }
 
-    if let Some((record_path, _)) = drain_of(&tree, &path) {
+    if let Some((record_path, _)) = find_drain(&tree, &path) {
         let end = Op::Delete { path: record_path, version: None };
         node.submit(Txn::new(SessionId::NONE, vec![on_behalf()], end)).await.unwrap();
         return;
     }
 
-    let leaving = Leaving {
+    let leaving = DrainRequest {
         path,
         session: SessionId::NONE,
         authority: vec![on_behalf()],
@@ -68,12 +68,12 @@ async fn toggle_drain(node: &Node, key: &str) {
 async fn read(router: &Router, range: [&'static str; 2], revision: i64) -> (Contents, i64) {
     let [key, range_end] = range.map(Bytes::from);
     let request = RangeRequest { key, range_end, revision, ..Default::default() };
-    let body = Parts::from(Bytes::from(request.encode_to_vec())).framed().concat();
+    let body = Parts::from(Bytes::from(request.encode_to_vec())).into_chunks().concat();
     let headers = [("content-type", "application/grpc")];
     let response = send(router, CLIENT, "POST /etcdserverpb.KV/Range", &headers, body).await;
 
     // Skip the gRPC frame header: a flag and a length.
-    let response = RangeResponse::decode(&Got::whole(response).await.body[5..]).unwrap();
+    let response = RangeResponse::decode(&TestResponse::read(response).await.body[5..]).unwrap();
     let contents = response.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
     (contents, response.header.unwrap().revision)
 }
@@ -115,7 +115,7 @@ fn revision_of(event: &Event) -> i64 {
 /// Registers, drains and deletes instances at random. Returns the revision, the keys and the
 /// service as they were before each step.
 async fn change_instances(node: &Node, router: &Router) -> Vec<(i64, Contents, Contents)> {
-    done(router, "lease/grant", json!({"TTL": 600, "ID": LEASE})).await;
+    post_ok(router, "lease/grant", json!({"TTL": 600, "ID": LEASE})).await;
     let mut rng = StdRng::seed_from_u64(1);
 
     let mut states = Vec::new();
@@ -136,7 +136,7 @@ async fn change_instances(node: &Node, router: &Router) -> Vec<(i64, Contents, C
 #[tokio::test]
 async fn events_and_ranges_agree_at_every_revision() {
     let node = Node::in_memory().await;
-    let router = served(&node);
+    let router = router_for(&node);
     let states = change_instances(&node, &router).await;
     let events = events_since(&router, KEYS, states[0].0 + 1, true).await;
     assert!(events.len() > 20, "{events:?}");
@@ -172,7 +172,7 @@ async fn events_and_ranges_agree_at_every_revision() {
 #[tokio::test]
 async fn a_watch_reaches_the_current_state_from_every_revision_beyond_the_history() {
     let node = Node::in_memory().await;
-    let router = served(&node);
+    let router = router_for(&node);
     let states = change_instances(&node, &router).await;
 
     // From here on, the node retains none of the history above.
@@ -213,18 +213,18 @@ async fn evict_deletions(node: &Node) {
             wants_former: false,
         });
         let puts = KeyTxn { conditions: Vec::new(), then: puts.collect(), otherwise: Vec::new() };
-        node.done(SessionId::NONE, Op::Keys(puts)).await;
+        node.submit_ok(SessionId::NONE, Op::Keys(puts)).await;
 
         let delete = KeyRequest::Delete { range: all.clone(), wants_former: false };
-        node.done(SessionId::NONE, Op::Keys(KeyTxn::of(delete))).await;
+        node.submit_ok(SessionId::NONE, Op::Keys(KeyTxn::from_request(delete))).await;
     }
 }
 
 #[tokio::test]
 async fn an_idle_watch_stays_resumable_after_a_drained_instance_is_forgotten() {
     let node = Node::in_memory().await;
-    let router = served(&node);
-    done(&router, "lease/grant", json!({"TTL": 600, "ID": LEASE})).await;
+    let router = router_for(&node);
+    post_ok(&router, "lease/grant", json!({"TTL": 600, "ID": LEASE})).await;
     register(&router, "service/shop/1", 81).await;
     register(&router, "service/shop/2", 82).await;
 
@@ -251,7 +251,7 @@ async fn an_idle_watch_stays_resumable_after_a_drained_instance_is_forgotten() {
         assert_eq!(response, None);
     }
     evict_deletions(&node).await;
-    node.pass(61_000).await;
+    node.advance_time(61_000).await;
 
     for (range, mut watcher) in watchers {
         let position = revision_of(&watcher.next().await.events[0]);

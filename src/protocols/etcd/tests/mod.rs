@@ -27,12 +27,12 @@ use super::messages::{
 };
 use super::{EtcdServer, router};
 use crate::http_server::testing::permissions::check_permissions;
-use crate::http_server::testing::{Call, Got, send};
+use crate::http_server::testing::{Call, TestResponse, send};
 use crate::services::{Caller, admin};
 
 const CLIENT: &str = "10.0.0.7";
 
-fn served(node: &Node) -> Router {
+fn router_for(node: &Node) -> Router {
     router(&EtcdServer::new(node.clone(), 2379, CancellationToken::new()))
 }
 
@@ -41,16 +41,17 @@ fn base64(text: &str) -> String {
 }
 
 /// Sends a JSON request. Returns the HTTP status and the response body.
-async fn ask(router: &Router, path: &str, request: Value) -> (u16, Value) {
+async fn post(router: &Router, path: &str, request: Value) -> (u16, Value) {
     let request_line = format!("POST /v3/{path}");
     let response =
-        Got::whole(send(router, CLIENT, &request_line, &[], request.to_string()).await).await;
+        TestResponse::read(send(router, CLIENT, &request_line, &[], request.to_string()).await)
+            .await;
     (response.status, response.json())
 }
 
 /// Sends a JSON request that must succeed, and returns the response body.
-async fn done(router: &Router, path: &str, request: Value) -> Value {
-    let (status, response) = ask(router, path, request).await;
+async fn post_ok(router: &Router, path: &str, request: Value) -> Value {
+    let (status, response) = post(router, path, request).await;
     assert_eq!(status, 200, "{path}: {response}");
     response
 }
@@ -58,14 +59,14 @@ async fn done(router: &Router, path: &str, request: Value) -> Value {
 /// Puts a key, and returns the revision.
 async fn put(router: &Router, key: &str, value: &str) -> i64 {
     let response =
-        done(router, "kv/put", json!({"key": base64(key), "value": base64(value)})).await;
+        post_ok(router, "kv/put", json!({"key": base64(key), "value": base64(value)})).await;
     response["header"]["revision"].as_str().unwrap().parse().unwrap()
 }
 
 #[tokio::test]
 async fn keys_are_deleted_with_their_lease() {
-    let router = served(&Node::in_memory().await);
-    let granted = done(&router, "lease/grant", json!({"TTL": 1, "ID": "77"})).await;
+    let router = router_for(&Node::in_memory().await);
+    let granted = post_ok(&router, "lease/grant", json!({"TTL": 1, "ID": "77"})).await;
     assert_eq!((&granted["ID"], &granted["TTL"]), (&json!("77"), &json!("2")));
 
     let key = base64("service/shop/1");
@@ -73,48 +74,48 @@ async fn keys_are_deleted_with_their_lease() {
     let put = json!({"request_put": {"key": key, "value": base64("a"), "lease": 77}});
     let read = json!({"requestRange": {"key": key}});
     let txn = json!({"compare": [absent], "success": [put], "failure": [read]});
-    let first = done(&router, "kv/txn", txn.clone()).await;
+    let first = post_ok(&router, "kv/txn", txn.clone()).await;
     assert_eq!(first["succeeded"], true);
     let revision = &first["header"]["revision"];
     assert_eq!(first["responses"][0]["response_put"]["header"]["revision"], *revision);
 
-    let second = done(&router, "kv/txn", txn).await;
+    let second = post_ok(&router, "kv/txn", txn).await;
     let stored = json!({"key": key, "value": base64("a"), "lease": "77", "version": "1",
         "create_revision": revision, "mod_revision": revision});
     assert_eq!(second["responses"][0]["response_range"]["kvs"], json!([stored]));
-    let ttl = done(&router, "lease/timetolive", json!({"ID": 77, "keys": true})).await;
+    let ttl = post_ok(&router, "lease/timetolive", json!({"ID": 77, "keys": true})).await;
     assert_eq!((&ttl["keys"], &ttl["grantedTTL"]), (&json!([key]), &json!("2")));
 
-    done(&router, "lease/revoke", json!({"ID": 77})).await;
+    post_ok(&router, "lease/revoke", json!({"ID": 77})).await;
     let remaining =
-        done(&router, "kv/range", json!({"key": base64("\0"), "range_end": base64("\0")}));
+        post_ok(&router, "kv/range", json!({"key": base64("\0"), "range_end": base64("\0")}));
     assert_eq!(remaining.await["count"], Value::Null);
-    let ttl = done(&router, "lease/timetolive", json!({"ID": 77})).await;
+    let ttl = post_ok(&router, "lease/timetolive", json!({"ID": 77})).await;
     assert_eq!(ttl["TTL"], "-1");
 }
 
 #[tokio::test]
 async fn lease_id_can_be_any_positive_number() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     for id in [1, 1 << 56, i64::MAX] {
-        let granted = done(&router, "lease/grant", json!({"TTL": 60, "ID": id})).await;
+        let granted = post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": id})).await;
         assert_eq!(granted["ID"], id.to_string());
 
         let key = base64(&id.to_string());
-        done(&router, "kv/put", json!({"key": key, "lease": id})).await;
+        post_ok(&router, "kv/put", json!({"key": key, "lease": id})).await;
         let same = json!([{"key": key, "target": "LEASE", "lease": id}]);
-        assert_eq!(done(&router, "kv/txn", json!({"compare": same})).await["succeeded"], true);
-        let ttl = done(&router, "lease/timetolive", json!({"ID": id, "keys": true})).await;
+        assert_eq!(post_ok(&router, "kv/txn", json!({"compare": same})).await["succeeded"], true);
+        let ttl = post_ok(&router, "lease/timetolive", json!({"ID": id, "keys": true})).await;
         assert_eq!(ttl["keys"], json!([key]));
     }
 
-    let (status, error) = ask(&router, "lease/grant", json!({"TTL": 60, "ID": -1})).await;
+    let (status, error) = post(&router, "lease/grant", json!({"TTL": 60, "ID": -1})).await;
     assert!(status == 400 && error["message"].as_str().unwrap().contains("negative"));
 }
 
 #[tokio::test]
 async fn errors_have_the_messages_that_clients_compare() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let key = base64("a");
     let put = |extra: Value| {
         let mut request = json!({"key": key});
@@ -158,24 +159,24 @@ async fn errors_have_the_messages_that_clients_compare() {
     ] {
         let message = format!("etcdserver: {message}");
         let expected = json!({"code": code, "message": message, "error": message});
-        assert_eq!(ask(&router, path, request.clone()).await, (status, expected), "{request}");
+        assert_eq!(post(&router, path, request.clone()).await, (status, expected), "{request}");
     }
 
-    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
-    let again = ask(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    let again = post(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     assert_eq!(again.1["message"], "etcdserver: lease already exists");
 }
 
 #[tokio::test]
 async fn transaction_can_read_several_keys_at_a_past_revision() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     put(&router, "a", "1").await;
     let revision = put(&router, "b", "1").await;
     put(&router, "a", "2").await;
 
     let read = |key: &str| json!({"request_range": {"key": base64(key), "revision": revision}});
     let both = json!({"success": [read("a"), read("b")]});
-    let responses = done(&router, "kv/txn", both).await["responses"].clone();
+    let responses = post_ok(&router, "kv/txn", both).await["responses"].clone();
     let value = |index: usize| responses[index]["response_range"]["kvs"][0]["value"].clone();
     assert_eq!([value(0), value(1)], [base64("1"), base64("1")]);
 
@@ -188,7 +189,7 @@ async fn transaction_can_read_several_keys_at_a_past_revision() {
         json!({"compare": [condition], "success": [read("a")]}),
         json!({"success": [{"request_txn": {"failure": [read("a")]}}]}),
     ] {
-        let (status, error) = ask(&router, "kv/txn", request).await;
+        let (status, error) = post(&router, "kv/txn", request).await;
         let message = error["message"].as_str().unwrap();
         assert!(status == 400 && message.contains("a transaction with a revision"), "{error}");
     }
@@ -247,7 +248,7 @@ fn pair(key: &str, value: &str) -> (String, String) {
 
 #[tokio::test]
 async fn a_watch_gets_each_change_in_its_range() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let first = put(&router, "a/1", "x").await;
     let mut watcher = Watcher::new(&router).await;
     let created = watcher.watch(first, true).await;
@@ -259,7 +260,7 @@ async fn a_watch_gets_each_change_in_its_range() {
     let changed = watcher.next().await.events.remove(0);
     assert_eq!(changed.prev_kv.unwrap().value, "x");
 
-    done(&router, "kv/deleterange", json!({"key": base64("a/1")})).await;
+    post_ok(&router, "kv/deleterange", json!({"key": base64("a/1")})).await;
     assert_eq!(watcher.events().await, [pair("a/1", "-")]);
 
     let last = put(&router, "c", "").await;
@@ -279,7 +280,7 @@ async fn a_watch_gets_each_change_in_its_range() {
 
 #[tokio::test]
 async fn empty_range_is_reported_before_a_duplicate_watch_id() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let mut watcher = Watcher::new(&router).await;
     let mut reasons = Vec::new();
     for (watch_id, range_end) in [(1, ""), (1, ""), (1, "a")] {
@@ -296,13 +297,13 @@ async fn empty_range_is_reported_before_a_duplicate_watch_id() {
 
 #[tokio::test]
 async fn prev_kv_is_the_value_before_the_transaction() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let start = put(&router, "a/1", "x").await + 1;
     let key = base64("a/1");
     let put = json!({"request_put": {"key": key, "value": base64("y")}});
     let delete = json!({"request_delete_range": {"key": key}});
     let nested = [put, delete].map(|request| json!({"request_txn": {"success": [request]}}));
-    done(&router, "kv/txn", json!({"success": nested})).await;
+    post_ok(&router, "kv/txn", json!({"success": nested})).await;
 
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch(start, true).await.created);
@@ -314,7 +315,7 @@ async fn prev_kv_is_the_value_before_the_transaction() {
 
 #[tokio::test]
 async fn ranges_of_any_kind_can_be_watched() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let first = put(&router, "b/user/1", "x").await;
     for range in [["\0", "\0"], ["b/us", "b/ut"], ["b/user/1", ""], ["a", "\0"], ["b/a", "c"]] {
         let mut watcher = Watcher::new(&router).await;
@@ -324,7 +325,7 @@ async fn ranges_of_any_kind_can_be_watched() {
 }
 
 /// Returns a tree to which `changes` have been applied in order. A value of `None` deletes the key.
-fn tree(changes: &[(&str, Option<&str>)]) -> Tree {
+fn tree_with(changes: &[(&str, Option<&str>)]) -> Tree {
     let mut tree = Tree::new().with_all_features();
     for (key, value) in changes {
         let key = Data::new(key.as_bytes());
@@ -336,19 +337,19 @@ fn tree(changes: &[(&str, Option<&str>)]) -> Tree {
                 wants_former: false,
             },
             None => KeyRequest::Delete {
-                range: roost_core::types::KeyRange::one(key),
+                range: roost_core::types::KeyRange::single(key),
                 wants_former: false,
             },
         };
-        testing::apply(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::of(request)));
+        testing::apply(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::from_request(request)));
     }
     tree
 }
 
 #[tokio::test]
 async fn keep_alive_stream_renews_each_lease_independently() {
-    let router = served(&Node::in_memory().await);
-    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    let router = router_for(&Node::in_memory().await);
+    post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
 
     let mut call = Call::new(&router, CLIENT, "/etcdserverpb.Lease/LeaseKeepAlive").await;
     let mut ttls = Vec::new();
@@ -362,12 +363,12 @@ async fn keep_alive_stream_renews_each_lease_independently() {
 
 #[tokio::test]
 async fn member_list_has_addresses_that_the_client_can_reach() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     // The test node's host is `1`, so `1:2379` is its own address.
     for (host, expected) in [("1:2379", "http://1:2379"), ("proxy:80", "http://proxy:80")] {
         let request_line = "POST /v3/cluster/member/list";
         let response = send(&router, CLIENT, request_line, &[("host", host)], "{}").await;
-        let response = Got::whole(response).await.json();
+        let response = TestResponse::read(response).await.json();
         assert_eq!(response["members"][0]["clientURLs"], json!([expected]));
         assert_eq!(response["members"][0]["name"], "roost-1");
     }
@@ -375,37 +376,37 @@ async fn member_list_has_addresses_that_the_client_can_reach() {
 
 #[tokio::test]
 async fn only_a_standalone_range_may_return_a_large_response() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let value = "x".repeat(1_000_000);
     for key in ["a", "b", "c", "d", "e"] {
         put(&router, key, &value).await;
     }
 
     let all = json!({"key": base64("\0"), "range_end": base64("\0")});
-    assert_eq!(done(&router, "kv/range", all.clone()).await["count"], "5");
+    assert_eq!(post_ok(&router, "kv/range", all.clone()).await["count"], "5");
 
     let range = json!({"request_range": all});
-    let (status, error) = ask(&router, "kv/txn", json!({"success": [range, range]})).await;
+    let (status, error) = post(&router, "kv/txn", json!({"success": [range, range]})).await;
     assert_eq!((status, &error["message"]), (400, &json!("etcdserver: request is too large")));
 }
 
 /// Grants the lease `id`, and puts `key` with it.
-fn lease_with(tree: &mut Tree, id: u64, key: &str) {
+fn put_with_new_lease(tree: &mut Tree, id: u64, key: &str) {
     let lease = SessionId(id);
     let key = Data::new(key.as_bytes());
     let value = Some(Data::new(b""));
     let put = KeyRequest::Put { key, value, lease: Some(lease), wants_former: false };
     let grant = Op::Grant { lease, timeout_ms: 60_000, password: [7; 16] };
-    for op in [grant, Op::Keys(KeyTxn::of(put))] {
+    for op in [grant, Op::Keys(KeyTxn::from_request(put))] {
         testing::apply(tree, SessionId::NONE, op);
     }
 }
 
 #[tokio::test]
 async fn lease_from_a_backup_is_revoked_on_keep_alive() {
-    let mut tree = tree(&[]);
-    lease_with(&mut tree, 5, "a");
-    let router = served(&Node::holding(tree.restored(1 << 50, || [9; 16])).await);
+    let mut tree = tree_with(&[]);
+    put_with_new_lease(&mut tree, 5, "a");
+    let router = router_for(&Node::with_tree(tree.restored(1 << 50, || [9; 16])).await);
 
     // The client may have acquired a lock after the backup, so its lease must not survive.
     let mut call = Call::new(&router, CLIENT, "/etcdserverpb.Lease/LeaseKeepAlive").await;
@@ -417,29 +418,29 @@ async fn lease_from_a_backup_is_revoked_on_keep_alive() {
 #[tokio::test]
 async fn holder_keeps_its_lock_if_a_repeated_lock_call_is_cancelled() {
     let node = Node::in_memory().await;
-    let router = served(&node);
-    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    let router = router_for(&node);
+    post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     let lock = json!({"name": base64("job"), "lease": 5});
-    let key = done(&router, "lock/lock", lock.clone()).await["key"].clone();
+    let key = post_ok(&router, "lock/lock", lock.clone()).await["key"].clone();
 
     // Cancel the second call as soon as its transaction has been applied.
     let mut zxids = node.watching().zxids();
     zxids.next().await;
     tokio::select! {
         biased;
-        _ = ask(&router, "lock/lock", lock) => {}
+        _ = post(&router, "lock/lock", lock) => {}
         _ = zxids.next() => {}
     }
 
     // Any cleanup after the cancellation has finished before the second write.
     put(&router, "other", "1").await;
     put(&router, "other", "2").await;
-    assert_eq!(done(&router, "kv/range", json!({"key": key})).await["count"], "1");
+    assert_eq!(post_ok(&router, "kv/range", json!({"key": key})).await["count"], "1");
 }
 
 /// Starts a node that requires authentication, with a user who may register under the path
 /// `prefix`. Returns the node, the user's token, and the path of the token's znode.
-async fn with_login(mut tree: Tree, prefix: &str) -> (Node, String, String) {
+async fn node_with_user(mut tree: Tree, prefix: &str) -> (Node, String, String) {
     let NewToken { id, token, hash } = Node::in_memory().await.access().new_token();
     let record = format!("{TOKENS}/{id}");
     let grant = json!({"may": "register", "pattern": format!("{prefix}/**"), "to": ["user:ann"]});
@@ -452,7 +453,7 @@ async fn with_login(mut tree: Tree, prefix: &str) -> (Node, String, String) {
         testing::put(&mut tree, SessionId::NONE, path, &data.to_string());
     }
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     while !node.local().access().are_logins_required() {
         tokio::task::yield_now().await;
     }
@@ -461,54 +462,56 @@ async fn with_login(mut tree: Tree, prefix: &str) -> (Node, String, String) {
 
 #[tokio::test]
 async fn a_client_revokes_only_leases_whose_keys_it_may_delete() {
-    let mut tree = tree(&[]);
-    lease_with(&mut tree, 5, "a/1");
-    lease_with(&mut tree, 6, "b/1");
-    let (node, token, _) = with_login(tree, "/etcd/a").await;
-    let router = served(&node);
+    let mut tree = tree_with(&[]);
+    put_with_new_lease(&mut tree, 5, "a/1");
+    put_with_new_lease(&mut tree, 6, "b/1");
+    let (node, token, _) = node_with_user(tree, "/etcd/a").await;
+    let router = router_for(&node);
 
     for (id, status) in [(5, 200), (6, 403)] {
         let lease = json!({"ID": id}).to_string();
         let request_line = "POST /v3/lease/revoke";
-        let response =
-            Got::whole(send(&router, CLIENT, request_line, &[("token", &token)], lease).await)
-                .await;
+        let response = TestResponse::read(
+            send(&router, CLIENT, request_line, &[("token", &token)], lease).await,
+        )
+        .await;
         assert_eq!(response.status, status, "{}", response.text());
     }
 }
 
 #[tokio::test]
 async fn watch_with_an_expired_token_closes_with_a_resumable_error() {
-    let (node, token, record) = with_login(tree(&[]), "/etcd/a").await;
+    let (node, token, record) = node_with_user(tree_with(&[]), "/etcd/a").await;
     let watch = json!({"create_request": {"key": base64("a/1")}}).to_string();
     let headers = [("token", &*token)];
-    let stream = send(&served(&node), CLIENT, "POST /v3/watch", &headers, watch).await;
+    let stream = send(&router_for(&node), CLIENT, "POST /v3/watch", &headers, watch).await;
 
     let expire = Op::Delete { path: testing::path(&record), version: None };
     let expire = Txn::new(SessionId::NONE, vec![on_behalf()], expire);
     node.submit(expire).await.unwrap().result.unwrap();
 
-    let last = Got::whole(stream).await.json();
+    let last = TestResponse::read(stream).await.json();
     assert_eq!(last["error"]["code"], 14, "Go's clients give up after another one: {last}");
 }
 
 #[tokio::test]
 async fn keys_deleted_by_another_client_can_be_restored() {
     let node = Node::in_memory().await;
-    let router = served(&node);
-    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    let router = router_for(&node);
+    post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     for (key, lease) in [("service/shop/1", 5), ("service/shop/2", 5), ("config/a", 0)] {
-        done(&router, "kv/put", json!({"key": base64(key), "lease": lease})).await;
+        post_ok(&router, "kv/put", json!({"key": base64(key), "lease": lease})).await;
     }
 
     // A provider that deletes its own key leaves nothing to restore.
-    done(&router, "kv/deleterange", json!({"key": base64("service/shop/2")})).await;
+    post_ok(&router, "kv/deleterange", json!({"key": base64("service/shop/2")})).await;
     assert!(node.monitoring().deletions().0.is_empty());
 
     let all = json!({"key": base64("\0"), "range_end": base64("\0")});
     let request_line = "POST /v3/kv/deleterange";
     let deleted =
-        Got::whole(send(&router, "10.0.0.8", request_line, &[], all.to_string()).await).await;
+        TestResponse::read(send(&router, "10.0.0.8", request_line, &[], all.to_string()).await)
+            .await;
     assert_eq!(deleted.json()["deleted"], "2");
 
     let deletion = node.monitoring().deletions().0.remove(0);
@@ -518,10 +521,10 @@ async fn keys_deleted_by_another_client_can_be_restored() {
         deletion: Some(deletion),
         dry_run: false,
     };
-    let restored = admin::restore(&node, &Caller::of(vec![on_behalf()]), request).await.unwrap();
+    let restored = admin::restore(&node, &Caller::new(vec![on_behalf()]), request).await.unwrap();
     assert_eq!((restored.restored.len(), restored.refused.len()), (2, 0));
 
-    let kvs = done(&router, "kv/range", all).await["kvs"].clone();
+    let kvs = post_ok(&router, "kv/range", all).await["kvs"].clone();
     let lease = |index: usize| (kvs[index]["key"].clone(), kvs[index]["lease"].clone());
     assert_eq!(lease(0), (json!(base64("config/a")), Value::Null));
     assert_eq!(lease(1), (json!(base64("service/shop/1")), json!("5")));
@@ -538,22 +541,22 @@ async fn every_operation_requires_a_permission_and_leaks_nothing() {
         include_str!("../mod.rs"),
     ];
     let operations = source.concat().matches("\"/v3/").count();
-    check_permissions("etcd", operations, served).await;
+    check_permissions("etcd", operations, router_for).await;
 }
 
 #[tokio::test]
 async fn remaining_ttl_counts_from_the_last_renewal() {
     let node = Node::in_memory().await;
-    let router = served(&node);
-    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+    let router = router_for(&node);
+    post_ok(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
 
     let mut remaining = Vec::new();
     for renews in [false, true] {
-        node.pass(20_000).await;
+        node.advance_time(20_000).await;
         if renews {
-            done(&router, "lease/keepalive", json!({"ID": 5})).await;
+            post_ok(&router, "lease/keepalive", json!({"ID": 5})).await;
         }
-        let response = done(&router, "lease/timetolive", json!({"ID": 5})).await;
+        let response = post_ok(&router, "lease/timetolive", json!({"ID": 5})).await;
         remaining.push(response["TTL"].as_str().unwrap().parse::<u64>().unwrap());
     }
     assert!(remaining[0] <= 40 && remaining[1] > 55, "{remaining:?}");
@@ -561,8 +564,8 @@ async fn remaining_ttl_counts_from_the_last_renewal() {
 
 /// Returns a tree with a notify policy for `/etcd/a/**`, which spreads out notifications according
 /// to `terms`.
-fn calmed(terms: &str) -> Tree {
-    let mut tree = tree(&[]);
+fn tree_with_notify_policy(terms: &str) -> Tree {
+    let mut tree = tree_with(&[]);
     let policy = format!(
         r#"{{"set_by":"ann","reason":"calm","set_at_ms":1,"pattern":"/etcd/a/**",{terms}}}"#
     );
@@ -572,8 +575,8 @@ fn calmed(terms: &str) -> Tree {
 
 #[tokio::test]
 async fn notify_policy_does_not_lose_prev_kv() {
-    let tree = calmed(r#""ratio_permille":500,"wave_interval_ms":100"#);
-    let router = served(&Node::holding(tree).await);
+    let tree = tree_with_notify_policy(r#""ratio_permille":500,"wave_interval_ms":100"#);
+    let router = router_for(&Node::with_tree(tree).await);
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch_range(["a/1", ""], 0, true).await.created);
 
@@ -594,7 +597,8 @@ async fn notify_policy_does_not_lose_prev_kv() {
 
 #[tokio::test]
 async fn progress_request_does_not_wait_for_a_cancelled_watch() {
-    let router = served(&Node::holding(calmed(r#""wave_interval_ms":30000"#)).await);
+    let router =
+        router_for(&Node::with_tree(tree_with_notify_policy(r#""wave_interval_ms":30000"#)).await);
     let mut watcher = Watcher::new(&router).await;
     watcher.watch_range(["a/1", ""], 0, false).await;
     watcher.watch_range(["b", ""], 0, false).await;

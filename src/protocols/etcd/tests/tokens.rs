@@ -11,7 +11,7 @@ use roost_core::access::{TOKENS, USERS};
 use roost_core::types::{CreateMode, Data, Op, SessionId, Txn};
 
 use super::super::{EtcdServer, router};
-use super::{CLIENT, base64, done, tree, with_login};
+use super::{CLIENT, base64, node_with_user, post_ok, tree_with};
 use crate::http_server::testing::send;
 
 /// Simulating the real TTL would take too long.
@@ -39,7 +39,8 @@ async fn set_password(node: &Node, password: &str) {
 }
 
 async fn authenticate(router: &Router, password: &str) -> String {
-    let response = done(router, "auth/authenticate", json!({"name": "ann", "password": password}));
+    let response =
+        post_ok(router, "auth/authenticate", json!({"name": "ann", "password": password}));
     response.await["token"].as_str().unwrap().to_owned()
 }
 
@@ -54,7 +55,7 @@ async fn create_administered_token(node: &Node) -> String {
 
 #[tokio::test]
 async fn a_token_lives_while_it_is_used_and_its_password_is_valid() {
-    let (node, _, _) = with_login(tree(&[]), "/etcd/a").await;
+    let (node, _, _) = node_with_user(tree_with(&[]), "/etcd/a").await;
     let server = EtcdServer::new(node.clone(), 2379, CancellationToken::new());
     let router = router(&server);
 
@@ -82,7 +83,7 @@ async fn a_token_lives_while_it_is_used_and_its_password_is_valid() {
             send(&router, CLIENT, "POST /v3/kv/range", &[("token", token)], key.to_string()).await;
         }
         server.0.tokens.sweep(&node).await;
-        node.pass(SHORT_TTL_MS / 4).await;
+        node.advance_time(SHORT_TTL_MS / 4).await;
     }
 
     let is_valid = |token: &String| node.access().user_of_token(token).is_some();

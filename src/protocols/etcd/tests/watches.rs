@@ -11,7 +11,7 @@ use roost_core::access::LOGINS;
 use roost_core::types::{Data, Op, SessionId, Txn};
 
 use super::super::messages::{Anything, WatchCreateRequest, WatchRequest, WatchResponse};
-use super::{CLIENT, Watcher, base64, done, pair, put, served};
+use super::{CLIENT, Watcher, base64, pair, post_ok, put, router_for};
 use crate::http_server::testing::send;
 
 const GO_CLIENT: (&str, &str) = ("user-agent", "grpc-go/1.64.0");
@@ -53,14 +53,14 @@ impl JsonWatch {
 #[tokio::test]
 async fn only_a_watch_with_progress_notify_gets_empty_responses() {
     let node = Node::in_memory().await;
-    let router = served(&node);
+    let router = router_for(&node);
     let key = base64("a");
     let mut plain = JsonWatch::create(&router, &[GO_CLIENT], json!({"key": key})).await;
     let notified = json!({"key": key, "progress_notify": true});
     let mut notified = JsonWatch::create(&router, &[GO_CLIENT], notified).await;
 
     let (first, progress, ()) = tokio::join!(plain.next(), notified.next(), async {
-        node.pass(61_000).await;
+        node.advance_time(61_000).await;
         put(&router, "a", "x").await;
     });
     assert_eq!(first["result"]["events"][0]["kv"]["key"], key, "{first}");
@@ -69,7 +69,7 @@ async fn only_a_watch_with_progress_notify_gets_empty_responses() {
 
 #[tokio::test]
 async fn a_progress_request_never_reaches_a_watch_that_has_not_started() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let mut watcher = Watcher::new(&router).await;
     watcher.send_progress_request();
     assert!(watcher.watch(0, false).await.created);
@@ -85,7 +85,7 @@ async fn a_progress_request_never_reaches_a_watch_that_has_not_started() {
 
 #[tokio::test]
 async fn the_header_of_a_watch_does_not_run_ahead_with_another_watch() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch_range(["a", ""], 0, false).await.created);
     let written = put(&router, "a", "x").await;
@@ -99,7 +99,7 @@ async fn the_header_of_a_watch_does_not_run_ahead_with_another_watch() {
 #[tokio::test]
 async fn a_stream_ends_so_that_its_client_can_authenticate() {
     let node = Node::in_memory().await;
-    let router = served(&node);
+    let router = router_for(&node);
     let mut watch = JsonWatch::create(&router, &[], json!({"key": base64("a")})).await;
     put(&router, "a", "x").await;
 
@@ -112,15 +112,15 @@ async fn a_stream_ends_so_that_its_client_can_authenticate() {
 
 #[tokio::test]
 async fn a_transaction_that_writes_nothing_keeps_the_revision() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let key = base64("barrier");
     let hold = json!({
         "compare": [{"key": key, "target": "VERSION", "result": "EQUAL"}],
         "success": [{"request_put": {"key": key}}],
         "failure": [{"request_range": {"key": key}}],
     });
-    let first = done(&router, "kv/txn", hold.clone()).await;
-    let second = done(&router, "kv/txn", hold).await;
+    let first = post_ok(&router, "kv/txn", hold.clone()).await;
+    let second = post_ok(&router, "kv/txn", hold).await;
 
     assert_eq!((&first["succeeded"], &second["succeeded"]), (&json!(true), &Value::Null));
     assert_eq!(second["responses"][0]["response_range"]["count"], "1");
@@ -129,7 +129,7 @@ async fn a_transaction_that_writes_nothing_keeps_the_revision() {
 
 #[tokio::test]
 async fn the_events_of_a_service_agree_with_its_range_and_obey_the_request() {
-    let router = served(&Node::in_memory().await);
+    let router = router_for(&Node::in_memory().await);
     let key = Bytes::from("roost/shop/");
     let range_end = Bytes::from("roost/shop0");
     let mut watcher = Watcher::new(&router).await;
@@ -142,12 +142,12 @@ async fn the_events_of_a_service_agree_with_its_range_and_obey_the_request() {
     put(&router, "other", "").await;
     let created = watcher.next().await.events.remove(0).kv.unwrap();
     let range = json!({"key": base64("roost/shop/"), "range_end": base64("roost/shop0")});
-    let listed = done(&router, "kv/range", range).await;
+    let listed = post_ok(&router, "kv/range", range).await;
     assert_eq!(created.mod_revision, registered);
     assert_eq!(listed["kvs"][0]["mod_revision"], registered.to_string());
     assert_eq!(deletions.request_progress().await.watch_id, -1);
 
-    done(&router, "kv/deleterange", json!({"key": base64("service/shop/1")})).await;
+    post_ok(&router, "kv/deleterange", json!({"key": base64("service/shop/1")})).await;
     assert_eq!(watcher.next().await.events.remove(0).prev_kv, Some(created));
     assert_eq!(deletions.events().await, [pair("roost/shop/etcd/service/shop/=1", "-")]);
 }

@@ -12,13 +12,18 @@ use std::fmt::Write;
 pub(super) fn bundle(name: &str, read: &impl Fn(&str) -> String) -> String {
     let mut script = String::new();
     let mut done = Vec::new();
-    add(name, read, &mut script, &mut done);
+    append_module(name, read, &mut script, &mut done);
     script
 }
 
 /// Appends the module `name` to `script`, after its imports. `visited` lists the modules that were
 /// already added.
-fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, visited: &mut Vec<String>) {
+fn append_module(
+    name: &str,
+    read: &impl Fn(&str) -> String,
+    script: &mut String,
+    visited: &mut Vec<String>,
+) {
     if visited.iter().any(|known| known == name) {
         return;
     }
@@ -30,11 +35,12 @@ fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, visited:
     for mut line in source.lines() {
         // Turn imports into destructuring. The minified lit-html files have several imports on one
         // line.
-        while let Some((names, path, rest)) = import(line) {
-            let module = beside(name, path);
-            add(&module, read, script, visited);
+        while let Some((names, path, rest)) = parse_import(line) {
+            let module = resolve_import(name, path);
+            append_module(&module, read, script, visited);
             let names = names.trim().trim_start_matches("* as ").replace(" as ", ": ");
-            write!(code, "const {names} = {};", variable(&module)).expect("writing to a string");
+            write!(code, "const {names} = {};", module_variable(&module))
+                .expect("writing to a string");
             line = rest;
         }
 
@@ -59,21 +65,21 @@ fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, visited:
         code.push('\n');
     }
 
-    let variable = variable(name);
+    let variable = module_variable(name);
     writeln!(script, "const {variable} = (() => {{\n{code}return {{{exports}}};\n}})();")
         .expect("writing to a string");
 }
 
 /// Parses an import statement at the start of `line`. Returns the imported names, the module path
 /// and the rest of the line.
-fn import(line: &str) -> Option<(&str, &str, &str)> {
+fn parse_import(line: &str) -> Option<(&str, &str, &str)> {
     let (statement, rest) = line.strip_prefix("import")?.split_once(';')?;
     let (names, path) = statement.rsplit_once("from")?;
     Some((names, path.trim().trim_matches(['\'', '"']), rest))
 }
 
 /// Resolves the relative import `path` against the importing module `name`.
-fn beside(name: &str, path: &str) -> String {
+fn resolve_import(name: &str, path: &str) -> String {
     let mut segments: Vec<&str> = name.split('/').collect();
     segments.pop();
     for segment in path.split('/') {
@@ -89,7 +95,7 @@ fn beside(name: &str, path: &str) -> String {
 }
 
 /// Returns the name of the JavaScript variable that holds a module's exports.
-fn variable(name: &str) -> String {
+fn module_variable(name: &str) -> String {
     format!("${}", name.replace(|char: char| !char.is_ascii_alphanumeric(), "_"))
 }
 

@@ -28,12 +28,12 @@ const FILES: &[(&str, &[u8])] = files![
     "timeline.js" "traffic.js" "tree.js" "undo.js"
 ];
 
-const FOLDER: &str = "/ui/";
+const URL_PREFIX: &str = "/ui/";
 /// The placeholder in `index.html` for the versioned asset directory.
-const OF_THIS_VERSION: &str = "this-version";
+const VERSION_PLACEHOLDER: &str = "this-version";
 
 /// The entry module. It is served bundled with all of its imports.
-const SCRIPT: &str = "app.js";
+const ENTRY_MODULE: &str = "app.js";
 
 /// The name of the asset directory, which includes a checksum of the files. Browsers can therefore
 /// cache assets forever, and during a rolling upgrade a page never gets an asset of another
@@ -53,15 +53,15 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 );
 
 /// Serves a page or asset of the console. Returns `None` if the request is for something else.
-pub(crate) fn page(method: &Method, path: &str, headers: &HeaderMap) -> Option<Response> {
+pub(crate) fn serve(method: &Method, path: &str, headers: &HeaderMap) -> Option<Response> {
     if ![Method::GET, Method::HEAD].contains(method) {
         return None;
     }
 
-    let Some(rest) = path.strip_prefix(FOLDER) else {
+    let Some(rest) = path.strip_prefix(URL_PREFIX) else {
         // Redirect `/` only for browsers. Other clients expect JSON.
         if path == "/ui" || (path == "/" && is_browser(headers)) {
-            return Some(answer::moved("ui/"));
+            return Some(answer::redirect("ui/"));
         }
         return None;
     };
@@ -75,8 +75,8 @@ pub(crate) fn page(method: &Method, path: &str, headers: &HeaderMap) -> Option<R
 
 /// Serves `index.html`. The console is a single-page application, so all pages are this document.
 fn serve_index() -> Option<Response> {
-    let html = read("index.html")?;
-    let html = String::from_utf8_lossy(&html).replace(OF_THIS_VERSION, &VERSION);
+    let html = read_file("index.html")?;
+    let html = String::from_utf8_lossy(&html).replace(VERSION_PLACEHOLDER, &VERSION);
     Some(answer::file("index.html", html.into_bytes(), "no-cache", POLICY))
 }
 
@@ -84,8 +84,8 @@ fn serve_asset(name: &str) -> Option<Response> {
     let cache_control =
         if cfg!(debug_assertions) { "no-store" } else { "max-age=31536000, immutable" };
     let content = match name {
-        SCRIPT => bundle(SCRIPT, &module).into_bytes(),
-        name => read(name)?.into_owned(),
+        ENTRY_MODULE => bundle(ENTRY_MODULE, &read_module).into_bytes(),
+        name => read_file(name)?.into_owned(),
     };
     Some(answer::file(name, content, cache_control, POLICY))
 }
@@ -96,7 +96,7 @@ pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the content of an embedded file. Debug builds prefer the file on disk.
-fn read(name: &str) -> Option<Cow<'static, [u8]>> {
+fn read_file(name: &str) -> Option<Cow<'static, [u8]>> {
     let (name, embedded) = FILES.iter().find(|(known, _)| *known == name)?;
     let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/http/console/web"));
     if cfg!(debug_assertions)
@@ -107,8 +107,8 @@ fn read(name: &str) -> Option<Cow<'static, [u8]>> {
     Some(Cow::Borrowed(embedded))
 }
 
-fn module(name: &str) -> String {
-    String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned()
+fn read_module(name: &str) -> String {
+    String::from_utf8_lossy(&read_file(name).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
 
     fn get(path: &str, accept: &'static str) -> Option<Response> {
         let headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(accept))]);
-        page(&Method::GET, path, &headers)
+        serve(&Method::GET, path, &headers)
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_bundle_is_self_contained() {
-        let script = bundle(SCRIPT, &module);
+        let script = bundle(ENTRY_MODULE, &read_module);
         let mut lines = script.lines();
         assert!(lines.all(|line| !line.starts_with("import") && !line.starts_with("export")));
         assert!(script.contains("const $overview_js = "));
@@ -161,7 +161,7 @@ mod tests {
         for accept in ["*/*", "application/json", ""] {
             assert!(get("/", accept).is_none(), "{accept:?}");
         }
-        assert!(page(&Method::POST, "/ui/", &HeaderMap::new()).is_none());
+        assert!(serve(&Method::POST, "/ui/", &HeaderMap::new()).is_none());
     }
 
     #[test]

@@ -21,10 +21,10 @@ use roost_core::registry::{Health, Instance, addr, namespaced};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath, map_of};
 
-use crate::http::events::json;
+use crate::http::events::append_json;
 use crate::http::read::Freshness;
 use crate::http::{
-    Asked, Caller, HttpResult, HttpServer, ReadParams, ServiceError, answer, long_read, read,
+    Caller, HttpResult, HttpServer, QueryRequest, ReadParams, ServiceError, answer, long_read, read,
 };
 use crate::services::discovery::{Selection, ServiceView, view};
 
@@ -73,7 +73,7 @@ pub(crate) struct TargetGroup {
 #[utoipa::path(get, path = "/v1/sd/prometheus", tag = "services", params(PrometheusParams),
     responses((status = 200, description = "A group of targets for each instance", body = Vec<TargetGroup>)))]
 pub(crate) async fn prometheus_targets(
-    Asked { server, caller, params }: Asked<PrometheusParams>,
+    QueryRequest { server, caller, params }: QueryRequest<PrometheusParams>,
 ) -> HttpResult {
     // Ignore duplicate names.
     let mut services: Vec<&str> = Vec::new();
@@ -88,21 +88,21 @@ pub(crate) async fn prometheus_targets(
     }
     read::in_range("the number of services", services.len(), 1..=DISCOVERY_SERVICES_MAX)?;
 
-    let view = state(&server, params.consistency).await?;
-    let selections = services.into_iter().map(|service| selection(&params.namespace, service));
+    let view = read_view(&server, params.consistency).await?;
+    let selections = services.into_iter().map(|service| select_service(&params.namespace, service));
     let selections = selections.collect::<Result<Vec<Selection>, ServiceError>>()?;
-    let bytes = view::large_bytes(&view.tree, &selections);
-    long_read(server.node().clone(), caller.site(), view, Some(bytes), move |tree| {
+    let bytes = view::estimate_large_response_bytes(&view.tree, &selections);
+    long_read(server.node().clone(), caller.client_network(), view, Some(bytes), move |tree| {
         // Encode one service at a time, because the JSON takes less memory than the parsed
         // instances.
         let mut text = vec![b'['];
         for selection in selections {
             let service = selection.service.clone();
-            for instance in instances(&server, tree, selection, false, &caller)? {
+            for instance in list_instances(&server, tree, selection, false, &caller)? {
                 if text.len() > 1 {
                     text.push(b',');
                 }
-                json(&mut text, &group(&service, &instance));
+                append_json(&mut text, &target_group(&service, &instance));
             }
         }
         text.push(b']');
@@ -119,22 +119,23 @@ pub(crate) async fn prometheus_targets(
 #[utoipa::path(get, path = "/v1/sd/nginx", tag = "services", params(NginxParams),
     responses((status = 200, description = "The block", body = String, content_type = "text/plain")))]
 pub(crate) async fn nginx_upstream(
-    Asked { server, caller, params }: Asked<NginxParams>,
+    QueryRequest { server, caller, params }: QueryRequest<NginxParams>,
 ) -> HttpResult {
     let name = params.name.as_deref().unwrap_or(&params.upstream);
-    if name.is_empty() || !name.chars().all(is_name) {
+    if name.is_empty() || !name.chars().all(is_upstream_name_char) {
         let message = format!(
             "{name:?} cannot be the name of an upstream: write a name of letters, digits and `_.-` as the parameter name"
         );
         return Err(ServiceError::bad_arguments(message));
     }
 
-    let view = state(&server, params.consistency).await?;
-    let selection = selection(&params.namespace, &params.upstream)?;
-    let bytes = view::large_bytes(&view.tree, slice::from_ref(&selection));
+    let view = read_view(&server, params.consistency).await?;
+    let selection = select_service(&params.namespace, &params.upstream)?;
+    let bytes = view::estimate_large_response_bytes(&view.tree, slice::from_ref(&selection));
     let name = name.to_owned();
-    long_read(server.node().clone(), caller.site(), view, Some(bytes), move |tree| {
-        let text = upstream(&name, &instances(&server, tree, selection, true, &caller)?);
+    long_read(server.node().clone(), caller.client_network(), view, Some(bytes), move |tree| {
+        let text =
+            render_upstream(&name, &list_instances(&server, tree, selection, true, &caller)?);
         let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
         Ok(answer::bytes_at(content_type, tree.zxid(), text))
     })
@@ -142,15 +143,18 @@ pub(crate) async fn nginx_upstream(
 }
 
 /// Returns a view of the tree. Unlike other reads, these default to `stale`.
-async fn state(server: &HttpServer, requested: Option<Freshness>) -> Result<View, ServiceError> {
+async fn read_view(
+    server: &HttpServer,
+    requested: Option<Freshness>,
+) -> Result<View, ServiceError> {
     let consistency = requested.or(Some(Freshness::Stale));
     ReadParams { consistency, min_zxid: None }.view(server).await
 }
 
 /// Selects a service. Fails if the service name or namespace is invalid.
-fn selection(namespace: &str, service: &str) -> Result<Selection, ServiceError> {
+fn select_service(namespace: &str, service: &str) -> Result<Selection, ServiceError> {
     namespaced(namespace, &ZnodePath::parse("/services")?.child(service)?)?;
-    Ok(Selection::of(namespace, service))
+    Ok(Selection::new(namespace, service))
 }
 
 /// An instance with its ID and health.
@@ -161,29 +165,29 @@ type NamedInstance = (String, Health, Instance);
 ///
 /// A service that does not exist yields an empty list, because the tools would interpret an error
 /// as a failure of the registry.
-fn instances(
+fn list_instances(
     server: &HttpServer,
     tree: &Tree,
     selection: Selection,
     healthy_only: bool,
     caller: &Caller,
 ) -> Result<Vec<NamedInstance>, ServiceError> {
-    view::admit(server.node(), caller, tree, &selection, Right::Read)?;
-    let mut instances = match ServiceView::of(tree, &caller.authority, selection) {
+    view::authorize(server.node(), caller, tree, &selection, Right::Read)?;
+    let mut instances = match ServiceView::new(tree, &caller.authority, selection) {
         Ok(service) => service.instances(),
-        Err(err) if err.is(Code::NoNode) => return Ok(Vec::new()),
+        Err(err) if err.has_code(Code::NoNode) => return Ok(Vec::new()),
         Err(err) => return Err(err),
     };
 
     if healthy_only {
-        instances.only_healthy();
+        instances.retain_healthy();
     }
     let found = instances.all.into_iter();
     Ok(found.map(|(main, _)| (main.path.name().to_owned(), main.health.0, main.instance)).collect())
 }
 
 /// Returns an instance's `host:port`. Fails with the reason if other tools could not use it.
-fn address(instance: &Instance) -> Result<String, String> {
+fn usable_address(instance: &Instance) -> Result<String, String> {
     let host = callable_host(&instance.host);
     let host = host.map_err(|reason| format!("host {:?} {reason}", instance.host))?;
     if !host.is_ascii() {
@@ -192,7 +196,7 @@ fn address(instance: &Instance) -> Result<String, String> {
     Ok(addr(&host, instance.port))
 }
 
-fn group(service: &str, (id, health, instance): &NamedInstance) -> TargetGroup {
+fn target_group(service: &str, (id, health, instance): &NamedInstance) -> TargetGroup {
     let label = |name: &str, value: &str| (format!("__meta_roost_{name}"), value.to_owned());
     let mut labels: BTreeMap<String, String> = map_of([
         label("service", service),
@@ -210,14 +214,14 @@ fn group(service: &str, (id, health, instance): &NamedInstance) -> TargetGroup {
     }
 
     let mut targets = Vec::new();
-    match address(instance) {
+    match usable_address(instance) {
         Ok(target) => targets.push(target),
         Err(reason) => labels.extend([label("left_out", &reason)]),
     }
     TargetGroup { targets, labels }
 }
 
-fn upstream(name: &str, instances: &[NamedInstance]) -> String {
+fn render_upstream(name: &str, instances: &[NamedInstance]) -> String {
     let mut text = format!("upstream {name} {{\n");
     let mut servers = 0;
 
@@ -225,7 +229,7 @@ fn upstream(name: &str, instances: &[NamedInstance]) -> String {
         if !instance.wants_traffic() {
             continue;
         }
-        let written = match address(instance) {
+        let written = match usable_address(instance) {
             Ok(address) => {
                 servers += 1;
                 writeln!(text, "    server {address} weight={};", instance.weight)
@@ -243,15 +247,15 @@ fn upstream(name: &str, instances: &[NamedInstance]) -> String {
     text + "}\n"
 }
 
-fn is_name(c: char) -> bool {
+fn is_upstream_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_.-".contains(c)
 }
 
 #[cfg(test)]
 mod tests {
-    use roost_core::registry::{Layouts, instance};
+    use roost_core::registry::{Layouts, parse_instance};
 
-    use super::{Health, Instance, NamedInstance, group, upstream};
+    use super::{Health, Instance, NamedInstance, render_upstream, target_group};
 
     fn provider(host: &str, weight: u32, status: &str) -> Instance {
         let json = serde_json::json!({
@@ -259,27 +263,27 @@ mod tests {
         });
         let layouts = Layouts::default();
         let list = layouts.list_at("/services/web/providers").unwrap();
-        instance(&list, "a", Some(json.to_string().as_bytes())).unwrap()
+        parse_instance(&list, "a", Some(json.to_string().as_bytes())).unwrap()
     }
 
-    fn found(id: &str, host: &str, weight: u32, status: &str) -> NamedInstance {
+    fn named_instance(id: &str, host: &str, weight: u32, status: &str) -> NamedInstance {
         (id.to_owned(), Health::Healthy, provider(host, weight, status))
     }
 
     #[test]
     fn upstream_lists_serving_instances_and_explains_unusable_ones() {
         let all = [
-            found("a", "10.0.0.1", 7, "up"),
-            found("b", "::1", 100, "up"),
-            found("c", "[::1]", 100, "up"),
-            found("d", "10.0.0.2", 0, "up"),
-            found("e", "10.0.0.3", 9, "draining"),
-            found("f", "127.0.0.1:9002", 9, "up"),
-            found("g", "0.0.0.0", 9, "up"),
-            found("h\nserver evil;", "x; } server evil\n", 9, "up"),
+            named_instance("a", "10.0.0.1", 7, "up"),
+            named_instance("b", "::1", 100, "up"),
+            named_instance("c", "[::1]", 100, "up"),
+            named_instance("d", "10.0.0.2", 0, "up"),
+            named_instance("e", "10.0.0.3", 9, "draining"),
+            named_instance("f", "127.0.0.1:9002", 9, "up"),
+            named_instance("g", "0.0.0.0", 9, "up"),
+            named_instance("h\nserver evil;", "x; } server evil\n", 9, "up"),
         ];
 
-        let text = upstream("web", &all);
+        let text = render_upstream("web", &all);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[..4],
@@ -295,13 +299,13 @@ mod tests {
         }
         assert_eq!(lines[7..], ["}"]);
 
-        let none = upstream("web", &all[3..5]);
+        let none = render_upstream("web", &all[3..5]);
         assert_eq!(none, "upstream web {\n    server 127.0.0.1:1 down;\n}\n");
     }
 
     #[test]
     fn unusable_target_is_replaced_by_the_reason() {
-        let group = group("web", &found("a", "127.0.0.1:9002", 7, "up"));
+        let group = target_group("web", &named_instance("a", "127.0.0.1:9002", 7, "up"));
         assert!(group.targets.is_empty());
         assert!(group.labels["__meta_roost_left_out"].contains("port"));
     }
@@ -309,7 +313,7 @@ mod tests {
     #[test]
     fn metadata_becomes_valid_prometheus_labels() {
         let found = ("a".to_owned(), Health::Suspect, provider("::1", 7, "up"));
-        let group = group("web", &found);
+        let group = target_group("web", &found);
         assert_eq!(group.targets, ["[::1]:80"]);
 
         let labels: Vec<(&str, &str)> =

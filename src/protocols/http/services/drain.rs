@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::{DrainProgress, Draining};
+use roost_cluster::node::{ActiveDrain, DrainProgress};
 use roost_core::api::{Done, Drain, DrainMany, Drained, DrainedMany};
 use roost_core::limits::POLL_WAIT_MS_MAX;
 use roost_core::tree::Tree;
@@ -12,7 +12,8 @@ use roost_core::types::{Code, ZnodePath, Zxid};
 
 use super::{ServiceUrl, split_namespace};
 use crate::http::{
-    Asked, Caller, HttpResult, HttpServer, Json, Sent, ServiceError, Url, answer, extract, read,
+    BodyRequest, Caller, HttpResult, HttpServer, Json, PathParam, QueryRequest, ServiceError,
+    answer, extract, read,
 };
 use crate::services::admin;
 
@@ -26,7 +27,7 @@ pub(crate) struct DrainInstance {
     drain: Drain,
 }
 
-fn progress_answer(tree: &Tree, draining: &Draining, progress: DrainProgress) -> HttpResult {
+fn progress_response(tree: &Tree, draining: &ActiveDrain, progress: DrainProgress) -> HttpResult {
     let DrainProgress { notified, lagging, unknown } = progress;
     let path = draining.path.to_string();
     let zxid = draining.zxid;
@@ -41,7 +42,7 @@ pub(crate) struct DrainParams {
     dry_run: Option<bool>,
 }
 
-async fn drain(
+async fn start_drain(
     server: &HttpServer,
     params: &DrainParams,
     caller: &Caller,
@@ -50,7 +51,7 @@ async fn drain(
 ) -> HttpResult {
     if params.dry_run == Some(true) {
         let view = server.latest().await?;
-        read::readable(&view, path.as_str(), caller)?;
+        read::get_readable(&view, path.as_str(), caller)?;
         let warning = admin::drain_warning(&view.tree, &path);
         let zxid = view.tree.zxid();
         let path = path.to_string();
@@ -60,7 +61,7 @@ async fn drain(
     }
 
     let (draining, progress) = admin::drain(server.node(), caller, path, body).await?;
-    progress_answer(&server.node().local(), &draining, progress)
+    progress_response(&server.node().local(), &draining, progress)
 }
 
 /// Drains an instance.
@@ -71,27 +72,27 @@ async fn drain(
     request_body = Drain,
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn drain_provider(
-    Url(url): Url<ServiceUrl>,
-    Asked { server, caller, params }: Asked<DrainParams>,
+    PathParam(url): PathParam<ServiceUrl>,
+    QueryRequest { server, caller, params }: QueryRequest<DrainParams>,
     Json(body): Json<Drain>,
 ) -> HttpResult {
     let path = url.find_provider(&server, &caller).await?;
-    drain(&server, &params, &caller, path, body).await
+    start_drain(&server, &params, &caller, path, body).await
 }
 
 /// Drains an instance in any layout, identified by the path of its registration.
 #[utoipa::path(post, path = "/v1/drain", tag = "services", params(DrainParams), request_body = DrainInstance,
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn drain_instance(
-    Asked { server, caller, params }: Asked<DrainParams>,
+    QueryRequest { server, caller, params }: QueryRequest<DrainParams>,
     Json(mut body): Json<Map<String, Value>>,
 ) -> HttpResult {
     let Some(Value::String(instance)) = body.remove("instance") else {
         let message = "the field instance is missing: expected the path of a registration";
         return Err(ServiceError::bad_request(message));
     };
-    let body = extract::read(Value::Object(body))?;
-    drain(&server, &params, &caller, ZnodePath::parse(&instance)?, body).await
+    let body = extract::deserialize_body(Value::Object(body))?;
+    start_drain(&server, &params, &caller, ZnodePath::parse(&instance)?, body).await
 }
 
 /// Returns the progress of a drain.
@@ -99,11 +100,11 @@ pub(crate) async fn drain_instance(
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn get_drain(
     server: HttpServer,
-    Url(url): Url<ServiceUrl>,
+    PathParam(url): PathParam<ServiceUrl>,
     caller: Caller,
 ) -> HttpResult {
     let path = url.find_provider(&server, &caller).await?;
-    progress(&server, &caller, &path, 0).await
+    await_progress(&server, &caller, &path, 0).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -120,13 +121,13 @@ pub(crate) struct ProgressParams {
 #[utoipa::path(get, path = "/v1/drain", tag = "services", params(ProgressParams),
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn get_drain_of(
-    Asked { server, caller, params }: Asked<ProgressParams>,
+    QueryRequest { server, caller, params }: QueryRequest<ProgressParams>,
 ) -> HttpResult {
     let wait_ms = read::in_range("wait_ms", params.wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
-    progress(&server, &caller, &ZnodePath::parse(&params.instance)?, wait_ms).await
+    await_progress(&server, &caller, &ZnodePath::parse(&params.instance)?, wait_ms).await
 }
 
-async fn progress(
+async fn await_progress(
     server: &HttpServer,
     caller: &Caller,
     path: &ZnodePath,
@@ -135,16 +136,16 @@ async fn progress(
     let draining = {
         let view = server.latest().await?;
         // Check the parent, because a draining Dubbo provider may have moved to another path.
-        read::readable(&view, path.parent_str().unwrap_or(path.as_str()), caller)?;
+        read::get_readable(&view, path.parent_str().unwrap_or(path.as_str()), caller)?;
         server.node().instances().draining(path).ok_or_else(|| {
             let message = format!("{path} is not draining");
-            ServiceError::because(Code::NoNode, message).at(view.tree.zxid())
+            ServiceError::with_message(Code::NoNode, message).with_zxid(view.tree.zxid())
         })?
     };
 
     // The view has been dropped, so it does not pin an old tree in memory while the client waits.
-    let progress = admin::notified(server.node(), &draining, wait_ms).await;
-    progress_answer(&server.node().local(), &draining, progress)
+    let progress = admin::wait_until_notified(server.node(), &draining, wait_ms).await;
+    progress_response(&server.node().local(), &draining, progress)
 }
 
 /// A selection of instances to drain together.
@@ -161,7 +162,7 @@ pub(crate) struct DrainInNamespace {
 #[utoipa::path(post, path = "/v1/drains", tag = "services", request_body = DrainInNamespace,
     responses((status = 200, description = "The instances that are draining, and the refused ones", body = DrainedMany)))]
 pub(crate) async fn drain_many(
-    Sent { server, caller, body }: Sent<Map<String, Value>>,
+    BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
     let drained = admin::drain_many(server.node(), caller, &namespace, body).await?;
@@ -182,10 +183,10 @@ pub(crate) struct EndDrainParams {
 #[utoipa::path(delete, path = "/v1/drains", tag = "services", params(EndDrainParams),
     responses((status = 200, description = "The drain has ended", body = Done)))]
 pub(crate) async fn end_drain(
-    Asked { server, caller, params }: Asked<EndDrainParams>,
+    QueryRequest { server, caller, params }: QueryRequest<EndDrainParams>,
 ) -> HttpResult {
     let path = ZnodePath::parse(&params.instance)?;
-    let caller = caller.saying(params.reason.as_deref())?;
+    let caller = caller.with_reason(params.reason.as_deref())?;
     let zxid = admin::end_drain(server.node(), caller, &path).await?;
     answer::done(zxid)
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use roost_cluster::node::Recent;
+use roost_cluster::node::RecentChange;
 use roost_core::api::{Consumer, Gone, Opaque, Origin, Provider};
 use roost_core::move_optional_fields;
 use roost_core::registry::{Category, Health, Instance};
 use roost_core::types::{Stat, ZnodePath, Zxid, map_of};
 
 use crate::services::Registered;
-use crate::services::discovery::delta::{Delta, Past};
+use crate::services::discovery::delta::{Delta, RecentChanges};
 use crate::services::discovery::view::ListEntry;
 use crate::services::discovery::{Selection, ServiceView};
 
@@ -81,11 +81,11 @@ pub(crate) struct UnparsableBody<'a> {
 
 impl<'a> ServiceBody<'a> {
     /// Returns the body of a service that does not exist.
-    pub(crate) fn nothing(selection: &'a Selection, zxid: u64) -> ServiceBody<'a> {
+    pub(crate) fn empty(selection: &'a Selection, zxid: u64) -> ServiceBody<'a> {
         ServiceBody {
             name: &selection.service,
             namespace: &selection.namespace,
-            sign: sign_text(0),
+            sign: format_checksum(0),
             zxid,
             ..ServiceBody::default()
         }
@@ -94,7 +94,7 @@ impl<'a> ServiceBody<'a> {
 
 /// Converts an instance to its JSON form. `health` is its health, and the zxid of the last change
 /// to either its health or the way that its registration is parsed.
-pub(crate) fn provider(
+pub(crate) fn to_provider(
     path: &ZnodePath,
     stat: &Stat,
     health: (Health, Zxid),
@@ -110,7 +110,7 @@ pub(crate) fn provider(
         metadata,
         status,
         health: health.0.name().to_owned(),
-        session: session(stat),
+        session: owner_session(stat),
         czxid: stat.czxid.0,
         version: stat.version,
         incarnation: stat.czxid.0,
@@ -126,7 +126,7 @@ pub(crate) fn provider(
 }
 
 impl<'a> UnparsableBody<'a> {
-    pub(crate) fn of(entry: &ListEntry<'a>, reason: String) -> UnparsableBody<'a> {
+    pub(crate) fn new(entry: &ListEntry<'a>, reason: String) -> UnparsableBody<'a> {
         let stat = entry.stat();
         let base = Opaque {
             id: entry.path.name().to_owned(),
@@ -143,29 +143,29 @@ impl<'a> Conflict<'a> {
     pub(crate) fn new(loser: Registered<'a>, winner: &'a ZnodePath) -> Conflict<'a> {
         let host = loser.instance.host.clone();
         let port = loser.instance.port;
-        Conflict { loser: origin(loser), host, port, winner: winner.as_str() }
+        Conflict { loser: to_origin(loser), host, port, winner: winner.as_str() }
     }
 }
 
-fn origin(registered: Registered<'_>) -> Origin {
+fn to_origin(registered: Registered<'_>) -> Origin {
     let Registered { path, stat, instance, .. } = registered;
     let layout = instance.layout.into_owned();
     let path = path.to_string();
-    Origin { layout, path, session: session(&stat), incarnation: stat.czxid.0 }
+    Origin { layout, path, session: owner_session(&stat), incarnation: stat.czxid.0 }
 }
 
-fn gone(entry: &ListEntry<'_>, reason: &str) -> Gone {
+fn to_gone(entry: &ListEntry<'_>, reason: &str) -> Gone {
     let id = entry.path.name().to_owned();
     let path = entry.path.to_string();
-    Gone { id, path, session: session(&entry.stat()), reason: reason.to_owned() }
+    Gone { id, path, session: owner_session(&entry.stat()), reason: reason.to_owned() }
 }
 
 /// Returns the session that owns a registration, or `None` if its znode is not ephemeral.
-fn session(stat: &Stat) -> Option<String> {
+fn owner_session(stat: &Stat) -> Option<String> {
     (!stat.ephemeral_owner.is_none()).then(|| stat.ephemeral_owner.to_string())
 }
 
-pub(crate) fn sign_text(sign: u64) -> String {
+pub(crate) fn format_checksum(sign: u64) -> String {
     format!("{sign:016x}")
 }
 
@@ -178,40 +178,40 @@ pub(crate) fn service_body<'a>(
 ) -> ServiceBody<'a> {
     let mut found = service.instances();
     if healthy_only {
-        found.only_healthy();
+        found.retain_healthy();
     }
 
     let with_origins = |(main, others): (Registered<'a>, Vec<Registered<'a>>)| {
-        let declared = service.declared(&main);
-        let mut body = provider(main.path, &main.stat, main.health, main.instance);
+        let declared = service.declared_values(&main);
+        let mut body = to_provider(main.path, &main.stat, main.health, main.instance);
         body.declared = declared;
-        body.origins = others.into_iter().map(origin).collect();
+        body.origins = others.into_iter().map(to_origin).collect();
         body
     };
 
     let conflicts = found.conflicts.into_iter();
-    let (revision, sign) = service.state(true);
+    let (revision, sign) = service.revision_and_checksum(true);
     let mut body = ServiceBody {
         providers: found.all.into_iter().map(with_origins).collect(),
         conflicts: conflicts.map(|(loser, winner)| Conflict::new(loser, winner)).collect(),
         revision: revision.0,
-        sign: sign_text(sign),
-        ..ServiceBody::nothing(&service.selection, zxid)
+        sign: format_checksum(sign),
+        ..ServiceBody::empty(&service.selection, zxid)
     };
 
     let unparsable = found.unparsable.into_iter();
     body.unparsable =
-        unparsable.map(|(entry, reason)| UnparsableBody::of(&entry, reason)).collect();
-    body.gone = service.gone().map(|(entry, reason)| gone(&entry, reason)).collect();
+        unparsable.map(|(entry, reason)| UnparsableBody::new(&entry, reason)).collect();
+    body.gone = service.dead_entries().map(|(entry, reason)| to_gone(&entry, reason)).collect();
 
     for entry in service.entries(|category| category == Category::Consumer) {
         match entry.consumer() {
-            Err(reason) => body.unparsable.push(UnparsableBody::of(&entry, reason)),
+            Err(reason) => body.unparsable.push(UnparsableBody::new(&entry, reason)),
             Ok(metadata) => {
                 let id = entry.path.name().to_owned();
                 let stat = entry.stat();
                 body.consumers.push(ConsumerBody {
-                    base: Consumer { id, metadata, session: session(&stat) },
+                    base: Consumer { id, metadata, session: owner_session(&stat) },
                     czxid: stat.czxid.0,
                     version: stat.version,
                     layout: entry.list.layout.name(),
@@ -255,52 +255,58 @@ impl<'a> ServiceDelta<'a> {
     pub(crate) fn new(
         service: &'a ServiceView<'_>,
         since: Option<Zxid>,
-        past: Option<&'a Past>,
+        past: Option<&'a RecentChanges>,
         to: Zxid,
     ) -> ServiceDelta<'a> {
-        let Delta { is_full, changed, gone, revision, sign } = Delta::new(service, since, past, to);
+        let Delta { is_full, changed, removed: gone, revision, checksum: sign } =
+            Delta::new(service, since, past, to);
         let mut body = ServiceDelta {
             full: is_full,
             revision: revision.0,
-            sign: sign_text(sign),
-            ..ServiceDelta::nothing(&service.selection, since, to)
+            sign: format_checksum(sign),
+            ..ServiceDelta::empty(&service.selection, since, to)
         };
 
         for (entry, instance) in changed {
             match instance {
                 Ok(instance) => {
-                    body.upsert.push(provider(entry.path, &entry.stat(), entry.health, instance));
+                    body.upsert.push(to_provider(
+                        entry.path,
+                        &entry.stat(),
+                        entry.health,
+                        instance,
+                    ));
                 }
-                Err(reason) => body.unparsable.push(UnparsableBody::of(&entry, reason)),
+                Err(reason) => body.unparsable.push(UnparsableBody::new(&entry, reason)),
             }
         }
-        body.without(gone)
+        body.with_removals(gone)
     }
 
     /// Returns the delta for a service whose last list was deleted, together with the registrations
     /// in `changes`. It is not marked as `full`, because clients keep the entries that are missing
     /// from a full list for a while.
-    pub(crate) fn end(
+    pub(crate) fn for_deleted_service(
         selection: &'a Selection,
         since: Option<Zxid>,
         to: Zxid,
-        changes: &[&'a Recent],
+        changes: &[&'a RecentChange],
     ) -> ServiceDelta<'a> {
         let gone = map_of(changes.iter().map(|change| (change.path.as_str(), change.is_silent)));
-        let nothing = ServiceDelta::nothing(selection, since, to);
-        ServiceDelta { full: false, ..nothing }.without(gone)
+        let nothing = ServiceDelta::empty(selection, since, to);
+        ServiceDelta { full: false, ..nothing }.with_removals(gone)
     }
 
     /// Sets the deleted registrations. `gone` maps each path to whether its instance had stopped
     /// sending heartbeats.
-    fn without(mut self, gone: BTreeMap<&'a str, bool>) -> ServiceDelta<'a> {
+    fn with_removals(mut self, gone: BTreeMap<&'a str, bool>) -> ServiceDelta<'a> {
         self.silent = gone.iter().filter(|(_, silent)| **silent).map(|(path, _)| *path).collect();
         self.remove = gone.into_keys().collect();
         self
     }
 
     /// Returns the full, empty list of a service that does not exist.
-    pub(crate) fn nothing(
+    pub(crate) fn empty(
         selection: &'a Selection,
         since: Option<Zxid>,
         to: Zxid,
@@ -311,7 +317,7 @@ impl<'a> ServiceDelta<'a> {
             from: since.map(|since| since.0),
             to: to.0,
             full: true,
-            sign: sign_text(0),
+            sign: format_checksum(0),
             ..ServiceDelta::default()
         }
     }

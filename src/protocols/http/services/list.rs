@@ -15,16 +15,16 @@ use roost_core::registry::List;
 use roost_core::tree::Lists;
 use roost_core::types::{Zxid, map_of};
 
-use super::json::{Conflict, ServiceBody, ServiceDelta, service_body, sign_text};
+use super::json::{Conflict, ServiceBody, ServiceDelta, format_checksum, service_body};
 use super::list_stream;
-use super::{ServiceUrl, one_namespace};
+use super::{ServiceUrl, resolve_namespace};
 use crate::http::{
-    Accept, HttpResult, IfNoneMatch, LastEventId, Read, ReadParams, ServiceError, Url, answer,
-    long_read, read,
+    Accept, HttpResult, IfNoneMatch, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
+    answer, long_read, read,
 };
-use crate::services::discovery::delta::Past;
+use crate::services::discovery::delta::RecentChanges;
 use crate::services::discovery::list::Summary;
-use crate::services::discovery::{Selection, ServiceView, label, list, view};
+use crate::services::discovery::{Selection, ServiceView, list, parse_label, view};
 use crate::services::incidents::Fleet;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -85,23 +85,23 @@ pub(crate) struct ServiceSummaryBody<'a> {
 #[utoipa::path(get, path = "/v1/services", tag = "services", params(ServicesParams, ReadParams),
     responses((status = 200, description = "One page of the services", body = Services)))]
 pub(crate) async fn list_services(
-    Url(url): Url<ServiceUrl>,
-    Read { server, caller, params, fresh }: Read<ServicesParams>,
+    PathParam(url): PathParam<ServiceUrl>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ServicesParams>,
 ) -> HttpResult {
-    let namespace = one_namespace(url.namespace, Some(params.namespace))?;
+    let namespace = resolve_namespace(url.namespace, Some(params.namespace))?;
     let limit = read::page_limit(params.limit)?;
     let selection = Selection {
         namespace,
         service: String::new(),
         layout: params.layout,
         group: params.group,
-        label: params.label.as_deref().map(label).transpose()?,
+        label: params.label.as_deref().map(parse_label).transpose()?,
         ..Selection::default()
     };
 
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
-    long_read(server.node().clone(), caller.site(), view, None, move |tree| {
+    long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
         let zxid = tree.zxid();
 
         // A service that has recently lost instances does not count as empty.
@@ -122,7 +122,8 @@ pub(crate) async fn list_services(
         // Compute the conditions of only the services on this page.
         let names: Vec<&str> = found.iter().map(|found| found.name).collect();
         let scope = Some((selection.namespace.as_str(), &names[..]));
-        let fleet = Fleet::among(&departures, tree, &caller.authority, &server.0.glances, scope);
+        let fleet =
+            Fleet::with_subset(&departures, tree, &caller.authority, &server.0.overviews, scope);
         let conditions = fleet.services.iter().map(|service| (&*service.name, service.condition));
         let conditions: BTreeMap<&str, Condition> = map_of(conditions);
 
@@ -184,8 +185,8 @@ pub(crate) enum ServiceAnswer<'a> {
             content((ServiceAnswer = "application/json"), (String = "text/event-stream"))),
         (status = 304, description = "Nothing has changed since the earlier answer")))]
 pub(crate) async fn get_service(
-    Url(url): Url<ServiceUrl>,
-    Read { server, caller, params, fresh }: Read<ServiceParams>,
+    PathParam(url): PathParam<ServiceUrl>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ServiceParams>,
     if_none_match: IfNoneMatch,
     LastEventId(last_event_id): LastEventId,
     accept: Accept,
@@ -202,38 +203,40 @@ pub(crate) async fn get_service(
     }
 
     let selection = Selection {
-        namespace: one_namespace(url.namespace, Some(params.namespace))?,
+        namespace: resolve_namespace(url.namespace, Some(params.namespace))?,
         service: url.name,
         layout: params.layout,
         group: params.group,
-        label: params.label.as_deref().map(label).transpose()?,
+        label: params.label.as_deref().map(parse_label).transpose()?,
         ..Selection::default()
     };
     if is_watched {
         list_stream::catch_up(&server, fresh, last_event_id).await?;
-        return list_stream::stream(&server, caller, selection, params.healthy_only);
+        return list_stream::open_stream(&server, caller, selection, params.healthy_only);
     }
 
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
-    view::admit(server.node(), &caller, &view.tree, &selection, Right::Read)?;
+    view::authorize(server.node(), &caller, &view.tree, &selection, Right::Read)?;
     let tag = {
-        let service = ServiceView::of(&view.tree, &caller.authority, selection.clone())?;
+        let service = ServiceView::new(&view.tree, &caller.authority, selection.clone())?;
         // A delta has no consumers or rules, so they must not affect its ETag.
-        tag(service.state(params.since.is_some()))
+        service_etag(service.revision_and_checksum(params.since.is_some()))
     };
 
     // A 304 is cheap enough to build inline.
-    let is_current = if_none_match.has(&tag);
+    let is_current = if_none_match.matches(&tag);
     let service = slice::from_ref(&selection);
-    let bytes = if is_current { 0 } else { view::large_bytes(&view.tree, service) };
-    long_read(server.node().clone(), caller.site(), view, Some(bytes), move |tree| {
-        let service = ServiceView::of(tree, &caller.authority, selection)?;
+    let bytes =
+        if is_current { 0 } else { view::estimate_large_response_bytes(&view.tree, service) };
+    long_read(server.node().clone(), caller.client_network(), view, Some(bytes), move |tree| {
+        let service = ServiceView::new(tree, &caller.authority, selection)?;
         let zxid = tree.zxid();
         let since = params.since.map(Zxid);
         let past = since.filter(|since| *since <= zxid && !is_current);
-        let is_selected = |list: &List<'_>| service.selection.has(list);
-        let past = past.and_then(|since| Past::since(server.node(), tree, since, is_selected));
+        let is_selected = |list: &List<'_>| service.selection.includes_list(list);
+        let past =
+            past.and_then(|since| RecentChanges::since(server.node(), tree, since, is_selected));
 
         let body = match since {
             _ if is_current => None,
@@ -251,14 +254,14 @@ pub(crate) async fn get_service(
             Some(body) => answer::json_at(StatusCode::OK, zxid, body),
             None => answer::empty_at(StatusCode::NOT_MODIFIED, zxid),
         };
-        Ok(answer::tagged(response, &tag))
+        Ok(answer::with_etag(response, &tag))
     })
     .await
 }
 
 /// Formats a service's revision and checksum as an ETag.
-pub(crate) fn tag((revision, sign): (Zxid, u64)) -> String {
-    format!("\"{revision}-{}\"", sign_text(sign))
+pub(crate) fn service_etag((revision, sign): (Zxid, u64)) -> String {
+    format!("\"{revision}-{}\"", format_checksum(sign))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -297,7 +300,7 @@ pub(crate) struct ConflictOf<'a> {
 #[utoipa::path(get, path = "/v1/conflicts", tag = "services", params(ConflictsParams, ReadParams),
     responses((status = 200, description = "One page of the conflicts", body = Conflicts)))]
 pub(crate) async fn list_conflicts(
-    Read { server, caller, params, fresh }: Read<ConflictsParams>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ConflictsParams>,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
     let tree = &view.tree;
@@ -314,9 +317,9 @@ pub(crate) async fn list_conflicts(
     let mut last = None;
     while examined < ENTRIES_EXAMINED_MAX {
         let Some((name, _)) = remaining.next() else { break };
-        let selection = Selection::of(&params.namespace, name);
+        let selection = Selection::new(&params.namespace, name);
         // Skip services that the caller may not read, so that `next` never names one.
-        let service = ServiceView::readable(server.node(), &caller, tree, selection);
+        let service = ServiceView::for_listing(server.node(), &caller, tree, selection);
         let Some(service) = service else { continue };
 
         last = Some(name);
@@ -328,5 +331,5 @@ pub(crate) async fn list_conflicts(
     }
 
     let next = last.filter(|_| remaining.peek().is_some());
-    read::answer(&view, &Conflicts { conflicts, next, zxid: zxid.0 })
+    read::respond(&view, &Conflicts { conflicts, next, zxid: zxid.0 })
 }

@@ -13,10 +13,12 @@ use roost_core::tree::Tree;
 use roost_core::types::{Zxid, hash};
 
 use super::json::{ServiceBody, service_body};
-use crate::http::events::{EventSource, events_of, json, put, retry, write_event, write_progress};
+use crate::http::events::{
+    EventSource, append_fmt, append_json, retry_field, stream_events, write_event, write_progress,
+};
 use crate::http::read::Freshness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ReadParams, ServiceError};
-use crate::services::discovery::{Selection, ServiceFollower, view};
+use crate::services::discovery::{Selection, ServiceSubscriber, view};
 
 /// Returns whether the `Accept` header asks for an event stream.
 pub(super) fn wants_events(Accept(accepted): &Accept) -> bool {
@@ -33,7 +35,7 @@ pub(super) fn wants_events(Accept(accepted): &Accept) -> bool {
 
 /// How long to wait for a quorum to confirm that the first list is current. This is longer than an
 /// election takes. Without a quorum, a stale list is better than none.
-const CONFIRMATION_PATIENCE: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until this node's state is new enough for the first list. The state must satisfy the
 /// requested consistency, and must not be older than `seen`, the last zxid that the client
@@ -57,31 +59,30 @@ pub(super) async fn catch_up(
         node.read(Consistency::Linearizable, Zxid(0)).await?;
     } else if consistency.is_none() && min_zxid.is_none() && seen.is_none() {
         let confirmation = node.read(Consistency::Linearizable, Zxid(0));
-        if !matches!(timeout(CONFIRMATION_PATIENCE, confirmation).await, Ok(Ok(_))) {
+        if !matches!(timeout(QUORUM_TIMEOUT, confirmation).await, Ok(Ok(_))) {
             tracing::debug!("a client follows a service, and no majority confirms the first list");
         }
     }
     Ok(())
 }
 
-pub(super) fn stream(
+pub(super) fn open_stream(
     server: &HttpServer,
     caller: Caller,
     selection: Selection,
     healthy_only: bool,
 ) -> HttpResult {
-    let mut subscriber = ServiceFollower::new(server.node(), caller, Duration::ZERO);
+    let mut subscriber = ServiceSubscriber::new(server.node(), caller, Duration::ZERO);
     subscriber.add(selection.clone())?;
-    let stream =
-        ListStream { server: server.clone(), follower: subscriber, selection, healthy_only };
-    Ok(events_of(retry(), stream, server.stop().clone()))
+    let stream = ListStream { server: server.clone(), subscriber, selection, healthy_only };
+    Ok(stream_events(retry_field(), stream, server.stop().clone()))
 }
 
 /// The event source of a list stream. It builds the next list only after the client has read the
 /// previous one, and always from the latest state.
 struct ListStream {
     server: HttpServer,
-    follower: ServiceFollower,
+    subscriber: ServiceSubscriber,
     selection: Selection,
     healthy_only: bool,
 }
@@ -89,7 +90,7 @@ struct ListStream {
 impl EventSource for ListStream {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
         let idle_timeout = Duration::from_millis(STREAM_SILENCE_MS_MAX);
-        let result = match self.follower.next(idle_timeout).await {
+        let result = match self.subscriber.next(idle_timeout).await {
             Some(Ok(update)) if update.topics.is_empty() => {
                 write_progress(out, update.upto);
                 Ok(())
@@ -102,7 +103,7 @@ impl EventSource for ListStream {
         // Report the error and end the stream. For example, the client may have lost access to the
         // list.
         let Err(err) = result else { return true };
-        let code = err.reason().name;
+        let code = err.details().name;
         write_event(out, "error", &json!({ "code": code, "message": err.into_message() }));
         false
     }
@@ -112,7 +113,7 @@ impl ListStream {
     /// Writes the service's list. It is encoded once and shared by all clients that see the same
     /// content.
     async fn write_list(&self, tree: &Tree, out: &mut Vec<u8>) -> Result<(), ServiceError> {
-        let ListStream { server, follower, selection, healthy_only } = self;
+        let ListStream { server, subscriber: follower, selection, healthy_only } = self;
         // Check that the client may still read the service.
         follower.view(tree, selection)?;
 
@@ -129,15 +130,17 @@ impl ListStream {
         let encode = || {
             let service = follower.view(tree, selection).ok().flatten();
             let mut list = Vec::new();
-            put(&mut list, format_args!("id: {zxid}\ndata: "));
+            append_fmt(&mut list, format_args!("id: {zxid}\ndata: "));
             match &service {
-                Some(service) => json(&mut list, &service_body(service, *healthy_only, zxid.0)),
-                None => json(&mut list, &ServiceBody::nothing(selection, zxid.0)),
+                Some(service) => {
+                    append_json(&mut list, &service_body(service, *healthy_only, zxid.0))
+                }
+                None => append_json(&mut list, &ServiceBody::empty(selection, zxid.0)),
             }
             list.extend_from_slice(b"\n\n");
             list.into()
         };
-        out.extend_from_slice(&lists.make(key, instances, encode).await);
+        out.extend_from_slice(&lists.build(key, instances, encode).await);
         Ok(())
     }
 }

@@ -24,15 +24,15 @@ use roost_core::types::{Code, Data, Error, Event, EventKind, Password, SessionId
 use roost_core::watch::{Filter, WatchKind};
 
 use super::{ServiceUrl, check_fields};
-use crate::http::events::{EventSource, events_of, write_event};
-use crate::http::extract::json_of;
-use crate::http::extract::query;
+use crate::http::events::{EventSource, stream_events, write_event};
+use crate::http::extract::parse_body;
+use crate::http::extract::parse_query;
 use crate::http::fields::{self, FieldError};
-use crate::http::{Caller, HttpResult, HttpServer, RawData, ServiceError, Url};
-use crate::http_server::{Presence, Wire};
+use crate::http::{Caller, HttpResult, HttpServer, PathParam, RawData, ServiceError};
+use crate::http_server::{Presence, SocketHandle};
 use crate::services::auth::Token;
 use crate::services::registration::{
-    NewRegistration, incarnation_of, owner_of, register_in_session,
+    NewRegistration, owner_of, register_in_session, unchanged_incarnation,
 };
 
 /// The default session timeout, in ms.
@@ -60,16 +60,16 @@ const TIMEOUT_MS_DEFAULT: u32 = 15_000;
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn register_live(
     server: HttpServer,
-    Url(url): Url<ServiceUrl>,
+    PathParam(url): PathParam<ServiceUrl>,
     uri: Uri,
-    wire: Option<Extension<Wire>>,
+    wire: Option<Extension<SocketHandle>>,
     presence: Option<Extension<Presence>>,
     mut caller: Caller,
     RawData(body): RawData,
 ) -> HttpResult {
-    let (registration, timeout_ms) = asked(query(&uri, Ok)?, &body, &caller)?;
+    let (registration, timeout_ms) = parse_request(parse_query(&uri, Ok)?, &body, &caller)?;
     check_fields(&server, &registration).await?;
-    let entry = NewRegistration::of_provider(server.node(), url.naming(registration)?).await?;
+    let entry = NewRegistration::for_provider(server.node(), url.apply_to(registration)?).await?;
     let timeout_ms = server.node().sessions().negotiate_timeout_ms(timeout_ms);
 
     // A `Children` watch reports the deletion of the registration, but not changes to its data.
@@ -80,35 +80,35 @@ pub(crate) async fn register_live(
     // Ignore the key if the client has its own session, so that the same request can register
     // different fields.
     let key = caller.idempotency_key.take().filter(|_| caller.session.is_none());
-    let mut live = Live {
-        subscription: subscription.of(&caller.authority)?,
+    let mut live = LiveRegistration {
+        subscription: subscription.with_client(&caller.authority)?,
         server,
         caller,
-        secret: key.map(|key| secret_of(&key)),
+        secret: key.map(|key| derive_password(&key)),
         entry,
         timeout_ms,
         incarnation: None,
-        next_sign: Instant::now(),
+        next_heartbeat: Instant::now(),
         out: Vec::new(),
-        is_over: false,
+        is_finished: false,
         wire: wire.map(|Extension(wire)| wire),
         presence: presence.map(|Extension(presence)| presence),
     };
 
-    live.begin().await?;
+    live.start().await?;
     // The stream handles shutdown itself, to tell the client about it.
-    Ok(events_of(std::mem::take(&mut live.out), live, CancellationToken::new()))
+    Ok(stream_events(std::mem::take(&mut live.out), live, CancellationToken::new()))
 }
 
 /// Parses the registration and the session timeout from the query and the body. The host defaults
 /// to the client's address.
-fn asked(
+fn parse_request(
     query: Vec<(String, String)>,
     body: &[u8],
     caller: &Caller,
 ) -> Result<(Registration, u32), ServiceError> {
     let reject = |err: FieldError| {
-        if err.is_of_value() {
+        if err.is_invalid_value() {
             ServiceError::bad_arguments(err.to_string())
         } else {
             ServiceError::bad_request(err.to_string())
@@ -116,8 +116,9 @@ fn asked(
     };
 
     // Many clients send no content type, so treat any body that does not look like JSON as a form.
-    let body = json_of(body, true)?;
-    let mut fields = fields::of_request(query, body).map_err(ServiceError::bad_request)?;
+    let body = parse_body(body, true)?;
+    let mut fields =
+        fields::merge_query_and_body(query, body).map_err(ServiceError::bad_request)?;
     let timeout_ms: Option<u32> = fields::take(&mut fields, "timeout_ms").map_err(reject)?;
 
     let address = caller.authority.iter().find(|id| id.scheme == "ip");
@@ -127,23 +128,23 @@ fn asked(
         fields.insert("host".to_owned(), Value::String(address.id.clone()));
     }
 
-    let registration = fields::read(Value::Object(fields)).map_err(reject)?;
+    let registration = fields::from_value(Value::Object(fields)).map_err(reject)?;
     Ok((registration, timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT)))
 }
 
 /// The number of heartbeats per session timeout. Several may be late or lost before the client has
 /// to try another node.
-const SIGNS_PER_TIMEOUT: u32 = 4;
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 
 /// Derives a session password from an idempotency key.
-fn secret_of(key: &str) -> Password {
+fn derive_password(key: &str) -> Password {
     let hash = Sha256::new().chain_update("roost live registration\0").chain_update(key).finalize();
     *hash.first_chunk().expect("the hash is longer")
 }
 
 /// The event source of a live registration. It is polled, and so keeps the session alive, only
 /// while the client reads.
-struct Live {
+struct LiveRegistration {
     server: HttpServer,
     subscription: Subscription,
     /// The client. Its session is the one that owns the registration.
@@ -155,12 +156,12 @@ struct Live {
     timeout_ms: u32,
     /// The incarnation of the registration, or `None` while the instance is not registered.
     incarnation: Option<u64>,
-    next_sign: Instant,
+    next_heartbeat: Instant,
     /// Events that have not been sent yet.
     out: Vec<u8>,
-    is_over: bool,
+    is_finished: bool,
     /// The underlying connection, if the request arrived over one.
-    wire: Option<Wire>,
+    wire: Option<SocketHandle>,
     presence: Option<Presence>,
 }
 
@@ -173,48 +174,48 @@ enum Removal {
     Deleted,
 }
 
-impl Live {
+impl LiveRegistration {
     /// Makes the first attempt to register. If an earlier run of the provider is still registered,
     /// tells the client that it has to wait. Fails if the request is rejected.
-    async fn begin(&mut self) -> Result<(), ServiceError> {
+    async fn start(&mut self) -> Result<(), ServiceError> {
         let registered = self.register().await;
         // Drop the key, or later attempts would just replay the result of this one.
         self.caller.idempotency_key = None;
 
         let Err(err) = registered else { return Ok(()) };
-        if err.is(Code::NodeExists) && self.report_waiting() {
+        if err.has_code(Code::NodeExists) && self.report_waiting() {
             return Ok(());
         }
         Err(err)
     }
 
-    fn say(&mut self, event: &str, data: &Value) {
+    fn emit(&mut self, event: &str, data: &Value) {
         write_event(&mut self.out, event, data);
     }
 
-    fn explain(&mut self, event: &str, code: &str, message: &str) {
-        self.say(event, &json!({ "code": code, "message": message }));
+    fn emit_error(&mut self, event: &str, code: &str, message: &str) {
+        self.emit(event, &json!({ "code": code, "message": message }));
     }
 
-    fn end(&mut self, code: &str, message: &str) {
-        self.explain("ended", code, message);
-        self.is_over = true;
+    fn finish(&mut self, code: &str, message: &str) {
+        self.emit_error("ended", code, message);
+        self.is_finished = true;
     }
 
     /// Registers the instance, or resumes the registration of an earlier request, and emits
     /// `registered`.
     async fn register(&mut self) -> Result<(), ServiceError> {
         let (incarnation, zxid) = loop {
-            self.adopt();
+            self.adopt_session();
             let tree = self.server.node().local();
-            if let Some(existing) = incarnation_of(&tree, self.caller.session, &self.entry) {
+            if let Some(existing) = unchanged_incarnation(&tree, self.caller.session, &self.entry) {
                 break existing;
             }
-            let Live { server, caller, entry, secret, timeout_ms, .. } = self;
+            let LiveRegistration { server, caller, entry, secret, timeout_ms, .. } = self;
             match register_in_session(server.node(), caller, entry, *secret, *timeout_ms).await {
                 Ok(created) => break created,
                 // This node has only just learned about the earlier request's registration.
-                Err(err) if err.is(Code::NodeExists) && self.adopt() => {}
+                Err(err) if err.has_code(Code::NodeExists) && self.adopt_session() => {}
                 Err(err) => return Err(err),
             }
         };
@@ -224,20 +225,20 @@ impl Live {
         // client, which knows only its registration.
         self.server.node().sessions().resume(session, self.timeout_ms).await?;
         let tree = self.server.node().local();
-        let expired = || ServiceError::code(Code::SessionExpired).at(tree.zxid());
+        let expired = || ServiceError::from_code(Code::SessionExpired).with_zxid(tree.zxid());
         let record = tree.session(session).ok_or_else(expired)?;
 
         self.timeout_ms = record.timeout_ms();
         self.incarnation = Some(incarnation);
-        self.server.node().access().note_client(session, &self.caller.authority);
-        self.next_sign = Instant::now() + self.interval();
+        self.server.node().access().record_client(session, &self.caller.authority);
+        self.next_heartbeat = Instant::now() + self.heartbeat_interval();
 
         if let Some(wire) = &self.wire {
             // If the client's host disappears, nothing else would close the connection.
-            wire.end_when_silent(Some(Duration::from_millis(u64::from(self.timeout_ms) / 2)));
+            wire.set_user_timeout(Some(Duration::from_millis(u64::from(self.timeout_ms) / 2)));
         }
         if let Some(presence) = &self.presence {
-            presence.keeps(session);
+            presence.record_live_session(session);
         }
 
         let data: Value = serde_json::from_slice(&self.entry.data).unwrap_or_default();
@@ -247,17 +248,17 @@ impl Live {
             "token": Token { session, password: *record.password() }.to_string(),
             "timeout_ms": record.timeout_ms(), "zxid": zxid.0,
         });
-        self.say("registered", &registered);
+        self.emit("registered", &registered);
         Ok(())
     }
 
     /// Takes over the session of an earlier request with the same idempotency key, unless the
     /// caller already has a session. Returns whether it did.
-    fn adopt(&mut self) -> bool {
+    fn adopt_session(&mut self) -> bool {
         let node = self.server.node();
         let tree = node.local();
         let Some(owner) = owner_of(&tree, &self.entry.path) else { return false };
-        if !self.caller.session.is_none() || !self.is_own(&tree, owner) {
+        if !self.caller.session.is_none() || !self.is_own_session(&tree, owner) {
             return false;
         }
 
@@ -267,20 +268,20 @@ impl Live {
     }
 
     /// Returns whether `session` was opened with this request's idempotency key.
-    fn is_own(&self, tree: &Tree, session: SessionId) -> bool {
+    fn is_own_session(&self, tree: &Tree, session: SessionId) -> bool {
         let Some(secret) = self.secret else { return false };
         let record = tree.session(session);
         record.is_some_and(|record| bool::from(record.password()[..].ct_eq(&secret[..])))
     }
 
-    fn interval(&self) -> Duration {
-        Duration::from_millis(u64::from(self.timeout_ms)) / SIGNS_PER_TIMEOUT
+    fn heartbeat_interval(&self) -> Duration {
+        Duration::from_millis(u64::from(self.timeout_ms)) / HEARTBEATS_PER_TIMEOUT
     }
 }
 
-impl EventSource for Live {
+impl EventSource for LiveRegistration {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
-        let wait = self.next_sign.saturating_duration_since(Instant::now());
+        let wait = self.next_heartbeat.saturating_duration_since(Instant::now());
         let delivery = tokio::select! {
             biased;
             () = self.server.stop().cancelled() => None,
@@ -288,29 +289,29 @@ impl EventSource for Live {
         };
 
         if let Some(delivery) = delivery {
-            if let Some(removal) = self.is_gone(&delivery) {
-                self.lose(removal);
+            if let Some(removal) = self.detect_removal(&delivery) {
+                self.handle_removal(removal);
             }
 
-            let is_due = Instant::now() >= self.next_sign;
-            if self.incarnation.is_none() && !self.is_over {
-                self.try_again(is_due).await;
-            } else if is_due && !self.is_over {
-                self.give_sign().await;
+            let is_due = Instant::now() >= self.next_heartbeat;
+            if self.incarnation.is_none() && !self.is_finished {
+                self.retry_register(is_due).await;
+            } else if is_due && !self.is_finished {
+                self.heartbeat().await;
             }
         } else {
-            self.explain("problem", Error::Stopping.name(), &Error::Stopping.to_string());
-            self.is_over = true;
+            self.emit_error("problem", Error::Stopping.name(), &Error::Stopping.to_string());
+            self.is_finished = true;
         }
 
         out.append(&mut self.out);
-        !self.is_over
+        !self.is_finished
     }
 }
 
-impl Live {
+impl LiveRegistration {
     /// Returns why the registration was removed, or `None` if `delivery` does not show its removal.
-    fn is_gone(&self, delivery: &Delivery) -> Option<Removal> {
+    fn detect_removal(&self, delivery: &Delivery) -> Option<Removal> {
         let incarnation = Zxid(self.incarnation?);
         let path = &self.entry.path;
         match delivery {
@@ -341,28 +342,28 @@ impl Live {
     /// Handles the removal of the registration, which normally ends the stream. If the session
     /// merely expired, for example because this node lost contact with the leader, the request
     /// registers again instead.
-    fn lose(&mut self, removal: Removal) {
+    fn handle_removal(&mut self, removal: Removal) {
         let tree = self.server.node().local();
         let path = self.entry.path.clone();
         let owner = owner_of(&tree, &self.entry.path).filter(|owner| *owner != self.caller.session);
 
         match owner {
-            Some(owner) if !self.is_own(&tree, owner) => {
-                self.end("replaced", &format!("{path} belongs to session {owner} now"));
+            Some(owner) if !self.is_own_session(&tree, owner) => {
+                self.finish("replaced", &format!("{path} belongs to session {owner} now"));
             }
             _ if removal == Removal::Expired || owner.is_some() => {
                 self.incarnation = None;
                 self.caller.session = SessionId::NONE;
-                self.next_sign = Instant::now();
+                self.next_heartbeat = Instant::now();
             }
-            _ => self.end("deregistered", &format!("{path} was deregistered")),
+            _ => self.finish("deregistered", &format!("{path} was deregistered")),
         }
     }
 
     /// Registers again, unless an earlier registration is still in the way. In that case, emits
     /// `waiting` if a heartbeat `is_due`.
-    async fn try_again(&mut self, is_due: bool) {
-        if !self.adopt() && self.obstacle().is_some() {
+    async fn retry_register(&mut self, is_due: bool) {
+        if !self.adopt_session() && self.blocking_session().is_some() {
             if is_due {
                 self.report_waiting();
             }
@@ -370,27 +371,27 @@ impl Live {
         }
 
         let Err(err) = self.register().await else { return };
-        self.next_sign = Instant::now() + self.interval();
-        if err.is(Code::NodeExists) && self.report_waiting() {
+        self.next_heartbeat = Instant::now() + self.heartbeat_interval();
+        if err.has_code(Code::NodeExists) && self.report_waiting() {
             return;
         }
-        if err.is(Code::SessionExpired) {
+        if err.has_code(Code::SessionExpired) {
             self.caller.session = SessionId::NONE;
         }
 
-        let is_temporary = err.is_temporary() || err.is(Code::SessionExpired);
-        let code = err.reason().name;
+        let is_temporary = err.is_temporary() || err.has_code(Code::SessionExpired);
+        let code = err.details().name;
         let message = err.into_message();
         if is_temporary {
-            self.explain("problem", code, &message)
+            self.emit_error("problem", code, &message)
         } else {
-            self.end(code, &message)
+            self.finish(code, &message)
         }
     }
 
     /// Returns the session that holds a registration of the same instance, unless the tree would
     /// replace that registration.
-    fn obstacle(&self) -> Option<SessionId> {
+    fn blocking_session(&self) -> Option<SessionId> {
         let tree = self.server.node().local();
         let NewRegistration { path, data, .. } = &self.entry;
         let znode = tree.get(path.as_str())?;
@@ -409,38 +410,38 @@ impl Live {
     /// If an earlier registration of the same instance is in the way, emits `waiting` and returns
     /// `true`.
     fn report_waiting(&mut self) -> bool {
-        let Some(owner) = self.obstacle() else { return false };
+        let Some(owner) = self.blocking_session() else { return false };
         let path = &self.entry.path;
         let message = format!(
             "{path} is registered by session {owner}. If that is an earlier run of this program, this request replaces it as soon as \
              the session has been silent for its timeout. To replace it at once, deregister it with ?force=true"
         );
         let code = Code::NodeExists.name();
-        self.say("waiting", &json!({ "id": self.entry.id, "code": code, "message": message }));
+        self.emit("waiting", &json!({ "id": self.entry.id, "code": code, "message": message }));
 
         if !self.caller.session.is_none() {
             self.server.node().sessions().touch(self.caller.session);
         }
-        self.next_sign = Instant::now() + self.interval();
+        self.next_heartbeat = Instant::now() + self.heartbeat_interval();
         true
     }
 
     /// Renews the session and emits `alive`, or `problem` if the leader may not hear of the renewal
     /// in time.
-    async fn give_sign(&mut self) {
-        self.next_sign = Instant::now() + self.interval();
+    async fn heartbeat(&mut self) {
+        self.next_heartbeat = Instant::now() + self.heartbeat_interval();
         let node = self.server.node();
         node.sessions().touch(self.caller.session);
         let zxid = node.local().zxid().0;
-        match self.trouble().await {
-            None => self.say("alive", &json!({ "zxid": zxid })),
-            Some(reason) => self.explain("problem", "not_ready", &reason),
+        match self.renewal_problem().await {
+            None => self.emit("alive", &json!({ "zxid": zxid })),
+            Some(reason) => self.emit_error("problem", "not_ready", &reason),
         }
     }
 
     /// Returns the reason why the leader may not learn in time that the session is alive, if there
     /// is one.
-    async fn trouble(&self) -> Option<String> {
+    async fn renewal_problem(&self) -> Option<String> {
         let node = self.server.node();
         if let Err(reason) = node.readiness() {
             return Some(reason);
@@ -456,11 +457,11 @@ impl Live {
     }
 }
 
-impl Drop for Live {
+impl Drop for LiveRegistration {
     fn drop(&mut self) {
         if let Some(wire) = &self.wire {
             // The connection may be reused for other requests.
-            wire.end_when_silent(None);
+            wire.set_user_timeout(None);
         }
     }
 }

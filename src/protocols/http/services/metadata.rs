@@ -9,15 +9,15 @@ use utoipa::ToSchema;
 
 use roost_core::api::Encoding;
 use roost_core::policy::Reach;
-use roost_core::registry::{namespaced, own_directory};
+use roost_core::registry::{namespaced, native_directory};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, CreateMode, Op, Reply, ZnodePath};
 
 use super::NamespaceParams;
-use crate::http::dto::Text;
+use crate::http::dto::EncodedData;
 use crate::http::{
-    Asked, HttpResult, IfNoneMatch, RawData, Read, ReadParams, ServiceError, Url, answer, error,
-    read,
+    HttpResult, IfNoneMatch, PathParam, QueryRequest, RawData, ReadParams, ReadRequest,
+    ServiceError, answer, error, read,
 };
 use crate::services::write;
 
@@ -48,8 +48,8 @@ pub(crate) struct Metadata<'a> {
     zxid: u64,
 }
 
-fn path_of(namespace: &str, name: &str, revision: &str) -> Result<ZnodePath, ServiceError> {
-    Ok(own_directory(namespace, name, "metadata")?.child(revision)?)
+fn metadata_path(namespace: &str, name: &str, revision: &str) -> Result<ZnodePath, ServiceError> {
+    Ok(native_directory(namespace, name, "metadata")?.child(revision)?)
 }
 
 /// Stores a revision of a service's shared metadata. Revisions are permanent and immutable.
@@ -61,13 +61,13 @@ fn path_of(namespace: &str, name: &str, revision: &str) -> Result<ZnodePath, Ser
     responses((status = 201, description = "The revision has been stored", body = MetadataKept),
         (status = 200, description = "The revision exists already with this content", body = MetadataKept)))]
 pub(crate) async fn put_metadata(
-    Url((name, revision)): Url<(String, String)>,
-    Asked { server, caller, params }: Asked<NamespaceParams>,
+    PathParam((name, revision)): PathParam<(String, String)>,
+    QueryRequest { server, caller, params }: QueryRequest<NamespaceParams>,
     if_none_match: IfNoneMatch,
     RawData(data): RawData,
 ) -> HttpResult {
-    let create_only = if_none_match.is_for_new()?;
-    let path = path_of(&params.namespace, &name, &revision)?;
+    let create_only = if_none_match.is_create_only()?;
+    let path = metadata_path(&params.namespace, &name, &revision)?;
 
     // For a create-only write, always plan a create, so that the tree rejects it if the revision
     // exists.
@@ -79,20 +79,20 @@ pub(crate) async fn put_metadata(
             let message = format!(
                 "{path} exists with other content, and a revision never changes: store this content as a new revision"
             );
-            Err(ServiceError::because(Code::NodeExists, message))
+            Err(ServiceError::with_message(Code::NodeExists, message))
         }
         None => {
             let ops = tree.create_ops(&path, Some(data.clone()), CreateMode::Persistent);
-            Ok(write::together(ops))
+            Ok(write::combine_ops(ops))
         }
     };
 
     let settle = error::settle(create_only, &path);
     let (reply, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
-    let status = match write::last(reply) {
+    let status = match write::last_reply(reply) {
         Reply::Created { .. } => StatusCode::CREATED,
         Reply::Checked => StatusCode::OK,
-        _ => return Err(write::other_kind(zxid)),
+        _ => return Err(write::idempotency_key_mismatch(zxid)),
     };
     let revision = revision.as_str();
     let path = path.as_str();
@@ -105,24 +105,24 @@ pub(crate) async fn put_metadata(
     params(("revision" = String, Path, description = "The `metadata_revision` of an instance"), NamespaceParams, ReadParams),
     responses((status = 200, description = "The metadata", body = Metadata)))]
 pub(crate) async fn get_metadata(
-    Url((name, revision)): Url<(String, String)>,
-    Read { server, caller, params, fresh }: Read<NamespaceParams>,
+    PathParam((name, revision)): PathParam<(String, String)>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<NamespaceParams>,
 ) -> HttpResult {
-    let mut path = path_of(&params.namespace, &name, &revision)?;
-    read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+    let mut path = metadata_path(&params.namespace, &name, &revision)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
     let view = fresh.view(&server).await?;
 
     // Fall back to where Dubbo stores application metadata.
     if view.tree.get(path.as_str()).is_none() {
         let dubbo = ZnodePath::parse("/dubbo/metadata")?.child(&name)?.child(&revision)?;
         path = namespaced(&params.namespace, &dubbo)?;
-        read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+        read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
     }
 
-    let znode = read::readable(&view, path.as_str(), &caller)?;
-    let Text { data, encoding } = Text::of(znode.data());
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
+    let EncodedData { data, encoding } = EncodedData::new(znode.data());
     let zxid = view.tree.zxid();
     let revision = revision.as_str();
     let path = path.as_str();
-    read::answer(&view, &Metadata { name: &name, revision, path, data, encoding, zxid: zxid.0 })
+    read::respond(&view, &Metadata { name: &name, revision, path, data, encoding, zxid: zxid.0 })
 }

@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use utoipa::IntoParams;
 
 use roost_core::api::Registration;
-use roost_core::registry::own_directory;
+use roost_core::registry::native_directory;
 use roost_core::types::{PathError, ZnodePath};
 
 use super::error::ServiceError;
@@ -45,8 +45,8 @@ pub(crate) struct ServiceUrl {
 }
 
 impl ServiceUrl {
-    pub(crate) fn providers(&self) -> Result<ZnodePath, PathError> {
-        own_directory(&self.namespace, &self.name, "providers")
+    pub(crate) fn providers_path(&self) -> Result<ZnodePath, PathError> {
+        native_directory(&self.namespace, &self.name, "providers")
     }
 
     /// Returns the path of the instance in the URL, whichever layout it uses.
@@ -67,18 +67,18 @@ impl ServiceUrl {
         find_instance(&latest.tree, &caller.authority, namespace, name, id)
     }
 
-    fn consumer(&self) -> Result<ZnodePath, PathError> {
-        own_directory(&self.namespace, &self.name, "consumers")?.child(&self.id)
+    fn consumer_path(&self) -> Result<ZnodePath, PathError> {
+        native_directory(&self.namespace, &self.name, "consumers")?.child(&self.id)
     }
 
     /// Fills in a registration's service and namespace from the URL. Fails if the registration
     /// specifies different ones.
-    fn naming(self, registration: Registration) -> Result<Registration, ServiceError> {
+    fn apply_to(self, registration: Registration) -> Result<Registration, ServiceError> {
         if let Some(service) = registration.service.filter(|service| *service != self.name) {
             let message = format!("service is {service:?}, but the URL names {:?}", self.name);
             return Err(ServiceError::bad_arguments(message));
         }
-        let namespace = Some(one_namespace(self.namespace, registration.namespace)?);
+        let namespace = Some(resolve_namespace(self.namespace, registration.namespace)?);
         Ok(Registration { service: Some(self.name), namespace, ..registration })
     }
 }
@@ -90,8 +90,8 @@ async fn check_fields(
     registration: &Registration,
 ) -> Result<(), ServiceError> {
     match registration.more.keys().next() {
-        Some(unknown) if !server.node().cluster().has_later_member().await => {
-            let err = fields::unknown::<Registration>(unknown);
+        Some(unknown) if !server.node().cluster().has_newer_member().await => {
+            let err = fields::unknown_field_error::<Registration>(unknown);
             Err(ServiceError::bad_request(err.to_string()))
         }
         _ => Ok(()),
@@ -123,11 +123,11 @@ fn split_namespace<T: DeserializeOwned>(
         ));
     }
 
-    Ok((namespace, extract::read(Value::Object(body))?))
+    Ok((namespace, extract::deserialize_body(Value::Object(body))?))
 }
 
 /// Returns the namespace of a request. If the URL has one, the query or body may only repeat it.
-fn one_namespace(url: String, requested: Option<String>) -> Result<String, ServiceError> {
+fn resolve_namespace(url: String, requested: Option<String>) -> Result<String, ServiceError> {
     match requested.filter(|requested| !requested.is_empty()) {
         Some(requested) if !url.is_empty() && url != requested => {
             let message = format!("namespace is {requested:?}, but the URL names {url:?}");

@@ -14,9 +14,10 @@ use roost_core::types::{ZnodePath, Zxid};
 
 use super::{ServiceUrl, check_fields, split_namespace};
 use crate::http::{
-    Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Sent, ServiceError, Url, answer,
+    BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, PathParam, QueryRequest,
+    ServiceError, answer,
 };
-use crate::services::registration::{AllRegistered, NewRegistration, register_all};
+use crate::services::registration::{NewRegistration, RegistrationResult, register_all};
 use crate::services::{admin, registration, write};
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -62,17 +63,17 @@ async fn register_one(
     entry: NewRegistration,
     create_only: bool,
 ) -> HttpResult {
-    let entries = [entry.only_new(create_only)];
+    let entries = [entry.require_new(create_only)];
     let registered = register_all(server.node(), caller, &entries, None).await;
     let registered = if create_only {
-        registered.map_err(|err| err.unless_new(&entries[0].path))
+        registered.map_err(|err| err.for_create_only(&entries[0].path))
     } else {
         registered
     };
 
-    let AllRegistered { entries: outcomes, zxid, .. } = registered?;
+    let RegistrationResult { entries: outcomes, zxid, .. } = registered?;
     let (created, incarnation) =
-        outcomes.first().copied().ok_or_else(|| write::other_kind(zxid))?;
+        outcomes.first().copied().ok_or_else(|| write::idempotency_key_mismatch(zxid))?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     let [NewRegistration { service: name, id, path, .. }] = entries;
     let body = Registered { name, id, path: path.to_string(), incarnation, zxid: zxid.0 };
@@ -80,7 +81,7 @@ async fn register_one(
 }
 
 /// The hint for a client that sends `If-Match` with a registration request.
-const OWN: &str = "a registration belongs to its session, so nobody else replaces it";
+const IF_MATCH_HINT: &str = "a registration belongs to its session, so nobody else replaces it";
 
 /// Registers an instance. If the session has already registered it, its data is replaced.
 #[utoipa::path(post, path = "/v1/services/{name}/providers", tag = "services",
@@ -90,16 +91,16 @@ const OWN: &str = "a registration belongs to its session, so nobody else replace
     responses((status = 201, description = "The instance is registered", body = Registered),
         (status = 200, description = "The data of the registration have been replaced", body = Registered)))]
 pub(crate) async fn register_provider(
-    Url(url): Url<ServiceUrl>,
+    PathParam(url): PathParam<ServiceUrl>,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
-    Sent { server, caller, body }: Sent<Registration>,
+    BodyRequest { server, caller, body }: BodyRequest<Registration>,
 ) -> HttpResult {
-    if_match.refuse(OWN)?;
-    let create_only = if_none_match.is_for_new()?;
+    if_match.ensure_absent(IF_MATCH_HINT)?;
+    let create_only = if_none_match.is_create_only()?;
 
     check_fields(&server, &body).await?;
-    let entry = NewRegistration::of_provider(server.node(), url.naming(body)?).await?;
+    let entry = NewRegistration::for_provider(server.node(), url.apply_to(body)?).await?;
     register_one(&server, &caller, entry, create_only).await
 }
 
@@ -112,17 +113,17 @@ pub(crate) async fn register_provider(
     responses((status = 201, description = "The consumer is registered", body = Registered),
         (status = 200, description = "The data of the registration have been replaced", body = Registered)))]
 pub(crate) async fn register_consumer(
-    Url(url): Url<ServiceUrl>,
+    PathParam(url): PathParam<ServiceUrl>,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
-    Sent { server, caller, body }: Sent<RegisterConsumer>,
+    BodyRequest { server, caller, body }: BodyRequest<RegisterConsumer>,
 ) -> HttpResult {
-    if_match.refuse(OWN)?;
-    let create_only = if_none_match.is_for_new()?;
+    if_match.ensure_absent(IF_MATCH_HINT)?;
+    let create_only = if_none_match.is_create_only()?;
 
-    let path = url.consumer()?;
+    let path = url.consumer_path()?;
     let consumer = Consumer { metadata: body.metadata };
-    let entry = NewRegistration::of_consumer(url.name, path, &consumer)?;
+    let entry = NewRegistration::for_consumer(url.name, path, &consumer)?;
     register_one(&server, &caller, entry, create_only).await
 }
 
@@ -131,16 +132,18 @@ pub(crate) async fn register_consumer(
     params(("Roost-Session" = String, Header, description = "The session that owns the registrations")),
     request_body = Register,
     responses((status = 200, description = "All instances are registered", body = AllRegisteredBody)))]
-pub(crate) async fn register(Sent { server, caller, body }: Sent<Register>) -> HttpResult {
+pub(crate) async fn register(
+    BodyRequest { server, caller, body }: BodyRequest<Register>,
+) -> HttpResult {
     let mut entries = Vec::with_capacity(body.providers.len());
     let mut paths = BTreeSet::new();
     for (index, registration) in body.providers.into_iter().enumerate() {
-        check_fields(&server, &registration).await.map_err(|err| err.in_item(index))?;
-        let entry = NewRegistration::of_provider(server.node(), registration).await;
-        let entry = entry.map_err(|err| err.in_item(index))?;
+        check_fields(&server, &registration).await.map_err(|err| err.with_index(index))?;
+        let entry = NewRegistration::for_provider(server.node(), registration).await;
+        let entry = entry.map_err(|err| err.with_index(index))?;
         if !paths.insert(entry.path.clone()) {
             let message = format!("{} is in this request twice", entry.path);
-            return Err(ServiceError::bad_arguments(message).in_item(index));
+            return Err(ServiceError::bad_arguments(message).with_index(index));
         }
         entries.push(entry);
     }
@@ -148,7 +151,7 @@ pub(crate) async fn register(Sent { server, caller, body }: Sent<Register>) -> H
         return Err(ServiceError::bad_arguments("the list providers is empty"));
     }
 
-    let AllRegistered { entries: outcomes, zxid, .. } =
+    let RegistrationResult { entries: outcomes, zxid, .. } =
         register_all(server.node(), &caller, &entries, None).await?;
     let providers =
         entries.iter().zip(outcomes).map(|(entry, (created, incarnation))| OneRegistered {
@@ -174,8 +177,8 @@ pub(crate) struct DeregisterParams {
     params(DeregisterParams),
     responses((status = 200, description = "The registration has been removed", body = Done)))]
 pub(crate) async fn deregister_provider(
-    Url(url): Url<ServiceUrl>,
-    request: Asked<DeregisterParams>,
+    PathParam(url): PathParam<ServiceUrl>,
+    request: QueryRequest<DeregisterParams>,
     if_match: IfMatch,
 ) -> HttpResult {
     let path = url.find_provider(&request.server, &request.caller).await?;
@@ -187,19 +190,19 @@ pub(crate) async fn deregister_provider(
     params(DeregisterParams),
     responses((status = 200, description = "The registration has been removed", body = Done)))]
 pub(crate) async fn deregister_consumer(
-    Url(url): Url<ServiceUrl>,
-    request: Asked<DeregisterParams>,
+    PathParam(url): PathParam<ServiceUrl>,
+    request: QueryRequest<DeregisterParams>,
     if_match: IfMatch,
 ) -> HttpResult {
-    deregister_one(request, &if_match, url.consumer()?).await
+    deregister_one(request, &if_match, url.consumer_path()?).await
 }
 
 async fn deregister_one(
-    Asked { server, caller, params }: Asked<DeregisterParams>,
+    QueryRequest { server, caller, params }: QueryRequest<DeregisterParams>,
     if_match: &IfMatch,
     path: ZnodePath,
 ) -> HttpResult {
-    if_match.refuse(OWN)?;
+    if_match.ensure_absent(IF_MATCH_HINT)?;
     answer::done(registration::deregister(server.node(), caller, path, params.force).await?)
 }
 
@@ -218,7 +221,7 @@ pub(crate) struct DeregisterInNamespace {
 #[utoipa::path(post, path = "/v1/deregister", tag = "services", request_body = DeregisterInNamespace,
     responses((status = 200, description = "The registrations have been removed", body = Deregistered)))]
 pub(crate) async fn deregister(
-    Sent { server, caller, body }: Sent<Map<String, Value>>,
+    BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
     let deregistered = admin::deregister_many(server.node(), caller, &namespace, body).await?;

@@ -8,20 +8,22 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::ToSchema;
 
-use roost_cluster::node::{Consistency, Delivery, Recent, ResetReason, Subscription};
+use roost_cluster::node::{Consistency, Delivery, RecentChange, ResetReason, Subscription};
 use roost_core::access::Right;
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
-use roost_core::registry::{Layouts, List, noted_at};
+use roost_core::registry::{Layouts, List, health_record_target};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, Code, EventKind, Perms, Zxid, hash};
 use roost_core::watch::Message;
 
 use super::json::ServiceDelta;
-use crate::http::events::{EventSource, events_of, put, write_event, write_progress, write_reset};
-use crate::http::long_reads::UnreadAnswer;
+use crate::http::events::{
+    EventSource, append_fmt, stream_events, write_event, write_progress, write_reset,
+};
+use crate::http::long_reads::PendingResponse;
 use crate::http::{Caller, HttpResult, HttpServer, Json, LastEventId, ServiceError, in_range};
-use crate::services::discovery::delta::{Past, describes_layout, tells_whose};
-use crate::services::discovery::{Selection, ServiceView, layouts, view};
+use crate::services::discovery::delta::{RecentChanges, affects_membership, is_layout_policy};
+use crate::services::discovery::{Selection, ServiceView, layout_watch, view};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct WatchServices {
@@ -74,17 +76,17 @@ pub(crate) async fn watch_services(
 
     let tree = server.node().local();
     let mut services = Vec::with_capacity(body.services.len());
-    let mut watched = vec![layouts()];
+    let mut watched = vec![layout_watch()];
     let mut lists = Vec::new();
     for WatchedService { name, namespace, since } in body.services {
-        let selection = Selection::of(&namespace, &name).resolved(&tree);
-        view::admit_follower(server.node(), &caller, &tree, &selection, Right::Follow)?;
+        let selection = Selection::new(&namespace, &name).resolve(&tree);
+        view::authorize_subscriber(server.node(), &caller, &tree, &selection, Right::Follow)?;
         // Reject a name that is invalid in every layout, because it could never have instances.
         tree.layouts().instance_lists(&namespace, &name)?;
-        watched.extend(selection.watched());
+        watched.extend(selection.watches());
         lists.extend(selection.lists(&tree).into_iter().map(|(path, _)| path));
-        match ServiceView::of(&tree, &caller.authority, selection.clone()) {
-            Err(err) if !err.is(Code::NoNode) => return Err(err),
+        match ServiceView::new(&tree, &caller.authority, selection.clone()) {
+            Err(err) if !err.has_code(Code::NoNode) => return Err(err),
             _ => services.push((selection, last_event_id.or(since).map(Zxid))),
         }
     }
@@ -95,25 +97,25 @@ pub(crate) async fn watch_services(
     let resume_from = all_seen.and_then(|zxids| zxids.into_iter().min());
     let subscription =
         server.node().subscribe_by_snapshot(watched, &lists, resume_from, caller.turn())?;
-    let subscription = subscription.of(&caller.authority)?;
+    let subscription = subscription.with_client(&caller.authority)?;
 
-    let stream = Stream {
+    let stream = ServicesStream {
         server: server.clone(),
         subscription,
         authority: Arc::from(caller.authority),
         services,
         layouts: tree.layouts().clone(),
-        is_described: false,
-        has_begun: false,
+        uses_custom_layout: false,
+        has_started: false,
         unsent: None,
         changed: Vec::new(),
     };
-    Ok(events_of(Vec::new(), stream, server.stop().clone()))
+    Ok(stream_events(Vec::new(), stream, server.stop().clone()))
 }
 
 /// The event source of a multi-service stream. It consumes changes only as fast as the client
 /// reads.
-struct Stream {
+struct ServicesStream {
     server: HttpServer,
     subscription: Subscription,
     authority: Arc<[AclId]>,
@@ -122,31 +124,33 @@ struct Stream {
     /// The layouts that the subscription's watches were derived from.
     layouts: Layouts,
     /// Whether the stream has sent an instance in a custom layout, which a `layout` policy defines.
-    is_described: bool,
+    uses_custom_layout: bool,
     /// Whether the initial events have been started.
-    has_begun: bool,
+    has_started: bool,
 
     /// The initial events that remain to be sent, at the start or after a reset.
-    unsent: Option<UnreadAnswer<Unsent>>,
+    unsent: Option<PendingResponse<PendingServices>>,
     /// The registrations that have changed since the last event.
-    changed: Vec<Recent>,
+    changed: Vec<RecentChange>,
 }
 
 /// Services that remain to be sent from one version of the tree, one event at a time.
-struct Unsent {
+struct PendingServices {
     tree: Arc<Tree>,
 
     /// Indexes into the stream's `services`.
     services: VecDeque<usize>,
     /// The changes since the client's oldest `since`, or `None` if they are not known.
-    past: Option<Past>,
+    past: Option<RecentChanges>,
 }
 
-impl EventSource for Stream {
+impl EventSource for ServicesStream {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
         if let Some(mut pending) = self.unsent.take() {
             // A client that reads too slowly is disconnected. It reconnects and resumes.
-            let Ok(has_more) = pending.write(|unsent| self.send(unsent, out)) else { return false };
+            let Ok(has_more) = pending.write(|unsent| self.write_next_service(unsent, out)) else {
+                return false;
+            };
             self.unsent = has_more.then_some(pending);
             return true;
         }
@@ -159,10 +163,10 @@ impl EventSource for Stream {
         }
 
         match delivery {
-            Delivery::Snapshot { tree, reset } => return self.begin(tree, reset, out),
+            Delivery::Snapshot { tree, reset } => return self.start_snapshot(tree, reset, out),
             Delivery::Messages { messages, upto, tree } => {
                 let tree = tree.as_deref();
-                if !self.note(&messages, tree) {
+                if !self.record_changes(&messages, tree) {
                     return false;
                 }
                 // Without a tree, more changes follow, and all of them are sent together.
@@ -170,20 +174,20 @@ impl EventSource for Stream {
                     self.write_changes(tree, upto, out).await;
                 }
             }
-            Delivery::Idle { upto } if self.has_begun => write_progress(out, upto),
+            Delivery::Idle { upto } if self.has_started => write_progress(out, upto),
             // Progress cannot be reported yet, so keep the connection alive with a comment.
-            Delivery::Idle { .. } => put(out, format_args!(":\n\n")),
+            Delivery::Idle { .. } => append_fmt(out, format_args!(":\n\n")),
         }
         true
     }
 }
 
-impl Stream {
+impl ServicesStream {
     /// Returns whether the client's current grants still allow it to watch all of the services.
     fn is_permitted(&self) -> bool {
         let tree = self.server.node().local();
         let is_denied = |(selection, _): &(Selection, Option<Zxid>)| {
-            view::not_permitted(&tree, &self.authority, selection, Right::Follow).is_some()
+            view::find_denied_path(&tree, &self.authority, selection, Right::Follow).is_some()
         };
         !tree.access().are_logins_required() || !self.services.iter().any(is_denied)
     }
@@ -191,18 +195,23 @@ impl Stream {
     /// Queues an event for every service in `tree`, at the start of the stream and after a reset.
     /// Returns `false` if the watches no longer cover the services, in which case the client must
     /// reconnect and resume.
-    fn begin(&mut self, tree: Arc<Tree>, reset: Option<ResetReason>, out: &mut Vec<u8>) -> bool {
+    fn start_snapshot(
+        &mut self,
+        tree: Arc<Tree>,
+        reset: Option<ResetReason>,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let zxid = tree.zxid();
         let has_moved = |(selection, _): &(Selection, Option<Zxid>)| {
-            selection.clone().resolved(&tree).applications != selection.applications
+            selection.clone().resolve(&tree).applications != selection.applications
         };
-        if self.services.iter().any(has_moved) || self.follow_layouts(&tree) {
+        if self.services.iter().any(has_moved) || self.update_layouts(&tree) {
             return false;
         }
 
-        self.is_described |=
-            self.services.iter().any(|(selection, _)| selection.is_described(&tree));
-        self.has_begun = true;
+        self.uses_custom_layout |=
+            self.services.iter().any(|(selection, _)| selection.has_custom_layout(&tree));
+        self.has_started = true;
         self.changed.clear();
         if reset.is_some() {
             for (_, since) in &mut self.services {
@@ -214,7 +223,7 @@ impl Stream {
         let oldest = self.services.iter().filter_map(|(_, since)| *since).min();
         let past = oldest.filter(|since| *since <= zxid).and_then(|since| {
             let is_instances = |list: &List<'_>| list.category.is_instances();
-            Past::since(self.server.node(), &tree, since, is_instances)
+            RecentChanges::since(self.server.node(), &tree, since, is_instances)
         });
         let gap = match oldest {
             Some(since) if since > zxid => Some(ResetReason::NotReached),
@@ -226,23 +235,24 @@ impl Stream {
         }
 
         let services = (0..self.services.len()).collect();
-        self.unsent = Some(UnreadAnswer::new(Unsent { tree, services, past }));
+        self.unsent = Some(PendingResponse::new(PendingServices { tree, services, past }));
         true
     }
 
     /// Switches to the layouts of `tree`. Returns `true` if the watches may no longer cover the
     /// services: a `layout` policy has changed, and one of the services has or had instances in a
     /// custom layout.
-    fn follow_layouts(&mut self, tree: &Tree) -> bool {
+    fn update_layouts(&mut self, tree: &Tree) -> bool {
         if self.layouts == *tree.layouts() {
             return false;
         }
         self.layouts = tree.layouts().clone();
-        self.is_described || self.services.iter().any(|(selection, _)| selection.is_described(tree))
+        self.uses_custom_layout
+            || self.services.iter().any(|(selection, _)| selection.has_custom_layout(tree))
     }
 
     /// Writes the event for the next pending service. Returns whether more services remain.
-    fn send(&mut self, unsent: &mut Unsent, out: &mut Vec<u8>) -> bool {
+    fn write_next_service(&mut self, unsent: &mut PendingServices, out: &mut Vec<u8>) -> bool {
         let next = unsent.services.pop_front().and_then(|index| self.services.get_mut(index));
         let Some((selection, since)) = next else { return false };
         let is_last = unsent.services.is_empty();
@@ -252,12 +262,12 @@ impl Stream {
         if is_last {
             // Only the last event has an ID. A client that disconnects earlier must not resume past
             // services that it has not received.
-            put(out, format_args!("id: {zxid}\n"));
+            append_fmt(out, format_args!("id: {zxid}\n"));
         }
 
         let after_id = out.len();
-        let service = ServiceView::followed(&unsent.tree, &self.authority, selection.clone());
-        let caught_up_to = known_after(&service, zxid);
+        let service = ServiceView::for_subscriber(&unsent.tree, &self.authority, selection.clone());
+        let caught_up_to = position_after(&service, zxid);
         write_service(out, (service, selection), *since, unsent.past.as_ref(), zxid);
         *since = caught_up_to;
 
@@ -273,21 +283,21 @@ impl Stream {
 
     /// Records which registrations `messages` have changed. Returns `false` if the watches no
     /// longer cover the services.
-    fn note(&mut self, messages: &[Message], tree: Option<&Tree>) -> bool {
+    fn record_changes(&mut self, messages: &[Message], tree: Option<&Tree>) -> bool {
         let current = self.server.node().local();
         let current = tree.unwrap_or(&current);
 
         for message in messages {
             for (_, event) in message.events() {
-                if tells_whose(&event.path, current.layouts()) {
-                    if describes_layout(&event.path) && !self.follow_layouts(current) {
+                if affects_membership(&event.path, current.layouts()) {
+                    if is_layout_policy(&event.path) && !self.update_layouts(current) {
                         continue;
                     }
                     return false;
                 }
 
                 // A system znode about an instance counts as a change to that instance.
-                let instance_path = noted_at(event.path.as_str());
+                let instance_path = health_record_target(event.path.as_str());
                 if instance_path.is_some() && event.kind == EventKind::Deleted {
                     // These system znodes are deleted together with their instance.
                     continue;
@@ -295,12 +305,12 @@ impl Stream {
 
                 let path = instance_path.unwrap_or_else(|| event.path.clone());
                 let Some((list, _)) = current.layouts().entry_at(&path) else { continue };
-                self.is_described |= current.layouts().read_since(list.layout) > Zxid(0);
+                self.uses_custom_layout |= current.layouts().read_since(list.layout) > Zxid(0);
 
                 if permits(&event.parent_acl, &self.authority, Perms::READ) {
                     let zxid = message.change.zxid();
                     let is_silent = event.is_silent;
-                    self.changed.push(Recent { zxid, path, is_silent });
+                    self.changed.push(RecentChange { zxid, path, is_silent });
                 }
             }
         }
@@ -310,29 +320,29 @@ impl Stream {
     /// Writes one event for each changed service. Clients that see the same content share the
     /// encoded event.
     async fn write_changes(&mut self, tree: &Tree, upto: Zxid, out: &mut Vec<u8>) {
-        let past = Past { changes: std::mem::take(&mut self.changed), is_complete: true };
+        let past = RecentChanges { changes: std::mem::take(&mut self.changed), is_complete: true };
         let lists = past.changes.iter().filter_map(|change| {
             Some((tree.layouts().list_at(change.path.parent_str()?)?, change))
         });
-        let lists: Vec<(List<'_>, &Recent)> = lists.collect();
+        let lists: Vec<(List<'_>, &RecentChange)> = lists.collect();
 
         let mut events = Vec::new();
         for (selection, since) in &mut self.services {
-            let of_service = lists.iter().filter(|(list, _)| selection.has(list));
-            let changes: Vec<&Recent> = of_service.map(|(_, change)| *change).collect();
+            let of_service = lists.iter().filter(|(list, _)| selection.includes_list(list));
+            let changes: Vec<&RecentChange> = of_service.map(|(_, change)| *change).collect();
             let Some(to) = changes.iter().map(|change| change.zxid).max() else { continue };
             // Policies on subscriptions are not checked again: a new policy applies only to new
             // streams.
-            let service = ServiceView::of(tree, &self.authority, selection.clone());
-            let since = std::mem::replace(since, known_after(&service, to));
+            let service = ServiceView::new(tree, &self.authority, selection.clone());
+            let since = std::mem::replace(since, position_after(&service, to));
 
             let visibility = tree.visibility(&self.authority, &selection.namespace);
             let key = (hash(&(&*selection, since, visibility)), to.0);
             let encode = || {
                 let mut event = Vec::new();
-                let is_deleted = service.as_ref().is_err_and(|err| err.is(Code::NoNode));
+                let is_deleted = service.as_ref().is_err_and(|err| err.has_code(Code::NoNode));
                 if is_deleted && since.is_some() {
-                    let delta = ServiceDelta::end(selection, since, to, &changes);
+                    let delta = ServiceDelta::for_deleted_service(selection, since, to, &changes);
                     write_event(&mut event, "delta", &delta);
                 } else {
                     write_service(&mut event, (service, selection), since, Some(&past), to);
@@ -343,7 +353,7 @@ impl Stream {
             let cache = &self.server.0.lists;
             events.push(match cache.get(key) {
                 Some(event) => event,
-                None => cache.make(key, past.changes.len(), encode).await,
+                None => cache.build(key, past.changes.len(), encode).await,
             });
         }
 
@@ -357,22 +367,22 @@ impl Stream {
         for event in &events {
             out.extend_from_slice(event);
         }
-        put(out, format_args!("id: {upto}\n"));
+        append_fmt(out, format_args!("id: {upto}\n"));
         out.extend_from_slice(&last);
     }
 }
 
-type FollowedService<'a> = Result<ServiceView<'a>, ServiceError>;
+type ServiceResult<'a> = Result<ServiceView<'a>, ServiceError>;
 
 /// Returns the zxid up to which a client has a service's changes, after an event that covers them
 /// up to `to`. Returns `None` if the client may not watch the service.
 ///
 /// This is the service's last change rather than `to`, so that clients that started at different
 /// zxids converge, and can share later events.
-fn known_after(service: &FollowedService<'_>, to: Zxid) -> Option<Zxid> {
+fn position_after(service: &ServiceResult<'_>, to: Zxid) -> Option<Zxid> {
     match service {
-        Ok(service) => Some(service.state(true).0),
-        Err(err) => err.is(Code::NoNode).then_some(to),
+        Ok(service) => Some(service.revision_and_checksum(true).0),
+        Err(err) => err.has_code(Code::NoNode).then_some(to),
     }
 }
 
@@ -380,9 +390,9 @@ fn known_after(service: &FollowedService<'_>, to: Zxid) -> Option<Zxid> {
 /// has not changed.
 fn write_service(
     out: &mut Vec<u8>,
-    (service, selection): (FollowedService<'_>, &Selection),
+    (service, selection): (ServiceResult<'_>, &Selection),
     since: Option<Zxid>,
-    past: Option<&Past>,
+    past: Option<&RecentChanges>,
     to: Zxid,
 ) {
     match service {
@@ -392,8 +402,8 @@ fn write_service(
                 write_event(out, if delta.full { "snapshot" } else { "delta" }, &delta);
             }
         }
-        Err(err) if err.is(Code::NoNode) => {
-            write_event(out, "snapshot", &ServiceDelta::nothing(selection, since, to));
+        Err(err) if err.has_code(Code::NoNode) => {
+            write_event(out, "snapshot", &ServiceDelta::empty(selection, since, to));
         }
         Err(_) => {
             let Selection { service, namespace, .. } = selection;

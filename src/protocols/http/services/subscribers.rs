@@ -7,15 +7,15 @@ use futures::future::join_all;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use roost_cluster::node::{Happened, Happening};
+use roost_cluster::node::{Happened, HistoryEntry};
 use roost_core::access::Right;
 use roost_core::limits::SUBSCRIBED_LISTS_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath};
 
 use super::NamespaceParams;
-use crate::http::history::is_shown;
-use crate::http::{HttpResult, Read, ReadParams, ServiceError, Url, read};
+use crate::http::history::may_see_history;
+use crate::http::{HttpResult, PathParam, ReadParams, ReadRequest, ServiceError, read};
 use crate::services::discovery::{Selection, ServiceView, view};
 use crate::services::incidents::Callers;
 
@@ -67,21 +67,22 @@ pub(crate) struct Subscriber<'a> {
     params(NamespaceParams, ReadParams),
     responses((status = 200, description = "The subscribers", body = Subscribers)))]
 pub(crate) async fn get_subscribers(
-    Url(name): Url<String>,
-    Read { server, caller, params, fresh }: Read<NamespaceParams>,
+    PathParam(name): PathParam<String>,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<NamespaceParams>,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
     let tree = &view.tree;
     let zxid = view.tree.zxid();
-    let selection = Selection::of(&params.namespace, &name);
-    view::admit_follower(server.node(), &caller, tree, &selection, Right::Read)?;
-    let lists = ServiceView::of(tree, &caller.authority, selection)?.followed_lists();
+    let selection = Selection::new(&params.namespace, &name);
+    view::authorize_subscriber(server.node(), &caller, tree, &selection, Right::Read)?;
+    let lists = ServiceView::new(tree, &caller.authority, selection)?.subscribed_lists();
     if lists.is_empty() {
-        return Err(ServiceError::code(Code::NoNode).at(zxid));
+        return Err(ServiceError::from_code(Code::NoNode).with_zxid(zxid));
     }
 
     let queried = lists.iter().take(SUBSCRIBED_LISTS_MAX);
-    let found = join_all(queried.map(|list| server.node().watching().followers(list))).await;
+    let found =
+        join_all(queried.map(|list| server.node().watching().child_subscribers(list))).await;
     let mut body = Subscribers {
         revision: 0,
         subscribers: Vec::new(),
@@ -94,12 +95,12 @@ pub(crate) async fn get_subscribers(
     let hosts =
         found.iter().flat_map(|found| &found.all).filter_map(|client| client.address.as_deref());
     let hosts: BTreeSet<&str> = hosts.filter(|_| sees_addresses).collect();
-    let callers = Callers::on(tree, &caller.authority, &server.0.glances, &hosts);
+    let callers = Callers::new(tree, &caller.authority, &server.0.overviews, &hosts);
     let (history, _) = server.node().monitoring().history();
 
     for (list, found) in lists.into_iter().zip(&found) {
-        let changed_zxid = changed_at(tree, list);
-        let is_shown = is_shown(tree, &caller.authority, list);
+        let changed_zxid = last_change_zxid(tree, list);
+        let is_shown = may_see_history(tree, &caller.authority, list);
         let history = history.iter().map(Arc::as_ref);
         let history =
             history.filter(|happening| is_shown && happening.list == *list).collect::<Vec<_>>();
@@ -123,8 +124,10 @@ pub(crate) async fn get_subscribers(
                 node: subscriber.node,
                 session: subscriber.session.map(|session| session.to_string()),
                 address: subscriber.address.clone().filter(|_| sees_addresses),
-                runs: callers
-                    .names(subscriber.session, subscriber.address.as_deref().filter(is_alone)),
+                runs: callers.service_names(
+                    subscriber.session,
+                    subscriber.address.as_deref().filter(is_alone),
+                ),
                 upto: subscriber.upto.0,
                 has_seen: subscriber.upto.0 >= changed_zxid,
             }),
@@ -133,29 +136,29 @@ pub(crate) async fn get_subscribers(
 
     body.unknown.sort_unstable();
     body.unknown.dedup();
-    read::answer(&view, &body)
+    read::respond(&view, &body)
 }
 
 /// Returns the time of the last change up to the zxid `upto`. `history` is sorted newest first.
-fn list_at_ms(history: &[&Happening], upto: u64) -> Option<u64> {
+fn list_at_ms(history: &[&HistoryEntry], upto: u64) -> Option<u64> {
     history.iter().find(|happening| happening.zxid <= upto).map(|happening| happening.at_ms)
 }
 
 /// Returns the IDs of the instances that were removed or died after the zxid `upto`, and have not
 /// returned.
-fn gone_since(history: &[&Happening], upto: u64) -> Vec<String> {
+fn gone_since(history: &[&HistoryEntry], upto: u64) -> Vec<String> {
     let later = history.iter().take_while(|happening| happening.zxid > upto);
     let changes = later.flat_map(|happening| happening.ids.iter().map(|id| (id, happening.what)));
 
     // Only an instance's last change counts, because it may have returned.
     let mut seen = BTreeSet::new();
     let latest = changes.filter(|(id, _)| seen.insert(*id));
-    let gone = latest.filter(|(_, what)| what.is_end() || *what == Happened::Died);
+    let gone = latest.filter(|(_, what)| what.is_departure() || *what == Happened::Died);
     gone.map(|(id, _)| id.clone()).take(GONE_MAX).collect()
 }
 
 /// Returns the zxid of the last change to a list or any of its entries.
-fn changed_at(tree: &Tree, list: &ZnodePath) -> u64 {
+fn last_change_zxid(tree: &Tree, list: &ZnodePath) -> u64 {
     let Some(znode) = tree.get(list.as_str()) else { return 0 };
     let entries = znode.children().filter_map(|path| tree.get(path.as_str()));
     entries.map(|znode| znode.stat().mzxid.0).fold(znode.stat().pzxid.0, u64::max)
@@ -167,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_stale_list_still_has_instances_that_are_gone() {
-        let happening = |zxid: u64, what: Happened, ids: &[&str]| Happening {
+        let happening = |zxid: u64, what: Happened, ids: &[&str]| HistoryEntry {
             zxid,
             at_ms: zxid * 1_000,
             list: ZnodePath::parse("/services/web/providers").unwrap(),
@@ -185,7 +188,7 @@ mod tests {
             happening(7, Happened::Left, &["back", "gone"]),
             happening(5, Happened::Expired, &["before"]),
         ];
-        let history: Vec<&Happening> = all.iter().collect();
+        let history: Vec<&HistoryEntry> = all.iter().collect();
 
         assert_eq!(gone_since(&history, 6), ["dead", "gone"]);
         assert_eq!((list_at_ms(&history, 6), list_at_ms(&history, 4)), (Some(5_000), None));

@@ -9,18 +9,19 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use roost_cluster::node::Zxids;
+use roost_cluster::node::ZxidStream;
 use roost_core::access::Right;
 use roost_core::api::{ServiceVersion, Versions};
 use roost_core::limits::{SERVICES_PER_REQUEST_MAX, STREAM_SILENCE_MS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Zxid};
 
-use super::json::sign_text;
-use crate::http::events::{EventSource, events_of, put, write_event};
-use crate::http::extract::query;
+use super::json::format_checksum;
+use crate::http::events::{EventSource, append_fmt, stream_events, write_event};
+use crate::http::extract::parse_query;
 use crate::http::{
-    Caller, HttpResult, HttpServer, Json, Read, ReadParams, ServiceError, fields, in_range, read,
+    Caller, HttpResult, HttpServer, Json, ReadParams, ReadRequest, ServiceError, fields, in_range,
+    read,
 };
 use crate::services::discovery::{Selection, ServiceView, view};
 
@@ -36,10 +37,10 @@ pub(crate) struct Version {
 pub(crate) async fn get_version(server: HttpServer, uri: Uri) -> HttpResult {
     // There is no `Caller` extractor here: this needs no permission, and must also work for clients
     // whose tokens have expired.
-    let params: ReadParams = query(&uri, fields::of_query)?;
+    let params: ReadParams = parse_query(&uri, fields::from_query)?;
     let view = params.view(&server).await?;
     let zxid = view.tree.zxid();
-    read::answer(&view, &Version { zxid: zxid.0 })
+    read::respond(&view, &Version { zxid: zxid.0 })
 }
 
 /// Streams the version of the entire state as server-sent events. Changes in quick succession may
@@ -49,11 +50,11 @@ pub(crate) async fn get_version(server: HttpServer, uri: Uri) -> HttpResult {
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch_version(server: HttpServer) -> HttpResult {
     let events = VersionEvents { zxids: server.node().watching().zxids(), last: Zxid(0) };
-    Ok(events_of(Vec::new(), events, server.stop().clone()))
+    Ok(stream_events(Vec::new(), events, server.stop().clone()))
 }
 
 struct VersionEvents {
-    zxids: Zxids,
+    zxids: ZxidStream,
     last: Zxid,
 }
 
@@ -65,7 +66,7 @@ impl EventSource for VersionEvents {
             let Some(zxid) = next else { return false };
             self.last = zxid;
         }
-        put(out, format_args!("id: {}\n", self.last));
+        append_fmt(out, format_args!("id: {}\n", self.last));
         write_event(out, "version", &Version { zxid: self.last.0 });
         true
     }
@@ -87,7 +88,7 @@ pub(crate) struct AskVersions {
     request_body = AskVersions,
     responses((status = 200, description = "The revision and sign of each service", body = Versions)))]
 pub(crate) async fn versions(
-    Read { server, caller, fresh, .. }: Read,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
     Json(body): Json<AskVersions>,
 ) -> HttpResult {
     in_range("the number of services", body.services.len(), 0..=SERVICES_PER_REQUEST_MAX)?;
@@ -103,12 +104,12 @@ pub(crate) async fn versions(
             ..Selection::default()
         };
         selection.check_layout(&view.tree)?;
-        match version(&server, &caller, &view.tree, selection) {
+        match service_version(&server, &caller, &view.tree, selection) {
             Ok(version) => {
                 versions.insert(name.clone(), version);
             }
-            Err(err) if err.is(Code::NoNode) => {}
-            Err(err) if err.is(Code::NoAuth) => {
+            Err(err) if err.has_code(Code::NoNode) => {}
+            Err(err) if err.has_code(Code::NoAuth) => {
                 refused.insert(name.clone(), err.into_message());
             }
             Err(err) => return Err(err),
@@ -116,16 +117,17 @@ pub(crate) async fn versions(
     }
 
     let zxid = view.tree.zxid();
-    read::answer(&view, &Versions { versions, refused, zxid: zxid.0 })
+    read::respond(&view, &Versions { versions, refused, zxid: zxid.0 })
 }
 
-fn version(
+fn service_version(
     server: &HttpServer,
     caller: &Caller,
     tree: &Tree,
     selection: Selection,
 ) -> Result<ServiceVersion, ServiceError> {
-    view::admit_follower(server.node(), caller, tree, &selection, Right::Read)?;
-    let (revision, sign) = ServiceView::of(tree, &caller.authority, selection)?.state(true);
-    Ok(ServiceVersion { revision: revision.0, sign: sign_text(sign) })
+    view::authorize_subscriber(server.node(), caller, tree, &selection, Right::Read)?;
+    let (revision, sign) =
+        ServiceView::new(tree, &caller.authority, selection)?.revision_and_checksum(true);
+    Ok(ServiceVersion { revision: revision.0, sign: format_checksum(sign) })
 }

@@ -1,10 +1,10 @@
 use serde_json::{Value, json};
 
-use super::{Bed, event};
+use super::{TestApi, next_event};
 
 #[tokio::test]
 async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     for path in ["/v1/znodes/p", "/v1/znodes/p/a"] {
         assert_eq!(api.post(path, "").await.status, 201);
     }
@@ -13,8 +13,9 @@ async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
     let since = api.get("/v1/poll?watch=data:/p").await.json()["zxid"].as_u64().unwrap();
     let mut streams = Vec::new();
     for watch in watches {
-        let response =
-            api.raw(&format!("GET /v1/watch?watch={watch}&since={since}"), &[], "").await;
+        let response = api
+            .send_streaming(&format!("GET /v1/watch?watch={watch}&since={since}"), &[], "")
+            .await;
         assert_eq!(response.status(), 200);
         streams.push(response.into_body().into_data_stream());
     }
@@ -32,7 +33,7 @@ async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
         let mut paths = Vec::new();
         let mut buffer = String::new();
         loop {
-            let (kind, id, data) = event(&mut stream, &mut buffer).await;
+            let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
             if kind == "progress" && id >= Some(last) {
                 break;
             }
@@ -50,8 +51,8 @@ async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
 #[tokio::test]
 async fn anonymous_clients_are_at_risk_without_a_grant() {
     const ROOT: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let api = Bed::new().await;
-    let (session, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (session, token) = api.open_session().await;
     let registered = api.register(&token, "web", json!({"host": "10.0.0.9", "port": 80})).await;
     assert_eq!(registered.status, 201);
 
@@ -74,7 +75,7 @@ async fn anonymous_clients_are_at_risk_without_a_grant() {
 #[tokio::test]
 async fn clients_that_depend_on_a_user_group_or_grant_are_listed() {
     const ROOT: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let put = async |resource: &str, body: Value| {
         let response =
             api.send(&format!("PUT /v1/access/{resource}"), &ROOT, body.to_string()).await;
@@ -84,7 +85,7 @@ async fn clients_that_depend_on_a_user_group_or_grant_are_listed() {
     put("grants/g", json!({"may": "register", "pattern": "/services/**", "to": ["group:apps"]}))
         .await;
 
-    let (session, token) = api.session().await;
+    let (session, token) = api.open_session().await;
     let ann = [("authorization", "Basic YW5uOmNvcnJlY3QgaG9yc2U="), ("roost-session", &token)];
     let provider = json!({"id": "a", "host": "10.0.0.9", "port": 80}).to_string();
     let registered = api.send("POST /v1/services/web/providers", &ann, provider).await;
@@ -116,10 +117,10 @@ async fn clients_that_depend_on_a_user_group_or_grant_are_listed() {
 
 #[tokio::test]
 async fn an_anonymous_reader_is_listed_while_it_reads() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let listed = async || api.get("/v1/access/clients").await.json()["clients"].clone();
 
-    let stream = api.raw("GET /v1/version/watch", &[], "").await;
+    let stream = api.send_streaming("GET /v1/version/watch", &[], "").await;
     let reader =
         json!({"session": null, "address": "127.0.0.1", "ephemerals": [], "at_risk": true});
     assert_eq!(listed().await, json!([&reader]));

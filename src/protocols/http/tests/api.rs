@@ -22,17 +22,17 @@ use roost_cluster::node::Node;
 use roost_cluster::peer::MemoryLinks;
 use roost_core::tree::Tree;
 
-use super::hostile::hostile;
+use super::hostile::make_hostile;
 use crate::http::serve;
 use crate::http::tests::requests::{Request, lines, operations};
 
 /// The default number of fuzzed requests per run. Set `ROOST_API_CASES` for more.
 const HOSTILE_CASES: u64 = 1_500;
 /// The status codes that `docs/HTTP.md` lists for client errors.
-const REFUSALS: [u16; 10] = [400, 401, 403, 404, 405, 409, 410, 412, 413, 429];
+const CLIENT_ERRORS: [u16; 10] = [400, 401, 403, 404, 405, 409, 410, 412, 413, 429];
 
 /// Two nodes that have not joined a cluster. The first one serves the HTTP API.
-struct Bed {
+struct TestApi {
     nodes: [Node; 2],
     address: SocketAddr,
     http: Client,
@@ -44,8 +44,8 @@ struct Bed {
     serving: JoinHandle<std::io::Result<()>>,
 }
 
-impl Bed {
-    async fn new() -> Bed {
+impl TestApi {
+    async fn new() -> TestApi {
         let links = MemoryLinks::default();
         let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
 
@@ -59,7 +59,7 @@ impl Bed {
         let document = http.get(format!("http://{address}/openapi.json")).send().await.unwrap();
         let document = document.json().await.unwrap();
         let validators = Mutex::default();
-        Bed { nodes, address, http, document, validators, stop, serving }
+        TestApi { nodes, address, http, document, validators, stop, serving }
     }
 
     async fn send(&self, call: &Call) -> Response {
@@ -119,12 +119,12 @@ impl Bed {
             return Value::Null;
         }
         let body: Value = serde_json::from_slice(&body).unwrap();
-        let errors = self.errors(&content["schema"], &body);
+        let errors = self.validate(&content["schema"], &body);
         assert!(errors.is_empty(), "{call:?}: {status} {body}: {errors:?}");
         body
     }
 
-    fn errors(&self, schema: &Value, body: &Value) -> Vec<String> {
+    fn validate(&self, schema: &Value, body: &Value) -> Vec<String> {
         let compile = || {
             let mut root = self.document.clone();
             for (name, value) in schema.as_object().unwrap() {
@@ -157,7 +157,7 @@ pub(super) struct Call {
 
 impl Call {
     /// Parses a line such as `put /v1/znodes/a text`.
-    fn of(line: &str, document: &Value) -> Call {
+    fn parse(line: &str, document: &Value) -> Call {
         let request = Request::parse(line);
         let operation = request.operation(document);
         let (method, template) = operation.split_once(' ').unwrap();
@@ -167,7 +167,7 @@ impl Call {
         Call { method, template, uri, headers, body: body.into_bytes() }
     }
 
-    pub(super) fn with(mut self, name: &str, value: &str) -> Call {
+    pub(super) fn with_header(mut self, name: &str, value: &str) -> Call {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
@@ -175,17 +175,17 @@ impl Call {
 
 /// Returns a sequence of valid calls that sets up a new cluster and exercises its API.
 fn valid_calls(document: &Value) -> Vec<Call> {
-    lines(include_str!("../calls.txt")).map(|line| Call::of(line, document)).collect()
+    lines(include_str!("../calls.txt")).map(|line| Call::parse(line, document)).collect()
 }
 
 /// Returns a call that initialises the first node's cluster from a backup.
-fn restore(document: &Value) -> Call {
+fn restore_call(document: &Value) -> Call {
     let tree = Tree::new();
-    let mut writer = Writer::new(tree.clone(), Head::of(&tree, None, None));
-    let file: Vec<u8> = std::iter::from_fn(|| writer.next_piece()).flatten().collect();
+    let mut writer = Writer::new(tree.clone(), Head::from_tree(&tree, None, None));
+    let file: Vec<u8> = std::iter::from_fn(|| writer.next_chunk()).flatten().collect();
     let members = r#"[{"node":1,"peer_addr":"1:1","http_addr":"h:1"}]"#;
     let line = format!("post /v1/cluster/restore?members={}", encode_path(members));
-    Call { body: file, ..Call::of(&line, document) }
+    Call { body: file, ..Call::parse(&line, document) }
 }
 
 #[tokio::test]
@@ -193,15 +193,15 @@ async fn every_operation_of_the_document_responds_as_documented() {
     let mut called = BTreeSet::new();
 
     // A restore needs a fresh node of its own.
-    let api = Bed::new().await;
-    let call = restore(&api.document);
+    let api = TestApi::new().await;
+    let call = restore_call(&api.document);
     let response = api.send(&call).await;
     let status = response.status();
     assert_eq!(status, 200, "{:?}", api.check(&call, response).await);
     called.insert(format!("{} {}", call.method, call.template));
     api.stop().await;
 
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let mut session = String::new();
     let mut token = String::new();
     let mut token_id = String::new();
@@ -209,7 +209,7 @@ async fn every_operation_of_the_document_responds_as_documented() {
         called.insert(format!("{} {}", call.method, call.template));
         call.uri = call.uri.replace("SESSION", &session).replace("TOKEN_ID", &token_id);
         if !token.is_empty() {
-            call = call.with("roost-session", &token);
+            call = call.with_header("roost-session", &token);
         }
 
         let response = loop {
@@ -254,7 +254,7 @@ async fn fuzzed_requests_get_documented_responses() {
     let mut rng = StdRng::seed_from_u64(seed);
 
     // The first calls initialise the cluster and open a session.
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let calls = valid_calls(&api.document);
     let mut opened = Value::Null;
     for call in &calls[..3] {
@@ -271,7 +271,7 @@ async fn fuzzed_requests_get_documented_responses() {
         let call = calls.choose(&mut rng).unwrap().clone();
         // A valid membership change would remove the node under test, so invalidate its node ID.
         let is_cluster_call = call.template.starts_with("/v1/cluster/");
-        let mut call = hostile(&mut rng, &api.document, call, token);
+        let mut call = make_hostile(&mut rng, &api.document, call, token);
         if is_cluster_call
             && serde_json::from_slice::<Value>(&call.body).is_ok_and(|body| body["node"].is_u64())
         {
@@ -281,7 +281,7 @@ async fn fuzzed_requests_get_documented_responses() {
         let response = api.send(&call).await;
         let status = response.status().as_u16();
         assert!(
-            (200..300).contains(&status) || REFUSALS.contains(&status),
+            (200..300).contains(&status) || CLIENT_ERRORS.contains(&status),
             "case {case}: {call:?}: {status} {:?}",
             response.text().await
         );
@@ -294,7 +294,7 @@ async fn fuzzed_requests_get_documented_responses() {
         "{rejected} of {cases} were refused: they are not hostile enough"
     );
     assert!(rejected < cases, "nothing got through");
-    let alive = Call::of("post /v1/znodes/still-here", &api.document);
+    let alive = Call::parse("post /v1/znodes/still-here", &api.document);
     assert_eq!(api.send(&alive).await.status(), 201);
     api.stop().await;
 }

@@ -5,7 +5,7 @@ use axum::body::to_bytes;
 use roost_cluster::backup::Restorer;
 use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
 
-use super::Bed;
+use super::TestApi;
 
 const GET: &str = "GET /v1/cluster/backup";
 /// The superuser's credentials, `super:test`.
@@ -13,8 +13,8 @@ const SUPER: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
 
 #[tokio::test]
 async fn only_the_superuser_can_download_a_backup() {
-    let api = Bed::new().await;
-    api.session().await;
+    let api = TestApi::new().await;
+    api.open_session().await;
     api.post("/v1/znodes/a", "x".repeat(100_000)).await;
 
     let alice = [("authorization", "Basic YWxpY2U6c2VjcmV0")];
@@ -36,10 +36,10 @@ async fn only_the_superuser_can_download_a_backup() {
 
 #[tokio::test]
 async fn an_unread_backup_is_aborted_and_frees_its_permit() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let mut unread = Vec::new();
     for _ in 0..BACKUPS_AT_ONCE_MAX {
-        unread.push(api.raw(GET, &SUPER, "").await);
+        unread.push(api.send_streaming(GET, &SUPER, "").await);
     }
     assert_eq!(api.send(GET, &SUPER, "").await.error(), (429, "busy".to_owned()));
 
@@ -57,7 +57,7 @@ async fn an_unread_backup_is_aborted_and_frees_its_permit() {
 #[tokio::test]
 async fn the_cluster_records_its_last_backup_and_clients_can_only_read_it() {
     const POST: &str = "POST /v1/cluster/backup";
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     assert_eq!(api.send(POST, &[], r#"{"zxid":1}"#).await.error(), (403, "no_auth".to_owned()));
     assert_eq!(api.node.local().last_backup(), None);
 

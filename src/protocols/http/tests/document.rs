@@ -2,11 +2,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Bed;
+use super::TestApi;
 
 #[tokio::test]
 async fn the_document_and_the_router_have_the_same_operations() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let document = api.get("/openapi.json").await.json();
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.len() > 20, "{}", paths.len());
@@ -37,7 +37,7 @@ async fn the_document_and_the_router_have_the_same_operations() {
 
 #[tokio::test]
 async fn the_document_is_complete() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let document = api.get("/openapi.json").await.json();
     assert_eq!(document["openapi"], "3.1.0");
 
@@ -105,8 +105,8 @@ fn collect_references(value: &Value, into: &mut Vec<String>) {
 
 #[tokio::test]
 async fn responses_match_their_schemas() {
-    let api = Bed::new().await;
-    let (id, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (id, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str())];
     api.post("/v1/znodes/a", "x").await;
     api.post("/v1/znodes/a/b", vec![0xff]).await;
@@ -163,7 +163,7 @@ const RELEASED: &str = include_str!("../../../../tests/released/eed0aaf.api.txt"
 
 #[tokio::test]
 async fn everything_that_was_released_is_still_described() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let document = api.get("/openapi.json").await.json();
 
     let mut described = BTreeSet::new();

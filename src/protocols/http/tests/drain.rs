@@ -6,27 +6,27 @@ use roost_cluster::node::{Delivery, Subscription};
 use roost_core::types::ZnodePath;
 use roost_core::watch::{Filter, WatchKind};
 
-use super::{Bed, pass};
+use super::{TestApi, advance_time};
 
 const PATH: &str = "/services/web/providers/a";
 const DRAIN: &str = "POST /v1/services/web/providers/a/drain";
 
-async fn register(api: &Bed, token: &str) {
+async fn register(api: &TestApi, token: &str) {
     let provider = json!({"id": "a", "host": "10.0.0.1", "port": 1, "weight": 7});
     let response = api.register(token, "web", provider).await;
     assert!(response.status < 300, "{}", response.json());
 }
 
-async fn provider(api: &Bed) -> Value {
+async fn first_provider(api: &TestApi) -> Value {
     api.get("/v1/services/web").await.json()["providers"][0].clone()
 }
 
 /// Subscribes to the providers of `web`, and consumes the snapshot.
-async fn subscriber(api: &Bed) -> Subscription {
-    subscriber_to(api, "/services/web/providers").await
+async fn subscribe(api: &TestApi) -> Subscription {
+    subscribe_to(api, "/services/web/providers").await
 }
 
-async fn subscriber_to(api: &Bed, list: &str) -> Subscription {
+async fn subscribe_to(api: &TestApi, list: &str) -> Subscription {
     let path = ZnodePath::parse(list).unwrap();
     let filter = Filter { path, kind: WatchKind::ChildrenData };
     let mut subscription = api.node.subscribe(vec![filter], None, 0).unwrap();
@@ -36,7 +36,7 @@ async fn subscriber_to(api: &Bed, list: &str) -> Subscription {
 }
 
 /// Returns, for each subscriber, whether it has seen the last change.
-async fn seen_by(api: &Bed) -> Vec<bool> {
+async fn seen_by(api: &TestApi) -> Vec<bool> {
     let body = api.get("/v1/services/web/subscribers").await.json();
     assert_eq!(body["subscribers"][0]["list"], "/services/web/providers", "{body}");
     let subscribers = body["subscribers"].as_array().unwrap();
@@ -51,18 +51,18 @@ fn counts(progress: &Value) -> (u64, u64) {
 
 #[tokio::test]
 async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str())];
     register(&api, &token).await;
-    let mut active = subscriber(&api).await;
-    let stalled = subscriber(&api).await;
+    let mut active = subscribe(&api).await;
+    let stalled = subscribe(&api).await;
 
     let request = r#"{"deadline_ms":600000,"wait":"none","reason":"a restart"}"#;
     assert_eq!(seen_by(&api).await, [true, true]);
     let drained = api.send(DRAIN, &auth, request).await.json();
     assert_eq!(counts(&drained), (0, 2), "{drained}");
-    let shown = provider(&api).await;
+    let shown = first_provider(&api).await;
     assert_eq!((&shown["status"], &shown["weight"]), (&json!("draining"), &json!(0)));
 
     let delivery = active.next(Duration::from_secs(30)).await;
@@ -92,13 +92,13 @@ async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
     drop(stalled);
     while api.node.local().get(PATH).is_some() {
         api.send("GET /v1/services/web", &auth, "").await;
-        pass(Duration::from_millis(100)).await;
+        advance_time(Duration::from_millis(100)).await;
     }
     assert_eq!(progress().await.error(), (404, "no_node".to_owned()));
     assert_eq!(api.node.local().get("/roost/drains").unwrap().num_children(), 0);
 
     register(&api, &token).await;
-    let reregistered = provider(&api).await;
+    let reregistered = first_provider(&api).await;
     assert_eq!(
         (&reregistered["status"], &reregistered["weight"]),
         (&json!("up"), &json!(7)),
@@ -108,8 +108,8 @@ async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
 
 #[tokio::test]
 async fn a_drain_does_not_affect_a_new_incarnation_with_the_same_id() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str())];
     register(&api, &token).await;
 
@@ -118,22 +118,22 @@ async fn a_drain_does_not_affect_a_new_incarnation_with_the_same_id() {
     register(&api, &token).await;
 
     while api.node.local().get("/roost/drains").unwrap().num_children() > 0 {
-        pass(Duration::from_millis(100)).await;
+        advance_time(Duration::from_millis(100)).await;
     }
-    let reregistered = provider(&api).await;
+    let reregistered = first_provider(&api).await;
     assert_eq!((&reregistered["status"], &reregistered["weight"]), (&json!("up"), &json!(7)));
 }
 
 #[tokio::test]
 async fn a_draining_dubbo_provider_has_a_configurator_until_it_is_removed() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let path = "/dubbo/Demo/providers/dubbo%3A%2F%2F10.0.0.1%3A20880%2FDemo";
     let url = format!("/v1/znodes{}?parents=true", path.replace('%', "%25"));
     assert_eq!(api.post(&url, "").await.status, 201);
 
     let drain = json!({"instance": path, "deadline_ms": 1000, "wait": "none"}).to_string();
     assert_eq!(api.post("/v1/drain", drain).await.status, 200);
-    let configurators = |api: &Bed| {
+    let configurators = |api: &TestApi| {
         let tree = api.node.local();
         let names = tree.get("/dubbo/Demo/configurators").unwrap().children();
         names.map(|path| path.name().to_owned()).collect::<Vec<_>>()
@@ -142,7 +142,7 @@ async fn a_draining_dubbo_provider_has_a_configurator_until_it_is_removed() {
     assert!(names.len() == 1 && names[0].contains("weight%3D0"), "{names:?}");
 
     while !configurators(&api).is_empty() {
-        pass(Duration::from_millis(100)).await;
+        advance_time(Duration::from_millis(100)).await;
     }
     assert!(api.node.local().get(path).is_none());
     assert_eq!(api.node.local().get("/roost/effects").unwrap().num_children(), 0);
@@ -151,8 +151,8 @@ async fn a_draining_dubbo_provider_has_a_configurator_until_it_is_removed() {
 /// Since Dubbo 2.7, a drained provider registers again under a modified URL.
 #[tokio::test]
 async fn the_drain_of_a_dubbo_provider_can_be_seen_changed_and_ended_at_its_new_path() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str())];
     let provider = "/dubbo/com.a.Demo/providers/dubbo%3A%2F%2F10.0.0.5%3A20880%2Fcom.a.Demo";
     let [old, new] = ["", "%3Fweight%3D0"].map(|change| format!("{provider}{change}"));
@@ -191,8 +191,8 @@ async fn the_drain_of_a_dubbo_provider_can_be_seen_changed_and_ended_at_its_new_
 
 #[tokio::test]
 async fn drains_and_subscribers_work_in_a_namespace() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str())];
     let list = "/ns/red/dubbo/com.a.Demo/providers";
     let dubbo = format!("{list}/dubbo%3A%2F%2F10.0.0.5%3A20880%2Fcom.a.Demo");
@@ -200,7 +200,7 @@ async fn drains_and_subscribers_work_in_a_namespace() {
     let create = format!("POST /v1/znodes{escaped}?mode=ephemeral&parents=true");
     assert_eq!(api.send(&create, &auth, "").await.status, 201);
 
-    let _subscription = subscriber_to(&api, list).await;
+    let _subscription = subscribe_to(&api, list).await;
     let reply = api.get("/v1/services/com.a.Demo/subscribers?namespace=red").await.json();
     let subscribers = reply["subscribers"].as_array().unwrap();
     assert_eq!(

@@ -2,7 +2,7 @@ use axum::body::BodyDataStream;
 use futures::StreamExt;
 use serde_json::json;
 
-use super::Bed;
+use super::TestApi;
 
 /// Every streaming route that reports changes to the service `web`.
 const STREAMS: [&str; 5] = [
@@ -14,10 +14,14 @@ const STREAMS: [&str; 5] = [
 ];
 
 /// Opens a stream, and returns it after its first event.
-async fn begin(api: &Bed, request_line: &str, credentials: &[(&str, &str)]) -> BodyDataStream {
+async fn open_stream(
+    api: &TestApi,
+    request_line: &str,
+    credentials: &[(&str, &str)],
+) -> BodyDataStream {
     let body =
         if request_line.starts_with("POST") { r#"{"services":[{"name":"web"}]}"# } else { "" };
-    let response = api.raw(request_line, credentials, body).await;
+    let response = api.send_streaming(request_line, credentials, body).await;
     assert_eq!(response.status(), 200, "{request_line}");
 
     let mut stream = response.into_body().into_data_stream();
@@ -26,7 +30,7 @@ async fn begin(api: &Bed, request_line: &str, credentials: &[(&str, &str)]) -> B
 }
 
 /// Changes the service by registering the instance `id` as the superuser.
-async fn change(api: &Bed, id: &str) {
+async fn change_service(api: &TestApi, id: &str) {
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     let uri = format!("POST /v1/znodes/services/web/providers/{id}?parents=true");
     let provider = json!({"host": "10.0.0.1", "port": 80}).to_string();
@@ -35,16 +39,23 @@ async fn change(api: &Bed, id: &str) {
 
 /// Opens every stream with a new token, calls `action` with the token's ID, and changes the
 /// service. Returns the streams that still deliver the change.
-async fn told_after(api: &Bed, id: &str, action: impl AsyncFnOnce(&str)) -> Vec<&'static str> {
+async fn live_streams_after(
+    api: &TestApi,
+    id: &str,
+    action: impl AsyncFnOnce(&str),
+) -> Vec<&'static str> {
     let token = api.post("/v1/access/tokens", json!({ "user": "ann" }).to_string()).await.json();
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
     let mut streams = Vec::new();
     for request_line in STREAMS {
-        streams.push((request_line, begin(api, request_line, &[("authorization", &bearer)]).await));
+        streams.push((
+            request_line,
+            open_stream(api, request_line, &[("authorization", &bearer)]).await,
+        ));
     }
 
     action(token["id"].as_str().unwrap()).await;
-    change(api, id).await;
+    change_service(api, id).await;
 
     let mut live = Vec::new();
     for (request_line, mut stream) in streams {
@@ -57,8 +68,8 @@ async fn told_after(api: &Bed, id: &str, action: impl AsyncFnOnce(&str)) -> Vec<
 
 #[tokio::test]
 async fn every_stream_ends_with_its_token_and_with_its_user() {
-    let api = Bed::new().await;
-    change(&api, "first").await;
+    let api = TestApi::new().await;
+    change_service(&api, "first").await;
     let create_ann =
         async || assert_eq!(api.send("PUT /v1/access/users/ann", &[], "{}").await.status, 200);
     let remove = async |resource: String| {
@@ -67,12 +78,12 @@ async fn every_stream_ends_with_its_token_and_with_its_user() {
     };
 
     create_ann().await;
-    assert_eq!(told_after(&api, "a", async |_| {}).await, STREAMS);
-    let revoked = told_after(&api, "b", async |id| remove(format!("tokens/{id}")).await);
+    assert_eq!(live_streams_after(&api, "a", async |_| {}).await, STREAMS);
+    let revoked = live_streams_after(&api, "b", async |id| remove(format!("tokens/{id}")).await);
     assert_eq!(revoked.await, [""; 0]);
 
     // A new user with the same name is a different user.
-    let replaced = told_after(&api, "c", async |_| {
+    let replaced = live_streams_after(&api, "c", async |_| {
         remove("users/ann".to_owned()).await;
         create_ann().await;
     });
@@ -81,17 +92,17 @@ async fn every_stream_ends_with_its_token_and_with_its_user() {
 
 #[tokio::test]
 async fn anonymous_streams_end_when_authentication_becomes_mandatory() {
-    let api = Bed::new().await;
-    change(&api, "first").await;
+    let api = TestApi::new().await;
+    change_service(&api, "first").await;
     let mut streams = Vec::new();
     for request_line in STREAMS {
-        streams.push((request_line, begin(&api, request_line, &[]).await));
+        streams.push((request_line, open_stream(&api, request_line, &[]).await));
     }
 
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     let required = api.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
     assert_eq!(required.status, 200);
-    change(&api, "a").await;
+    change_service(&api, "a").await;
 
     for (request_line, mut stream) in streams {
         while let Some(chunk) = stream.next().await {

@@ -4,27 +4,27 @@ use serde_json::{Value, json};
 
 use roost_core::types::{Op, SessionId, ZnodePath};
 
-use super::increments::{Copy, deregister, open, register, sign_of};
-use super::{Bed, event, pass_until, settled};
+use super::increments::{ListCopy, checksum_of, deregister, open_stream, register};
+use super::{TestApi, advance_until, flush_writes, next_event};
 
 const WEB: &str = "/services/web/providers";
 
-async fn found(api: &Bed, id: &str, works: bool) {
-    found_at(api, &format!("{WEB}/{id}"), works).await;
+async fn set_health(api: &TestApi, id: &str, works: bool) {
+    set_health_at(api, &format!("{WEB}/{id}"), works).await;
 }
 
 /// Records the result of a probe, as the leader would.
-pub(super) async fn found_at(api: &Bed, path: &str, works: bool) {
+pub(super) async fn set_health_at(api: &TestApi, path: &str, works: bool) {
     let path = ZnodePath::parse(path).unwrap();
     let czxid = api.node.local().get(path.as_str()).unwrap().stat().czxid;
     let term = api.node.leadership().term;
-    api.node.done(SessionId::NONE, Op::SetHealth { path, czxid, works, term }).await;
+    api.node.submit_ok(SessionId::NONE, Op::SetHealth { path, czxid, works, term }).await;
 }
 
 /// Starts a node with three instances of `web`. Also returns the token of their session.
-async fn three() -> (Bed, String) {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+async fn setup_three_instances() -> (TestApi, String) {
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     for id in ["a", "b", "c"] {
         register(&api, &token, "web", id, 1).await;
     }
@@ -44,20 +44,20 @@ fn pairs(entries: &[(&str, &str)]) -> Vec<(String, String)> {
 
 #[tokio::test]
 async fn health_changes_reach_reads_deltas_and_streams() {
-    let (api, token) = three().await;
+    let (api, token) = setup_three_instances().await;
     let full = api.get("/v1/services/web").await;
     let healthy = pairs(&[("a", "healthy"), ("b", "healthy"), ("c", "healthy")]);
     assert_eq!(healths(&full.json()["providers"]), healthy);
     let tag = [("if-none-match", full.header("etag").unwrap())];
     assert_eq!(api.send("GET /v1/services/web", &tag, "").await.status, 304);
 
-    let (mut stream, mut buffer) = open(&api, json!([{"name": "web"}])).await;
-    let mut copy = Copy::default();
-    copy.take(&event(&mut stream, &mut buffer).await.2);
+    let (mut stream, mut buffer) = open_stream(&api, json!([{"name": "web"}])).await;
+    let mut copy = ListCopy::default();
+    copy.apply(&next_event(&mut stream, &mut buffer).await.2);
     let since = api.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
-    let before = sign_of(&api, "web").await;
+    let before = checksum_of(&api, "web").await;
 
-    found(&api, "b", false).await;
+    set_health(&api, "b", false).await;
     let changed = api.send("GET /v1/services/web", &tag, "").await;
     assert_eq!(changed.status, 200, "the tag is another");
     assert_eq!(healths(&changed.json()["providers"])[1], ("b".to_owned(), "unhealthy".to_owned()));
@@ -68,42 +68,42 @@ async fn health_changes_reach_reads_deltas_and_streams() {
     );
     assert_eq!(delta["revision"], json!(since + 1));
 
-    let (kind, _, update) = event(&mut stream, &mut buffer).await;
+    let (kind, _, update) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(
         (kind.as_str(), healths(&update["upsert"])),
         ("delta", pairs(&[("b", "unhealthy")]))
     );
-    copy.take(&update);
-    let after = sign_of(&api, "web").await;
-    assert_eq!((&copy.sign(), update["sign"].as_str()), (&after, Some(after.as_str())));
+    copy.apply(&update);
+    let after = checksum_of(&api, "web").await;
+    assert_eq!((&copy.checksum(), update["sign"].as_str()), (&after, Some(after.as_str())));
     assert_ne!(before, after);
 
     // Updating the registration does not reset its health, and the update is still delivered.
     register(&api, &token, "web", "b", 2).await;
-    let (_, _, update) = event(&mut stream, &mut buffer).await;
+    let (_, _, update) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(healths(&update["upsert"]), pairs(&[("b", "unhealthy")]));
     assert_eq!(update["upsert"][0]["weight"], 2);
-    copy.take(&update);
-    assert_eq!(copy.sign(), sign_of(&api, "web").await);
+    copy.apply(&update);
+    assert_eq!(copy.checksum(), checksum_of(&api, "web").await);
 
-    found(&api, "b", true).await;
-    let (_, _, update) = event(&mut stream, &mut buffer).await;
+    set_health(&api, "b", true).await;
+    let (_, _, update) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(healths(&update["upsert"]), pairs(&[("b", "healthy")]));
-    copy.take(&update);
-    assert_eq!(copy.sign(), sign_of(&api, "web").await);
+    copy.apply(&update);
+    assert_eq!(copy.checksum(), checksum_of(&api, "web").await);
 
     // Deregistering clears the health record, so a new instance with the same ID starts out
     // healthy.
-    found(&api, "b", false).await;
-    copy.take(&event(&mut stream, &mut buffer).await.2);
+    set_health(&api, "b", false).await;
+    copy.apply(&next_event(&mut stream, &mut buffer).await.2);
     deregister(&api, "web", "b").await;
-    let (_, _, update) = event(&mut stream, &mut buffer).await;
+    let (_, _, update) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((&update["remove"], &update["upsert"]), (&json!([format!("{WEB}/b")]), &json!([])));
-    copy.take(&update);
+    copy.apply(&update);
     register(&api, &token, "web", "b", 1).await;
-    copy.take(&event(&mut stream, &mut buffer).await.2);
+    copy.apply(&next_event(&mut stream, &mut buffer).await.2);
     assert_eq!(healths(&api.get("/v1/services/web").await.json()["providers"]), healthy);
-    assert_eq!(copy.sign(), sign_of(&api, "web").await);
+    assert_eq!(copy.checksum(), checksum_of(&api, "web").await);
     assert!(
         api.node.local().descendants("/roost/health").all(|(_, znode)| znode.num_children() == 0)
     );
@@ -111,7 +111,7 @@ async fn health_changes_reach_reads_deltas_and_streams() {
 
 #[tokio::test]
 async fn load_balancer_lists_omit_unhealthy_instances_unless_all_are() {
-    let (api, _) = three().await;
+    let (api, _) = setup_three_instances().await;
     let listed = async |query: &str| {
         let response = api.get(&format!("/v1/services/web{query}")).await.json();
         healths(&response["providers"]).into_iter().map(|(id, _)| id).collect::<Vec<_>>()
@@ -121,8 +121,8 @@ async fn load_balancer_lists_omit_unhealthy_instances_unless_all_are() {
         String::from_utf8(response.body).unwrap().matches("server ").count()
     };
 
-    found(&api, "a", false).await;
-    found(&api, "c", false).await;
+    set_health(&api, "a", false).await;
+    set_health(&api, "c", false).await;
     assert_eq!(listed("").await, ["a", "b", "c"]);
     assert_eq!(listed("?healthy_only=true").await, ["b"]);
     // All three have the same address, but nginx gets one line per listed instance.
@@ -134,7 +134,7 @@ async fn load_balancer_lists_omit_unhealthy_instances_unless_all_are() {
     let metrics = String::from_utf8(api.get("/metrics").await.body).unwrap();
     assert!(metrics.lines().any(|line| line == "roost_unhealthy_instances 2.0"), "{metrics}");
 
-    found(&api, "b", false).await;
+    set_health(&api, "b", false).await;
     assert_eq!((listed("?healthy_only=true").await.len(), servers().await), (3, 3));
 
     let both = api.get("/v1/services/web?healthy_only=true&since=1").await;
@@ -143,10 +143,10 @@ async fn load_balancer_lists_omit_unhealthy_instances_unless_all_are() {
 
 #[tokio::test]
 async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let mut tokens = Vec::new();
     for port in 1..=5 {
-        let (session, token) = api.session().await;
+        let (session, token) = api.open_session().await;
         let provider = json!({"id": format!("p{port}"), "host": "10.0.0.5", "port": port});
         let response = api.register(&token, "web", provider).await;
         assert_eq!(response.status, 201);
@@ -157,7 +157,7 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
     let before = api.get("/v1/services/web").await.json();
 
     // All sessions time out, but removal protection holds two of them.
-    pass_until(&api.node, "two are held", || api.node.local().suspect_count() == 2).await;
+    advance_until(&api.node, "two are held", || api.node.local().suspect_count() == 2).await;
     let held = api.get("/v1/services/web").await.json();
     let all = healths(&held["providers"]);
     assert!(all.len() == 2 && all.iter().all(|(_, health)| health == "suspect"), "{all:?}");
@@ -174,8 +174,8 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
     let renew = format!("PUT /v1/sessions/{session}");
     let auth = [("roost-session", token.as_str())];
     assert_eq!(api.send(&renew, &auth, "").await.status, 200);
-    pass_until(&api.node, "it is heard of", || api.node.local().suspect_count() == 1).await;
-    settled(&api.node).await;
+    advance_until(&api.node, "it is heard of", || api.node.local().suspect_count() == 1).await;
+    flush_writes(&api.node).await;
 
     let now = healths(&api.get("/v1/services/web").await.json()["providers"]);
     let id = &all[0].0;
@@ -184,8 +184,8 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
 
 #[tokio::test]
 async fn clients_cannot_write_health_records() {
-    let (api, _) = three().await;
-    found(&api, "a", false).await;
+    let (api, _) = setup_three_instances().await;
+    set_health(&api, "a", false).await;
     let record = "/roost/health/%252Fservices%252Fweb%252Fproviders/a";
     let shown = api.get(&format!("/v1/znodes{record}")).await;
     assert_eq!(shown.status, 200);

@@ -48,7 +48,7 @@ const NUMBERS: [&str; 14] = [
     "99999999999999999999999999",
 ];
 
-fn text(rng: &mut StdRng) -> String {
+fn random_text(rng: &mut StdRng) -> String {
     match rng.random_range(0..10) {
         0 => "x".repeat(rng.random_range(1..6000)),
         1 => (0..rng.random_range(1..20)).map(|_| rng.random::<char>()).collect(),
@@ -56,12 +56,12 @@ fn text(rng: &mut StdRng) -> String {
     }
 }
 
-fn in_url(text: &str) -> String {
+fn url_encode(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
 /// Generates random JSON that uses the API's field names.
-fn any_json(rng: &mut StdRng, depth: u32) -> Value {
+fn random_json(rng: &mut StdRng, depth: u32) -> Value {
     const NAMES: [&str; 22] = [
         "ops",
         "op",
@@ -93,12 +93,12 @@ fn any_json(rng: &mut StdRng, depth: u32) -> Value {
         0 => Value::Null,
         1 => json!(rng.random::<bool>()),
         2 => serde_json::from_str(NUMBERS.choose(rng).unwrap()).unwrap_or(json!(0.5)),
-        3 => json!(text(rng)),
+        3 => json!(random_text(rng)),
         4 => json!(WORDS.choose(rng).unwrap()),
-        5 => (0..rng.random_range(0..4)).map(|_| any_json(rng, depth - 1)).collect(),
+        5 => (0..rng.random_range(0..4)).map(|_| random_json(rng, depth - 1)).collect(),
         _ => {
             let field = |rng: &mut StdRng| {
-                ((*NAMES.choose(rng).unwrap()).to_owned(), any_json(rng, depth - 1))
+                ((*NAMES.choose(rng).unwrap()).to_owned(), random_json(rng, depth - 1))
             };
             (0..rng.random_range(0..5)).map(|_| field(rng)).collect()
         }
@@ -118,7 +118,7 @@ fn break_json(rng: &mut StdRng, value: &mut Value) {
             let inner = items.choose_mut(rng).unwrap();
             break_json(rng, inner);
         }
-        other => *other = any_json(rng, 2),
+        other => *other = random_json(rng, 2),
     }
 }
 
@@ -128,9 +128,9 @@ fn hostile_body(rng: &mut StdRng, valid: &[u8]) -> Vec<u8> {
         1 => (0..rng.random_range(0..200)).map(|_| rng.random()).collect(),
         2 => valid[..rng.random_range(0..=valid.len())].to_vec(),
         3 => "[".repeat(rng.random_range(1..5000)).into_bytes(),
-        4 => any_json(rng, 4).to_string().into_bytes(),
+        4 => random_json(rng, 4).to_string().into_bytes(),
         _ => {
-            let mut value = serde_json::from_slice(valid).unwrap_or_else(|_| any_json(rng, 3));
+            let mut value = serde_json::from_slice(valid).unwrap_or_else(|_| random_json(rng, 3));
             break_json(rng, &mut value);
             value.to_string().into_bytes()
         }
@@ -139,7 +139,12 @@ fn hostile_body(rng: &mut StdRng, valid: &[u8]) -> Vec<u8> {
 
 /// Mutates a valid call into a hostile one. It never sets a long `wait_ms` or a future `min_zxid`,
 /// because the node would really wait.
-pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token: &str) -> Call {
+pub(super) fn make_hostile(
+    rng: &mut StdRng,
+    document: &Value,
+    mut call: Call,
+    token: &str,
+) -> Call {
     let operation = &document["paths"][&call.template][&call.method];
 
     // Fill the path parameters with random text, but sometimes keep the valid path.
@@ -148,7 +153,11 @@ pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token:
         if index > 0 {
             uri.push('/');
         }
-        if part.starts_with('{') { uri.push_str(&in_url(&text(rng))) } else { uri.push_str(part) }
+        if part.starts_with('{') {
+            uri.push_str(&url_encode(&random_text(rng)))
+        } else {
+            uri.push_str(part)
+        }
     }
     if rng.random_range(0..3) == 0 {
         uri = call.uri.split('?').next().unwrap().to_owned();
@@ -166,15 +175,19 @@ pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token:
             ("min_zxid" | "wait_ms", _) => {
                 (*["-1", "x", "1.5", "", "0"].choose(rng).unwrap()).to_owned()
             }
-            ("watch", 0) => format!("subtree:{}", text(rng)),
+            ("watch", 0) => format!("subtree:{}", random_text(rng)),
             (_, 1) => (*NUMBERS.choose(rng).unwrap()).to_owned(),
-            _ => text(rng),
+            _ => random_text(rng),
         };
-        uri.push_str(&format!("{separator}{name}={}", in_url(&value)));
+        uri.push_str(&format!("{separator}{name}={}", url_encode(&value)));
         separator = '&';
     }
     if rng.random_range(0..10) == 0 {
-        uri.push_str(&format!("{separator}{}={}", in_url(&text(rng)), in_url(&text(rng))));
+        uri.push_str(&format!(
+            "{separator}{}={}",
+            url_encode(&random_text(rng)),
+            url_encode(&random_text(rng))
+        ));
     }
 
     call.uri = uri;
@@ -187,11 +200,11 @@ pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token:
         let value = match (name, rng.random_range(0..8)) {
             ("roost-session", 0..4) => token.to_owned(),
             (_, 0) => (*NUMBERS.choose(rng).unwrap()).to_owned(),
-            (_, 1) => text(rng),
+            (_, 1) => random_text(rng),
             _ => continue,
         };
         if reqwest::header::HeaderValue::from_str(&value).is_ok() {
-            call = call.with(name, &value);
+            call = call.with_header(name, &value);
         }
     }
 

@@ -10,15 +10,15 @@ use tokio::sync::Barrier;
 use roost_core::identity::superuser;
 use roost_core::types::NodeId;
 
-use super::{Bed, pass_until};
-use crate::http::Messenger;
+use super::{TestApi, advance_until};
+use crate::http::WebhookSender;
 use crate::http::report::Reporter;
 use crate::services::Caller;
-use crate::services::incidents::{Fleet, noted};
+use crate::services::incidents::{Fleet, recorded_incidents};
 
 /// Registers `instances`, given as service and host, in a new session. A host's zone is the third
 /// number of its address.
-async fn register(api: &Bed, timeout_ms: u64, instances: &[(&str, &str)]) {
+async fn register(api: &TestApi, timeout_ms: u64, instances: &[(&str, &str)]) {
     let opened = api.post("/v1/sessions", json!({"timeout_ms": timeout_ms}).to_string()).await;
     let token = opened.json()["token"].as_str().unwrap().to_owned();
     for (service, host) in instances {
@@ -29,19 +29,19 @@ async fn register(api: &Bed, timeout_ms: u64, instances: &[(&str, &str)]) {
 }
 
 /// Returns the name and condition of each service.
-async fn services(api: &Bed) -> Vec<(String, String)> {
+async fn service_conditions(api: &TestApi) -> Vec<(String, String)> {
     let overview = api.get("/v1/overview").await.json();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let services = overview["services"].as_array().unwrap().iter();
     services.map(|service| (text(&service["name"]), text(&service["condition"]))).collect()
 }
 
-fn named(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+fn owned_pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(name, condition)| ((*name).to_owned(), (*condition).to_owned())).collect()
 }
 
 /// Returns the message and remedy of the `no_traffic` finding of `roost doctor`.
-async fn no_traffic(api: &Bed) -> String {
+async fn no_traffic_finding(api: &TestApi) -> String {
     let checkup = api.get("/v1/cluster/checkup").await.json();
     let mut findings = checkup["findings"].as_array().unwrap().iter();
     let found = findings.find(|finding| finding["code"] == "no_traffic");
@@ -51,13 +51,13 @@ async fn no_traffic(api: &Bed) -> String {
 
 #[tokio::test]
 async fn the_loss_of_a_host_is_one_incident_and_its_instances_stay_listed() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.1")]).await;
     register(&api, 40_000, &[("web", "10.0.4.1")]).await;
     let is_gone = || api.node.monitoring().departures().len() == 2;
-    pass_until(&api.node, "the host is gone", is_gone).await;
+    advance_until(&api.node, "the host is gone", is_gone).await;
 
-    assert_eq!(services(&api).await, named(&[("db", "down"), ("web", "degraded")]));
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("db", "down"), ("web", "degraded")]));
     let grid = api.get("/v1/overview?by=version").await.json();
     for (index, healthy) in [0, 1].into_iter().enumerate() {
         let expected = json!({"1.2": {"healthy": healthy, "troubled": 1}});
@@ -97,13 +97,13 @@ async fn the_loss_of_a_host_is_one_incident_and_its_instances_stay_listed() {
 
     // The host comes back.
     register(&api, 40_000, &[("db", "10.0.3.1"), ("web", "10.0.3.1")]).await;
-    assert_eq!(services(&api).await, named(&[("db", "ok"), ("web", "ok")]));
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("db", "ok"), ("web", "ok")]));
     assert_eq!(api.get("/v1/incidents").await.json()["incidents"], json!([]));
 }
 
 #[tokio::test]
 async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_known() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 40_000, &[("web", "10.0.0.1")]).await;
 
     let policy = json!({"pattern": "/services/web/providers/*", "status": "out_of_service", "reason": "INC-4211", "set_by": "ann"});
@@ -119,9 +119,9 @@ async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_k
         let data = tree.get(path).and_then(|znode| znode.data()).map(|data| data.to_vec());
         data.is_some_and(|data| String::from_utf8_lossy(&data).contains("out_of_service"))
     };
-    pass_until(&api.node, "the override has its effect", is_out).await;
+    advance_until(&api.node, "the override has its effect", is_out).await;
 
-    assert_eq!(services(&api).await, named(&[("web", "down")]));
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "down")]));
     let incidents = api.get("/v1/incidents").await.json();
     let incident = &incidents["incidents"][0];
     assert_eq!(
@@ -129,7 +129,7 @@ async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_k
         (&json!("unserved"), &json!("ann"), &json!("INC-4211"))
     );
 
-    let found = no_traffic(&api).await;
+    let found = no_traffic_finding(&api).await;
     for text in ["ann took web out of traffic (INC-4211)", "`roost override rm 'out'"] {
         assert!(found.contains(text), "{text}: {found}");
     }
@@ -148,15 +148,15 @@ async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_k
 
 #[tokio::test]
 async fn problems_with_different_causes_are_different_incidents() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1")]).await;
     register(&api, 40_000, &[("web", "10.0.0.1")]).await;
     let removal = json!({"ip": "10.0.0.1", "reason": "wrong data centre"});
     assert_eq!(api.post("/v1/deregister", removal.to_string()).await.status, 200);
     let is_gone = || api.node.monitoring().departures().len() == 2;
-    pass_until(&api.node, "db is gone, too", is_gone).await;
+    advance_until(&api.node, "db is gone, too", is_gone).await;
 
-    assert_eq!(services(&api).await, named(&[("db", "down"), ("web", "down")]));
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("db", "down"), ("web", "down")]));
     let body = api.get("/v1/incidents").await.json();
     let incidents = body["incidents"].as_array().unwrap().iter();
     let causes: Vec<_> =
@@ -164,7 +164,7 @@ async fn problems_with_different_causes_are_different_incidents() {
     let removed = (&json!("removed"), &json!("wrong data centre"));
     assert_eq!(causes, [(&json!("silent"), &Value::Null), removed], "{body}");
 
-    let found = no_traffic(&api).await;
+    let found = no_traffic_finding(&api).await;
     for text in ["removed 1 instance of web, and none is left (wrong data centre)", "`roost undo "]
     {
         assert!(found.contains(text), "{text}: {found}");
@@ -173,12 +173,12 @@ async fn problems_with_different_causes_are_different_incidents() {
 
 #[tokio::test]
 async fn a_service_is_down_since_it_lost_its_last_instance_and_that_incident_comes_first() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 2_000, &[("web", "10.0.3.1"), ("api", "10.0.3.1"), ("db", "10.0.3.1")]).await;
     register(&api, 45_000, &[("web", "10.0.4.1")]).await;
     register(&api, 600_000, &[("api", "10.0.5.1"), ("db", "10.0.5.1")]).await;
     let lost = || api.node.monitoring().departures().len() + api.node.local().suspect_count();
-    pass_until(&api.node, "both hosts are silent", || lost() == 4).await;
+    advance_until(&api.node, "both hosts are silent", || lost() == 4).await;
 
     let body = api.get("/v1/incidents").await.json();
     let incidents = body["incidents"].as_array().unwrap().iter();
@@ -195,7 +195,7 @@ async fn a_service_is_down_since_it_lost_its_last_instance_and_that_incident_com
 
 #[tokio::test]
 async fn an_incident_reports_shared_labels_and_the_prior_change() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.2")]).await;
     register(&api, 40_000, &[("db", "10.0.4.1"), ("web", "10.0.4.2")]).await;
 
@@ -208,7 +208,7 @@ async fn an_incident_reports_shared_labels_and_the_prior_change() {
     let set = api.send("PUT /v1/policies/overrides/other-zone", &[], other.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.json());
     let is_gone = || api.node.monitoring().departures().len() == 2;
-    pass_until(&api.node, "a zone is gone", is_gone).await;
+    advance_until(&api.node, "a zone is gone", is_gone).await;
 
     let incident = &api.get("/v1/incidents").await.json()["incidents"][0];
     // The unaffected instances have the same version, so that label is not reported.
@@ -233,15 +233,15 @@ async fn an_incident_reports_shared_labels_and_the_prior_change() {
 
 #[tokio::test]
 async fn advice_names_an_unresponsive_node_if_the_providers_were_connected_to_it() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let policy = json!({"pattern": "/services/web/providers", "min_keep": 2, "reason": "a test"});
     let set = api.send("PUT /v1/policies/removal/web", &[], policy.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.json());
     register(&api, 4_000, &[("web", "10.0.3.1"), ("web", "10.0.4.1")]).await;
-    pass_until(&api.node, "web is silent", || api.node.local().suspect_count() == 1).await;
+    advance_until(&api.node, "web is silent", || api.node.local().suspect_count() == 1).await;
 
     // The session is connected to node 1, so only that node's failure changes the advice.
-    let caller = Caller::of(vec![superuser()]);
+    let caller = Caller::new(vec![superuser()]);
     let node = api.node.clone();
     let inspect = move |fleet: &Fleet<'_>| {
         let incident = &fleet.incidents()[0];
@@ -252,22 +252,22 @@ async fn advice_names_an_unresponsive_node_if_the_providers_were_connected_to_it
             (fleet.advice(&node, incident, lost).contains("bring back node 1"), can_confirm)
         })
     };
-    let found = api.server.of_fleet(&caller, inspect).await.unwrap();
+    let found = api.server.with_fleet(&caller, inspect).await.unwrap();
     assert_eq!(found, [(false, true), (false, true), (true, false)]);
 }
 
 /// Posts a remark on an incident or a service, and returns the status code.
-async fn remark(api: &Bed, body: Value) -> u16 {
+async fn remark(api: &TestApi, body: Value) -> u16 {
     api.post("/v1/incidents", body.to_string()).await.status
 }
 
 #[tokio::test]
 async fn incidents_can_be_acknowledged_and_services_retired() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1")]).await;
     register(&api, 40_000, &[("web", "10.0.3.2")]).await;
     let is_gone = || api.node.monitoring().departures().len() == 1;
-    pass_until(&api.node, "db is gone", is_gone).await;
+    advance_until(&api.node, "db is gone", is_gone).await;
 
     let id = api.get("/v1/incidents").await.json()["incidents"][0]["id"].clone();
     assert_eq!(remark(&api, json!({"incident": id, "reason": "I look at it"})).await, 200);
@@ -282,30 +282,30 @@ async fn incidents_can_be_acknowledged_and_services_retired() {
     assert_eq!(remark(&api, json!({"service": "web", "reason": "r"})).await, 400, "it lives");
     assert_eq!(remark(&api, json!({"service": "none", "reason": "r"})).await, 404);
     assert_eq!(remark(&api, json!({"service": "db", "reason": "it moved"})).await, 200);
-    assert_eq!(services(&api).await, named(&[("web", "ok")]));
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "ok")]));
     assert_eq!(api.get("/v1/incidents").await.json()["incidents"], json!([]));
 
     // A new registration ends the retirement.
     register(&api, 4_000, &[("db", "10.0.3.1")]).await;
-    pass_until(&api.node, "db is gone again", is_gone).await;
-    assert_eq!(services(&api).await[0], named(&[("db", "down")])[0]);
+    advance_until(&api.node, "db is gone again", is_gone).await;
+    assert_eq!(service_conditions(&api).await[0], owned_pairs(&[("db", "down")])[0]);
 }
 
 #[tokio::test]
 async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1")]).await;
     let received = Arc::new(Mutex::new(Vec::<Value>::new()));
     let recorder = received.clone();
-    let send: Messenger = Box::new(move |message| {
+    let send: WebhookSender = Box::new(move |message| {
         recorder.lock().push(message);
         Box::pin(async { Ok(()) })
     });
 
     // Use a new reporter for every scan, as if the leader changed each time.
     for _ in 0..5 {
-        Reporter::default().look(&api.server, &send).await.unwrap();
-        api.node.pass(10_000).await;
+        Reporter::default().scan(&api.server, &send).await.unwrap();
+        api.node.advance_time(10_000).await;
     }
 
     let id = api.get("/v1/incidents").await.json()["incidents"][0]["id"].clone();
@@ -319,8 +319,8 @@ async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
     register(&api, 600_000, &[("db", "10.0.3.1")]).await;
     let mut leader = Reporter::default();
     for _ in 0..6 {
-        leader.look(&api.server, &send).await.unwrap();
-        api.node.pass(10_000).await;
+        leader.scan(&api.server, &send).await.unwrap();
+        api.node.advance_time(10_000).await;
     }
 
     let messages = received.lock().clone();
@@ -331,17 +331,17 @@ async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
 
 #[tokio::test]
 async fn webhook_calls_run_concurrently() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1")]).await;
     register(&api, 40_000, &[("web", "10.0.0.1")]).await;
     let removal = json!({"ip": "10.0.0.1", "reason": "wrong data centre"});
     assert_eq!(api.post("/v1/deregister", removal.to_string()).await.status, 200);
     let is_gone = || api.node.monitoring().departures().len() == 2;
-    pass_until(&api.node, "db is gone, too", is_gone).await;
+    advance_until(&api.node, "db is gone, too", is_gone).await;
 
     // Each call completes only once the other one has started.
     let barrier = Arc::new(Barrier::new(2));
-    let send: Messenger = Box::new(move |_| {
+    let send: WebhookSender = Box::new(move |_| {
         let barrier = barrier.clone();
         Box::pin(async move {
             barrier.wait().await;
@@ -351,15 +351,21 @@ async fn webhook_calls_run_concurrently() {
 
     let mut leader = Reporter::default();
     for _ in 0..3 {
-        leader.look(&api.server, &send).await.unwrap();
-        api.node.pass(10_000).await;
+        leader.scan(&api.server, &send).await.unwrap();
+        api.node.advance_time(10_000).await;
     }
-    assert_eq!(noted(&api.node.local()).values().filter(|record| record.told.is_some()).count(), 2);
+    assert_eq!(
+        recorded_incidents(&api.node.local())
+            .values()
+            .filter(|record| record.told.is_some())
+            .count(),
+        2
+    );
 }
 
 #[tokio::test]
 async fn the_only_voter_is_not_safe_to_restart() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let nodes = api.get("/v1/cluster/nodes").await.json();
     let restart = &nodes["nodes"][0]["restart"];
     assert_eq!(restart["safe"], false, "{nodes}");

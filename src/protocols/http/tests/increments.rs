@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use roost_core::limits::{DATA_BYTES_MAX, LAYOUTS_MAX, MAILBOX_MESSAGES_MAX, STREAM_SERVICES_MAX};
 use roost_core::registry;
 
-use super::{Bed, event};
+use super::{TestApi, next_event};
 
 /// A client's copy of an instance list, maintained as `docs/SERVICES.md` describes. Maps each path
 /// to the instance's ID, `incarnation` and `modified`.
 #[derive(Default)]
-pub(super) struct Copy(BTreeMap<String, (String, u64, u64)>);
+pub(super) struct ListCopy(BTreeMap<String, (String, u64, u64)>);
 
-impl Copy {
-    pub(super) fn take(&mut self, delta: &Value) {
+impl ListCopy {
+    pub(super) fn apply(&mut self, delta: &Value) {
         if delta["full"] == true {
             self.0.clear();
         }
@@ -36,43 +36,45 @@ impl Copy {
         }
     }
 
-    pub(super) fn sign(&self) -> String {
-        let signs =
-            self.0.values().map(|(id, created, modified)| registry::sign(id, *created, *modified));
+    pub(super) fn checksum(&self) -> String {
+        let signs = self
+            .0
+            .values()
+            .map(|(id, created, modified)| registry::entry_checksum(id, *created, *modified));
         format!("{:016x}", signs.fold(0, u64::wrapping_add))
     }
 }
 
-pub(super) async fn register(api: &Bed, token: &str, service: &str, id: &str, weight: u32) {
+pub(super) async fn register(api: &TestApi, token: &str, service: &str, id: &str, weight: u32) {
     let provider = json!({"id": id, "host": "10.0.0.1", "port": 80, "weight": weight});
     let response = api.register(token, service, provider).await;
     assert!(response.status < 300, "{}", response.json());
 }
 
-pub(super) async fn deregister(api: &Bed, service: &str, id: &str) {
+pub(super) async fn deregister(api: &TestApi, service: &str, id: &str) {
     let uri = format!("DELETE /v1/services/{service}/providers/{id}?force=true");
     assert_eq!(api.send(&uri, &[], "").await.status, 200);
 }
 
 /// Opens a stream for `services`, and returns it with an empty read buffer.
-pub(super) async fn open(api: &Bed, services: Value) -> (BodyDataStream, String) {
+pub(super) async fn open_stream(api: &TestApi, services: Value) -> (BodyDataStream, String) {
     let body = json!({ "services": services }).to_string();
-    let response = api.raw("POST /v1/watch", &[], body).await;
+    let response = api.send_streaming("POST /v1/watch", &[], body).await;
     assert_eq!(response.status(), 200);
     (response.into_body().into_data_stream(), String::new())
 }
 
 /// Registers an instance of `web` and opens a stream for it. Returns the stream, its read buffer,
 /// and a copy of the initial list.
-async fn followed(api: &Bed, token: &str) -> (BodyDataStream, String, Copy) {
+async fn register_and_watch(api: &TestApi, token: &str) -> (BodyDataStream, String, ListCopy) {
     register(api, token, "web", "a", 1).await;
-    let (mut stream, mut buffer) = open(api, json!([{"name": "web"}])).await;
-    let mut copy = Copy::default();
-    copy.take(&event(&mut stream, &mut buffer).await.2);
+    let (mut stream, mut buffer) = open_stream(api, json!([{"name": "web"}])).await;
+    let mut copy = ListCopy::default();
+    copy.apply(&next_event(&mut stream, &mut buffer).await.2);
     (stream, buffer, copy)
 }
 
-pub(super) async fn sign_of(api: &Bed, service: &str) -> String {
+pub(super) async fn checksum_of(api: &TestApi, service: &str) -> String {
     let request = json!({ "services": [service] }).to_string();
     let body = api.post("/v1/versions", request).await.json();
     body["versions"][service]["sign"].as_str().unwrap_or_else(|| panic!("{body}")).to_owned()
@@ -80,16 +82,16 @@ pub(super) async fn sign_of(api: &Bed, service: &str) -> String {
 
 #[tokio::test]
 async fn a_read_with_since_returns_upserts_and_removals() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     for id in ["a", "b", "c"] {
         register(&api, &token, "web", id, 1).await;
     }
 
-    let mut copy = Copy::default();
+    let mut copy = ListCopy::default();
     let full = api.get("/v1/services/web?since=99999").await.json();
     assert_eq!((&full["full"], full["upsert"].as_array().unwrap().len()), (&json!(true), 3));
-    copy.take(&full);
+    copy.apply(&full);
     let mut since = full["to"].as_u64().unwrap();
 
     api.post("/v1/znodes/elsewhere", "").await;
@@ -116,9 +118,9 @@ async fn a_read_with_since_returns_upserts_and_removals() {
         .map(|instance| (&instance["id"], &instance["weight"]))
         .collect();
     assert_eq!(weights, [(&json!("a"), &json!(2)), (&json!("c"), &json!(3))]);
-    copy.take(&delta);
-    assert_eq!((copy.sign(), copy.0.len()), (delta["sign"].as_str().unwrap().to_owned(), 3));
-    assert_eq!(copy.sign(), sign_of(&api, "web").await);
+    copy.apply(&delta);
+    assert_eq!((copy.checksum(), copy.0.len()), (delta["sign"].as_str().unwrap().to_owned(), 3));
+    assert_eq!(copy.checksum(), checksum_of(&api, "web").await);
 
     // If `since` is older than the node's history, the response is the full list, unless the ETag
     // still matches.
@@ -135,22 +137,22 @@ async fn a_read_with_since_returns_upserts_and_removals() {
 
 #[tokio::test]
 async fn versions_show_which_services_have_changed() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     register(&api, &token, "web", "a", 1).await;
 
-    let response = api.raw("GET /v1/version/watch", &[], "").await;
+    let response = api.send_streaming("GET /v1/version/watch", &[], "").await;
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
-    let (_, id, data) = event(&mut stream, &mut buffer).await;
+    let (_, id, data) = next_event(&mut stream, &mut buffer).await;
     let before = api.get("/v1/version").await.json()["zxid"].as_u64();
     assert_eq!((id, data["zxid"].as_u64()), (before, before));
 
-    let sign = sign_of(&api, "web").await;
+    let sign = checksum_of(&api, "web").await;
     register(&api, &token, "api", "a", 1).await;
-    let (_, id, _) = event(&mut stream, &mut buffer).await;
+    let (_, id, _) = next_event(&mut stream, &mut buffer).await;
     assert!(id > before, "{id:?} {before:?}");
-    assert_eq!(sign_of(&api, "web").await, sign, "the other service has not changed");
+    assert_eq!(checksum_of(&api, "web").await, sign, "the other service has not changed");
 
     let request = json!({"services": ["web", "none"], "layout": "roost"}).to_string();
     let body = api.post("/v1/versions", request).await.json();
@@ -176,8 +178,8 @@ async fn many_streams_of_a_flapping_instance_cost_a_fiftieth_of_whole_lists() {
     const INSTANCES: usize = 1_000;
     const FLAPS: usize = 60;
     const STREAMS: usize = 10;
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
 
     let provider = |n: usize| {
         json!({"service": "web", "id": format!("i{n:04}"), "host": "10.0.0.1", "port": n + 1,
@@ -193,14 +195,14 @@ async fn many_streams_of_a_flapping_instance_cost_a_fiftieth_of_whole_lists() {
 
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
-        let (mut stream, mut buffer) = open(&api, json!([{"name": "web"}])).await;
-        let (kind, _, data) = event(&mut stream, &mut buffer).await;
+        let (mut stream, mut buffer) = open_stream(&api, json!([{"name": "web"}])).await;
+        let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
         assert_eq!(
             (kind.as_str(), data["upsert"].as_array().unwrap().len()),
             ("snapshot", INSTANCES)
         );
-        let mut copy = Copy::default();
-        copy.take(&data);
+        let mut copy = ListCopy::default();
+        copy.apply(&data);
         streams.push((stream, buffer, copy));
     }
 
@@ -211,18 +213,18 @@ async fn many_streams_of_a_flapping_instance_cost_a_fiftieth_of_whole_lists() {
             0 => deregister(&api, "web", "i0500").await,
             _ => register(&api, &token, "web", "i0500", 100).await,
         }
-        checksum = sign_of(&api, "web").await;
+        checksum = checksum_of(&api, "web").await;
         for (stream, buffer, copy) in &mut streams {
-            let (kind, id, data) = event(stream, buffer).await;
+            let (kind, id, data) = next_event(stream, buffer).await;
             assert_eq!((kind.as_str(), &data["sign"]), ("delta", &json!(checksum)));
             // Add the size of an event's framing: its field names, ID and terminator.
             delta_bytes += data.to_string().len() + 40 + id.map_or(0, |id| id.to_string().len());
-            copy.take(&data);
+            copy.apply(&data);
         }
     }
 
     for (_, _, copy) in &streams {
-        assert_eq!((copy.sign(), copy.0.len()), (checksum.clone(), INSTANCES));
+        assert_eq!((copy.checksum(), copy.0.len()), (checksum.clone(), INSTANCES));
     }
     let full_list_bytes = list_bytes * FLAPS * STREAMS;
     println!(
@@ -234,8 +236,8 @@ async fn many_streams_of_a_flapping_instance_cost_a_fiftieth_of_whole_lists() {
 
 #[tokio::test]
 async fn a_stream_can_watch_the_maximum_number_of_services() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let names: Vec<String> = (0..STREAM_SERVICES_MAX).map(|n| format!("s{n}")).collect();
     let request: Vec<_> = names.iter().map(|name| json!({ "name": name })).collect();
 
@@ -247,29 +249,29 @@ async fn a_stream_can_watch_the_maximum_number_of_services() {
         assert_eq!(set.status, 200, "{}", set.json());
     }
 
-    drop(open(&api, json!(request)).await);
+    drop(open_stream(&api, json!(request)).await);
     for name in &names {
         register(&api, &token, name, "a", 1).await;
     }
-    drop(open(&api, json!(request)).await);
+    drop(open_stream(&api, json!(request)).await);
 }
 
 #[tokio::test]
 async fn a_lagging_stream_gets_one_reset_and_full_lists() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     register(&api, &token, "web", "a", 1).await;
 
     let services = json!([{"name": "web"}, {"name": "later"}]);
-    let (mut stream, mut buffer) = open(&api, services).await;
-    let (kind, id, _) = event(&mut stream, &mut buffer).await;
+    let (mut stream, mut buffer) = open_stream(&api, services).await;
+    let (kind, id, _) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("snapshot", None), "there is more to come from this state");
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), &data["upsert"]), ("snapshot", &json!([])));
     assert!(id.is_some());
 
     register(&api, &token, "later", "l", 1).await;
-    let (kind, _, data) = event(&mut stream, &mut buffer).await;
+    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), &data["upsert"][0]["id"]), ("delta", &json!("l")));
 
     // Overflow the subscription's mailbox.
@@ -280,61 +282,62 @@ async fn a_lagging_stream_gets_one_reset_and_full_lists() {
         assert_eq!(put.status, 200);
     }
 
-    let (kind, _, data) = event(&mut stream, &mut buffer).await;
+    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), &data["reason"]), ("reset", &json!("skipped")));
     let mut copies = BTreeMap::new();
     for _ in 0..2 {
-        let (kind, _, data) = event(&mut stream, &mut buffer).await;
+        let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
         assert_eq!(kind, "snapshot");
-        let mut copy = Copy::default();
-        copy.take(&data);
-        copies.insert(data["service"].as_str().unwrap().to_owned(), copy.sign());
+        let mut copy = ListCopy::default();
+        copy.apply(&data);
+        copies.insert(data["service"].as_str().unwrap().to_owned(), copy.checksum());
     }
-    assert_eq!(copies["web"], sign_of(&api, "web").await);
+    assert_eq!(copies["web"], checksum_of(&api, "web").await);
 
     register(&api, &token, "web", "b", 1).await;
-    assert_eq!(event(&mut stream, &mut buffer).await.0, "delta", "one reset, and it goes on");
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "delta", "one reset, and it goes on");
 
     // A client that resumes gets a delta, or nothing if the service is unchanged. A zxid from the
     // future causes a reset.
     let zxid = api.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
     deregister(&api, "web", "b").await;
     let again = json!([{"name": "web", "since": zxid}, {"name": "later", "since": zxid}]);
-    let (mut stream, mut buffer) = open(&api, again).await;
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (mut stream, mut buffer) = open_stream(&api, again).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), &data["remove"]), ("delta", &json!(["/services/web/providers/b"])));
     assert_eq!(id, None);
-    let (kind, id, _) = event(&mut stream, &mut buffer).await;
+    let (kind, id, _) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("progress", Some(zxid + 1)));
 
-    let (mut stream, mut buffer) = open(&api, json!([{"name": "web", "since": 99_999}])).await;
-    let (kind, _, data) = event(&mut stream, &mut buffer).await;
+    let (mut stream, mut buffer) =
+        open_stream(&api, json!([{"name": "web", "since": 99_999}])).await;
+    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), &data["reason"]), ("reset", &json!("not_reached")));
-    assert_eq!(event(&mut stream, &mut buffer).await.0, "snapshot");
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "snapshot");
 }
 
 #[tokio::test]
 async fn a_lost_delta_is_detected_by_the_next_checksum() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
-    let (mut stream, mut buffer, mut copy) = followed(&api, &token).await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    let (mut stream, mut buffer, mut copy) = register_and_watch(&api, &token).await;
 
     register(&api, &token, "web", "lost", 1).await;
-    drop(event(&mut stream, &mut buffer).await);
+    drop(next_event(&mut stream, &mut buffer).await);
     register(&api, &token, "web", "c", 1).await;
-    let (_, _, data) = event(&mut stream, &mut buffer).await;
-    copy.take(&data);
-    assert_ne!(json!(copy.sign()), data["sign"], "it has missed something");
-    assert_ne!(copy.sign(), sign_of(&api, "web").await);
+    let (_, _, data) = next_event(&mut stream, &mut buffer).await;
+    copy.apply(&data);
+    assert_ne!(json!(copy.checksum()), data["sign"], "it has missed something");
+    assert_ne!(copy.checksum(), checksum_of(&api, "web").await);
 
     let whole = api.get("/v1/services/web?since=18446744073709551615").await.json();
-    copy.take(&whole);
-    assert_eq!(copy.sign(), sign_of(&api, "web").await);
+    copy.apply(&whole);
+    assert_eq!(copy.checksum(), checksum_of(&api, "web").await);
 }
 
 #[tokio::test]
 async fn a_resumed_stream_waits_for_its_wave() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.post("/v1/znodes/roost/effects?parents=true", "").await;
     // Register without a session, which would expire when the test advances the clock.
     let list = "/v1/znodes/services/web/providers";
@@ -350,15 +353,15 @@ async fn a_resumed_stream_waits_for_its_wave() {
     let since = api.node.local().zxid().0;
     assert_eq!(api.post(&format!("{list}/b"), data).await.status, 201);
     let known = json!({"name": "web", "since": since});
-    let (mut both, mut buffer) = open(&api, json!([known, {"name": "other"}])).await;
-    let (kind, _, data) = event(&mut both, &mut buffer).await;
+    let (mut both, mut buffer) = open_stream(&api, json!([known, {"name": "other"}])).await;
+    let (kind, _, data) = next_event(&mut both, &mut buffer).await;
     assert_eq!(
         (kind.as_str(), &data["service"]),
         ("delta", &json!("web")),
         "one is asked for anew"
     );
 
-    let (mut stream, mut buffer) = open(&api, json!([known])).await;
+    let (mut stream, mut buffer) = open_stream(&api, json!([known])).await;
     tokio::time::pause();
     let keep_alive = stream.next().await.unwrap().unwrap();
     tokio::time::resume();
@@ -368,16 +371,16 @@ async fn a_resumed_stream_waits_for_its_wave() {
     let ops = json!([{"op": "create", "path": "/services/web/providers/c"},
         {"op": "create", "path": "/roost/effects/c"}]);
     assert_eq!(api.post("/v1/multi", json!({ "ops": ops }).to_string()).await.status, 200);
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("delta", Some(api.node.local().zxid().0)), "what is urgent");
     assert_eq!((&data["full"], data["upsert"].as_array().unwrap().len()), (&json!(false), 1));
 }
 
 #[tokio::test]
 async fn a_stream_shows_what_its_reader_may_read() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
-    let (mut stream, mut buffer, mut copy) = followed(&api, &token).await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    let (mut stream, mut buffer, mut copy) = register_and_watch(&api, &token).await;
 
     let root = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     let private_acl = r#"{"acl":[{"perms":"cdrwa","scheme":"digest","id":"u:h"}]}"#;
@@ -389,14 +392,14 @@ async fn a_stream_shows_what_its_reader_may_read() {
     let put = api.send("PUT /v1/znodes/services/web/providers/a", &root, data).await;
     assert_eq!(put.status, 200);
 
-    let (_, _, data) = event(&mut stream, &mut buffer).await;
+    let (_, _, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((&data["upsert"], &data["unparsable"][0]["id"]), (&json!([]), &json!("a")));
     assert!(!data.to_string().contains("secret"), "{data}");
-    copy.take(&data);
+    copy.apply(&data);
 
     let whole = api.get("/v1/services/web?since=99999").await.json();
     assert_eq!(
-        (&whole["unparsable"][0]["id"], copy.sign()),
+        (&whole["unparsable"][0]["id"], copy.checksum()),
         (&json!("a"), whole["sign"].as_str().unwrap().to_owned())
     );
 
@@ -413,33 +416,33 @@ async fn a_stream_shows_what_its_reader_may_read() {
 
 #[tokio::test]
 async fn the_instances_of_a_deleted_service_have_left() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
-    let (mut stream, mut buffer, mut copy) = followed(&api, &token).await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    let (mut stream, mut buffer, mut copy) = register_and_watch(&api, &token).await;
 
     let paths = ["/services/web/providers/a", "/services/web/providers", "/services/web"];
     let ops = paths.map(|path| json!({"op": "delete", "path": path}));
     let done = api.post("/v1/multi", json!({ "ops": ops }).to_string()).await;
     assert_eq!(done.status, 200, "{}", done.text());
 
-    let (kind, _, data) = event(&mut stream, &mut buffer).await;
+    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
     // This must be a delta. Clients keep instances that are missing from a snapshot, because those
     // may only be partitioned.
     assert_eq!((kind.as_str(), &data["remove"]), ("delta", &json!([paths[0]])));
-    copy.take(&data);
-    assert_eq!((&data["silent"], &data["sign"]), (&json!([]), &json!(copy.sign())));
+    copy.apply(&data);
+    assert_eq!((&data["silent"], &data["sign"]), (&json!([]), &json!(copy.checksum())));
 
     register(&api, &token, "web", "b", 1).await;
-    let (kind, _, data) = event(&mut stream, &mut buffer).await;
-    copy.take(&data);
-    assert_eq!((kind.as_str(), &data["sign"]), ("delta", &json!(copy.sign())));
+    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
+    copy.apply(&data);
+    assert_eq!((kind.as_str(), &data["sign"]), ("delta", &json!(copy.checksum())));
 }
 
 #[tokio::test]
 async fn a_new_admission_policy_applies_only_to_new_streams() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
-    let (mut stream, mut buffer, mut copy) = followed(&api, &token).await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    let (mut stream, mut buffer, mut copy) = register_and_watch(&api, &token).await;
 
     let policy = json!({
         "pattern": "/services/web/**", "reason": "r",
@@ -449,9 +452,9 @@ async fn a_new_admission_policy_applies_only_to_new_streams() {
     assert!(set.status < 300, "{}", set.text());
 
     register(&api, &token, "web", "b", 1).await;
-    let (kind, _, data) = event(&mut stream, &mut buffer).await;
-    copy.take(&data);
-    assert_eq!((kind.as_str(), &json!(copy.sign())), ("delta", &data["sign"]));
+    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
+    copy.apply(&data);
+    assert_eq!((kind.as_str(), &json!(copy.checksum())), ("delta", &data["sign"]));
 
     let request = json!({"services": [{"name": "web"}]}).to_string();
     assert_eq!(api.post("/v1/watch", request).await.error(), (403, "no_auth".to_owned()));

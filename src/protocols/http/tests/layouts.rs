@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use roost_core::tree::{Loader, SnapshotWriter};
 
-use super::health::found_at;
-use super::increments::{Copy, open, sign_of};
-use super::{Bed, event};
+use super::health::set_health_at;
+use super::increments::{ListCopy, checksum_of, open_stream};
+use super::{TestApi, next_event};
 
 const SPRING: &str = r#"{"name":"shop","id":"5c8a","address":"192.168.2.9","port":8080,"sslPort":null,"payload":{"@class":
     "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance","id":"shop","name":"shop","metadata":{
@@ -16,14 +16,14 @@ const SPRING: &str = r#"{"name":"shop","id":"5c8a","address":"192.168.2.9","port
     null}"#;
 
 /// Creates an ephemeral znode and its parents, as a framework would.
-pub(super) async fn write(api: &Bed, token: &str, path: &str, data: &str) {
+pub(super) async fn create_ephemeral(api: &TestApi, token: &str, path: &str, data: &str) {
     let escaped = path.replace('%', "%25");
     let uri = format!("POST /v1/znodes{escaped}?mode=ephemeral&parents=true");
     let response = api.send(&uri, &[("roost-session", token)], data.to_owned()).await;
     assert_eq!(response.status, 201, "{path}: {}", response.json());
 }
 
-async fn service(api: &Bed, name: &str) -> Value {
+async fn get_service(api: &TestApi, name: &str) -> Value {
     let response = api.get(&format!("/v1/services/{name}")).await;
     assert_eq!(response.status, 200, "{name}: {}", response.json());
     response.json()
@@ -31,9 +31,9 @@ async fn service(api: &Bed, name: &str) -> Value {
 
 #[tokio::test]
 async fn an_unchanged_service_returns_304() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
-    write(&api, &token, "/services/web/providers/a", r#"{"host":"h","port":1}"#).await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    create_ephemeral(&api, &token, "/services/web/providers/a", r#"{"host":"h","port":1}"#).await;
     let first = api.get("/v1/services/web").await;
     let tag = first.header("etag").unwrap().to_owned();
     let get_if_changed =
@@ -44,7 +44,7 @@ async fn an_unchanged_service_returns_304() {
     assert_eq!((same.status, same.body.len(), same.header("etag")), (304, 0, Some(tag.as_str())));
 
     // A new consumer changes the ETag, but not the checksum of the instances.
-    write(&api, &token, "/services/web/consumers/c", "{}").await;
+    create_ephemeral(&api, &token, "/services/web/consumers/c", "{}").await;
     let changed = get_if_changed().await;
     assert_eq!((changed.status, &changed.json()["sign"]), (200, &first.json()["sign"]));
 
@@ -63,9 +63,9 @@ fn mesh() -> Value {
 
 /// Asserts that the service index matches the znodes and layouts, and that both survive a snapshot
 /// round trip.
-fn is_in_step(api: &Bed) {
+fn assert_index_consistent(api: &TestApi) {
     let tree = api.node.local();
-    assert_eq!(tree.found_services(), *tree.services());
+    assert_eq!(tree.scan_services(), *tree.services());
 
     let mut writer = SnapshotWriter::new((*tree).clone());
     let mut loader = Loader::default();
@@ -77,7 +77,7 @@ fn is_in_step(api: &Bed) {
 }
 
 /// Reads a stream to its end, and asserts that it has no further instance events.
-async fn ends(mut stream: BodyDataStream) {
+async fn assert_stream_ends(mut stream: BodyDataStream) {
     while let Some(chunk) = stream.next().await {
         let text = String::from_utf8_lossy(&chunk.unwrap()).into_owned();
         assert!(!text.contains("delta") && !text.contains("snapshot"), "{text}");
@@ -86,14 +86,14 @@ async fn ends(mut stream: BodyDataStream) {
 
 #[tokio::test]
 async fn subscribers_see_every_change_of_a_services_layout() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
-    write(&api, &token, "/mesh/pay/a", "10.0.0.5:80").await;
-    write(&api, &token, "/services/pay/providers/b", r#"{"host":"h","port":1}"#).await;
-    write(&api, &token, "/services/web/providers/w", r#"{"host":"h","port":2}"#).await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    create_ephemeral(&api, &token, "/mesh/pay/a", "10.0.0.5:80").await;
+    create_ephemeral(&api, &token, "/services/pay/providers/b", r#"{"host":"h","port":1}"#).await;
+    create_ephemeral(&api, &token, "/services/web/providers/w", r#"{"host":"h","port":2}"#).await;
 
-    let (mut web, mut web_buffer) = open(&api, json!([{"name": "web"}])).await;
-    assert_eq!(event(&mut web, &mut web_buffer).await.0, "snapshot");
+    let (mut web, mut web_buffer) = open_stream(&api, json!([{"name": "web"}])).await;
+    assert_eq!(next_event(&mut web, &mut web_buffer).await.0, "snapshot");
 
     let layout = |name: &str, read: &str| {
         let policy = json!({"reason": "r", "pattern": "/mesh/{service}/{id}", "read": read});
@@ -109,23 +109,24 @@ async fn subscribers_see_every_change_of_a_services_layout() {
         delete("a"),
         delete("mesh"),
     ] {
-        found_at(&api, "/mesh/pay/a", addresses.len() % 2 == 0).await;
-        is_in_step(&api);
+        set_health_at(&api, "/mesh/pay/a", addresses.len() % 2 == 0).await;
+        assert_index_consistent(&api);
 
         // Record the state that a polling client and a streaming client have.
         let full = api.get("/v1/services/pay?since=99999").await;
-        let mut polled = Copy::default();
-        let mut streamed = Copy::default();
-        polled.take(&full.json());
+        let mut polled = ListCopy::default();
+        let mut streamed = ListCopy::default();
+        polled.apply(&full.json());
         let since = full.json()["to"].as_u64().unwrap();
         let tag = api.get("/v1/services/pay").await.header("etag").unwrap().to_owned();
-        let (mut stream, mut buffer) = open(&api, json!([{"name": "pay", "since": since}])).await;
-        assert_eq!(event(&mut stream, &mut buffer).await.0, "progress");
-        let before = sign_of(&api, "pay").await;
+        let (mut stream, mut buffer) =
+            open_stream(&api, json!([{"name": "pay", "since": since}])).await;
+        assert_eq!(next_event(&mut stream, &mut buffer).await.0, "progress");
+        let before = checksum_of(&api, "pay").await;
 
         assert_eq!(api.send(&uri, &[], body).await.status, 200, "{uri}");
-        is_in_step(&api);
-        let sign = sign_of(&api, "pay").await;
+        assert_index_consistent(&api);
+        let sign = checksum_of(&api, "pay").await;
         assert_ne!(sign, before, "{uri}");
         let shown = api.send("GET /v1/services/pay", &[("if-none-match", &tag)], "").await;
         assert_eq!(shown.status, 200, "{uri}");
@@ -135,14 +136,15 @@ async fn subscribers_see_every_change_of_a_services_layout() {
         );
 
         let polled_now = api.get(&format!("/v1/services/pay?since={since}")).await.json();
-        polled.take(&polled_now);
-        assert_eq!(polled.sign(), sign, "{uri}: {polled_now}");
+        polled.apply(&polled_now);
+        assert_eq!(polled.checksum(), sign, "{uri}: {polled_now}");
 
-        ends(stream).await;
-        let (mut stream, mut buffer) = open(&api, json!([{"name": "pay", "since": since}])).await;
-        let (_, _, update) = event(&mut stream, &mut buffer).await;
-        streamed.take(&update);
-        assert_eq!(streamed.sign(), sign, "{uri}: {update}");
+        assert_stream_ends(stream).await;
+        let (mut stream, mut buffer) =
+            open_stream(&api, json!([{"name": "pay", "since": since}])).await;
+        let (_, _, update) = next_event(&mut stream, &mut buffer).await;
+        streamed.apply(&update);
+        assert_eq!(streamed.checksum(), sign, "{uri}: {update}");
         assert_eq!(update["upsert"].as_array().unwrap().len(), providers.len());
     }
 
@@ -151,28 +153,28 @@ async fn subscribers_see_every_change_of_a_services_layout() {
     assert_eq!(addresses, [native_only, both, native_only, both, native_only]);
 
     // Streams that the change does not affect stay open.
-    write(&api, &token, "/services/web/providers/x", r#"{"host":"h","port":3}"#).await;
-    let mut update = event(&mut web, &mut web_buffer).await;
+    create_ephemeral(&api, &token, "/services/web/providers/x", r#"{"host":"h","port":3}"#).await;
+    let mut update = next_event(&mut web, &mut web_buffer).await;
     while update.0 == "progress" {
-        update = event(&mut web, &mut web_buffer).await;
+        update = next_event(&mut web, &mut web_buffer).await;
     }
     assert_eq!((update.0.as_str(), &update.2["upsert"][0]["id"]), ("delta", &json!("x")));
 }
 
 /// Returns how many providers in `list` removal protection counts.
-fn counted(api: &Bed, list: &str) -> u64 {
+fn protected_count(api: &TestApi, list: &str) -> u64 {
     api.node.local().providers(list, 0).0
 }
 
 #[tokio::test]
 async fn a_custom_layout_can_be_tested_set_replaced_and_removed() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let entry = json!({"net": {"addr": "10.0.0.5:80"}, "state": "UP", "tags": {"zone": "b"}});
     let list = "/mesh/red/g/pay/nodes";
-    write(&api, &token, &format!("{list}/n-1"), &entry.to_string()).await;
-    write(&api, &token, &format!("{list}/n-2"), "10.0.0.6:80").await;
-    write(&api, &token, &format!("{list}/leader"), &entry.to_string()).await;
+    create_ephemeral(&api, &token, &format!("{list}/n-1"), &entry.to_string()).await;
+    create_ephemeral(&api, &token, &format!("{list}/n-2"), "10.0.0.6:80").await;
+    create_ephemeral(&api, &token, &format!("{list}/leader"), &entry.to_string()).await;
 
     let other = json!({"path": "/mesh/red/g/pay/n-3", "data": "x"});
     let test = json!({"kind": "layout", "policy": mesh(), "write": other}).to_string();
@@ -195,10 +197,10 @@ async fn a_custom_layout_can_be_tested_set_replaced_and_removed() {
     assert_eq!(api.get("/v1/services/pay?namespace=red").await.status, 404, "a test sets nothing");
 
     let url = "/v1/policies/layout/mesh";
-    assert_eq!(counted(&api, list), 0);
+    assert_eq!(protected_count(&api, list), 0);
     assert_eq!(api.send(&format!("PUT {url}"), &[], mesh().to_string()).await.status, 200);
-    is_in_step(&api);
-    assert_eq!(counted(&api, list), 1, "what is listed is protected");
+    assert_index_consistent(&api);
+    assert_eq!(protected_count(&api, list), 1, "what is listed is protected");
 
     let pay = async || api.get("/v1/services/pay?namespace=red").await;
     let shown = pay().await.json();
@@ -213,18 +215,19 @@ async fn a_custom_layout_can_be_tested_set_replaced_and_removed() {
 
     // Subscribers are notified of instances in the custom layout.
     let body = json!({"services": [{"name": "pay", "namespace": "red"}]}).to_string();
-    let mut stream = api.raw("POST /v1/watch", &[], body).await.into_body().into_data_stream();
+    let mut stream =
+        api.send_streaming("POST /v1/watch", &[], body).await.into_body().into_data_stream();
     let mut buffer = String::new();
-    assert_eq!(event(&mut stream, &mut buffer).await.0, "snapshot");
-    write(&api, &token, &format!("{list}/n-3"), &entry.to_string()).await;
-    let (kind, _, delta) = event(&mut stream, &mut buffer).await;
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "snapshot");
+    create_ephemeral(&api, &token, &format!("{list}/n-3"), &entry.to_string()).await;
+    let (kind, _, delta) = next_event(&mut stream, &mut buffer).await;
     let upsert = &delta["upsert"][0];
     assert_eq!(
         (kind.as_str(), &upsert["id"], &upsert["layout"]),
         ("delta", &json!("n-3"), &json!("mesh"))
     );
     assert_eq!(delta["sign"], pay().await.json()["sign"]);
-    is_in_step(&api);
+    assert_index_consistent(&api);
 
     // A new pattern replaces the old one, and removing the policy removes the service.
     let mut moved = mesh();
@@ -232,22 +235,22 @@ async fn a_custom_layout_can_be_tested_set_replaced_and_removed() {
     assert_eq!(api.send(&format!("PUT {url}"), &[], moved.to_string()).await.status, 400);
     moved["pattern"] = json!("/mesh/*/{service}/*/nodes/{id}");
     assert_eq!(api.send(&format!("PUT {url}"), &[], moved.to_string()).await.status, 200);
-    is_in_step(&api);
+    assert_index_consistent(&api);
     assert_eq!(pay().await.status, 404);
-    assert_eq!(service(&api, "g").await["providers"].as_array().unwrap().len(), 3);
-    assert_eq!(counted(&api, list), 3);
+    assert_eq!(get_service(&api, "g").await["providers"].as_array().unwrap().len(), 3);
+    assert_eq!(protected_count(&api, list), 3);
 
     assert_eq!(api.send(&format!("DELETE {url}"), &[], "").await.status, 200);
-    is_in_step(&api);
-    assert_eq!(counted(&api, list), 0);
+    assert_index_consistent(&api);
+    assert_eq!(protected_count(&api, list), 0);
     assert_eq!(api.get("/v1/services/g").await.status, 404);
     assert_eq!(api.get(&format!("/v1/children{list}")).await.status, 200, "the znodes stay");
 }
 
 #[tokio::test]
 async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_names() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let mapping = "/v1/znodes/dubbo/mapping/org.Pay";
     assert_eq!(api.post(&format!("{mapping}?parents=true"), "shop").await.status, 201);
     let pay = async |query: &str| api.get(&format!("/v1/services/org.Pay{query}")).await;
@@ -257,9 +260,9 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
         let payload = json!({"metadata": {"dubbo.metadata.revision": "r1"}});
         json!({"address": "10.0.0.5", "port": port, "payload": payload}).to_string()
     };
-    write(&api, &token, "/services/shop/10.0.0.5:20880", &dubbo_instance(20880)).await;
-    write(&api, &token, "/services/shop/5c8a", SPRING).await;
-    write(&api, &token, "/services/till/10.0.0.5:20881", &dubbo_instance(20881)).await;
+    create_ephemeral(&api, &token, "/services/shop/10.0.0.5:20880", &dubbo_instance(20880)).await;
+    create_ephemeral(&api, &token, "/services/shop/5c8a", SPRING).await;
+    create_ephemeral(&api, &token, "/services/till/10.0.0.5:20881", &dubbo_instance(20881)).await;
 
     let ports = |shown: &Value| -> Vec<Value> {
         shown["providers"]
@@ -277,7 +280,7 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
 
     // An instance that also registers by interface is listed once, with both origins.
     let url = "dubbo%3A%2F%2F10.0.0.5%3A20880%2Forg.Pay%3Fweight%3D7";
-    write(&api, &token, &format!("/dubbo/org.Pay/providers/{url}"), "").await;
+    create_ephemeral(&api, &token, &format!("/dubbo/org.Pay/providers/{url}"), "").await;
     let both = pay("").await.json();
     let merged = &both["providers"][0];
     assert_eq!((ports(&both).len(), &merged["layout"]), (1, &json!("dubbo")));
@@ -287,31 +290,32 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
     // clients reconnect.
     let since = api.node.local().zxid().0;
     let body = r#"{"services":[{"name":"org.Pay"}]}"#;
-    let mut stream = api.raw("POST /v1/watch", &[], body).await.into_body().into_data_stream();
+    let mut stream =
+        api.send_streaming("POST /v1/watch", &[], body).await.into_body().into_data_stream();
     let mut buffer = String::new();
-    let (_, _, snapshot) = event(&mut stream, &mut buffer).await;
+    let (_, _, snapshot) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(snapshot["upsert"].as_array().unwrap().len(), 3, "{snapshot}");
     assert_eq!(snapshot["sign"], both["sign"]);
     assert_eq!(pay(&format!("?since={since}")).await.status, 304);
 
     assert_eq!(api.send(&format!("PUT {mapping}"), &[], "shop,till").await.status, 200);
-    ends(stream).await;
+    assert_stream_ends(stream).await;
     let delta = pay(&format!("?since={since}")).await.json();
     assert_eq!((&delta["full"], delta["upsert"].as_array().unwrap().len()), (&json!(true), 4));
     assert_eq!(ports(&pay("").await.json()), [20881, 20880], "by id");
-    is_in_step(&api);
+    assert_index_consistent(&api);
 
     let since = api.node.local().zxid().0;
     let known = json!([{"name": "org.Pay", "since": since}]);
-    let (mut stream, mut buffer) = open(&api, known.clone()).await;
-    assert_eq!(event(&mut stream, &mut buffer).await.0, "progress");
+    let (mut stream, mut buffer) = open_stream(&api, known.clone()).await;
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "progress");
     assert_eq!(api.send("DELETE /v1/znodes/dubbo/mapping/org.Pay", &[], "").await.status, 200);
     assert_eq!(ports(&pay("").await.json()), [20880]);
-    ends(stream).await;
+    assert_stream_ends(stream).await;
 
     let delta = pay(&format!("?since={since}")).await.json();
-    let (mut stream, mut buffer) = open(&api, known).await;
-    let (kind, _, update) = event(&mut stream, &mut buffer).await;
+    let (mut stream, mut buffer) = open_stream(&api, known).await;
+    let (kind, _, update) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(
         (kind.as_str(), &update),
         ("snapshot", &delta),

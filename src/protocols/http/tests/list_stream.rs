@@ -2,19 +2,19 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Bed, Got};
+use super::{TestApi, TestResponse};
 
 /// Reads the events of a list stream.
-struct Lists {
+struct ListReader {
     stream: axum::body::BodyDataStream,
     buffer: String,
 }
 
-impl Lists {
-    async fn open(api: &Bed, uri: &str, headers: &[(&str, &str)]) -> Lists {
-        let response = api.raw(&format!("GET {uri}"), headers, "").await;
+impl ListReader {
+    async fn open(api: &TestApi, uri: &str, headers: &[(&str, &str)]) -> ListReader {
+        let response = api.send_streaming(&format!("GET {uri}"), headers, "").await;
         assert_eq!(response.headers()["content-type"], "text/event-stream");
-        Lists { stream: response.into_body().into_data_stream(), buffer: String::new() }
+        ListReader { stream: response.into_body().into_data_stream(), buffer: String::new() }
     }
 
     /// Returns the raw text of the next event that has data.
@@ -55,10 +55,10 @@ fn ids(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn the_full_list_is_sent_initially_and_after_every_change() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let accept = [("accept", "text/html;q=0.5, text/event-stream")];
-    let mut lists = Lists::open(&api, "/v1/services/web", &accept).await;
+    let mut lists = ListReader::open(&api, "/v1/services/web", &accept).await;
     assert_eq!(ids(&lists.list().await), [""; 0], "it may begin before the service does");
 
     let instance = |id: &str| json!({"id": id, "host": "h", "port": 1});
@@ -86,29 +86,30 @@ async fn the_full_list_is_sent_initially_and_after_every_change() {
 
     // This client was subscribed to another cluster, which had a higher zxid.
     let later = [("last-event-id", "1000000")];
-    let mut resumed = Lists::open(&api, "/v1/services/web?watch=true", &later).await;
+    let mut resumed = ListReader::open(&api, "/v1/services/web?watch=true", &later).await;
     assert_eq!(ids(&resumed.list().await), ["b"]);
 
-    let mut quiet = Lists::open(&api, "/v1/services/none?watch=true", &[]).await;
+    let mut quiet = ListReader::open(&api, "/v1/services/none?watch=true", &[]).await;
     assert_eq!(ids(&quiet.list().await), [""; 0]);
     assert!(quiet.next().await.contains("event: progress"), "a sign of life");
 }
 
 #[tokio::test]
 async fn a_stream_of_lists_obeys_the_same_filters_and_rules_as_a_plain_read() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     for (id, group) in [("a", "red"), ("b", "blue")] {
         let provider = json!({"id": id, "host": "h", "port": 1, "group": group});
         assert_eq!(api.register(&token, "web", provider).await.status, 201);
     }
 
-    let mut red = Lists::open(&api, "/v1/services/web?watch=true&group=red", &[]).await;
+    let mut red = ListReader::open(&api, "/v1/services/web?watch=true&group=red", &[]).await;
     assert_eq!(ids(&red.list().await), ["a"]);
 
-    let mut healthy = Lists::open(&api, "/v1/services/web?watch=true&healthy_only=true", &[]).await;
+    let mut healthy =
+        ListReader::open(&api, "/v1/services/web?watch=true&healthy_only=true", &[]).await;
     assert_eq!(ids(&healthy.list().await), ["a", "b"]);
-    super::health::found_at(&api, "/services/web/providers/b", false).await;
+    super::health::set_health_at(&api, "/services/web/providers/b", false).await;
     assert_eq!(ids(&healthy.list().await), ["a"]);
 
     // Generated clients accept both types, and get plain JSON.
@@ -116,7 +117,7 @@ async fn a_stream_of_lists_obeys_the_same_filters_and_rules_as_a_plain_read() {
     let plain = api.send("GET /v1/services/web", &generated, "").await;
     assert_eq!(plain.header("content-type"), Some("application/json"));
 
-    let error_of = |response: Got| response.error();
+    let error_of = |response: TestResponse| response.error();
     let since = api.get("/v1/services/web?watch=true&since=1").await;
     assert_eq!(error_of(since), (400, "bad_arguments".to_owned()));
     let layout = api.get("/v1/services/web?watch=true&layout=none").await;
@@ -135,15 +136,15 @@ async fn a_stream_of_lists_obeys_the_same_filters_and_rules_as_a_plain_read() {
 
 #[tokio::test]
 async fn an_invalid_service_name_is_rejected_immediately() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     for (namespace, name) in [("", "a\0b"), ("", ""), ("", ".."), ("a/b", "web")] {
         let services = json!([{"name": "web"}, {"name": name, "namespace": namespace}]);
         let body = json!({ "services": services }).to_string();
-        let response = api.raw("POST /v1/watch", &[], body).await;
+        let response = api.send_streaming("POST /v1/watch", &[], body).await;
         assert_eq!(response.status(), 400, "{namespace:?} {name:?}");
-        assert_eq!(Got::whole(response).await.error().1, "bad_arguments");
+        assert_eq!(TestResponse::read(response).await.error().1, "bad_arguments");
     }
 
-    let lists = api.raw("GET /v1/services/a%00b?watch=true", &[], "").await;
+    let lists = api.send_streaming("GET /v1/services/a%00b?watch=true", &[], "").await;
     assert_eq!(lists.status(), 400);
 }

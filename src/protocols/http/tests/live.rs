@@ -4,43 +4,43 @@ use serde_json::{Value, json};
 
 use roost_core::types::{Op, SessionId, ZnodePath, Zxid};
 
-use super::{Bed, event, pass, pass_until};
+use super::{TestApi, advance_time, advance_until, next_event};
 
 /// The open response of a live registration.
-struct Live {
+struct LiveStream {
     stream: axum::body::BodyDataStream,
     buffer: String,
 }
 
-impl Live {
-    async fn open(api: &Bed, uri: &str, headers: &[(&str, &str)], body: &str) -> Live {
-        let response = api.raw(&format!("POST {uri}"), headers, body.to_owned()).await;
+impl LiveStream {
+    async fn open(api: &TestApi, uri: &str, headers: &[(&str, &str)], body: &str) -> LiveStream {
+        let response = api.send_streaming(&format!("POST {uri}"), headers, body.to_owned()).await;
         assert_eq!(response.status(), 200);
-        Live { stream: response.into_body().into_data_stream(), buffer: String::new() }
+        LiveStream { stream: response.into_body().into_data_stream(), buffer: String::new() }
     }
 
     async fn next(&mut self) -> (String, Value) {
-        let (kind, _, data) = event(&mut self.stream, &mut self.buffer).await;
+        let (kind, _, data) = next_event(&mut self.stream, &mut self.buffer).await;
         (kind, data)
     }
 
-    async fn registered(&mut self) -> Value {
+    async fn expect_registered(&mut self) -> Value {
         let (kind, data) = self.next().await;
         assert_eq!(kind, "registered", "{data}");
         data
     }
 }
 
-fn session(registered: &Value) -> SessionId {
+fn session_id(registered: &Value) -> SessionId {
     registered["session"].as_str().unwrap().parse().unwrap()
 }
 
 #[tokio::test]
 async fn a_registration_lasts_while_the_request_is_open_plus_the_timeout() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let mut live =
-        Live::open(&api, "/v1/services/web/live?timeout_ms=4000", &[], "port=9001").await;
-    let registered = live.registered().await;
+        LiveStream::open(&api, "/v1/services/web/live?timeout_ms=4000", &[], "port=9001").await;
+    let registered = live.expect_registered().await;
     assert_eq!(
         (&registered["id"], &registered["timeout_ms"]),
         (&json!("127.0.0.1:9001"), &json!(4_000))
@@ -54,31 +54,34 @@ async fn a_registration_lasts_while_the_request_is_open_plus_the_timeout() {
         assert_eq!(live.next().await.0, "alive");
     }
     tokio::time::resume();
-    let session = session(&registered);
+    let session = session_id(&registered);
     assert!(api.node.local().session(session).is_some());
 
     drop(live);
-    pass(Duration::from_millis(3_000)).await;
+    advance_time(Duration::from_millis(3_000)).await;
     assert!(api.node.local().session(session).is_some(), "a broken connection costs nothing");
-    pass_until(&api.node, "it is gone", || api.node.local().session(session).is_none()).await;
+    advance_until(&api.node, "it is gone", || api.node.local().session(session).is_none()).await;
 }
 
 #[tokio::test]
 async fn a_request_with_the_token_resumes_without_a_write() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let uri = "/v1/ns/red/services/web/live";
     let body = r#"{"port": "9001", "host": "h", "metadata": {"a": "b"}}"#;
-    let first = Live::open(&api, uri, &[], body).await.registered().await;
+    let first = LiveStream::open(&api, uri, &[], body).await.expect_registered().await;
     let token = first["token"].as_str().unwrap();
     let auth = [("roost-session", token)];
 
     let before = api.node.local().zxid();
-    let mut again = Live::open(&api, uri, &auth, body).await;
-    assert_eq!(again.registered().await["incarnation"], first["incarnation"]);
+    let mut again = LiveStream::open(&api, uri, &auth, body).await;
+    assert_eq!(again.expect_registered().await["incarnation"], first["incarnation"]);
     assert_eq!(api.node.local().zxid(), before);
 
     // If the fields differ, the registration is updated.
-    let other = Live::open(&api, uri, &auth, "port=9001&host=h&weight=7").await.registered().await;
+    let other = LiveStream::open(&api, uri, &auth, "port=9001&host=h&weight=7")
+        .await
+        .expect_registered()
+        .await;
     assert_eq!(other["incarnation"], first["incarnation"]);
     let shown = api.get("/v1/ns/red/services/web").await.json();
     assert_eq!(
@@ -96,65 +99,66 @@ async fn a_request_with_the_token_resumes_without_a_write() {
 
 #[tokio::test]
 async fn a_request_with_the_same_key_resumes_without_a_write() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let uri = "/v1/services/web/live?timeout_ms=4000";
     let body = "port=9001";
     let keyed = [("idempotency-key", "a random text")];
-    let first = Live::open(&api, uri, &keyed, body).await.registered().await;
+    let first = LiveStream::open(&api, uri, &keyed, body).await.expect_registered().await;
 
     let before = api.node.local().zxid();
-    let again = Live::open(&api, uri, &keyed, body).await.registered().await;
+    let again = LiveStream::open(&api, uri, &keyed, body).await.expect_registered().await;
     assert_eq!((&again["token"], &again["incarnation"]), (&first["token"], &first["incarnation"]));
     assert_eq!(api.node.local().zxid(), before);
 
-    let changed = Live::open(&api, uri, &keyed, "port=9001&weight=7").await.registered().await;
+    let changed =
+        LiveStream::open(&api, uri, &keyed, "port=9001&weight=7").await.expect_registered().await;
     assert_eq!(changed["incarnation"], first["incarnation"]);
     assert_eq!(api.get("/v1/services/web").await.json()["providers"][0]["weight"], 7);
 
-    let first = session(&first);
-    pass_until(&api.node, "it is gone", || api.node.local().session(first).is_none()).await;
-    let fresh = Live::open(&api, uri, &keyed, body).await.registered().await;
-    assert_ne!(session(&fresh), first, "it was too late, so it registers again");
+    let first = session_id(&first);
+    advance_until(&api.node, "it is gone", || api.node.local().session(first).is_none()).await;
+    let fresh = LiveStream::open(&api, uri, &keyed, body).await.expect_registered().await;
+    assert_ne!(session_id(&fresh), first, "it was too late, so it registers again");
 }
 
 #[tokio::test]
 async fn a_request_waits_until_the_previous_runs_session_expires() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let uri = "/v1/services/web/live?timeout_ms=4000";
-    let mut dead = Live::open(&api, uri, &[], "port=9001").await;
-    let before = session(&dead.registered().await);
+    let mut dead = LiveStream::open(&api, uri, &[], "port=9001").await;
+    let before = session_id(&dead.expect_registered().await);
 
-    let mut live = Live::open(&api, uri, &[], "port=9001").await;
+    let mut live = LiveStream::open(&api, uri, &[], "port=9001").await;
     let (kind, data) = live.next().await;
     assert_eq!((kind.as_str(), &data["code"]), ("waiting", &json!("node_exists")));
     assert_eq!(data["id"], "127.0.0.1:9001");
     assert!(data["message"].as_str().unwrap().contains(&before.to_string()), "{data}");
 
     drop(dead);
-    pass_until(&api.node, "it is gone", || api.node.local().session(before).is_none()).await;
-    assert_ne!(session(&live.registered().await), before);
+    advance_until(&api.node, "it is gone", || api.node.local().session(before).is_none()).await;
+    assert_ne!(session_id(&live.expect_registered().await), before);
 
     // A new registration immediately replaces one that removal protection is holding.
-    let api = super::protection::silent(9).await;
-    super::protection::suspects(&api, 3).await;
+    let api = super::protection::with_unresponsive_providers(9).await;
+    super::protection::wait_for_suspects(&api, 3).await;
     let held = api.get("/v1/services/web").await.json()["providers"][0].clone();
     let id = held["id"].as_str().unwrap();
     let port = &held["port"];
     let again = format!("id={id}&host=10.0.0.5&port={port}");
-    Live::open(&api, "/v1/services/web/live", &[], &again).await.registered().await;
+    LiveStream::open(&api, "/v1/services/web/live", &[], &again).await.expect_registered().await;
 }
 
 #[tokio::test]
 async fn a_request_stops_waiting_once_the_previous_run_is_marked_dead() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let uri = "/v1/services/web/live?timeout_ms=60000";
-    let mut dead = Live::open(&api, uri, &[], "port=9001").await;
-    let registered = dead.registered().await;
-    let mut live = Live::open(&api, uri, &[], "port=9001").await;
+    let mut dead = LiveStream::open(&api, uri, &[], "port=9001").await;
+    let registered = dead.expect_registered().await;
+    let mut live = LiveStream::open(&api, uri, &[], "port=9001").await;
     assert_eq!(live.next().await.0, "waiting");
 
     let node = &api.node;
-    let owner = node.local().session(session(&registered)).unwrap().owner();
+    let owner = node.local().session(session_id(&registered)).unwrap().owner();
     let path = ZnodePath::parse(registered["path"].as_str().unwrap()).unwrap();
     let instances = vec![(path, Zxid(registered["incarnation"].as_u64().unwrap()), owner)];
 
@@ -163,23 +167,23 @@ async fn a_request_stops_waiting_once_the_previous_run_is_marked_dead() {
     for dead in [true, false] {
         let instances = instances.clone();
         let term = node.leadership().term;
-        node.done(SessionId::NONE, Op::SetDead { instances, dead, term }).await;
+        node.submit_ok(SessionId::NONE, Op::SetDead { instances, dead, term }).await;
     }
-    assert_ne!(session(&live.registered().await), session(&registered));
-    assert!(node.local().session(session(&registered)).is_some());
+    assert_ne!(session_id(&live.expect_registered().await), session_id(&registered));
+    assert!(node.local().session(session_id(&registered)).is_some());
 }
 
 #[tokio::test]
 async fn a_request_registers_again_if_its_session_has_expired() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     for (service, headers) in [("web", &[][..]), ("api", &[("idempotency-key", "k")][..])] {
         let uri = format!("/v1/services/{service}/live?timeout_ms=4000");
-        let mut live = Live::open(&api, &uri, headers, "port=9001").await;
-        let first = session(&live.registered().await);
+        let mut live = LiveStream::open(&api, &uri, headers, "port=9001").await;
+        let first = session_id(&live.expect_registered().await);
 
         // If the client does not read, no heartbeats are sent, and its session is not renewed.
-        pass_until(&api.node, "it is gone", || api.node.local().session(first).is_none()).await;
-        assert_ne!(session(&live.registered().await), first);
+        advance_until(&api.node, "it is gone", || api.node.local().session(first).is_none()).await;
+        assert_ne!(session_id(&live.expect_registered().await), first);
 
         let path = format!("/v1/services/{service}/providers/127.0.0.1:9001?force=true");
         assert_eq!(api.send(&format!("DELETE {path}"), &[], "").await.status, 200);
@@ -189,9 +193,9 @@ async fn a_request_registers_again_if_its_session_has_expired() {
 
 #[tokio::test]
 async fn a_drain_survives_the_client_resuming_its_registration() {
-    let api = Bed::new().await;
-    let mut live = Live::open(&api, "/v1/services/web/live", &[], "port=1&host=h&id=i").await;
-    let registered = live.registered().await;
+    let api = TestApi::new().await;
+    let mut live = LiveStream::open(&api, "/v1/services/web/live", &[], "port=1&host=h&id=i").await;
+    let registered = live.expect_registered().await;
     let drain = "/v1/services/web/providers/i/drain";
     let drained = api.post(drain, r#"{"deadline_ms":60000,"wait":"none"}"#).await.json();
     assert_eq!(
@@ -202,7 +206,10 @@ async fn a_drain_survives_the_client_resuming_its_registration() {
 
     let before = api.node.local().zxid();
     let auth = [("roost-session", registered["token"].as_str().unwrap())];
-    Live::open(&api, "/v1/services/web/live", &auth, "port=1&host=h&id=i").await.registered().await;
+    LiveStream::open(&api, "/v1/services/web/live", &auth, "port=1&host=h&id=i")
+        .await
+        .expect_registered()
+        .await;
     assert_eq!(api.node.local().zxid(), before);
     let shown = api.get("/v1/services/web").await.json();
     assert_eq!(shown["providers"][0]["status"], "draining");
@@ -210,19 +217,19 @@ async fn a_drain_survives_the_client_resuming_its_registration() {
 
 #[tokio::test]
 async fn the_end_of_a_registration_has_a_reason() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let delete = "DELETE /v1/services/web/providers/i?force=true";
-    let mut live = Live::open(&api, "/v1/services/web/live", &[], "port=1&id=i").await;
-    let registered = live.registered().await;
+    let mut live = LiveStream::open(&api, "/v1/services/web/live", &[], "port=1&id=i").await;
+    let registered = live.expect_registered().await;
     assert_eq!(api.send(delete, &[], "").await.status, 200);
     let (kind, data) = live.next().await;
     assert_eq!((kind.as_str(), &data["code"]), ("ended", &json!("deregistered")));
 
-    let mut live = Live::open(&api, "/v1/services/web/live", &[], "port=1&id=i").await;
-    let token = live.registered().await["token"].as_str().unwrap().to_owned();
+    let mut live = LiveStream::open(&api, "/v1/services/web/live", &[], "port=1&id=i").await;
+    let token = live.expect_registered().await["token"].as_str().unwrap().to_owned();
     let takeover = format!("port=1&id=i&takes_over={token}");
-    let mut successor = Live::open(&api, "/v1/services/web/live", &[], &takeover).await;
-    assert_ne!(session(&successor.registered().await), session(&registered));
+    let mut successor = LiveStream::open(&api, "/v1/services/web/live", &[], &takeover).await;
+    assert_ne!(session_id(&successor.expect_registered().await), session_id(&registered));
     let (kind, data) = live.next().await;
     assert_eq!((kind.as_str(), &data["code"]), ("ended", &json!("replaced")));
 
@@ -233,24 +240,24 @@ async fn the_end_of_a_registration_has_a_reason() {
 
 #[tokio::test]
 async fn a_denied_client_learns_nothing_about_existing_registrations() {
-    let api = Bed::new().await;
-    let mut live = Live::open(&api, "/v1/services/web/live", &[], "port=1").await;
-    live.registered().await;
+    let api = TestApi::new().await;
+    let mut live = LiveStream::open(&api, "/v1/services/web/live", &[], "port=1").await;
+    live.expect_registered().await;
     let acl = r#"{"acl":[{"perms":"r","scheme":"world","id":"anyone"}]}"#;
     assert_eq!(api.send("PUT /v1/acl/services/web/providers", &[], acl).await.status, 200);
 
     let rejected = api.post("/v1/services/web/live", "port=1").await;
     assert_eq!(rejected.error(), (403, "no_auth".to_owned()));
-    let (_, token) = api.session().await;
+    let (_, token) = api.open_session().await;
     let rejected = api.register(&token, "web", json!({"host": "127.0.0.1", "port": 1})).await;
     assert_eq!(rejected.error(), (403, "no_auth".to_owned()));
 }
 
 #[tokio::test]
 async fn a_rejected_request_leaves_no_session_behind() {
-    let api = Bed::new().await;
-    let mut live = Live::open(&api, "/v1/services/web/live", &[], "port=1").await;
-    live.registered().await;
+    let api = TestApi::new().await;
+    let mut live = LiveStream::open(&api, "/v1/services/web/live", &[], "port=1").await;
+    live.expect_registered().await;
     let session_count = || api.node.local().sessions_after(SessionId::NONE).count();
     assert_eq!(session_count(), 1);
 
@@ -267,7 +274,7 @@ async fn a_rejected_request_leaves_no_session_behind() {
         assert_eq!(session_count(), 1, "{body}");
     }
 
-    let full = Bed::over(roost_cluster::node::Node::with_room_for(0).await);
+    let full = TestApi::with_node(roost_cluster::node::Node::with_session_limit(0).await);
     let rejected = full.post("/v1/services/web/live", "port=1").await;
     assert_eq!(rejected.error(), (429, "quota_exceeded".to_owned()));
 }

@@ -9,8 +9,8 @@ use roost_cluster::node::Node;
 use roost_core::tree::Tree;
 use roost_core::types::{Data, SessionId};
 
-use super::Bed;
-use super::scale::{create, open};
+use super::TestApi;
+use super::scale::{create, open_session};
 
 const INSTANCES: usize = 1_000;
 const INTERFACES: usize = 100;
@@ -42,7 +42,7 @@ fn metadata(revision: &str) -> String {
 /// parameters.
 fn by_interface(instances: usize) -> Tree {
     let mut tree = Tree::new();
-    let sessions: Vec<SessionId> = (0..instances).map(|_| open(&mut tree)).collect();
+    let sessions: Vec<SessionId> = (0..instances).map(|_| open_session(&mut tree)).collect();
     for interface in (0..INTERFACES).map(interface) {
         for (n, session) in sessions.iter().enumerate() {
             let url = format!(
@@ -62,7 +62,7 @@ fn by_interface(instances: usize) -> Tree {
 fn by_application() -> (Tree, usize) {
     let mut tree = Tree::new();
     let mut instance_bytes = 0;
-    let sessions: Vec<SessionId> = (0..INSTANCES).map(|_| open(&mut tree)).collect();
+    let sessions: Vec<SessionId> = (0..INSTANCES).map(|_| open_session(&mut tree)).collect();
 
     let metadata_path = format!("/dubbo/metadata/pay/{REVISION}");
     create(&mut tree, SessionId::NONE, &metadata_path, &metadata(REVISION));
@@ -81,13 +81,13 @@ fn by_application() -> (Tree, usize) {
 }
 
 /// Returns how many more data bytes `tree` has than an empty tree.
-fn bytes(tree: &Tree) -> usize {
+fn added_bytes(tree: &Tree) -> usize {
     (tree.data_bytes() - Tree::new().data_bytes()) as usize
 }
 
 /// Asserts that `used` bytes exceed one copy of the metadata plus the instances' own bytes by at
 /// most 30%.
-fn is_kept_once(used: usize, copy: usize, own: usize) {
+fn assert_stored_once(used: usize, copy: usize, own: usize) {
     assert!(used >= copy + own, "{used} bytes are less than {copy} and {own}");
     assert!(10 * used <= 13 * (copy + own), "{used} bytes for {copy} of metadata and {own}");
 }
@@ -97,15 +97,15 @@ fn registering_by_application_stores_the_metadata_only_once() {
     let ((by_application, own), copy) = (by_application(), metadata(REVISION).len());
     // Registering by interface is slow, so test it with a fiftieth of the instances.
     let few = INSTANCES / 50;
-    let by_interface = bytes(&by_interface(few));
-    is_kept_once(bytes(&by_application), copy, own);
+    let by_interface = added_bytes(&by_interface(few));
+    assert_stored_once(added_bytes(&by_application), copy, own);
     assert!(by_interface >= few * copy / 2, "{by_interface} bytes by interface");
-    assert!(by_interface > 2 * bytes(&by_application), "{by_interface} bytes by interface");
+    assert!(by_interface > 2 * added_bytes(&by_application), "{by_interface} bytes by interface");
 }
 
 #[tokio::test]
 async fn every_interface_of_an_application_refers_to_the_same_metadata() {
-    let api = Bed::over(Node::holding(by_application().0).await);
+    let api = TestApi::with_node(Node::with_tree(by_application().0).await);
     for service in [interface(0), interface(INTERFACES - 1), "pay".to_owned()] {
         let view = api.get(&format!("/v1/services/{service}")).await.json();
         let providers = view["providers"].as_array().unwrap();
@@ -124,8 +124,8 @@ async fn every_interface_of_an_application_refers_to_the_same_metadata() {
 
 #[tokio::test]
 async fn a_revision_stored_through_the_api_is_stored_only_once() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str())];
     let before = api.node.local().data_bytes();
     let used = || (api.node.local().data_bytes() - before) as usize;
@@ -151,7 +151,7 @@ async fn a_revision_stored_through_the_api_is_stored_only_once() {
     let bytes = |data: &Data| data.len();
     let own =
         instances.map(|(path, znode)| path.as_str().len() + znode.data().map_or(0, bytes)).sum();
-    is_kept_once(used(), metadata("r1").len(), own);
+    assert_stored_once(used(), metadata("r1").len(), own);
 
     // Every instance may store the same revision at startup, at no cost. The next release adds one
     // more copy.

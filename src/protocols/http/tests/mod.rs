@@ -46,17 +46,17 @@ use roost_cluster::node::Node;
 use roost_core::types::{Op, SessionId};
 
 use super::{HttpServer, router};
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 
 /// An HTTP API and the node behind it.
-struct Bed {
+struct TestApi {
     node: Node,
     server: HttpServer,
     stop: CancellationToken,
     router: Router,
 }
 
-impl Got {
+impl TestResponse {
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
@@ -67,20 +67,20 @@ impl Got {
     }
 }
 
-impl Bed {
-    async fn new() -> Bed {
-        Bed::over(Node::in_memory().await)
+impl TestApi {
+    async fn new() -> TestApi {
+        TestApi::with_node(Node::in_memory().await)
     }
 
-    fn over(node: Node) -> Bed {
+    fn with_node(node: Node) -> TestApi {
         let stop = CancellationToken::new();
         let server = HttpServer::new(node.clone(), Arc::default(), stop.clone());
-        Bed { router: router(server.clone()), node, server, stop }
+        TestApi { router: router(server.clone()), node, server, stop }
     }
 
     /// Sends a request from 127.0.0.1. `request_line` is the method and URL, such as
     /// `GET /v1/cluster`.
-    async fn raw(
+    async fn send_streaming(
         &self,
         request_line: &str,
         headers: &[(&str, &str)],
@@ -94,20 +94,20 @@ impl Bed {
         request_line: &str,
         headers: &[(&str, &str)],
         body: impl Into<Body>,
-    ) -> Got {
-        Got::whole(self.raw(request_line, headers, body).await).await
+    ) -> TestResponse {
+        TestResponse::read(self.send_streaming(request_line, headers, body).await).await
     }
 
-    async fn get(&self, uri: &str) -> Got {
+    async fn get(&self, uri: &str) -> TestResponse {
         self.send(&format!("GET {uri}"), &[], "").await
     }
 
-    async fn post(&self, uri: &str, body: impl Into<Body>) -> Got {
+    async fn post(&self, uri: &str, body: impl Into<Body>) -> TestResponse {
         self.send(&format!("POST {uri}"), &[], body).await
     }
 
     /// Opens a session, and returns its ID and token.
-    async fn session(&self) -> (String, String) {
+    async fn open_session(&self) -> (String, String) {
         let response = self.post("/v1/sessions", r#"{"timeout_ms":5000}"#).await;
         assert_eq!(response.status, 201);
         let text = |name: &str| response.json()[name].as_str().unwrap().to_owned();
@@ -115,7 +115,7 @@ impl Bed {
     }
 
     /// Registers a provider of a service.
-    async fn register(&self, token: &str, service: &str, provider: Value) -> Got {
+    async fn register(&self, token: &str, service: &str, provider: Value) -> TestResponse {
         let uri = format!("POST /v1/services/{service}/providers");
         self.send(&uri, &[("roost-session", token)], provider.to_string()).await
     }
@@ -123,7 +123,7 @@ impl Bed {
 
 /// Reads the next event from a stream, and returns its name, ID and data. Skips comments and the
 /// `retry` field.
-async fn event(
+async fn next_event(
     stream: &mut axum::body::BodyDataStream,
     buffer: &mut String,
 ) -> (String, Option<u64>, Value) {
@@ -150,26 +150,26 @@ async fn event(
 
 /// Waits until every transaction that the node has submitted so far is applied. A no-op is enough,
 /// because one node's transactions are applied in order.
-async fn settled(node: &Node) {
-    node.done(SessionId::NONE, Op::NOOP).await;
+async fn flush_writes(node: &Node) {
+    node.submit_ok(SessionId::NONE, Op::NOOP).await;
 }
 
 /// Advances the clock one second at a time until `condition` holds. Panics after a minute of
 /// simulated time.
-async fn pass_until(node: &Node, what: &str, condition: impl Fn() -> bool) {
+async fn advance_until(node: &Node, what: &str, condition: impl Fn() -> bool) {
     for _ in 0..60 {
-        settled(node).await;
+        flush_writes(node).await;
         if condition() {
             return;
         }
-        pass(Duration::from_secs(1)).await;
+        advance_time(Duration::from_secs(1)).await;
     }
     panic!("it takes more than a minute until {what}");
 }
 
 /// Advances the clock without really waiting. No disk write may be in flight, because the paused
 /// clock does not wait for it.
-async fn pass(time: Duration) {
+async fn advance_time(time: Duration) {
     tokio::time::pause();
     // This returns immediately while the clock is paused.
     tokio::time::sleep(time).await;

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use roost_core::identity::superuser;
 
-use super::health::found_at;
-use super::protection::{silent, suspects};
+use super::health::set_health_at;
+use super::protection::{wait_for_suspects, with_unresponsive_providers};
 use super::requests::{Request, lines, operations};
-use super::{Bed, event, pass_until};
+use super::{TestApi, advance_until, next_event};
 
 /// The credentials of the owners of namespaces `a` and `b`, and of the registry's operator: `a:a`,
 /// `b:b` and `ops:ops`.
@@ -23,7 +23,7 @@ const SERVICE: &str = "/ns/b/services/hidden-service";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
 
 /// Operations that concern the cluster and its nodes, rather than paths in the tree.
-const OF_THE_CLUSTER: [&str; 18] = [
+const CLUSTER_OPERATIONS: [&str; 18] = [
     "post /commands/{name}",
     "delete /v1/access/grants/{name}",
     "delete /v1/access/tokens/{id}",
@@ -45,8 +45,8 @@ const OF_THE_CLUSTER: [&str; 18] = [
 ];
 
 /// A node with two namespaces, and a session for each owner.
-struct Two {
-    bed: Bed,
+struct TwoNamespaces {
+    api: TestApi,
 
     /// The token of `a`'s session.
     a: String,
@@ -61,8 +61,8 @@ fn provider(id: &str, host: &str, label: &str) -> String {
 
 /// Sets up two namespaces, each protected only by the ACL of its own znode. The system znodes under
 /// `/roost` are restricted to the operator.
-async fn two() -> Two {
-    let api = Bed::new().await;
+async fn setup() -> TwoNamespaces {
+    let api = TestApi::new().await;
     let owner_only = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
     for (path, credentials) in [("roost", OPS), ("ns/a", A), ("ns/b", B)] {
         let created = api.post(&format!("/v1/znodes/{path}?parents=true"), "").await;
@@ -73,8 +73,8 @@ async fn two() -> Two {
         );
     }
 
-    let ((_, a), b) = (api.session().await, api.session().await);
-    let (_, rival) = api.session().await;
+    let ((_, a), b) = (api.open_session().await, api.open_session().await);
+    let (_, rival) = api.open_session().await;
 
     // Fill namespace `b` with one of everything that could leak.
     let as_b = [B, ("roost-session", b.1.as_str())];
@@ -91,7 +91,7 @@ async fn two() -> Two {
     assert_eq!(api.send(&consumer, &as_b, "{}").await.status, 201);
     let metadata = "PUT /v1/services/hidden-service/metadata/r1?namespace=b";
     assert_eq!(api.send(metadata, &as_b, "hidden-data").await.status, 201);
-    found_at(&api, INSTANCE, false).await;
+    set_health_at(&api, INSTANCE, false).await;
     let drain =
         json!({"deadline_ms": 600_000, "wait": "none", "reason": "hidden-data"}).to_string();
     let drained = api.send(&format!("{post}/hidden-instance-too/drain"), &as_b, drain).await;
@@ -100,13 +100,13 @@ async fn two() -> Two {
     let as_a = [A, ("roost-session", a.as_str())];
     let visible = provider("instance", "10.0.0.1", "data");
     assert_eq!(api.send("POST /v1/ns/a/services/web/providers", &as_a, visible).await.status, 201);
-    Two { bed: api, a, b }
+    TwoNamespaces { api, a, b }
 }
 
-impl Two {
+impl TwoNamespaces {
     /// Sends a request with the given credentials and session. Returns the status, and the body or,
     /// for a stream, its first event.
-    async fn ask(
+    async fn request(
         &self,
         credentials: (&str, &str),
         token: &str,
@@ -114,13 +114,13 @@ impl Two {
         body: &str,
     ) -> (u16, String) {
         let headers = [credentials, ("roost-session", token)];
-        let response = self.bed.raw(request_line, &headers, body.to_owned()).await;
+        let response = self.api.send_streaming(request_line, &headers, body.to_owned()).await;
         let status = response.status().as_u16();
 
         let kind = response.headers().get("content-type").map(|kind| kind.to_str().unwrap());
         if kind.is_some_and(|kind| kind.starts_with("text/event-stream")) {
             let mut stream = response.into_body().into_data_stream();
-            let (kind, _, data) = event(&mut stream, &mut String::new()).await;
+            let (kind, _, data) = next_event(&mut stream, &mut String::new()).await;
             return (status, format!("{kind} {data}"));
         }
 
@@ -137,39 +137,41 @@ fn revealed(request: &str, response: &str) -> Vec<&'static str> {
 
 #[tokio::test]
 async fn no_operation_leaks_a_foreign_namespace() {
-    let two = two().await;
+    let two = setup().await;
     let (session, b) = &two.b;
     let override_of_b =
         json!({"reason": "hidden-data", "pattern": "/ns/b/**", "ip": "10.66.66.66", "weight": 1});
     let set = "PUT /v1/policies/overrides/of-b";
-    let set = two.bed.send(set, &[OPS], override_of_b.to_string()).await;
+    let set = two.api.send(set, &[OPS], override_of_b.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.json());
     let has_effect = || {
-        two.bed.node.local().get("/roost/effects").is_some_and(|effects| effects.num_children() > 0)
+        two.api.node.local().get("/roost/effects").is_some_and(|effects| effects.num_children() > 0)
     };
-    pass_until(&two.bed.node, "the override has its effect", has_effect).await;
+    advance_until(&two.api.node, "the override has its effect", has_effect).await;
 
-    let document = two.bed.get("/openapi.json").await.json();
+    let document = two.api.get("/openapi.json").await.json();
     let row = |line: &str| {
         let (status, request) = line.split_once(' ').unwrap();
         (status.parse::<u16>().unwrap(), Request::parse(&request.replace("SESSION", session)))
     };
     let rows: Vec<_> = lines(include_str!("namespaces.txt")).map(row).collect();
     let covered = rows.iter().map(|(_, request)| request.operation(&document));
-    let covered = covered.chain(OF_THE_CLUSTER.map(str::to_owned)).collect();
+    let covered = covered.chain(CLUSTER_OPERATIONS.map(str::to_owned)).collect();
     assert_eq!(operations(&document), covered, "each has a row, and each row is one");
 
     for (status, Request { method, uri, body, .. }) in rows {
-        let (actual_status, response) = two.ask(A, &two.a, &format!("{method} {uri}"), &body).await;
+        let (actual_status, response) =
+            two.request(A, &two.a, &format!("{method} {uri}"), &body).await;
         let sent = format!("{uri} {body}");
         assert_eq!(actual_status, status, "{method} {sent}: {response}");
         assert_eq!(revealed(&sent, &response), [""; 0], "{method} {sent}: {response}");
     }
 
     let counts = async |credentials, token: &str| {
-        let list = two.ask(credentials, token, "GET /v1/ns/b/services", "").await.1;
+        let list = two.request(credentials, token, "GET /v1/ns/b/services", "").await.1;
         let services: Value = serde_json::from_str(&list).unwrap();
-        let children = two.ask(credentials, token, "GET /v1/children/ns?stats=true", "").await.1;
+        let children =
+            two.request(credentials, token, "GET /v1/children/ns?stats=true", "").await.1;
         let children: Value = serde_json::from_str(&children).unwrap();
         let below = children["children"][1]["stat"]["num_children"].clone();
         (services["services"].as_array().unwrap().len(), below)
@@ -187,7 +189,7 @@ async fn no_operation_leaks_a_foreign_namespace() {
         "/v1/poll?watch=subtree:/".to_owned(),
         format!("/v1/sessions/{session}"),
     ] {
-        let (status, response) = two.ask(B, b, &format!("GET {uri}"), "").await;
+        let (status, response) = two.request(B, b, &format!("GET {uri}"), "").await;
         assert_eq!(status, 200, "{uri}: {response}");
         assert_ne!(revealed(&uri, &response), [""; 0], "{uri}: {response}");
     }
@@ -195,47 +197,50 @@ async fn no_operation_leaks_a_foreign_namespace() {
 
 #[tokio::test]
 async fn a_watch_on_the_root_gets_no_events_from_a_foreign_namespace() {
-    let two = two().await;
-    let since = two.bed.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
+    let two = setup().await;
+    let since = two.api.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
 
     // Make many kinds of changes in namespace `b`.
     let (_, b) = &two.b;
     let uri = "/v1/ns/b/services/hidden-service/providers";
     let updated = provider("hidden-instance", "10.66.66.66", "hidden-data-2");
-    assert_eq!(two.ask(B, b, &format!("POST {uri}"), &updated).await.0, 200);
+    assert_eq!(two.request(B, b, &format!("POST {uri}"), &updated).await.0, 200);
     let new = provider("new", "10.66.66.66", "hidden-data");
-    assert_eq!(two.ask(B, b, &format!("POST {uri}"), &new).await.0, 201);
-    assert_eq!(two.ask(B, b, "POST /v1/ns/b/services/other/providers", &new).await.0, 201);
-    found_at(&two.bed, INSTANCE, true).await;
-    assert_eq!(two.ask(B, b, &format!("POST {uri}/new/drain"), r#"{"wait":"none"}"#).await.0, 200);
+    assert_eq!(two.request(B, b, &format!("POST {uri}"), &new).await.0, 201);
+    assert_eq!(two.request(B, b, "POST /v1/ns/b/services/other/providers", &new).await.0, 201);
+    set_health_at(&two.api, INSTANCE, true).await;
+    assert_eq!(
+        two.request(B, b, &format!("POST {uri}/new/drain"), r#"{"wait":"none"}"#).await.0,
+        200
+    );
 
     let removal =
         json!({"instance": format!("{SERVICE}/providers/new"), "block_ms": 1_000}).to_string();
-    let rejected = two.ask(B, b, "POST /v1/deregister", &removal).await;
+    let rejected = two.request(B, b, "POST /v1/deregister", &removal).await;
     assert_eq!(
         rejected.0, 403,
         "who has a namespace may not leave marks outside of it: {}",
         rejected.1
     );
-    let by_ops = two.ask(OPS, b, "POST /v1/deregister", &removal).await;
+    let by_ops = two.request(OPS, b, "POST /v1/deregister", &removal).await;
     assert_eq!(by_ops.0, 403, "nor do operators in it: {}", by_ops.1);
-    assert_eq!(two.ask(B, b, &format!("DELETE {uri}/hidden-instance"), "").await.0, 200);
+    assert_eq!(two.request(B, b, &format!("DELETE {uri}/hidden-instance"), "").await.0, 200);
 
     for kind in ["subtree:/", "subtree:/ns", "children:/ns"] {
         let poll = format!("GET /v1/poll?watch={kind}&since={since}");
-        let (status, response) = two.ask(A, &two.a, &poll, "").await;
+        let (status, response) = two.request(A, &two.a, &poll, "").await;
         assert_eq!((status, revealed("", &response)), (200, vec![]), "{response}");
         let polled: Value = serde_json::from_str(&response).unwrap();
         assert_eq!(polled["changes"], json!([]), "{kind}: nor that something happened at all");
-        let seen = two.ask(B, b, &poll, "").await.1;
+        let seen = two.request(B, b, &poll, "").await.1;
         assert!(kind == "children:/ns" || !revealed("", &seen).is_empty(), "{kind}: {seen}");
     }
 }
 
 #[tokio::test]
 async fn protection_status_omits_unreadable_services() {
-    let api = silent(9).await;
-    suspects(&api, 3).await;
+    let api = with_unresponsive_providers(9).await;
+    wait_for_suspects(&api, 3).await;
     let counts = async |headers: &[(&str, &str)]| {
         let body = api.send("GET /v1/protection", headers, "").await.json();
         let services = body["suspects"].as_array().unwrap().iter();
@@ -257,16 +262,16 @@ async fn protection_status_omits_unreadable_services() {
 
 #[tokio::test]
 async fn an_exhausted_quota_affects_only_its_own_namespace() {
-    let two = two().await;
-    let used = two.bed.node.local().found_count("/ns/b", &[superuser()]) + 1;
+    let two = setup().await;
+    let used = two.api.node.local().count_discoverable("/ns/b", &[superuser()]) + 1;
     let limits = format!("count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit={}", used + 1);
-    two.bed.post("/v1/znodes/zookeeper/quota/ns/b/zookeeper_limits?parents=true", limits).await;
+    two.api.post("/v1/znodes/zookeeper/quota/ns/b/zookeeper_limits?parents=true", limits).await;
 
     let (_, b) = &two.b;
     let register = async |credentials, token: &str, name: &str, id: &str| {
         let headers = [credentials, ("roost-session", token)];
         let uri = format!("POST /v1/ns/{name}/services/hidden-service/providers");
-        two.bed.send(&uri, &headers, provider(id, "10.0.0.2", "x")).await
+        two.api.send(&uri, &headers, provider(id, "10.0.0.2", "x")).await
     };
 
     assert_eq!(register(B, b, "b", "sixth").await.status, 201);
@@ -280,6 +285,6 @@ async fn an_exhausted_quota_affects_only_its_own_namespace() {
     }
 
     let deregister = "DELETE /v1/ns/b/services/hidden-service/providers/sixth";
-    assert_eq!(two.ask(B, b, deregister, "").await.0, 200);
+    assert_eq!(two.request(B, b, deregister, "").await.0, 200);
     assert_eq!(register(B, b, "b", "seventh").await.status, 201);
 }

@@ -7,13 +7,13 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::node::Node;
 use roost_core::types::AclId;
 
-use super::{Bed, HttpServer, router};
+use super::{HttpServer, TestApi, router};
 use crate::http::HttpExtras;
 use crate::interface::Commands;
 
 #[tokio::test]
 async fn an_overloaded_node_still_serves_monitoring_requests() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let permits = api.server.0.meters.requests().all_but(0);
     let busy = api.get("/v1/znodes/").await;
     assert_eq!((busy.error(), busy.header("retry-after")), ((429, "busy".to_owned()), Some("1")));
@@ -33,7 +33,7 @@ async fn an_overloaded_node_still_serves_monitoring_requests() {
 
 #[tokio::test]
 async fn bodies_over_the_memory_budget_are_rejected_and_released() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let pool = &api.server.0.bodies;
     let others = pool.all_but(10);
 
@@ -52,7 +52,7 @@ async fn bodies_over_the_memory_budget_are_rejected_and_released() {
 
 #[tokio::test]
 async fn cluster_requests_validate_their_arguments() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let shown = api.get("/v1/cluster").await.json();
     let id = shown["cluster_id"].as_str().unwrap();
     assert!(id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()), "{id}");
@@ -98,7 +98,7 @@ async fn cluster_requests_validate_their_arguments() {
 
 #[tokio::test]
 async fn a_node_reports_not_initialized_until_init() {
-    let api = Bed::over(Node::lone().await);
+    let api = TestApi::with_node(Node::lone().await);
     let lists = ["GET /v1/sd/nginx?upstream=web", "GET /v1/services?consistency=stale"];
     for request_line in [lists[0], lists[1], "GET /v1/znodes/", "POST /v1/znodes/a"] {
         let response = api.send(request_line, &[], "").await;
@@ -123,7 +123,7 @@ async fn a_node_reports_not_initialized_until_init() {
 
 #[tokio::test]
 async fn requests_are_counted_by_route() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.get("/v1/znodes/a/b").await;
     api.get("/v1/znodes/").await;
 
@@ -141,7 +141,7 @@ async fn requests_are_counted_by_route() {
 
 #[tokio::test]
 async fn the_members_and_their_zookeeper_addresses_are_shown_in_the_tree() {
-    let api = Bed::over(Node::lone().await);
+    let api = TestApi::with_node(Node::lone().await);
     let member = json!({"node": 1, "peer_addr": "1:1", "http_addr": "1:2", "zk_addr": "1:3"});
     let init = api.post("/v1/cluster/init", json!({ "members": [member] }).to_string()).await;
     assert_eq!(init.status, 200);
@@ -171,7 +171,7 @@ async fn the_members_and_their_zookeeper_addresses_are_shown_in_the_tree() {
 
 #[tokio::test]
 async fn hard_quotas_reject_writes_and_soft_quotas_are_reported() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let limits = "count=1,bytes=-1=;byteHardLimit=-1;countHardLimit=2";
     api.post("/v1/znodes/zookeeper/quota/a/zookeeper_limits?parents=true", limits).await;
 
@@ -192,7 +192,7 @@ async fn hard_quotas_reject_writes_and_soft_quotas_are_reported() {
 
 #[tokio::test]
 async fn cors_allows_only_trusted_origins() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let preflight_headers = |origin: &'static str| {
         [
             ("origin", origin),
@@ -242,7 +242,7 @@ async fn admin_commands_are_links_for_browsers_and_json_for_others() {
     let stop = CancellationToken::new();
     let extras = HttpExtras { commands: Some(Box::new(OneCommand)), ..HttpExtras::default() };
     let server = HttpServer::new(node.clone(), Arc::new(extras), stop.clone());
-    let api = Bed { router: router(server.clone()), node, server, stop };
+    let api = TestApi { router: router(server.clone()), node, server, stop };
 
     let page = api.send("GET /commands", &[("accept", "text/html,*/*;q=0.8")], "").await;
     assert_eq!((page.status, page.header("content-type")), (200, Some("text/html; charset=utf-8")));

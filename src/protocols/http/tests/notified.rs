@@ -14,14 +14,14 @@ use roost_core::jute::{ConnectRequest, PathWatch, ReadOp, Request};
 use roost_core::policy::Pattern;
 use roost_core::types::SessionId;
 
-use super::subscribing::{Ports, ask, get, open, session};
+use super::subscribing::{Listeners, get, open_session, send_request, start_listeners};
 use crate::http_server::testing::send;
 use crate::nacos::tests as nacos;
 use crate::xds::tests as xds;
 
 const LIST: &str = "/services/shop/providers";
 const INSTANCE: &str = "/services/shop/providers/a";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kinds of clients that consume the service, and whether a drain has to notify each.
 const CLIENTS: [(&str, bool); 11] = [
@@ -54,12 +54,13 @@ fn run(client: impl Future<Output = ()> + Send + 'static) -> Running {
 }
 
 /// Starts the client `name` from `CLIENTS`, which subscribes to the service.
-async fn client(ports: &Ports, name: &str) -> Running {
-    let Ports { bed: api, consul, eureka, dns, zk } = ports;
+async fn start_client(ports: &Listeners, name: &str) -> Running {
+    let Listeners { api, consul, eureka, dns, zk } = ports;
     let zxid = api.node.local().zxid();
 
     let stream = async |request_line: &str, body: String| {
-        let mut chunks = api.raw(request_line, &[], body).await.into_body().into_data_stream();
+        let mut chunks =
+            api.send_streaming(request_line, &[], body).await.into_body().into_data_stream();
         run(async move { while chunks.next().await.is_some() {} })
     };
     let query = async |path: &str| {
@@ -119,27 +120,27 @@ async fn client(ports: &Ports, name: &str) -> Running {
         "Consul, a query for the service" => query("/v1/health/service/shop").await,
         "Consul, a query for all services" => query("/v1/catalog/services").await,
         "Nacos, gRPC" => {
-            let served = nacos::Served::over(api.node.clone());
+            let served = nacos::NacosTestServer::start(api.node.clone());
             let mut client = served.connect().await;
-            client.introduce().await;
+            client.set_up().await;
             let subscribe = json!({"serviceName": "shop", "subscribe": true});
             assert_eq!(
-                client.ask("SubscribeServiceRequest", subscribe).await.0,
+                client.request("SubscribeServiceRequest", subscribe).await.0,
                 "SubscribeServiceResponse"
             );
             run(async move {
                 loop {
-                    client.told().await;
+                    client.next_push().await;
                 }
             })
         }
         "xDS, a stream" => {
-            let client = xds::Client::new(&xds::served(&api.node), "10.0.0.7").await;
-            client.follow("shop");
+            let client = xds::Client::new(&xds::test_router(&api.node), "10.0.0.7").await;
+            client.subscribe("shop");
             run(client.read())
         }
         "DNS" => {
-            super::subscribing::addresses(*dns).await;
+            super::subscribing::count_dns_addresses(*dns).await;
             run(async {})
         }
         _ => {
@@ -150,84 +151,86 @@ async fn client(ports: &Ports, name: &str) -> Running {
 }
 
 /// Returns the number of subscribers as operators see it, and as `notify` policies count it.
-async fn seen(ports: &Ports) -> (usize, usize) {
-    let found = ports.bed.get("/v1/services/shop/subscribers").await.json();
+async fn subscriber_counts(ports: &Listeners) -> (usize, usize) {
+    let found = ports.api.get("/v1/services/shop/subscribers").await.json();
     let (connections, streams) =
-        ports.bed.node.watching().listeners(&Pattern::parse("/services/shop/**").unwrap());
+        ports.api.node.watching().listeners(&Pattern::parse("/services/shop/**").unwrap());
     (found["subscribers"].as_array().unwrap().len(), connections + streams)
 }
 
 #[tokio::test]
 async fn maintenance_by_consul_hides_an_instance_from_the_clients_of_all_protocols() {
-    let ports = open(Node::in_memory().await).await;
-    let Ports { consul, eureka, bed: api, .. } = &ports;
-    let served = nacos::Served::over(api.node.clone());
+    let ports = start_listeners(Node::in_memory().await).await;
+    let Listeners { consul, eureka, api, .. } = &ports;
+    let served = nacos::NacosTestServer::start(api.node.clone());
     let mut client = served.connect().await;
-    client.introduce().await;
+    client.set_up().await;
 
     // One provider registers through three protocols.
     let body = json!({"Name": "shop", "ID": "shop-1", "Address": "10.0.0.7", "Port": 8080});
-    let response = ask(*consul, "PUT /v1/agent/service/register", &body.to_string()).await;
+    let response = send_request(*consul, "PUT /v1/agent/service/register", &body.to_string()).await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 
     let body = json!({"instance": {
         "app": "SHOP", "instanceId": "i", "hostName": "h1", "ipAddr": "10.0.0.7", "status": "UP",
         "port": {"$": 8080, "@enabled": "true"}, "dataCenterInfo": {"name": "MyOwn"},
     }});
-    let response = ask(*eureka, "POST /eureka/apps/SHOP", &body.to_string()).await;
+    let response = send_request(*eureka, "POST /eureka/apps/SHOP", &body.to_string()).await;
     assert!(response.starts_with("HTTP/1.1 204"), "{response}");
 
     let instance = json!({"ip": "10.0.0.7", "port": 8080});
     let request = json!({"serviceName": "shop", "type": "registerInstance", "instance": instance});
-    assert_eq!(client.ask("InstanceRequest", request).await.1["resultCode"], 200);
+    assert_eq!(client.request("InstanceRequest", request).await.1["resultCode"], 200);
 
     for (enable, status, count) in [(false, "UP", 1), (true, "OUT_OF_SERVICE", 0), (false, "UP", 1)]
     {
         let uri = format!("PUT /v1/agent/service/maintenance/shop-1?enable={enable}");
-        let response = ask(*consul, &uri, "").await;
+        let response = send_request(*consul, &uri, "").await;
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 
         let wait_until_shown = async {
             loop {
                 let app = get(*eureka, "/eureka/apps/SHOP").await;
                 let request = json!({"serviceName": "shop"});
-                let (_, found) = client.ask("ServiceQueryRequest", request).await;
+                let (_, found) = client.request("ServiceQueryRequest", request).await;
                 let hosts = found["serviceInfo"]["hosts"].as_array().unwrap().len();
                 if app.contains(&format!("<status>{status}</status>")) && hosts == count {
                     return;
                 }
             }
         };
-        let is_shown = tokio::time::timeout(PATIENCE, wait_until_shown).await.is_ok();
+        let is_shown = tokio::time::timeout(TIMEOUT, wait_until_shown).await.is_ok();
         assert!(is_shown, "{status}");
     }
-    ports.bed.stop.cancel();
+    ports.api.stop.cancel();
 }
 
 #[tokio::test]
 async fn a_drain_counts_every_consumer() {
     for (name, is_notified) in CLIENTS {
-        let ports = open(Node::in_memory().await).await;
-        let [_, token] = session(&ports.bed).await;
+        let ports = start_listeners(Node::in_memory().await).await;
+        let [_, token] = open_session(&ports.api).await;
         let instance = json!({"id": "a", "host": "10.0.0.1", "port": 80});
-        assert_eq!(ports.bed.register(&token, "shop", instance).await.status, 201);
-        let _client = client(&ports, name).await;
+        assert_eq!(ports.api.register(&token, "shop", instance).await.status, 201);
+        let _client = start_client(&ports, name).await;
 
         let wait_for_subscriber = async {
-            while seen(&ports).await != (usize::from(is_notified), usize::from(is_notified)) {
+            while subscriber_counts(&ports).await
+                != (usize::from(is_notified), usize::from(is_notified))
+            {
                 tokio::task::yield_now().await;
             }
         };
-        let is_seen = tokio::time::timeout(PATIENCE, wait_for_subscriber).await.is_ok();
-        assert!(is_seen, "{name}: {:?}", seen(&ports).await);
+        let is_seen = tokio::time::timeout(TIMEOUT, wait_for_subscriber).await.is_ok();
+        assert!(is_seen, "{name}: {:?}", subscriber_counts(&ports).await);
 
         let drain = format!("POST {}/drain", INSTANCE.replacen("/services", "/v1/services", 1));
         let body = r#"{"deadline_ms":600000,"wait_ms":30000}"#;
-        let drained = ports.bed.send(&drain, &[("roost-session", &token)], body).await.json();
+        let drained = ports.api.send(&drain, &[("roost-session", &token)], body).await.json();
         let counts = (&drained["notified"], &drained["lagging"]);
         assert_eq!(counts, (&json!(u64::from(is_notified)), &json!(0)), "{name}");
 
-        ports.bed.stop.cancel();
-        ports.bed.node.stop().await;
+        ports.api.stop.cancel();
+        ports.api.node.stop().await;
     }
 }

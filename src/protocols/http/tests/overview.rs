@@ -3,27 +3,27 @@
 
 use serde_json::{Value, json};
 
-use super::health::found_at;
-use super::{Bed, pass_until};
+use super::health::set_health_at;
+use super::{TestApi, advance_until};
 
-async fn registered(api: &Bed, token: &str, service: &str, id: &str, zone: &str) {
+async fn register_in_zone(api: &TestApi, token: &str, service: &str, id: &str, zone: &str) {
     let provider =
         json!({"id": id, "host": format!("10.0.0.{id}"), "port": 8080, "metadata": {"zone": zone}});
     assert_eq!(api.register(token, service, provider).await.status, 201);
 }
 
 /// Returns the string `field` of each item in `list`.
-fn each<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
+fn pluck<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
     list.as_array().unwrap().iter().map(|item| item[field].as_str().unwrap()).collect()
 }
 
-async fn three_services() -> (Bed, String) {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+async fn three_services() -> (TestApi, String) {
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     for (service, id, zone) in
         [("api", "1", "a"), ("db", "2", "a"), ("db", "3", "b"), ("web", "4", "b")]
     {
-        registered(&api, &token, service, id, zone).await;
+        register_in_zone(&api, &token, service, id, zone).await;
     }
     (api, token)
 }
@@ -31,12 +31,12 @@ async fn three_services() -> (Bed, String) {
 #[tokio::test]
 async fn the_worst_services_come_first() {
     let (api, _) = three_services().await;
-    found_at(&api, "/services/db/providers/2", false).await;
-    found_at(&api, "/services/web/providers/4", false).await;
+    set_health_at(&api, "/services/db/providers/2", false).await;
+    set_health_at(&api, "/services/web/providers/4", false).await;
 
     let overview = api.get("/v1/overview").await.json();
-    assert_eq!(each(&overview["services"], "name"), ["web", "db", "api"]);
-    assert_eq!(each(&overview["services"], "condition"), ["down", "degraded", "ok"]);
+    assert_eq!(pluck(&overview["services"], "name"), ["web", "db", "api"]);
+    assert_eq!(pluck(&overview["services"], "condition"), ["down", "degraded", "ok"]);
     assert_eq!(overview["services"][1]["unhealthy"], 1);
     assert_eq!(
         overview["totals"],
@@ -45,17 +45,17 @@ async fn the_worst_services_come_first() {
 
     let troubled = api.get("/v1/overview?troubled=true&skip=1").await.json();
     assert_eq!(
-        (each(&troubled["services"], "name"), &troubled["matched"]),
+        (pluck(&troubled["services"], "name"), &troubled["matched"]),
         (vec!["db"], &json!(2))
     );
     let named = api.get("/v1/overview?text=AP").await.json();
-    assert_eq!(each(&named["services"], "name"), ["api"]);
+    assert_eq!(pluck(&named["services"], "name"), ["api"]);
 
     // Pagination by name skips no service, even while problems come and go.
     let page = api.get("/v1/overview?namespace=&after=api&limit=1").await.json();
-    assert_eq!((each(&page["services"], "name"), &page["next"]), (vec!["db"], &json!("db")));
+    assert_eq!((pluck(&page["services"], "name"), &page["next"]), (vec!["db"], &json!("db")));
     let last = api.get("/v1/overview?namespace=&after=db").await.json();
-    assert_eq!((each(&last["services"], "name"), last.get("next")), (vec!["web"], None));
+    assert_eq!((pluck(&last["services"], "name"), last.get("next")), (vec!["web"], None));
 }
 
 #[tokio::test]
@@ -72,9 +72,9 @@ async fn a_service_whose_providers_report_a_failure_is_not_ok() {
     set("api", "1", "starting").await;
     for uri in ["/v1/overview", "/v1/services"] {
         let all = api.get(uri).await.json();
-        let mut found: Vec<(&str, &str)> = each(&all["services"], "name")
+        let mut found: Vec<(&str, &str)> = pluck(&all["services"], "name")
             .into_iter()
-            .zip(each(&all["services"], "condition"))
+            .zip(pluck(&all["services"], "condition"))
             .collect();
         found.sort_unstable();
         assert_eq!(found, [("api", "ok"), ("db", "degraded"), ("web", "down")], "{uri}");
@@ -91,7 +91,7 @@ async fn a_service_whose_providers_report_a_failure_is_not_ok() {
     assert_eq!(set.status, 200, "{}", set.text());
     let has_effect =
         || api.node.local().get("/roost/effects").is_some_and(|all| all.num_children() == 1);
-    pass_until(&api.node, "the override has an effect", has_effect).await;
+    advance_until(&api.node, "the override has an effect", has_effect).await;
     assert_eq!(api.get("/v1/overview?troubled=true").await.json()["matched"], 1);
 }
 
@@ -107,7 +107,7 @@ async fn services_without_instances_do_not_fill_the_list() {
         let names = async |query: &str| {
             let all = api.get(&format!("{uri}?{query}")).await.json();
             let mut names: Vec<String> =
-                each(&all["services"], "name").into_iter().map(str::to_owned).collect();
+                pluck(&all["services"], "name").into_iter().map(str::to_owned).collect();
             names.sort_unstable();
             names
         };
@@ -133,14 +133,14 @@ async fn search_matches_address_metadata_and_session() {
         ("metadata", vec![], vec![]),
     ] {
         let found = api.get(&format!("/v1/search?text={text}")).await.json();
-        assert_eq!(each(&found["services"], "name"), services, "{text}");
-        assert_eq!(each(&found["instances"], "id"), instances, "{text}");
+        assert_eq!(pluck(&found["services"], "name"), services, "{text}");
+        assert_eq!(pluck(&found["instances"], "id"), instances, "{text}");
     }
 
     let first = api.get("/v1/search?text=zone=b&limit=1&count=true").await.json();
     assert_eq!(first["instance_count"], 2);
     let rest = format!("/v1/search?text=zone=b&after={}", first["next"].as_str().unwrap());
-    assert_eq!(each(&api.get(&rest).await.json()["instances"], "id"), ["4"]);
+    assert_eq!(pluck(&api.get(&rest).await.json()["instances"], "id"), ["4"]);
     assert_eq!(api.get("/v1/search?text=%20").await.error(), (400, "bad_arguments".to_owned()));
 }
 
@@ -151,16 +151,16 @@ async fn a_search_finds_znodes_by_path_and_data_page_by_page() {
     let find = async |query: &str| api.get(&format!("/v1/search/znodes?{query}")).await;
 
     let path = "/services/db/providers/2";
-    assert_eq!(each(&find("text=PROVIDERS/2").await.json()["znodes"], "path"), [path]);
-    assert_eq!(each(&find("text=zone%20first").await.json()["znodes"], "path"), ["/notes"]);
+    assert_eq!(pluck(&find("text=PROVIDERS/2").await.json()["znodes"], "path"), [path]);
+    assert_eq!(pluck(&find("text=zone%20first").await.json()["znodes"], "path"), ["/notes"]);
 
     let first = find("text=providers&below=/services/db&limit=2").await.json();
-    assert_eq!(each(&first["znodes"], "path"), ["/services/db/providers", path]);
+    assert_eq!(pluck(&first["znodes"], "path"), ["/services/db/providers", path]);
     // Pagination continues even if the cursor's znode has been deleted.
     api.send(&format!("DELETE /v1{}?force=true", path), &[], "").await;
     assert_eq!(first["next"], path);
     let rest = find(&format!("text=providers&below=/services/db&after={path}")).await.json();
-    assert_eq!(each(&rest["znodes"], "path"), ["/services/db/providers/3"]);
+    assert_eq!(pluck(&rest["znodes"], "path"), ["/services/db/providers/3"]);
     assert_eq!(rest["next"], Value::Null);
 
     assert_eq!(find("text=a&below=/a&after=/b").await.status, 400);
@@ -169,7 +169,7 @@ async fn a_search_finds_znodes_by_path_and_data_page_by_page() {
 
 #[tokio::test]
 async fn watchers_are_listed_by_the_events_they_receive() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.send("POST /v1/znodes/a", &[], "").await;
     let counts = async || {
         let watchers = api.get("/v1/watchers/a").await.json();
@@ -177,9 +177,9 @@ async fn watchers_are_listed_by_the_events_they_receive() {
     };
 
     assert_eq!(counts().await, [0, 0]);
-    let _data = api.raw("GET /v1/watch?watch=data:/a", &[], "").await;
+    let _data = api.send_streaming("GET /v1/watch?watch=data:/a", &[], "").await;
     assert_eq!(counts().await, [1, 0]);
-    let _subtree = api.raw("GET /v1/watch?watch=subtree:/a", &[], "").await;
+    let _subtree = api.send_streaming("GET /v1/watch?watch=subtree:/a", &[], "").await;
     assert_eq!(counts().await, [2, 1]);
     let watchers = api.get("/v1/watchers/a").await.json();
     assert_eq!(watchers["children"][0]["address"], "127.0.0.1", "{watchers}");
@@ -206,9 +206,9 @@ async fn a_shared_address_does_not_identify_a_subscriber() {
         all.map(|subscriber| subscriber["runs"].clone()).collect::<Vec<Value>>()
     };
 
-    let _first = api.raw("GET /v1/services/web/subscribe", &[], "").await;
+    let _first = api.send_streaming("GET /v1/services/web/subscribe", &[], "").await;
     assert_eq!(runs().await, [json!(["caller"])]);
-    let _second = api.raw("GET /v1/services/web/subscribe", &[], "").await;
+    let _second = api.send_streaming("GET /v1/services/web/subscribe", &[], "").await;
     assert_eq!(runs().await, [json!([]), json!([])]);
 }
 
@@ -220,7 +220,7 @@ async fn the_overview_returns_304_until_a_service_changes() {
 
     api.send("POST /v1/znodes/other", &[], "").await;
     assert_eq!(api.send("GET /v1/overview", &known, "").await.status, 304);
-    registered(&api, &token, "web", "5", "b").await;
+    register_in_zone(&api, &token, "web", "5", "b").await;
     assert_eq!(api.send("GET /v1/overview", &known, "").await.status, 200);
 }
 
@@ -229,15 +229,15 @@ async fn the_history_lists_each_kind_of_change() {
     let (api, token) = three_services().await;
     let auth = [("roost-session", token.as_str())];
     api.send("DELETE /v1/services/db/providers/2", &auth, "").await;
-    found_at(&api, "/services/db/providers/3", false).await;
-    found_at(&api, "/services/db/providers/3", true).await;
+    set_health_at(&api, "/services/db/providers/3", false).await;
+    set_health_at(&api, "/services/db/providers/3", true).await;
     let removal = json!({"instance": "/services/db/providers/3"}).to_string();
     assert_eq!(api.post("/v1/deregister", removal).await.status, 200);
 
     let history = api.get("/v1/history?service=db").await.json();
     let changes = &history["changes"];
     let kinds = ["removed", "recovered", "unhealthy", "left", "registered", "registered"];
-    assert_eq!(each(changes, "what"), kinds);
+    assert_eq!(pluck(changes, "what"), kinds);
     assert_eq!((&changes[0]["left"], &changes[0]["ids"]), (&json!(0), &json!(["3"])));
     assert_eq!(api.get("/v1/history?limit=2").await.json()["changes"].as_array().unwrap().len(), 2);
 
@@ -245,19 +245,19 @@ async fn the_history_lists_each_kind_of_change() {
     let sums = api.get("/v1/history?service=db&sums=true&limit=1&minutes_each=2").await.json();
     let registered = sums["minutes"].as_array().unwrap().iter();
     let registered = registered.map(|bucket| bucket["counts"]["registered"].as_u64().unwrap_or(0));
-    assert_eq!((registered.sum::<u64>(), each(&sums["changes"], "what")), (2, vec!["removed"]));
+    assert_eq!((registered.sum::<u64>(), pluck(&sums["changes"], "what")), (2, vec!["removed"]));
 }
 
 #[tokio::test]
 async fn summaries_omit_unreadable_lists() {
     let (api, _) = three_services().await;
-    found_at(&api, "/services/db/providers/2", false).await;
+    set_health_at(&api, "/services/db/providers/2", false).await;
     let private_acl = r#"{"acl":[{"perms":"cdrwa","scheme":"ip","id":"10.9.9.9"}]}"#;
     let set = api.send("PUT /v1/acl/services/db/providers", &[], private_acl).await;
     assert_eq!(set.status, 200, "{}", set.json());
 
     let history = api.get("/v1/history").await.json();
-    assert_eq!(each(&history["changes"], "service"), ["web", "api"]);
+    assert_eq!(pluck(&history["changes"], "service"), ["web", "api"]);
     let overview = api.get("/v1/overview").await.json();
     let services = overview["services"].as_array().unwrap().iter();
     assert!(services.map(|service| &service["unhealthy"]).all(|count| *count == 0), "{overview}");
@@ -265,7 +265,7 @@ async fn summaries_omit_unreadable_lists() {
 
 #[tokio::test]
 async fn a_client_can_ask_what_it_may_do() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let me = api.get("/v1/whoami").await.json();
     assert_eq!(
         (&me["name"], &me["user"], &me["path"]),
@@ -294,7 +294,7 @@ async fn a_client_can_ask_what_it_may_do() {
 
 #[tokio::test]
 async fn scripts_get_no_basic_challenge() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let wrong = ("authorization", "Basic !");
     let response = api.send("GET /v1/services", &[wrong], "").await;
     assert!(
@@ -311,9 +311,9 @@ async fn scripts_get_no_basic_challenge() {
 
 #[tokio::test]
 async fn a_node_remembers_its_metrics() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let count = || api.node.monitoring().samples().len();
-    pass_until(&api.node, "there are two samples", || count() >= 2).await;
+    advance_until(&api.node, "there are two samples", || count() >= 2).await;
 
     let samples = api.get("/v1/cluster/samples").await.json();
     let times = samples["at_ms"].as_array().unwrap().len();
@@ -324,7 +324,7 @@ async fn a_node_remembers_its_metrics() {
 
 #[tokio::test]
 async fn the_audit_log_can_be_paged_backwards_and_searched() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     for name in ["one", "two", "three"] {
         let policy =
             json!({"reason": format!("because of {name}"), "pattern": "/a/**", "grace_ms": 500});
@@ -333,11 +333,11 @@ async fn the_audit_log_can_be_paged_backwards_and_searched() {
     }
 
     let latest = api.get("/v1/audit?latest=true&limit=1").await.json();
-    assert_eq!(each(&latest["lines"], "reason"), ["because of three"]);
+    assert_eq!(pluck(&latest["lines"], "reason"), ["because of three"]);
     let before = format!("/v1/audit?latest=true&limit=1&before={}", latest["next"]);
-    assert_eq!(each(&api.get(&before).await.json()["lines"], "reason"), ["because of two"]);
+    assert_eq!(pluck(&api.get(&before).await.json()["lines"], "reason"), ["because of two"]);
 
     let found = api.get("/v1/audit?text=OF%20one").await.json();
-    assert_eq!(each(&found["lines"], "path"), ["/roost/policies/disconnect/one"]);
+    assert_eq!(pluck(&found["lines"], "path"), ["/roost/policies/disconnect/one"]);
     assert_eq!(api.get("/v1/audit?before=3").await.status, 400);
 }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use roost_core::access::Right;
 
 use super::requests::{Request, lines, operations};
-use super::{Bed, Got};
-use crate::http_server::testing::permissions::{advice, words};
+use super::{TestApi, TestResponse};
+use crate::http_server::testing::permissions::{recommended_grants, stable_words};
 
 /// Returns a request for every operation, with the lowest permission that it needs, or `None` if it
 /// needs no credentials. `other` is the ID of another client's session.
@@ -30,7 +30,7 @@ struct Role {
 
 /// Creates one user per permission, each granted on `/**`, and makes authentication mandatory. The
 /// first role is anonymous.
-async fn roles(api: &Bed) -> Vec<Role> {
+async fn create_roles(api: &TestApi) -> Vec<Role> {
     let mut roles = vec![Role {
         name: "anonymous",
         right: None,
@@ -49,7 +49,7 @@ async fn roles(api: &Bed) -> Vec<Role> {
         assert_eq!(api.send(&set, &[], grant.to_string()).await.status, 200);
         let token = api.post("/v1/access/tokens", json!({ "user": name }).to_string()).await;
         let authorization = format!("Bearer {}", token.json()["token"].as_str().unwrap());
-        let (session, token) = api.session().await;
+        let (session, token) = api.open_session().await;
         roles.push(Role { name, right: Some(right), authorization, session, token });
     }
 
@@ -68,18 +68,18 @@ fn basic(name: &str, password: &str) -> String {
     format!("Basic {}", base64::prelude::BASE64_STANDARD.encode(format!("{name}:{password}")))
 }
 
-fn drains(request: &Request) -> bool {
+fn starts_drain(request: &Request) -> bool {
     request.method == "POST" && request.uri.ends_with("/drain")
 }
 
 /// Starts a node with the znodes and the instance that `permissions.txt` refers to. Also returns
 /// the session of that instance, `other`.
-async fn with_an_instance_of_somebody_else() -> (Bed, String) {
-    let api = Bed::new().await;
+async fn setup_with_foreign_instance() -> (TestApi, String) {
+    let api = TestApi::new().await;
     for path in ["a", "a/writer"] {
         assert_eq!(api.post(&format!("/v1/znodes/{path}"), "").await.status, 201);
     }
-    let (other, token) = api.session().await;
+    let (other, token) = api.open_session().await;
     let provider = json!({"id": "other", "host": "10.0.0.9", "port": 80});
     assert_eq!(api.register(&token, "web", provider).await.status, 201);
     (api, other)
@@ -87,9 +87,9 @@ async fn with_an_instance_of_somebody_else() -> (Bed, String) {
 
 #[tokio::test]
 async fn each_operation_requires_exactly_its_permission() {
-    let (api, other) = with_an_instance_of_somebody_else().await;
+    let (api, other) = setup_with_foreign_instance().await;
     let document = api.get("/openapi.json").await.json();
-    let roles = roles(&api).await;
+    let roles = create_roles(&api).await;
 
     let rows = rows(&other);
     let covered = rows.iter().map(|(request, _)| request.operation(&document)).collect();
@@ -106,12 +106,15 @@ async fn each_operation_requires_exactly_its_permission() {
                 headers.push(("roost-session", &*role.token));
             }
             let request_line = format!("{} {}", request.method, fill(&request.uri));
-            let status =
-                api.raw(&request_line, &headers, fill(&request.body)).await.status().as_u16();
+            let status = api
+                .send_streaming(&request_line, &headers, fill(&request.body))
+                .await
+                .status()
+                .as_u16();
 
             let expected = match role.right {
                 // `steer` allows draining any instance, not only one's own.
-                Some(Right::Steer) if drains(&request) => "allowed",
+                Some(Right::Steer) if starts_drain(&request) => "allowed",
                 right
                     if least.is_none_or(|required| {
                         right.is_some_and(|right| right.includes(required))
@@ -142,13 +145,13 @@ async fn each_operation_requires_exactly_its_permission() {
 
 #[tokio::test]
 async fn a_denial_recommends_the_smallest_sufficient_grant() {
-    let (api, other) = with_an_instance_of_somebody_else().await;
+    let (api, other) = setup_with_foreign_instance().await;
     let user = api.send("PUT /v1/access/users/newcomer", &[], "{}").await;
     assert_eq!(user.status, 200);
     let bearer = api.post("/v1/access/tokens", json!({"user": "newcomer"}).to_string()).await;
     let bearer = format!("Bearer {}", bearer.json()["token"].as_str().unwrap());
-    let (session, token) = api.session().await;
-    let roles = roles(&api).await;
+    let (session, token) = api.open_session().await;
+    let roles = create_roles(&api).await;
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let headers = [("authorization", &*bearer), ("roost-session", &*token)];
 
@@ -161,16 +164,16 @@ async fn a_denial_recommends_the_smallest_sufficient_grant() {
 
         let fill = |text: &str| text.replace("ROLE", "newcomer").replace("SESSION", &session);
         let request_line = format!("{} {}", request.method, fill(&request.uri));
-        let denied = api.raw(&request_line, &headers, fill(&request.body)).await;
+        let denied = api.send_streaming(&request_line, &headers, fill(&request.body)).await;
         // Any user may send this request. The response just omits what they may not see.
         if denied.status() != 403 {
             continue;
         }
 
         tried += 1;
-        let denied = Got::whole(denied).await.json();
+        let denied = TestResponse::read(denied).await.json();
         let message = denied["message"].as_str().unwrap();
-        let &[(right, pattern)] = &advice(message)[..] else {
+        let &[(right, pattern)] = &recommended_grants(message)[..] else {
             mismatches.push(format!("{request_line}: not one grant in {message:?}"));
             continue;
         };
@@ -180,7 +183,11 @@ async fn a_denial_recommends_the_smallest_sufficient_grant() {
         let grant = json!({"may": right, "pattern": pattern, "to": ["user:newcomer"]});
         let set = api.send("PUT /v1/access/grants/advice", &admin, grant.to_string()).await;
         assert_eq!(set.status, 200, "{message}");
-        let status = api.raw(&request_line, &headers, fill(&request.body)).await.status().as_u16();
+        let status = api
+            .send_streaming(&request_line, &headers, fill(&request.body))
+            .await
+            .status()
+            .as_u16();
         // A denied deletion must not reveal whether the znode is a registration, so it recommends
         // `write`.
         let least = if least == Right::Register { Right::Write } else { least };
@@ -195,12 +202,12 @@ async fn a_denial_recommends_the_smallest_sufficient_grant() {
 
 #[tokio::test]
 async fn a_denial_that_concerns_several_services_names_a_grant_for_each() {
-    let (api, _) = with_an_instance_of_somebody_else().await;
-    let (_, token) = api.session().await;
+    let (api, _) = setup_with_foreign_instance().await;
+    let (_, token) = api.open_session().await;
     let provider = json!({"id": "other", "host": "10.0.0.9", "port": 81});
     assert_eq!(api.register(&token, "shop", provider).await.status, 201);
 
-    let roles = roles(&api).await;
+    let roles = create_roles(&api).await;
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let reader = [("authorization", &*roles[1].authorization)];
     let remove = async || {
@@ -210,7 +217,7 @@ async fn a_denial_that_concerns_several_services_names_a_grant_for_each() {
     let denied = remove().await;
     assert_eq!(denied.error(), (403, "no_auth".to_owned()));
     let denied = denied.json();
-    let grants = advice(denied["message"].as_str().unwrap());
+    let grants = recommended_grants(denied["message"].as_str().unwrap());
     assert_eq!(grants.len(), 2, "{denied}");
 
     for (index, (right, pattern)) in grants.into_iter().enumerate() {
@@ -223,12 +230,12 @@ async fn a_denial_that_concerns_several_services_names_a_grant_for_each() {
 
 #[tokio::test]
 async fn steer_reveals_the_instances_that_an_override_harms_even_if_unreadable() {
-    let (api, _) = with_an_instance_of_somebody_else().await;
+    let (api, _) = setup_with_foreign_instance().await;
     let acl = r#"{"acl":[{"perms":"cdw","scheme":"world","id":"anyone"}]}"#;
     let restricted = api.send("PUT /v1/acl/services/web/providers", &[], acl).await;
     assert_eq!(restricted.status, 200, "{}", restricted.json());
 
-    let roles = roles(&api).await;
+    let roles = create_roles(&api).await;
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let grant = json!({"may": "steer", "pattern": "/services/web/**", "to": ["user:newcomer"]});
     for (resource, body) in [("users/newcomer", json!({})), ("grants/newcomer", grant)] {
@@ -249,14 +256,14 @@ async fn steer_reveals_the_instances_that_an_override_harms_even_if_unreadable()
 #[tokio::test]
 async fn responses_do_not_depend_on_data_that_the_client_may_not_read() {
     const ROOT: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let (full, other) = with_an_instance_of_somebody_else().await;
+    let (full, other) = setup_with_foreign_instance().await;
     let policy = json!({"reason": "hidden", "pattern": "/**", "mode": "observe",
         "allow": [{"what": "register", "who": ["10.0.0.0/8"]}]});
     let set = full.send("PUT /v1/policies/admission/hidden", &ROOT, policy.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.json());
 
     // Compare a node that has data with an empty one, as a user with no access to that data.
-    let apis = [full, Bed::new().await];
+    let apis = [full, TestApi::new().await];
     let mut bearers = Vec::new();
     for api in &apis {
         let grant = json!({"may": "write", "pattern": "/elsewhere/**", "to": ["user:stranger"]});
@@ -280,11 +287,11 @@ async fn responses_do_not_depend_on_data_that_the_client_may_not_read() {
         let mut responses = Vec::new();
         for (api, bearer) in apis.iter().zip(&bearers) {
             let headers = [("authorization", &**bearer)];
-            let response = api.raw(&request_line, &headers, request.body.clone()).await;
+            let response = api.send_streaming(&request_line, &headers, request.body.clone()).await;
             let is_stream = response.body().size_hint().exact().is_none();
             let status = response.status().as_u16();
-            let text = if is_stream { Vec::new() } else { Got::whole(response).await.body };
-            responses.push((status, words(&String::from_utf8_lossy(&text))));
+            let text = if is_stream { Vec::new() } else { TestResponse::read(response).await.body };
+            responses.push((status, stable_words(&String::from_utf8_lossy(&text))));
         }
         if responses[0] != responses[1] {
             mismatches.push(format!("{request_line}: {responses:#?}"));
@@ -295,8 +302,8 @@ async fn responses_do_not_depend_on_data_that_the_client_may_not_read() {
 
 #[tokio::test]
 async fn a_provider_that_may_not_block_itself_is_told_that_block_ms_is_the_reason() {
-    let api = Bed::new().await;
-    let roles = roles(&api).await;
+    let api = TestApi::new().await;
+    let roles = create_roles(&api).await;
     let provider = &roles[3];
     let auth = [("authorization", &*provider.authorization), ("roost-session", &*provider.token)];
     let own = json!({"id": "a", "host": "10.0.0.1", "port": 80}).to_string();
@@ -316,17 +323,17 @@ async fn a_provider_that_may_not_block_itself_is_told_that_block_ms_is_the_reaso
 
 #[tokio::test]
 async fn revoking_a_grant_ends_open_streams() {
-    let api = Bed::new().await;
-    let roles = roles(&api).await;
+    let api = TestApi::new().await;
+    let roles = create_roles(&api).await;
     let subscriber = &roles[2];
     let admin = roles.last().unwrap();
     let subscriber = [("authorization", &*subscriber.authorization)];
     let admin = [("authorization", &*admin.authorization)];
 
-    let watch = api.raw("GET /v1/watch?watch=subtree:/services", &subscriber, "").await;
+    let watch = api.send_streaming("GET /v1/watch?watch=subtree:/services", &subscriber, "").await;
     assert_eq!(watch.status(), 200);
     let mut stream = watch.into_body().into_data_stream();
-    super::event(&mut stream, &mut String::new()).await;
+    super::next_event(&mut stream, &mut String::new()).await;
 
     let revoked = api.send("DELETE /v1/access/grants/follower?reason=r", &admin, "").await;
     assert_eq!(revoked.status, 200);
@@ -341,8 +348,8 @@ async fn revoking_a_grant_ends_open_streams() {
 
 #[tokio::test]
 async fn passwords_and_tokens_work_until_changed_or_revoked() {
-    let api = Bed::new().await;
-    let roles = roles(&api).await;
+    let api = TestApi::new().await;
+    let roles = create_roles(&api).await;
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let basic = |password: &str| basic("reader", password);
     let status = async |authorization: &str| {
@@ -389,8 +396,8 @@ async fn passwords_and_tokens_work_until_changed_or_revoked() {
 
 #[tokio::test]
 async fn an_old_password_works_for_keep_old_s() {
-    let api = Bed::new().await;
-    let roles = roles(&api).await;
+    let api = TestApi::new().await;
+    let roles = create_roles(&api).await;
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let set = async |body: Value| {
         let set = api.send("PUT /v1/access/users/reader", &admin, body.to_string()).await;
@@ -417,7 +424,7 @@ async fn an_old_password_works_for_keep_old_s() {
     set(json!({"password": passwords[2], "keep_old_s": 3_600})).await;
     assert_eq!(statuses().await, [200, 200, 200]);
 
-    api.node.pass(30_000).await;
+    api.node.advance_time(30_000).await;
     assert_eq!(statuses().await, [401, 200, 200]);
 
     set(json!({"password": passwords[2]})).await;
@@ -429,7 +436,7 @@ async fn an_old_password_works_for_keep_old_s() {
 
 #[tokio::test]
 async fn a_scoped_operator_stays_in_scope_and_admins_cannot_lock_themselves_out() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     // The superuser can make authentication mandatory before any user exists, and undo that.
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     for required in [r#"{"required":true}"#, r#"{"required":false}"#] {
@@ -441,7 +448,7 @@ async fn a_scoped_operator_stays_in_scope_and_admins_cannot_lock_themselves_out(
         |pattern: &str| json!({"reason": "r", "pattern": pattern, "grace_ms": 500}).to_string();
     let set = |name: &str| format!("PUT /v1/policies/disconnect/{name}");
     assert_eq!(api.send(&set("all"), &[], policy("/**")).await.status, 200);
-    let roles = roles(&api).await;
+    let roles = create_roles(&api).await;
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
 
     // Restrict the operator to one service.
@@ -483,15 +490,15 @@ async fn a_scoped_operator_stays_in_scope_and_admins_cannot_lock_themselves_out(
 
 #[tokio::test]
 async fn steer_allows_removing_traffic_but_not_deleting() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let provider = json!({"id": "a", "host": "10.0.0.9", "port": 80});
     assert_eq!(api.register(&token, "web", provider).await.status, 201);
     let acl = r#"{"acl":[{"perms":"r","scheme":"world","id":"anyone"}]}"#;
     let restricted = api.send("PUT /v1/acl/services/web/providers", &[], acl).await;
     assert_eq!(restricted.status, 200, "{}", restricted.json());
 
-    let roles = roles(&api).await;
+    let roles = create_roles(&api).await;
     let on_call = [("authorization", &*roles[5].authorization)];
     let path = "/services/web/providers/a";
     let instance = json!({"instance": path, "reason": "r", "wait": "none"});

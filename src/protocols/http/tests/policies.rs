@@ -2,10 +2,10 @@ use serde_json::{Value, json};
 
 use roost_core::policy::Kind;
 
-use super::{Bed, pass, pass_until};
+use super::{TestApi, advance_time, advance_until};
 use std::time::Duration;
 
-async fn put(api: &Bed, kind: &str, name: &str, policy: Value) -> super::Got {
+async fn put_policy(api: &TestApi, kind: &str, name: &str, policy: Value) -> super::TestResponse {
     api.send(&format!("PUT /v1/policies/{kind}/{name}"), &[], policy.to_string()).await
 }
 
@@ -21,10 +21,10 @@ fn disconnect_data() -> String {
 
 #[tokio::test]
 async fn a_policy_with_a_ttl_expires() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let mut temporary = disconnect();
     temporary["ttl_s"] = json!(60);
-    assert_eq!(put(&api, "disconnect", "web", temporary).await.status, 200);
+    assert_eq!(put_policy(&api, "disconnect", "web", temporary).await.status, 200);
     let shown = api.get("/v1/policies/disconnect/web").await.json();
     let policy = &shown["policy"];
     let lifetime_ms =
@@ -48,7 +48,7 @@ async fn a_policy_with_a_ttl_expires() {
 
     let exists = || api.node.local().policies().get(Kind::Disconnect, "web").is_some();
     assert!(exists());
-    pass(Duration::from_secs(61)).await;
+    advance_time(Duration::from_secs(61)).await;
     while exists() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -58,13 +58,13 @@ async fn a_policy_with_a_ttl_expires() {
 
 #[tokio::test]
 async fn a_global_admission_policy_affects_only_registrations_and_can_be_corrected() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let register =
         || api.register(&token, "web", json!({"id": "a", "host": "10.0.0.1", "port": 1}));
     let policy = |who: &str| json!({"reason": "r", "set_by": "ann", "pattern": "/**", "allow": [{"who": [who]}]});
 
-    assert_eq!(put(&api, "admission", "all", policy("10.0.0.0/8")).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "all", policy("10.0.0.0/8")).await.status, 200);
     assert_eq!(register().await.status, 403);
     let checkup = api.get("/v1/cluster/checkup").await.json();
     let mut findings = checkup["findings"].as_array().unwrap().iter();
@@ -73,7 +73,7 @@ async fn a_global_admission_policy_affects_only_registrations_and_can_be_correct
     assert!(message.contains("127.0.0.1 (the admission policy all of ann: "), "{message}");
 
     assert_eq!(api.post("/v1/znodes/config", "plain").await.status, 201);
-    assert_eq!(put(&api, "admission", "all", policy("anyone")).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "all", policy("anyone")).await.status, 200);
     assert_eq!(register().await.status, 201);
 
     // A dry run shows which live instances the policy would reject.
@@ -84,17 +84,17 @@ async fn a_global_admission_policy_affects_only_registrations_and_can_be_correct
 
 #[tokio::test]
 async fn admission_rules_see_the_same_instance_as_consumers() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let json = json!({"reason": "r", "pattern": "/our/{service}/{id}", "read": "json",
         "fields": {"address": "/net/addr"}});
     let name = json!({"reason": "r", "pattern": "/named/{service}/{id}", "read": "address_name"});
-    assert_eq!(put(&api, "layout", "our", json).await.status, 200);
-    assert_eq!(put(&api, "layout", "named", name).await.status, 200);
+    assert_eq!(put_policy(&api, "layout", "our", json).await.status, 200);
+    assert_eq!(put_policy(&api, "layout", "named", name).await.status, 200);
 
     let rule = json!({"who": ["anyone"], "host": ["peer"], "labels": {"env": "prod"}});
     let policy = json!({"reason": "r", "pattern": "/**", "allow": [rule]});
-    assert_eq!(put(&api, "admission", "prod", policy).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "prod", policy).await.status, 200);
 
     let honest = r#"{"host":"127.0.0.1","port":1,"metadata":{"env":"prod"}}"#;
     let two_addresses =
@@ -129,8 +129,8 @@ async fn admission_rules_see_the_same_instance_as_consumers() {
 
 #[tokio::test]
 async fn a_dry_run_reveals_nothing_that_the_caller_may_not_subscribe_to() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     api.register(&token, "pay", json!({"id": "a", "host": "10.0.0.1", "port": 1})).await;
     let url = "dubbo%253A%252F%252F10.0.0.1%253A1%252FX";
     for (path, data) in [(format!("/dubbo/X/providers/{url}"), ""), ("/our/pay/a".into(), "h:1")] {
@@ -165,7 +165,7 @@ async fn a_dry_run_reveals_nothing_that_the_caller_may_not_subscribe_to() {
     ] {
         let rule = json!({"what": "subscribe", "who": ["10.0.0.0/8"]});
         let policy = json!({"reason": "r", "pattern": pattern, "allow": [rule]});
-        assert_eq!(put(&api, "admission", name, policy).await.status, 200);
+        assert_eq!(put_policy(&api, "admission", name, policy).await.status, 200);
     }
     for tested in [&pay, &dubbo, &layout] {
         assert_eq!(dry_run(tested).await, (0, 0, 0, false), "{tested:?}");
@@ -174,8 +174,8 @@ async fn a_dry_run_reveals_nothing_that_the_caller_may_not_subscribe_to() {
 
 #[tokio::test]
 async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     let register =
         |id: &str| api.register(&token, "web", json!({"id": id, "host": "127.0.0.1", "port": 1}));
     assert_eq!(register("a").await.status, 201);
@@ -218,9 +218,9 @@ async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
         lines.iter().filter(is_match).count()
     };
 
-    assert_eq!(put(&api, "admission", "shop", policy("observe")).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "shop", policy("observe")).await.status, 200);
     for (request_line, body) in &requests {
-        let response = api.raw(request_line, &[], *body).await;
+        let response = api.send_streaming(request_line, &[], *body).await;
         assert_eq!(response.status(), 200, "what observes lets through: {request_line}");
     }
     // A service with two lists that the policy covers is logged once for each.
@@ -228,7 +228,7 @@ async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
     assert_eq!(gauge("roost_policy_observed"), audited("observed") as f64);
     assert_eq!(gauge("roost_subscriptions"), 0.0, "the streams are gone again");
 
-    assert_eq!(put(&api, "admission", "shop", policy("enforce")).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "shop", policy("enforce")).await.status, 200);
     for (request_line, body) in &requests {
         let response = api.send(request_line, &[], *body).await;
         assert_eq!(response.status, 403, "{request_line}");
@@ -255,7 +255,8 @@ async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
     for request_line in ["/v1/services/web2", "/v1/children/services", "/v1/services?prefix=w"] {
         assert_ne!(api.get(request_line).await.status, 403, "{request_line}");
     }
-    let list_of_others = api.raw("POST /v1/watch", &[], r#"{"services":[{"name":"other"}]}"#).await;
+    let list_of_others =
+        api.send_streaming("POST /v1/watch", &[], r#"{"services":[{"name":"other"}]}"#).await;
     assert_eq!(list_of_others.status(), 200);
 
     let test = |address: &str| {
@@ -269,23 +270,23 @@ async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
 
 #[tokio::test]
 async fn subscription_rules_apply_before_a_service_exists() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let rule = |pattern: &str| {
         json!({"reason": "r", "pattern": pattern,
             "deny": [{"what": "subscribe", "who": ["anyone"]}]})
     };
 
-    assert_eq!(put(&api, "admission", "late", rule("/services/late/**")).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "late", rule("/services/late/**")).await.status, 200);
     let subscribe = |name: &str| {
         let body = json!({"services": [{"name": name}]}).to_string();
-        async { api.raw("POST /v1/watch", &[], body).await.status() }
+        async { api.send_streaming("POST /v1/watch", &[], body).await.status() }
     };
     assert_eq!(subscribe("late").await, 403);
     let versions = api.post("/v1/versions", r#"{"services":["late"]}"#).await.json();
     assert!(versions["refused"]["late"].is_string(), "{versions}");
 
     // A rule for one layout does not affect a service until it has a list in that layout.
-    assert_eq!(put(&api, "admission", "dubbo", rule("/dubbo/**")).await.status, 200);
+    assert_eq!(put_policy(&api, "admission", "dubbo", rule("/dubbo/**")).await.status, 200);
     assert_eq!(subscribe("web").await, 200);
     api.post("/v1/znodes/dubbo/web/providers?parents=true", "").await;
     assert_eq!(subscribe("web").await, 403);
@@ -293,10 +294,10 @@ async fn subscription_rules_apply_before_a_service_exists() {
 
 #[tokio::test]
 async fn an_observing_override_is_logged_once_per_instance() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let policy = json!({"reason": "r", "pattern": "/services/web/providers/*", "mode": "observe", "weight": 0});
-    assert_eq!(put(&api, "overrides", "calm", policy).await.status, 200);
-    let (_, token) = api.session().await;
+    assert_eq!(put_policy(&api, "overrides", "calm", policy).await.status, 200);
+    let (_, token) = api.open_session().await;
 
     let audited = || {
         let lines = api.node.access().audit_after(0, usize::MAX);
@@ -313,28 +314,28 @@ async fn an_observing_override_is_logged_once_per_instance() {
     for (id, expected) in [("a", vec![line("a")]), ("b", vec![line("a"), line("b")])] {
         let provider = json!({"id": id, "host": "10.0.0.1", "port": 1, "weight": 7});
         api.register(&token, "web", provider).await;
-        pass_until(&api.node, "it is noted", || audited() == expected).await;
+        advance_until(&api.node, "it is noted", || audited() == expected).await;
     }
     assert_eq!(api.get("/v1/services/web").await.json()["providers"][0]["weight"], 7);
 }
 
 /// Returns a `notify` policy whose interval is so long that only the first wave runs during a test.
-fn notify() -> Value {
+fn notify_policy() -> Value {
     json!({"reason": "flapping", "pattern": "/services/**", "wave_interval_ms": 60_000, "ttl_s": 600})
 }
 
 #[tokio::test]
 async fn polls_that_miss_their_wave_are_notified_at_the_end_of_a_round() {
     const ROUND: Duration = Duration::from_secs(10);
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.post("/v1/znodes/services/web/providers?parents=true", "").await;
-    let mut brief = notify();
+    let mut brief = notify_policy();
     brief["wave_interval_ms"] = json!(1_000);
-    assert_eq!(put(&api, "notify", "calm", brief).await.status, 200);
+    assert_eq!(put_policy(&api, "notify", "calm", brief).await.status, 200);
 
     // This client's address is in the fifth of ten waves.
     let is_past = || api.node.local().cluster_ms() % 10_000 >= 5_000;
-    pass_until(&api.node, "its wave is over", is_past).await;
+    advance_until(&api.node, "its wave is over", is_past).await;
 
     let since = api.node.local().zxid().0;
     api.post("/v1/znodes/services/web/providers/a", "").await;
@@ -342,17 +343,17 @@ async fn polls_that_miss_their_wave_are_notified_at_the_end_of_a_round() {
     let polled = api.get(&poll).await.json();
     assert_eq!((&polled["changes"], &polled["zxid"]), (&json!([]), &json!(since)));
 
-    pass(ROUND).await;
+    advance_time(ROUND).await;
     let polled = api.get(&poll).await.json();
     assert_eq!(polled["changes"].as_array().map(Vec::len), Some(1), "{polled}");
 }
 
 #[tokio::test]
 async fn polls_wait_for_their_wave_but_urgent_changes_and_reads_do_not() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.post("/v1/znodes/services/web/providers?parents=true", "").await;
     api.post("/v1/znodes/roost/effects?parents=true", "").await;
-    assert_eq!(put(&api, "notify", "calm", notify()).await.status, 200);
+    assert_eq!(put_policy(&api, "notify", "calm", notify_policy()).await.status, 200);
 
     let since = api.node.local().zxid().0;
     api.post("/v1/znodes/services/web/providers/a", "").await;

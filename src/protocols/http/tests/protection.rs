@@ -1,14 +1,14 @@
 use serde_json::{Value, json};
 
-use super::{Bed, Got, pass_until};
+use super::{TestApi, TestResponse, advance_until};
 
 const WEB: &str = "/services/web/providers";
 
 /// Starts a node with `count` providers of one service, none of which sends heartbeats.
-pub(super) async fn silent(count: u16) -> Bed {
-    let api = Bed::new().await;
+pub(super) async fn with_unresponsive_providers(count: u16) -> TestApi {
+    let api = TestApi::new().await;
     for port in 1..=count {
-        let (_, token) = api.session().await;
+        let (_, token) = api.open_session().await;
         let provider = json!({"id": format!("p{port}"), "host": "10.0.0.5", "port": port});
         let response = api.register(&token, "web", provider).await;
         assert_eq!(response.status, 201, "{}", response.json());
@@ -17,19 +17,19 @@ pub(super) async fn silent(count: u16) -> Bed {
 }
 
 /// Advances the clock until `count` sessions are suspect.
-pub(super) async fn suspects(api: &Bed, count: usize) {
+pub(super) async fn wait_for_suspects(api: &TestApi, count: usize) {
     let condition = || api.node.local().suspect_count() == count;
-    pass_until(&api.node, "they are held", condition).await;
+    advance_until(&api.node, "they are held", condition).await;
 }
 
-async fn confirm(api: &Bed, body: Value) -> Got {
+async fn confirm(api: &TestApi, body: Value) -> TestResponse {
     api.post("/v1/protection/confirm", body.to_string()).await
 }
 
 #[tokio::test]
 async fn held_sessions_are_listed_and_closed_on_confirmation() {
-    let api = silent(9).await;
-    suspects(&api, 3).await;
+    let api = with_unresponsive_providers(9).await;
+    wait_for_suspects(&api, 3).await;
 
     let shown = api.get("/v1/protection").await.json();
     let expected = json!([{
@@ -93,8 +93,8 @@ async fn held_sessions_are_listed_and_closed_on_confirmation() {
 
 #[tokio::test]
 async fn confirmation_spares_a_session_that_resumed_heartbeats() {
-    let api = silent(9).await;
-    suspects(&api, 3).await;
+    let api = with_unresponsive_providers(9).await;
+    wait_for_suspects(&api, 3).await;
     let shown = api.get("/v1/protection").await.json();
     let resumed = shown["suspects"][0]["session"].as_str().unwrap().to_owned();
     let session = resumed.parse().unwrap();
@@ -109,7 +109,7 @@ async fn confirmation_spares_a_session_that_resumed_heartbeats() {
 
 #[tokio::test]
 async fn protection_can_only_be_turned_off_temporarily() {
-    let api = silent(3).await;
+    let api = with_unresponsive_providers(3).await;
     let off = json!({"reason": "we move", "pattern": "/services/**", "mode": "off"});
     let put = "PUT /v1/policies/removal/move";
     let rejected = api.send(put, &[], off.to_string()).await;
@@ -134,13 +134,13 @@ async fn protection_can_only_be_turned_off_temporarily() {
         assert_eq!(api.node.local().suspect_count(), 0);
         api.node.local().session_count() == 0
     };
-    pass_until(&api.node, "all are gone", all_expired).await;
+    advance_until(&api.node, "all are gone", all_expired).await;
 }
 
 #[tokio::test]
 async fn clients_cannot_write_protection_records() {
-    let api = silent(3).await;
-    suspects(&api, 1).await;
+    let api = with_unresponsive_providers(3).await;
+    wait_for_suspects(&api, 1).await;
     assert_eq!(api.post("/v1/znodes/roost/losses?parents=true", "").await.status, 409);
     for forged in ["/roost/suspects/0x0100000000000007", "/roost/losses/x", "/roost/losses/x/1"] {
         let response = api.post(&format!("/v1/znodes{forged}?parents=true"), "{}").await;
@@ -155,7 +155,7 @@ async fn clients_cannot_write_protection_records() {
 
 #[tokio::test]
 async fn a_dry_run_shows_the_protection_state_of_services() {
-    let api = silent(10).await;
+    let api = with_unresponsive_providers(10).await;
     let policy = json!({"reason": "r", "pattern": "/services/*/providers", "max_ratio": 0.5});
     let test = json!({"kind": "removal", "name": "half", "policy": policy});
     let tested = api.post("/v1/policies/test", test.to_string()).await.json();
@@ -175,12 +175,12 @@ async fn a_dry_run_shows_the_protection_state_of_services() {
 
 #[tokio::test]
 async fn a_restarted_provider_replaces_only_its_own_unresponsive_registration() {
-    let api = silent(9).await;
-    suspects(&api, 3).await;
+    let api = with_unresponsive_providers(9).await;
+    wait_for_suspects(&api, 3).await;
     let shown = api.get("/v1/services/web").await.json();
     let silent = &shown["providers"][0];
     let registration = |port: &Value| json!({"id": silent["id"], "host": "10.0.0.5", "port": port});
-    let (_, token) = api.session().await;
+    let (_, token) = api.open_session().await;
 
     let rejected = api.register(&token, "web", registration(&json!(9_999))).await;
     assert_eq!(rejected.error(), (409, "node_exists".to_owned()), "it is another program");
@@ -192,7 +192,7 @@ async fn a_restarted_provider_replaces_only_its_own_unresponsive_registration() 
     assert_eq!(shown["providers"].as_array().unwrap().len(), 3);
     assert_eq!(shown["providers"][0]["incarnation"], again.json()["incarnation"]);
 
-    let (_, other) = api.session().await;
+    let (_, other) = api.open_session().await;
     let rejected = api.register(&other, "web", registration(&silent["port"])).await;
     assert_eq!(rejected.error(), (409, "node_exists".to_owned()), "it is not silent");
     assert!(rejected.json()["message"].as_str().unwrap().contains("takes_over"));
@@ -200,15 +200,15 @@ async fn a_restarted_provider_replaces_only_its_own_unresponsive_registration() 
 
 #[tokio::test]
 async fn a_delta_distinguishes_expired_from_deregistered_instances() {
-    let api = silent(1).await;
-    let (_, token) = api.session().await;
+    let api = with_unresponsive_providers(1).await;
+    let (_, token) = api.open_session().await;
     api.register(&token, "web", json!({"id": "p2", "host": "10.0.0.5", "port": 2})).await;
     let since = api.node.local().zxid();
     let leave = "DELETE /v1/services/web/providers/p2";
     assert_eq!(api.send(leave, &[("roost-session", &token)], "").await.status, 200);
 
     let is_gone = || api.node.local().get(&format!("{WEB}/p1")).is_none();
-    pass_until(&api.node, "the silent provider is gone", is_gone).await;
+    advance_until(&api.node, "the silent provider is gone", is_gone).await;
     let delta = api.get(&format!("/v1/services/web?since={since}")).await.json();
     let paths = ["p1", "p2"].map(|id| format!("{WEB}/{id}"));
     assert_eq!((&delta["remove"], &delta["silent"]), (&json!(paths), &json!(paths[..1])));

@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use roost_cluster::node::{Node, Purpose};
 
-use super::{Bed, pass, settled};
+use super::{TestApi, advance_time, flush_writes};
 
 const SUPERUSER: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
 
 /// Sends a write as the superuser, and returns the response body.
-async fn set(api: &Bed, request_line: &str, body: Value) -> Value {
+async fn write_as_superuser(api: &TestApi, request_line: &str, body: Value) -> Value {
     let response = api.send(request_line, &SUPERUSER, body.to_string()).await;
     assert!([200, 201].contains(&response.status), "{request_line}: {}", response.json());
     response.json()
@@ -17,30 +17,30 @@ async fn set(api: &Bed, request_line: &str, body: Value) -> Value {
 
 /// Starts a cluster that requires authentication. Anyone may read `/open`, and ann may read the
 /// service `web`. Also returns ann's `Authorization` value.
-async fn closed() -> (Bed, String) {
-    let api = Bed::new().await;
+async fn locked_down() -> (TestApi, String) {
+    let api = TestApi::new().await;
     for service in ["web", "pay"] {
         let provider = json!({"host": "10.0.0.9", "port": 80});
         let path = format!("POST /v1/znodes/services/{service}/providers/a?parents=true");
-        set(&api, &path, provider).await;
+        write_as_superuser(&api, &path, provider).await;
     }
-    set(&api, "POST /v1/znodes/open", json!("x")).await;
+    write_as_superuser(&api, "POST /v1/znodes/open", json!("x")).await;
 
-    set(&api, "PUT /v1/access/users/ann", json!({})).await;
+    write_as_superuser(&api, "PUT /v1/access/users/ann", json!({})).await;
     for (name, pattern, to) in [("all", "/open", "anyone"), ("ann", "/services/web/**", "user:ann")]
     {
         let grant = json!({"may": "follow", "pattern": pattern, "to": [to]});
-        set(&api, &format!("PUT /v1/access/grants/{name}"), grant).await;
+        write_as_superuser(&api, &format!("PUT /v1/access/grants/{name}"), grant).await;
     }
 
-    set(&api, "PUT /v1/access/logins", json!({"required": true})).await;
-    let token = set(&api, "POST /v1/access/tokens", json!({"user": "ann"})).await;
+    write_as_superuser(&api, "PUT /v1/access/logins", json!({"required": true})).await;
+    let token = write_as_superuser(&api, "POST /v1/access/tokens", json!({"user": "ann"})).await;
     (api, format!("Bearer {}", token["token"].as_str().unwrap()))
 }
 
 #[tokio::test]
 async fn a_renewal_is_not_delayed_by_password_throttling() {
-    let (api, _) = closed().await;
+    let (api, _) = locked_down().await;
     let guess = |number: u32| {
         use base64::Engine;
         let text = base64::prelude::BASE64_STANDARD.encode(format!("ann:guess {number}"));
@@ -54,7 +54,7 @@ async fn a_renewal_is_not_delayed_by_password_throttling() {
         assert_eq!(response.status, 401);
     }
 
-    let opened = set(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
+    let opened = write_as_superuser(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
     let text = |name: &str| opened[name].as_str().unwrap();
     let renewal = format!("PUT /v1/sessions/{}", text("session"));
     let first_guess = guess(4);
@@ -70,7 +70,7 @@ async fn a_renewal_is_not_delayed_by_password_throttling() {
 
 #[tokio::test]
 async fn a_dry_run_reveals_nothing_about_unreadable_services() {
-    let (api, ann) = closed().await;
+    let (api, ann) = locked_down().await;
     let dry_run = async |kind: &str, policy: Value| {
         let mut policy = policy;
         policy["reason"] = json!("r");
@@ -92,7 +92,8 @@ async fn a_dry_run_reveals_nothing_about_unreadable_services() {
     );
 
     let (session, token) = {
-        let opened = set(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
+        let opened =
+            write_as_superuser(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
         let text = |name: &str| opened[name].as_str().unwrap().to_owned();
         (text("session"), text("token"))
     };
@@ -112,7 +113,7 @@ async fn a_dry_run_reveals_nothing_about_unreadable_services() {
 
 #[tokio::test]
 async fn guesses_of_the_superusers_password_count_on_an_open_cluster_too() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let failed_logins = || {
         let gauges = api.node.monitoring().gauges();
         gauges.iter().find(|(name, ..)| *name == "roost_logins_failed").unwrap().1
@@ -132,15 +133,15 @@ async fn guesses_of_the_superusers_password_count_on_an_open_cluster_too() {
 
 #[tokio::test]
 async fn a_long_poll_returns_before_proxies_time_out() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let zxid = api.get("/v1/version").await.json()["zxid"].clone();
     let uri = format!("/v1/poll?watch=data:/none&since={zxid}&wait_ms=60000");
 
     let waiting = async {
-        settled(&api.node).await;
-        pass(std::time::Duration::from_secs(55)).await;
+        flush_writes(&api.node).await;
+        advance_time(std::time::Duration::from_secs(55)).await;
         for _ in 0..1_000 {
-            settled(&api.node).await;
+            flush_writes(&api.node).await;
         }
     };
     tokio::select! {
@@ -151,7 +152,7 @@ async fn a_long_poll_returns_before_proxies_time_out() {
 
 #[tokio::test]
 async fn an_event_source_gets_transient_errors_as_events() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.stop.cancel();
     let browser = [("accept", "text/event-stream"), ("cache-control", "no-cache")];
 
@@ -166,9 +167,9 @@ async fn an_event_source_gets_transient_errors_as_events() {
 
 #[tokio::test]
 async fn each_credential_in_a_data_directory_serves_one_purpose() {
-    let (api, _) = closed().await;
+    let (api, _) = locked_down().await;
     let with_hash = json!({"password": "a long password", "sasl": true});
-    set(&api, "PUT /v1/access/users/ann", with_hash).await;
+    write_as_superuser(&api, "PUT /v1/access/users/ann", with_hash).await;
     let rows = [
         // The expected status for the read, backup and metrics credentials.
         ("GET /v1/access", [200, 403, 403]),
@@ -216,8 +217,8 @@ async fn each_credential_in_a_data_directory_serves_one_purpose() {
 
 #[tokio::test]
 async fn cluster_probes_and_renewals_are_not_reported_as_rejected_clients() {
-    let api = Bed::new().await;
-    let (session, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (session, token) = api.open_session().await;
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     let required = api.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
     assert_eq!(required.status, 200, "{}", required.json());
@@ -240,7 +241,7 @@ async fn cluster_probes_and_renewals_are_not_reported_as_rejected_clients() {
 #[tokio::test]
 async fn invalid_query_parameters_are_rejected_even_without_a_quorum() {
     // The node is in no cluster, so it cannot serve any read.
-    let api = Bed::over(Node::lone().await);
+    let api = TestApi::with_node(Node::lone().await);
     assert_eq!(api.get("/v1/services").await.status, 503);
 
     for uri in [

@@ -17,16 +17,16 @@ use roost_core::types::{
 };
 
 use super::super::services::json::{ServiceDelta, service_body};
-use super::Bed;
-use crate::services::discovery::delta::Past;
+use super::TestApi;
+use crate::services::discovery::delta::RecentChanges;
 use crate::services::discovery::view::counts;
 use crate::services::discovery::{Selection, ServiceView};
 
 const SERVICES: usize = 500;
 /// The number of providers per service.
-const EACH: usize = 20;
+const INSTANCES_PER_SERVICE: usize = 20;
 /// One in this many services uses Dubbo's layout. The others use roost's own.
-const OF_DUBBO: usize = 4;
+const DUBBO_EVERY: usize = 4;
 const PAGE: usize = 100;
 
 /// Applies `op` on behalf of `session`.
@@ -41,7 +41,7 @@ pub(super) fn apply(tree: &mut Tree, session: SessionId, op: Op) -> Reply {
     }
 }
 
-pub(super) fn open(tree: &mut Tree) -> SessionId {
+pub(super) fn open_session(tree: &mut Tree) -> SessionId {
     let op = Op::OpenSession { timeout_ms: 600_000, password: [0; 16], owner: None };
     match apply(tree, SessionId::NONE, op) {
         Reply::Session { session, .. } => session,
@@ -56,14 +56,14 @@ pub(super) fn create(tree: &mut Tree, session: SessionId, path: &str, data: &str
     missing.retain(|ancestor| tree.get(ancestor).is_none());
     let folders = missing.iter().rev().map(|ancestor| ZnodePath::parse(ancestor).unwrap());
     for folder in folders.collect::<Vec<_>>() {
-        make(tree, SessionId::NONE, &folder, None, CreateMode::Persistent);
+        create_one(tree, SessionId::NONE, &folder, None, CreateMode::Persistent);
     }
 
     let mode = if session.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
-    make(tree, session, &path, Some(Data::new(data.as_bytes())), mode);
+    create_one(tree, session, &path, Some(Data::new(data.as_bytes())), mode);
 }
 
-fn make(
+fn create_one(
     tree: &mut Tree,
     session: SessionId,
     path: &ZnodePath,
@@ -85,7 +85,7 @@ fn host(service: usize, instance: usize) -> String {
 
 fn list(service: usize) -> String {
     let name = name(service);
-    match service % OF_DUBBO {
+    match service % DUBBO_EVERY {
         0 => format!("/dubbo/{name}/providers"),
         _ => format!("/services/{name}/providers"),
     }
@@ -95,16 +95,17 @@ fn list(service: usize) -> String {
 fn entry(service: usize, instance: usize) -> (String, String) {
     let list = list(service);
     let host = host(service, instance);
-    match service % OF_DUBBO {
+    match service % DUBBO_EVERY {
         0 => (format!("{list}/dubbo%3A%2F%2F{host}%3A20880%2F{}", name(service)), String::new()),
         _ => (format!("{list}/i{instance:02}"), json!({"host": host, "port": 20880}).to_string()),
     }
 }
 
 /// Builds a tree with the given range of services.
-fn holding(services: Range<usize>) -> Tree {
+fn build_tree(services: Range<usize>) -> Tree {
     let mut tree = Tree::new();
-    let sessions: Vec<SessionId> = (0..EACH).map(|_| open(&mut tree)).collect();
+    let sessions: Vec<SessionId> =
+        (0..INSTANCES_PER_SERVICE).map(|_| open_session(&mut tree)).collect();
     for service in services {
         for (instance, session) in sessions.iter().enumerate() {
             let (path, data) = entry(service, instance);
@@ -114,30 +115,30 @@ fn holding(services: Range<usize>) -> Tree {
     tree
 }
 
-fn wanted(service: usize) -> Selection {
+fn selection_for(service: usize) -> Selection {
     Selection { service: name(service), ..Selection::default() }
 }
 
 #[tokio::test]
 async fn one_request_finds_an_instance_among_very_many() {
     // Create more instances than a filtered request examines.
-    let services = ENTRIES_EXAMINED_MAX / EACH + 2;
-    let api = Bed::over(Node::holding(holding(0..services)).await);
+    let services = ENTRIES_EXAMINED_MAX / INSTANCES_PER_SERVICE + 2;
+    let api = TestApi::with_node(Node::with_tree(build_tree(0..services)).await);
 
-    let host = host(services - 1, EACH - 1);
+    let host = host(services - 1, INSTANCES_PER_SERVICE - 1);
     let found = api.get(&format!("/v1/search?text={host}")).await.json();
     assert_eq!((hosts(&found["instances"]), &found["next"]), (vec![&*host], &Value::Null));
 }
 
 /// Returns a service's full body and its delta since `since`, each with its cost.
-fn view(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (Value, u64)) {
+fn read_with_cost(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (Value, u64)) {
     let whole = looked_up::during(|| {
-        let view = ServiceView::of(tree, &[], wanted(service)).unwrap();
+        let view = ServiceView::new(tree, &[], selection_for(service)).unwrap();
         serde_json::to_value(service_body(&view, false, tree.zxid().0)).unwrap()
     });
     let delta = looked_up::during(|| {
-        let view = ServiceView::of(tree, &[], wanted(service)).unwrap();
-        let past = Past { changes: Vec::new(), is_complete: false };
+        let view = ServiceView::new(tree, &[], selection_for(service)).unwrap();
+        let past = RecentChanges { changes: Vec::new(), is_complete: false };
         let delta = ServiceDelta::new(&view, Some(since), Some(&past), tree.zxid());
         serde_json::to_value(delta).unwrap()
     });
@@ -145,10 +146,14 @@ fn view(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (Value, u64)
 }
 
 /// Computes the checksum of a service's registrations, as `docs/SERVICES.md` describes.
-fn sign_of(view: &Value) -> String {
+fn checksum_of(view: &Value) -> String {
     let signs = view["providers"].as_array().unwrap().iter().map(|instance| {
         let number = |field: &str| instance[field].as_u64().unwrap();
-        registry::sign(instance["id"].as_str().unwrap(), number("incarnation"), number("modified"))
+        registry::entry_checksum(
+            instance["id"].as_str().unwrap(),
+            number("incarnation"),
+            number("modified"),
+        )
     });
     format!("{:016x}", signs.fold(0, u64::wrapping_add))
 }
@@ -166,31 +171,35 @@ fn hosts(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
-    let tree = holding(0..SERVICES);
-    assert_eq!(tree.ephemeral_count(), (SERVICES * EACH) as u64);
-    assert_eq!(tree.services(), &tree.found_services());
+    let tree = build_tree(0..SERVICES);
+    assert_eq!(tree.ephemeral_count(), (SERVICES * INSTANCES_PER_SERVICE) as u64);
+    assert_eq!(tree.services(), &tree.scan_services());
 
     let last = tree.zxid();
     for service in [0, 1, 250, 251, SERVICES - 2, SERVICES - 1] {
-        let ((whole, cost), (delta, delta_cost)) = view(&tree, service, last);
-        let mut expected: Vec<String> = (0..EACH).map(|instance| host(service, instance)).collect();
+        let ((whole, cost), (delta, delta_cost)) = read_with_cost(&tree, service, last);
+        let mut expected: Vec<String> =
+            (0..INSTANCES_PER_SERVICE).map(|instance| host(service, instance)).collect();
         expected.sort();
         assert_eq!(hosts(&whole["providers"]), expected, "{service}");
         assert_eq!((&whole["unparsable"], &whole["conflicts"]), (&json!([]), &json!([])));
         let providers = whole["providers"].as_array().unwrap().iter();
         let newest = providers.map(|item| item["modified"].as_u64().unwrap()).max();
-        assert_eq!((whole["revision"].as_u64(), &whole["sign"]), (newest, &json!(sign_of(&whole))));
+        assert_eq!(
+            (whole["revision"].as_u64(), &whole["sign"]),
+            (newest, &json!(checksum_of(&whole)))
+        );
         assert_eq!((&delta["upsert"], &delta["remove"]), (&json!([]), &json!([])), "{service}");
         assert_eq!(delta["sign"], whole["sign"]);
 
-        let alone = holding(service..service + 1);
-        let ((_, alone_cost), (_, alone_delta)) = view(&alone, service, alone.zxid());
+        let alone = build_tree(service..service + 1);
+        let ((_, alone_cost), (_, alone_delta)) = read_with_cost(&alone, service, alone.zxid());
         assert_eq!(
             (cost, delta_cost),
             (alone_cost, alone_delta),
             "{service}: no other is looked at"
         );
-        assert!(cost < 10 * EACH as u64, "{cost} lookups");
+        assert!(cost < 10 * INSTANCES_PER_SERVICE as u64, "{cost} lookups");
     }
 
     // A page of services with their counts costs only as much as those services do.
@@ -201,13 +210,13 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
             named.map(|(service, _)| counts(tree, &[], &name(service)).0).sum::<usize>()
         })
     };
-    let some = holding(251..351);
+    let some = build_tree(251..351);
     let page = cost_of(&tree, &name(250));
     assert_eq!(page, cost_of(&some, ""));
-    assert_eq!(page.0, 100 * EACH);
+    assert_eq!(page.0, 100 * INSTANCES_PER_SERVICE);
 
     // Check the same through the API, page by page.
-    let api = Bed::over(Node::holding(tree).await);
+    let api = TestApi::with_node(Node::with_tree(tree).await);
     let mut names = Vec::new();
     let mut after = String::new();
     loop {
@@ -217,7 +226,7 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
         for item in services {
             assert_eq!(
                 (&item["providers"], &item["consumers"]),
-                (&json!(EACH), &json!(0)),
+                (&json!(INSTANCES_PER_SERVICE), &json!(0)),
                 "{item}"
             );
             names.push(item["name"].as_str().unwrap().to_owned());
@@ -244,15 +253,20 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
     let moved = json!({"host": "10.99.0.1", "port": 20880}).to_string();
     assert_eq!(api.send(&format!("PUT {}", instance_uri(3)), &[], moved.clone()).await.status, 200);
     assert_eq!(api.send(&format!("DELETE {}", instance_uri(7)), &[], "").await.status, 200);
-    assert_eq!(api.post(&instance_uri(EACH), moved.replace("99.0.1", "99.0.2")).await.status, 201);
+    assert_eq!(
+        api.post(&instance_uri(INSTANCES_PER_SERVICE), moved.replace("99.0.1", "99.0.2"))
+            .await
+            .status,
+        201
+    );
 
     let uri = format!("/v1/services/{}", name(changed));
     let delta = api.get(&format!("{uri}?since={since}")).await.json();
     assert_eq!(hosts(&delta["upsert"]), ["10.99.0.1", "10.99.0.2"]);
     assert_eq!(delta["remove"], json!([entry(changed, 7).0]));
     let whole = api.get(&uri).await.json();
-    assert_eq!(whole["providers"].as_array().unwrap().len(), EACH);
-    assert_eq!((&delta["full"], &delta["sign"]), (&json!(false), &json!(sign_of(&whole))));
+    assert_eq!(whole["providers"].as_array().unwrap().len(), INSTANCES_PER_SERVICE);
+    assert_eq!((&delta["full"], &delta["sign"]), (&json!(false), &json!(checksum_of(&whole))));
 
     let after = versions().await;
     let versions = |value: &Value| value.as_object().unwrap().clone();

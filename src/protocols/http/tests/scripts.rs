@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
 use super::requests::Request;
-use super::{Bed, Got, pass, settled};
+use super::{TestApi, TestResponse, advance_time, flush_writes};
 
 /// Stored values of at least this length are shown as `$name` in responses.
 const NAMED_CHARS_MIN: usize = 9;
@@ -29,20 +29,20 @@ const ATTEMPTS_MAX: usize = 60;
 
 /// The state of a running transcript.
 struct World {
-    bed: Bed,
+    api: TestApi,
     /// The headers that each client sends with every request.
     clients: BTreeMap<String, Vec<(String, String)>>,
 
     /// The stored values, by name.
-    named: BTreeMap<String, String>,
+    variables: BTreeMap<String, String>,
     runtime: Runtime,
 }
 
 impl World {
     fn new() -> World {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let api = runtime.block_on(Bed::new());
-        World { bed: api, clients: BTreeMap::new(), named: BTreeMap::new(), runtime }
+        let api = runtime.block_on(TestApi::new());
+        World { api, clients: BTreeMap::new(), variables: BTreeMap::new(), runtime }
     }
 
     /// Runs one line, and returns it with the actual response.
@@ -65,7 +65,7 @@ impl World {
                 let open = Request::parse(r#"POST /v1/sessions {"timeout_ms":60000}"#);
                 let opened = self.send(&open).json();
                 let text = |name: &str| opened[name].as_str().unwrap().to_owned();
-                self.named.insert(client_name.to_owned(), text("session"));
+                self.variables.insert(client_name.to_owned(), text("session"));
                 let headers = self.clients.entry(client_name.to_owned()).or_default();
                 headers.push(("roost-session".to_owned(), text("token")));
             }
@@ -75,23 +75,25 @@ impl World {
                 add_header("authorization", format!("Basic {text}"));
             }
             // `bearer NAME` makes the client send the token stored as `NAME` from now on.
-            ("bearer", name) => add_header("authorization", format!("Bearer {}", self.named[name])),
-            _ => return format!("{line} → {}", self.ask(client_name, command)),
+            ("bearer", name) => {
+                add_header("authorization", format!("Bearer {}", self.variables[name]))
+            }
+            _ => return format!("{line} → {}", self.request(client_name, command)),
         }
         line.to_owned()
     }
 
-    fn send(&self, Request { headers, method, uri, body }: &Request) -> Got {
+    fn send(&self, Request { headers, method, uri, body }: &Request) -> TestResponse {
         let headers: Vec<_> = headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        self.runtime.block_on(self.bed.send(&format!("{method} {uri}"), &headers, body.clone()))
+        self.runtime.block_on(self.api.send(&format!("{method} {uri}"), &headers, body.clone()))
     }
 
     /// Sends a request, and returns the response as a transcript shows it.
-    fn ask(&mut self, client_name: &str, line: &str) -> String {
+    fn request(&mut self, client_name: &str, line: &str) -> String {
         let fill = |text: String, (name, value): (&String, &String)| {
             text.replace(&format!("${name}"), value)
         };
-        let line = self.named.iter().rev().fold(line.to_owned(), fill);
+        let line = self.variables.iter().rev().fold(line.to_owned(), fill);
 
         // Parse the request, the `until` prefix and the fields to show.
         let (request, fields) = line.split_once(" | ").unwrap_or((&line, ""));
@@ -103,59 +105,60 @@ impl World {
 
         let mut response = self.send(&request);
         for _ in 0..ATTEMPTS_MAX {
-            if awaited.as_ref().is_none_or(|value| part(&response, fields[0]) == *value) {
+            if awaited.as_ref().is_none_or(|value| select(&response, fields[0]) == *value) {
                 break;
             }
             self.runtime.block_on(async {
-                settled(&self.bed.node).await;
-                pass(Duration::from_secs(1)).await;
+                flush_writes(&self.api.node).await;
+                advance_time(Duration::from_secs(1)).await;
             });
             response = self.send(&request);
         }
 
         let mut output = response.status.to_string();
         if response.status >= 400 && !response.body.is_empty() {
-            let text = |name| part(&response, name).as_str().unwrap_or_default().to_owned();
+            let text = |name| select(&response, name).as_str().unwrap_or_default().to_owned();
             output += &format!(" {}: {}", text("code"), text("message"));
         }
         for field in fields {
             let Some((name, field)) = field.split_once('=') else {
-                output += &format!(" {}", part(&response, field));
+                output += &format!(" {}", select(&response, field));
                 continue;
             };
-            let value = match part(&response, field) {
+            let value = match select(&response, field) {
                 Value::String(text) => text,
                 other => other.to_string(),
             };
-            self.named.insert(name.to_owned(), value);
+            self.variables.insert(name.to_owned(), value);
         }
 
-        let long = self.named.iter().filter(|(_, value)| value.len() >= NAMED_CHARS_MIN);
+        let long = self.variables.iter().filter(|(_, value)| value.len() >= NAMED_CHARS_MIN);
         long.fold(output, |text, (name, value)| text.replace(value, &format!("${name}")))
     }
 }
 
 /// Selects part of a response. `a.b` is a nested field, `a.0` an item of a list, `a.*` all items,
 /// and `a.#` their number. `@name` is a header, and `text` is the whole body.
-fn part(response: &Got, path: &str) -> Value {
-    fn of(value: &Value, path: &str) -> Value {
+fn select(response: &TestResponse, path: &str) -> Value {
+    fn select_in(value: &Value, path: &str) -> Value {
         let (first, rest) = path.split_once('.').unwrap_or((path, ""));
         match (first, value) {
             ("", _) => value.clone(),
             ("#", Value::Array(items)) => json!(items.len()),
-            ("*", Value::Array(items)) => items.iter().map(|item| of(item, rest)).collect(),
+            ("*", Value::Array(items)) => items.iter().map(|item| select_in(item, rest)).collect(),
             (index, Value::Array(items)) => {
                 let item = index.parse().ok().and_then(|index: usize| items.get(index));
-                item.map_or(Value::Null, |item| of(item, rest))
+                item.map_or(Value::Null, |item| select_in(item, rest))
             }
-            _ => of(&value[first], rest),
+            _ => select_in(&value[first], rest),
         }
     }
 
     match path.strip_prefix('@') {
         Some(name) => json!(response.header(name)),
         None if path == "text" => json!(String::from_utf8_lossy(&response.body)),
-        None => serde_json::from_slice(&response.body).map_or(Value::Null, |body| of(&body, path)),
+        None => serde_json::from_slice(&response.body)
+            .map_or(Value::Null, |body| select_in(&body, path)),
     }
 }
 

@@ -2,13 +2,13 @@ use serde_json::json;
 
 use roost_core::types::{CreateMode, Data, Op, SessionId, ZnodePath};
 
-use super::Bed;
+use super::TestApi;
 
 #[tokio::test]
 async fn a_restarted_provider_takes_over_its_registration_with_its_previous_session_token() {
-    let api = Bed::new().await;
-    let ((old, old_token), (new, new_token)) = (api.session().await, api.session().await);
-    let (_, stranger) = api.session().await;
+    let api = TestApi::new().await;
+    let ((old, old_token), (new, new_token)) = (api.open_session().await, api.open_session().await);
+    let (_, stranger) = api.open_session().await;
 
     let uri = "POST /v1/services/web/providers";
     let register = async |token: &str, takes_over: Option<&str>| {
@@ -50,7 +50,7 @@ async fn a_restarted_provider_takes_over_its_registration_with_its_previous_sess
     assert_eq!(register(&stranger, Some(&new_token)).await.status, 201);
 
     // Batch registration works the same way, with a separate token for each provider.
-    let (_, last_token) = api.session().await;
+    let (_, last_token) = api.open_session().await;
     let provider = |token: &str| json!({"service": "web", "id": "i", "host": "h", "port": 1, "takes_over": token});
     let send = async |token: &str| {
         let body = json!({"providers": [provider(token)]}).to_string();
@@ -62,8 +62,8 @@ async fn a_restarted_provider_takes_over_its_registration_with_its_previous_sess
 
 #[tokio::test]
 async fn a_registration_succeeds_despite_concurrent_writes() {
-    let api = Bed::new().await;
-    let (session, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (session, token) = api.open_session().await;
     let auth = [("roost-session", token.as_str()), ("idempotency-key", "r")];
     let create = |parent: &str, name: &str, mode| Op::Create {
         parent: ZnodePath::parse(parent).unwrap(),
@@ -74,7 +74,8 @@ async fn a_registration_succeeds_despite_concurrent_writes() {
     };
 
     // Another client creates a missing parent just before the registration is committed.
-    api.node.before_next(SessionId::NONE, create("/", "services", CreateMode::Persistent));
+    api.node
+        .submit_before_next_write(SessionId::NONE, create("/", "services", CreateMode::Persistent));
     let uri = "POST /v1/services/web/providers";
     let body = r#"{"id":"i","host":"h","port":1}"#;
     let first = api.send(uri, &auth, body).await;
@@ -93,18 +94,18 @@ async fn a_registration_succeeds_despite_concurrent_writes() {
     // registration is about to replace.
     let session: SessionId = session.parse().unwrap();
     let path = ZnodePath::parse("/services/web/providers/i").unwrap();
-    api.node.before_next(session, Op::Delete { path: path.clone(), version: None });
+    api.node.submit_before_next_write(session, Op::Delete { path: path.clone(), version: None });
     assert_eq!(api.send(uri, &auth[..1], body).await.status, 201);
 
     // The same, but the other request modifies the znode.
-    api.node.before_next(session, Op::SetData { path, data: None, version: None });
+    api.node.submit_before_next_write(session, Op::SetData { path, data: None, version: None });
     assert_eq!(api.send(uri, &auth[..1], body).await.status, 200);
 }
 
 #[tokio::test]
 async fn a_registration_that_another_session_took_over_is_not_deregistered() {
-    let api = Bed::new().await;
-    let ((mine, token), (theirs, _)) = (api.session().await, api.session().await);
+    let api = TestApi::new().await;
+    let ((mine, token), (theirs, _)) = (api.open_session().await, api.open_session().await);
     let (mine, theirs): (SessionId, SessionId) = (mine.parse().unwrap(), theirs.parse().unwrap());
     let auth = [("roost-session", token.as_str())];
     let path = ZnodePath::parse("/services/web/providers/i").unwrap();
@@ -119,8 +120,8 @@ async fn a_registration_that_another_session_took_over_is_not_deregistered() {
         // While the deregistration is in flight, the session deletes its registration and the other
         // session creates one with the same ID.
         let give_up = Op::Delete { path: path.clone(), version: None };
-        api.node.before_next(mine, give_up);
-        api.node.before_next(
+        api.node.submit_before_next_write(mine, give_up);
+        api.node.submit_before_next_write(
             theirs,
             Op::Create {
                 parent: path.parent().unwrap(),
@@ -143,8 +144,8 @@ async fn a_registration_that_another_session_took_over_is_not_deregistered() {
 
 #[tokio::test]
 async fn a_registration_that_another_session_took_over_is_not_overwritten() {
-    let api = Bed::new().await;
-    let ((mine, token), (theirs, _)) = (api.session().await, api.session().await);
+    let api = TestApi::new().await;
+    let ((mine, token), (theirs, _)) = (api.open_session().await, api.open_session().await);
     let (mine, theirs): (SessionId, SessionId) = (mine.parse().unwrap(), theirs.parse().unwrap());
     let auth = [("roost-session", token.as_str())];
     let path = ZnodePath::parse("/services/web/providers/i").unwrap();
@@ -158,12 +159,15 @@ async fn a_registration_that_another_session_took_over_is_not_overwritten() {
 
         // While the registration is in flight, the session deletes its znode and the other session
         // creates one at the same path. The new znode has the same version as the old one.
-        api.node.before_next(mine, Op::Delete { path: path.clone(), version: None });
+        api.node.submit_before_next_write(mine, Op::Delete { path: path.clone(), version: None });
         let parent = path.parent().unwrap();
         let name = "i".to_owned();
         let data = Some(Data::new(b"theirs"));
         let mode = CreateMode::Ephemeral;
-        api.node.before_next(theirs, Op::Create { parent, name, data, acl: Vec::new(), mode });
+        api.node.submit_before_next_write(
+            theirs,
+            Op::Create { parent, name, data, acl: Vec::new(), mode },
+        );
 
         let response = api.send(request, &auth, body).await;
         assert_eq!(response.error(), (409, "node_exists".to_owned()), "{request}");

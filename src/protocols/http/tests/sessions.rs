@@ -4,17 +4,17 @@ use serde_json::json;
 
 use roost_cluster::node::Node;
 
-use super::{Bed, pass};
+use super::{TestApi, advance_time};
 
 #[tokio::test]
 async fn only_requests_with_a_valid_token_keep_a_session_alive() {
-    let api = Bed::new().await;
-    let ((mine, token), (other, _)) = (api.session().await, api.session().await);
+    let api = TestApi::new().await;
+    let ((mine, token), (other, _)) = (api.open_session().await, api.open_session().await);
     let exists = |id: &str| api.node.local().session(id.parse().unwrap()).is_some();
     let forged = format!("{other}.{}", "0".repeat(32));
 
     for _ in 0..2 {
-        pass(Duration::from_secs(3)).await;
+        advance_time(Duration::from_secs(3)).await;
         let auth = [("roost-session", token.as_str())];
         assert_eq!(api.send("GET /v1/znodes/", &auth, "").await.status, 200);
 
@@ -28,7 +28,7 @@ async fn only_requests_with_a_valid_token_keep_a_session_alive() {
     }
     assert!(exists(&mine));
 
-    pass(Duration::from_secs(6)).await;
+    advance_time(Duration::from_secs(6)).await;
     while exists(&mine) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -36,8 +36,8 @@ async fn only_requests_with_a_valid_token_keep_a_session_alive() {
 
 #[tokio::test]
 async fn at_the_session_limit_new_sessions_are_rejected_until_one_closes() {
-    let api = Bed::over(Node::with_room_for(1).await);
-    let (id, token) = api.session().await;
+    let api = TestApi::with_node(Node::with_session_limit(1).await);
+    let (id, token) = api.open_session().await;
     let open = async || api.post("/v1/sessions", r#"{"timeout_ms":5000}"#).await;
     assert_eq!(open().await.error(), (429, "quota_exceeded".to_owned()));
 
@@ -47,8 +47,8 @@ async fn at_the_session_limit_new_sessions_are_rejected_until_one_closes() {
 }
 
 /// Creates a session that owns an instance and a lock, and returns its ID.
-async fn with_a_lock(api: &Bed) -> String {
-    let (session, token) = api.session().await;
+async fn create_session_with_lock(api: &TestApi) -> String {
+    let (session, token) = api.open_session().await;
     let instance = json!({"id": "a", "host": "10.0.0.5", "port": 80});
     assert_eq!(api.register(&token, "web", instance).await.status, 201);
 
@@ -59,8 +59,8 @@ async fn with_a_lock(api: &Bed) -> String {
 
 #[tokio::test]
 async fn closing_a_session_requires_permission_to_delete_all_its_znodes() {
-    let api = Bed::new().await;
-    let session = with_a_lock(&api).await;
+    let api = TestApi::new().await;
+    let session = create_session_with_lock(&api).await;
     let body = json!({ "session": session }).to_string();
     let dry_run = json!({ "session": session, "dry_run": true }).to_string();
     let assert_rejected = async |headers: &[(&str, &str)]| {

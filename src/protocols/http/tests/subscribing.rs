@@ -26,27 +26,27 @@ use roost_core::traffic::EFFECTS;
 use roost_core::types::SessionId;
 
 use super::permissions::rows;
-use super::{Bed, pass_until};
+use super::{TestApi, advance_until};
 use crate::http::{HttpExtras, HttpServer, router};
-use crate::interface::Common;
+use crate::interface::CommonSettings;
 use crate::{consul, dns, eureka, zk};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The znode whose children are the instances of the test service.
-const LIST: &str = "/services/web/providers";
+const PROVIDERS_PATH: &str = "/services/web/providers";
 /// The ID and host of the hidden instance. No request contains them, so a response that does has
 /// revealed the instance.
 const SECRETS: [&str; 2] = ["hidden-7f3a", "10.77.77.77"];
 
 /// Operations that may reveal the instance to a client that is not allowed to subscribe to it, each
 /// with the reason.
-const SHOWS: [(&str, &str); 2] = [
+const EXEMPT_OPERATIONS: [(&str, &str); 2] = [
     ("get /v1/audit", "it names what was changed, and is for operators"),
     ("get /v1/access/clients", "it names what clients would lose, and is for administrators"),
 ];
 
 /// The read routes of the Consul API, each with an example URI.
-const CONSUL: [(&str, &str); 18] = [
+const CONSUL_READ_ROUTES: [(&str, &str); 18] = [
     ("/v1/status/leader", "/v1/status/leader"),
     ("/v1/status/peers", "/v1/status/peers"),
     ("/v1/catalog/datacenters", "/v1/catalog/datacenters"),
@@ -68,7 +68,7 @@ const CONSUL: [(&str, &str); 18] = [
 ];
 
 /// The Consul routes with which clients modify their own registrations or read one by ID.
-const CONSUL_OWN: [&str; 11] = [
+const CONSUL_REGISTRATION_ROUTES: [&str; 11] = [
     "/v1/agent/service/{*id}",
     "/v1/agent/health/service/id/{*id}",
     "/v1/agent/service/register",
@@ -83,7 +83,7 @@ const CONSUL_OWN: [&str; 11] = [
 ];
 
 /// The Eureka queries, each as the name of its `Query` variant and an example URI.
-const EUREKA: [(&str, &str); 6] = [
+const EUREKA_QUERIES: [(&str, &str); 6] = [
     ("All", "/eureka/apps"),
     ("Delta", "/eureka/apps/delta"),
     ("App", "/eureka/apps/WEB"),
@@ -94,7 +94,7 @@ const EUREKA: [(&str, &str); 6] = [
 
 /// ZooKeeper requests that set no watch. In that protocol, a read without a watch does not count as
 /// a subscription.
-const WITHOUT_WATCH: [i32; 23] = [
+const OPCODES_WITHOUT_WATCH: [i32; 23] = [
     opcodes::CREATE,
     opcodes::DELETE,
     opcodes::SET_DATA,
@@ -121,8 +121,8 @@ const WITHOUT_WATCH: [i32; 23] = [
 ];
 
 /// A node's HTTP API and the addresses of its other listeners.
-pub(super) struct Ports {
-    pub(super) bed: Bed,
+pub(super) struct Listeners {
+    pub(super) api: TestApi,
     pub(super) consul: SocketAddr,
     pub(super) eureka: SocketAddr,
     pub(super) dns: SocketAddr,
@@ -130,18 +130,23 @@ pub(super) struct Ports {
 }
 
 /// Binds a TCP listener to a free loopback port.
-async fn listener() -> (TcpListener, SocketAddr) {
+async fn bind_listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     (listener, address)
 }
 
 /// Starts the ZooKeeper, DNS, Consul, Eureka and HTTP servers for `node`.
-pub(super) async fn open(node: Node) -> Ports {
+pub(super) async fn start_listeners(node: Node) -> Listeners {
     let stop = CancellationToken::new();
-    let [(zk_socket, zk), (consul_socket, consul), (eureka_socket, eureka), (tcp, _)] =
-        [listener().await, listener().await, listener().await, listener().await];
-    let zk_server = zk::ZkServer::new(node.clone(), zk::Section::default(), Common::default(), zk);
+    let [(zk_socket, zk), (consul_socket, consul), (eureka_socket, eureka), (tcp, _)] = [
+        bind_listener().await,
+        bind_listener().await,
+        bind_listener().await,
+        bind_listener().await,
+    ];
+    let zk_server =
+        zk::ZkServer::new(node.clone(), zk::Section::default(), CommonSettings::default(), zk);
 
     let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let dns = udp.local_addr().unwrap();
@@ -159,8 +164,8 @@ pub(super) async fn open(node: Node) -> Ports {
 
     let extras = HttpExtras { commands: Some(Box::new(zk_server)), ..HttpExtras::default() };
     let server = HttpServer::new(node.clone(), Arc::new(extras), stop.clone());
-    Ports {
-        bed: Bed { router: router(server.clone()), node, server, stop },
+    Listeners {
+        api: TestApi { router: router(server.clone()), node, server, stop },
         consul,
         eureka,
         dns,
@@ -168,14 +173,14 @@ pub(super) async fn open(node: Node) -> Ports {
     }
 }
 
-fn is_secret(text: &str) -> bool {
+fn contains_secret(text: &str) -> bool {
     SECRETS.iter().any(|secret| text.contains(secret))
 }
 
 /// Sends a request to the HTTP API and returns the response body. A stream is read only up to its
 /// first event.
-async fn answer(api: &Bed, request_line: &str, token: &str, body: String) -> String {
-    let response = api.raw(request_line, &[("roost-session", token)], body).await;
+async fn read_response(api: &TestApi, request_line: &str, token: &str, body: String) -> String {
+    let response = api.send_streaming(request_line, &[("roost-session", token)], body).await;
     let mut chunks = response.into_body().into_data_stream();
 
     let mut text = String::new();
@@ -191,12 +196,12 @@ async fn answer(api: &Bed, request_line: &str, token: &str, body: String) -> Str
 
 /// Sends a GET request to the listener at `address` and returns the raw response.
 pub(super) async fn get(address: SocketAddr, uri: &str) -> String {
-    ask(address, &format!("GET {uri}"), "").await
+    send_request(address, &format!("GET {uri}"), "").await
 }
 
 /// Sends a request with a JSON `body` to the listener at `address` and returns the raw response.
 /// `request_line` is the method and the URI.
-pub(super) async fn ask(address: SocketAddr, request_line: &str, body: &str) -> String {
+pub(super) async fn send_request(address: SocketAddr, request_line: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let content_headers =
         format!("content-type: application/json\r\ncontent-length: {}", body.len());
@@ -218,7 +223,7 @@ pub(super) async fn ask(address: SocketAddr, request_line: &str, body: &str) -> 
 }
 
 /// Returns the number of addresses to which the DNS server resolves the test service.
-pub(super) async fn addresses(server: SocketAddr) -> usize {
+pub(super) async fn count_dns_addresses(server: SocketAddr) -> usize {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut query = Message::query();
     query.add_query(Query::query(Name::from_ascii("web.service.consul.").unwrap(), RecordType::A));
@@ -230,7 +235,7 @@ pub(super) async fn addresses(server: SocketAddr) -> usize {
 }
 
 /// Returns the variant names of the enum `name` in the Rust code `source`.
-fn variants(source: &str, name: &str) -> BTreeSet<String> {
+fn enum_variants(source: &str, name: &str) -> BTreeSet<String> {
     let (_, rest) = source.split_once(&format!("enum {name} {{")).unwrap();
     let lines = rest.lines().skip(1).take_while(|line| *line != "}").map(str::trim);
     let names = lines.filter(|line| !line.starts_with("//"));
@@ -238,16 +243,20 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
 }
 
 /// Opens a session whose timeout is longer than the test, and returns its ID and token.
-pub(super) async fn session(api: &Bed) -> [String; 2] {
+pub(super) async fn open_session(api: &TestApi) -> [String; 2] {
     let opened = api.post("/v1/sessions", r#"{"timeout_ms":600000}"#).await.json();
     ["session", "token"].map(|field| opened[field].as_str().unwrap().to_owned())
 }
 
 /// Calls the operations of all protocols and returns those whose responses reveal the hidden
 /// instance. HTTP writes are included only if `with_writes` is set.
-async fn showing(ports: &Ports, session: &str, with_writes: bool) -> BTreeSet<String> {
-    let Ports { bed: api, consul, eureka, dns, .. } = ports;
-    let [own_session, token] = self::session(api).await;
+async fn revealing_operations(
+    ports: &Listeners,
+    session: &str,
+    with_writes: bool,
+) -> BTreeSet<String> {
+    let Listeners { api, consul, eureka, dns, .. } = ports;
+    let [own_session, token] = self::open_session(api).await;
     let document = api.get("/openapi.json").await.json();
 
     let mut rows = rows(session);
@@ -267,29 +276,32 @@ async fn showing(ports: &Ports, session: &str, with_writes: bool) -> BTreeSet<St
         };
 
         let request_line = format!("{} {uri}", request.method);
-        let pending = answer(api, &request_line, &token, fill(&request.body));
-        let text = tokio::time::timeout(PATIENCE, pending).await;
-        if is_secret(&text.unwrap_or_else(|_| panic!("{operation} says nothing"))) {
+        let pending = read_response(api, &request_line, &token, fill(&request.body));
+        let text = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await;
+        if contains_secret(&text.unwrap_or_else(|_| panic!("{operation} says nothing"))) {
             revealing.insert(operation);
         }
     }
 
-    for (path, address) in
-        CONSUL.map(|(_, uri)| (uri, consul)).into_iter().chain(EUREKA.map(|(_, uri)| (uri, eureka)))
+    for (path, address) in CONSUL_READ_ROUTES
+        .map(|(_, uri)| (uri, consul))
+        .into_iter()
+        .chain(EUREKA_QUERIES.map(|(_, uri)| (uri, eureka)))
     {
-        if is_secret(&get(*address, path).await) {
+        if contains_secret(&get(*address, path).await) {
             revealing.insert(path.to_owned());
         }
     }
 
     for name in ["dump", "watches", "watches_by_path"] {
-        let response = answer(api, &format!("GET /commands/{name}"), &token, String::new()).await;
-        if is_secret(&response) {
+        let response =
+            read_response(api, &format!("GET /commands/{name}"), &token, String::new()).await;
+        if contains_secret(&response) {
             revealing.insert(name.to_owned());
         }
     }
 
-    if addresses(*dns).await > 0 {
+    if count_dns_addresses(*dns).await > 0 {
         revealing.insert("DNS".to_owned());
     }
 
@@ -298,10 +310,10 @@ async fn showing(ports: &Ports, session: &str, with_writes: bool) -> BTreeSet<St
 
 #[tokio::test]
 async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
-    let ports = open(Node::in_memory().await).await;
-    let api = &ports.bed;
+    let ports = start_listeners(Node::in_memory().await).await;
+    let api = &ports.api;
     assert_eq!(api.post("/v1/znodes/a", "").await.status, 201);
-    let [session, token] = session(api).await;
+    let [session, token] = open_session(api).await;
 
     let eureka_metadata = r#"{"hostName":"h1","dataCenter":"MyOwn"}"#;
     for (id, host) in [(SECRETS[0], SECRETS[1]), ("other", "10.0.0.9")] {
@@ -310,13 +322,13 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
     }
 
     let weight_override =
-        json!({"pattern": format!("{LIST}/*"), "weight": 7, "reason": "r"}).to_string();
+        json!({"pattern": format!("{PROVIDERS_PATH}/*"), "weight": 7, "reason": "r"}).to_string();
     assert!(api.send("PUT /v1/policies/overrides/o", &[], weight_override).await.status < 300);
     let has_effects = || api.node.local().get(EFFECTS).is_some_and(|all| all.num_children() == 2);
-    pass_until(&api.node, "the override has an effect", has_effects).await;
+    advance_until(&api.node, "the override has an effect", has_effects).await;
 
     // Without a rule, many operations reveal the instance.
-    let all = showing(&ports, &session, false).await;
+    let all = revealing_operations(&ports, &session, false).await;
     for operation in [
         "get /v1/services/{name}",
         "get /v1/search",
@@ -354,12 +366,12 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
     .await
     .unwrap();
 
-    let watch = || PathWatch { path: LIST.to_owned(), watch: true };
+    let watch = || PathWatch { path: PROVIDERS_PATH.to_owned(), watch: true };
     let set_watches = || {
-        let list = || vec![LIST.to_owned()];
+        let list = || vec![PROVIDERS_PATH.to_owned()];
         SetWatches { relative_zxid: i64::MAX, data: list(), exist: vec![], child: list() }
     };
-    let persistent = vec![LIST.to_owned()];
+    let persistent = vec![PROVIDERS_PATH.to_owned()];
     let watch_requests = [
         Request::Exists(watch()),
         Request::GetChildren2(watch()),
@@ -383,25 +395,28 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
     let is_known = |opcode: &i32| {
         !matches!(Request::decode(*opcode, &[0; 64]), Err(DecodeError::UnknownOp(_)))
     };
-    let listed = watch_requests.iter().map(Request::opcode).chain(WITHOUT_WATCH);
+    let listed = watch_requests.iter().map(Request::opcode).chain(OPCODES_WITHOUT_WATCH);
     let listed: BTreeSet<i32> = listed.collect();
     let known: BTreeSet<i32> = (-100..1_000).filter(is_known).collect();
     assert_eq!(known, listed, "of ZooKeeper's protocol");
 
     let routes = include_str!("../../consul/mod.rs").split(".route(\"").skip(1);
     let routes: BTreeSet<&str> = routes.map(|rest| rest.split('"').next().unwrap()).collect();
-    let listed: BTreeSet<&str> =
-        CONSUL.map(|(route, _)| route).into_iter().chain(CONSUL_OWN).collect();
+    let listed: BTreeSet<&str> = CONSUL_READ_ROUTES
+        .map(|(route, _)| route)
+        .into_iter()
+        .chain(CONSUL_REGISTRATION_ROUTES)
+        .collect();
     assert_eq!(routes, listed, "of Consul's clients");
 
-    let listed = BTreeSet::from(EUREKA.map(|(name, _)| name.to_owned()));
+    let listed = BTreeSet::from(EUREKA_QUERIES.map(|(name, _)| name.to_owned()));
     let source = include_str!("../../eureka/request.rs");
-    assert_eq!(variants(source, "Query"), listed, "of Eureka's clients");
+    assert_eq!(enum_variants(source, "Query"), listed, "of Eureka's clients");
 
     // The tests in `permissions` check that the rows cover the whole HTTP API.
-    let mut revealing = showing(&ports, &session, true).await;
-    revealing.retain(|operation| !SHOWS.iter().any(|(known, _)| known == operation));
+    let mut revealing = revealing_operations(&ports, &session, true).await;
+    revealing.retain(|operation| !EXEMPT_OPERATIONS.iter().any(|(known, _)| known == operation));
     assert!(revealing.is_empty(), "{revealing:#?}");
 
-    ports.bed.stop.cancel();
+    ports.api.stop.cancel();
 }

@@ -2,20 +2,27 @@ use serde_json::{Value, json};
 
 use roost_core::types::{CreateMode, Data, Op, SessionId, ZnodePath};
 
-use super::{Bed, Got};
+use super::{TestApi, TestResponse};
 
 /// Registers an instance on port 80 and returns the response.
-async fn register(api: &Bed, token: &str, service: &str, id: &str, host: &str, meta: Value) -> Got {
+async fn register(
+    api: &TestApi,
+    token: &str,
+    service: &str,
+    id: &str,
+    host: &str,
+    meta: Value,
+) -> TestResponse {
     let provider = json!({"id": id, "host": host, "port": 80, "metadata": meta});
     api.register(token, service, provider).await
 }
 
-async fn deregister(api: &Bed, body: Value) -> Got {
+async fn deregister(api: &TestApi, body: Value) -> TestResponse {
     api.post("/v1/deregister", body.to_string()).await
 }
 
 /// Returns the paths that a deregistration response lists as removed.
-fn removed(response: &Got) -> Vec<String> {
+fn removed_paths(response: &TestResponse) -> Vec<String> {
     let paths = response.json()["removed"]
         .as_array()
         .unwrap_or_else(|| panic!("{}", response.json()))
@@ -25,8 +32,8 @@ fn removed(response: &Got) -> Vec<String> {
 
 #[tokio::test]
 async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
-    let api = Bed::new().await;
-    let (_, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
     for index in 0..200 {
         assert_eq!(
             register(&api, &token, &format!("s{index}"), "a", "10.0.0.5", json!({})).await.status,
@@ -50,18 +57,18 @@ async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
         api.post(&format!("/v1/znodes{parent}"), "").await;
     }
     let session: SessionId = token.split('.').next().unwrap().parse().unwrap();
-    api.node.before_next(session, dubbo(CreateMode::Ephemeral));
+    api.node.submit_before_next_write(session, dubbo(CreateMode::Ephemeral));
     api.post("/v1/znodes/lock", "10.0.0.5").await;
 
     let dry_run = deregister(&api, json!({"ip": "10.0.0.5", "dry_run": true})).await;
-    assert_eq!((removed(&dry_run).len(), &dry_run.json()["dry_run"]), (201, &json!(true)));
+    assert_eq!((removed_paths(&dry_run).len(), &dry_run.json()["dry_run"]), (201, &json!(true)));
     assert_eq!(api.node.local().ephemeral_count(), 202, "nothing was done");
 
     let request = json!({"ip": "10.0.0.5", "block_ms": 60_000, "reason": "the host burns"});
     let key = [("idempotency-key", "k")];
     let response = api.send("POST /v1/deregister", &key, request.to_string()).await;
-    assert_eq!(removed(&response).len(), 201, "{}", response.json());
-    assert!(removed(&response).contains(&path.to_owned()));
+    assert_eq!(removed_paths(&response).len(), 201, "{}", response.json());
+    assert!(removed_paths(&response).contains(&path.to_owned()));
     assert_eq!(response.json()["tombstones"], json!(["/roost/tombstones/ip=10.0.0.5@%2F**"]));
 
     let tree = api.node.local();
@@ -76,7 +83,7 @@ async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
     }
 
     let retry = api.send("POST /v1/deregister", &key, request.to_string()).await;
-    assert_eq!(removed(&retry), removed(&response), "a retry gets the first answer");
+    assert_eq!(removed_paths(&retry), removed_paths(&response), "a retry gets the first answer");
 
     // The provider is still running. It cannot register again, whichever ID or protocol it uses.
     let rejected = register(&api, &token, "s1", "other", "10.0.0.5", json!({})).await;
@@ -87,7 +94,7 @@ async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
         rejected.json()
     );
 
-    api.node.before_next(session, dubbo(CreateMode::Ephemeral));
+    api.node.submit_before_next_write(session, dubbo(CreateMode::Ephemeral));
     assert_eq!(
         register(&api, &token, "s1", "c", "10.0.0.6", json!({})).await.status,
         201,
@@ -108,8 +115,8 @@ async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
 
 #[tokio::test]
 async fn an_instance_that_registers_while_the_tombstone_is_written_is_removed_too() {
-    let api = Bed::new().await;
-    let (session, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (session, token) = api.open_session().await;
     assert_eq!(register(&api, &token, "web", "a", "10.0.0.5", json!({})).await.status, 201);
 
     let late = Op::Create {
@@ -119,16 +126,19 @@ async fn an_instance_that_registers_while_the_tombstone_is_written_is_removed_to
         acl: Vec::new(),
         mode: CreateMode::Ephemeral,
     };
-    api.node.before_next(session.parse().unwrap(), late);
+    api.node.submit_before_next_write(session.parse().unwrap(), late);
 
     let response = deregister(&api, json!({"ip": "10.0.0.5", "block_ms": 60_000})).await;
-    assert_eq!(removed(&response), ["/services/web/providers/a", "/services/web/providers/late"]);
+    assert_eq!(
+        removed_paths(&response),
+        ["/services/web/providers/a", "/services/web/providers/late"]
+    );
 }
 
 #[tokio::test]
 async fn a_session_with_very_many_registrations_is_removed_by_several_requests() {
-    let api = Bed::new().await;
-    let (id, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (id, token) = api.open_session().await;
     register(&api, &token, "web", "a", "10.0.0.5", json!({})).await;
 
     let create = |n: usize| Op::Create {
@@ -140,20 +150,23 @@ async fn a_session_with_very_many_registrations_is_removed_by_several_requests()
     };
     for batch in 0..5 {
         let ops = (batch * 4_000..(batch + 1) * 4_000).map(create).collect();
-        api.node.done(id.parse().unwrap(), Op::Multi(ops)).await;
+        api.node.submit_ok(id.parse().unwrap(), Op::Multi(ops)).await;
     }
 
     let first = deregister(&api, json!({ "session": id })).await;
-    assert_eq!((removed(&first).len(), &first.json()["session_closed"]), (16_000, &json!(false)));
+    assert_eq!(
+        (removed_paths(&first).len(), &first.json()["session_closed"]),
+        (16_000, &json!(false))
+    );
 
     let last = deregister(&api, json!({ "session": id })).await;
-    assert_eq!((removed(&last).len(), &last.json()["session_closed"]), (4_001, &json!(true)));
+    assert_eq!((removed_paths(&last).len(), &last.json()["session_closed"]), (4_001, &json!(true)));
 }
 
 #[tokio::test]
 async fn a_busy_node_asks_for_less_frequent_heartbeats() {
-    let api = Bed::new().await;
-    let (session, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (session, token) = api.open_session().await;
     let next_renew_ms = async || {
         let renewal = format!("PUT /v1/sessions/{session}?misses=4");
         let response = api.send(&renewal, &[("roost-session", &*token)], "").await;
@@ -169,8 +182,8 @@ async fn a_busy_node_asks_for_less_frequent_heartbeats() {
 
 #[tokio::test]
 async fn a_session_with_thousands_of_ephemeral_znodes_can_be_closed() {
-    let api = Bed::new().await;
-    let (session, token) = api.session().await;
+    let api = TestApi::new().await;
+    let (session, token) = api.open_session().await;
     assert_eq!(api.post("/v1/znodes/many", "").await.status, 201);
 
     let create =

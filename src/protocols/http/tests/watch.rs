@@ -6,20 +6,21 @@ use serde_json::{Value, json};
 
 use roost_core::limits::{MAILBOX_MESSAGES_MAX, SNAPSHOT_SENT_MS_MAX};
 
-use super::{Bed, event, pass};
+use super::{TestApi, advance_time, next_event};
 
 #[tokio::test]
 async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.post("/v1/znodes/w", "").await;
     api.post("/v1/znodes/w/a", "1").await;
 
-    let response = api.raw("GET /v1/watch?watch=children_data:/w&watch=data:/none", &[], "").await;
+    let response =
+        api.send_streaming("GET /v1/watch?watch=children_data:/w&watch=data:/none", &[], "").await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
 
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("snapshot", Some(2)));
     let znodes = &data["watches"][0]["znodes"];
     assert_eq!((&znodes[0]["path"], &znodes[0]["data"]), (&json!("/w/a"), &json!("1")));
@@ -36,7 +37,7 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
     )
     .await;
 
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(
         (kind.as_str(), id, &data["changes"][0]["kind"]),
         ("change", Some(3), &json!("changed"))
@@ -46,7 +47,7 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
         (&json!("2"), &json!(1))
     );
 
-    let (_, id, multi_event) = event(&mut stream, &mut buffer).await;
+    let (_, id, multi_event) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(
         (id, multi_event["changes"].as_array().unwrap().len()),
         (Some(5), 2),
@@ -56,20 +57,25 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
 
     // An idle stream reports its progress.
     tokio::time::pause();
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id, data), ("progress", Some(5), json!({"zxid": 5})));
 
     // `Last-Event-ID` takes precedence over `since`.
     let last_event_id = [("last-event-id", "3")];
-    let resumed = api.raw("GET /v1/watch?watch=children_data:/w&since=0", &last_event_id, "").await;
+    let resumed = api
+        .send_streaming("GET /v1/watch?watch=children_data:/w&since=0", &last_event_id, "")
+        .await;
     let mut stream = resumed.into_body().into_data_stream();
     let mut buffer = String::new();
-    assert_eq!(event(&mut stream, &mut buffer).await, ("change".to_owned(), Some(5), multi_event));
+    assert_eq!(
+        next_event(&mut stream, &mut buffer).await,
+        ("change".to_owned(), Some(5), multi_event)
+    );
 }
 
 #[tokio::test]
 async fn a_watch_of_children_alone_carries_no_data() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.post("/v1/znodes/w", "").await;
     api.post("/v1/znodes/w/a", "1").await;
 
@@ -77,24 +83,25 @@ async fn a_watch_of_children_alone_carries_no_data() {
     let child = &poll["snapshot"]["watches"][0]["znodes"][0];
     assert!(child.get("data").is_none() && child["stat"]["data_length"] == 1, "{child}");
 
-    let with_data = api.raw("GET /v1/watch?watch=children_data:/w&since=1", &[], "").await;
+    let with_data =
+        api.send_streaming("GET /v1/watch?watch=children_data:/w&since=1", &[], "").await;
     let without_data = api.get("/v1/poll?watch=children:/w&since=1").await.json();
     let change = &without_data["changes"][0]["changes"][0];
     assert!(change.get("data").is_none() && change["stat"]["version"] == 0, "{change}");
 
     let mut stream = with_data.into_body().into_data_stream();
     let mut buffer = String::new();
-    let (_, _, data) = event(&mut stream, &mut buffer).await;
+    let (_, _, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(data["changes"][0]["data"], "1", "both from the one encoding of the change");
 }
 
 #[tokio::test]
 async fn a_stream_that_lost_changes_sends_a_reset_and_a_new_snapshot() {
-    let api = Bed::new().await;
-    let response = api.raw("GET /v1/watch?watch=data:/", &[], "").await;
+    let api = TestApi::new().await;
+    let response = api.send_streaming("GET /v1/watch?watch=data:/", &[], "").await;
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
-    assert_eq!(event(&mut stream, &mut buffer).await.0, "snapshot");
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "snapshot");
 
     // Overflow the subscriber's mailbox.
     let puts = (0..=MAILBOX_MESSAGES_MAX).map(|_| api.send("PUT /v1/znodes/", &[], "x"));
@@ -102,26 +109,26 @@ async fn a_stream_that_lost_changes_sends_a_reset_and_a_new_snapshot() {
         assert_eq!(put.status, 200);
     }
 
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id, &data["reason"]), ("reset", None, &json!("skipped")));
-    let (kind, id, _) = event(&mut stream, &mut buffer).await;
+    let (kind, id, _) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("snapshot", Some(1 + MAILBOX_MESSAGES_MAX as u64)));
 }
 
 #[tokio::test]
 async fn a_stream_from_a_zxid_that_the_cluster_never_reached_is_reset() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     api.post("/v1/znodes/w", "1").await;
 
-    let response = api.raw("GET /v1/watch?watch=data:/w&since=2", &[], "").await;
+    let response = api.send_streaming("GET /v1/watch?watch=data:/w&since=2", &[], "").await;
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
-    let (kind, id, data) = event(&mut stream, &mut buffer).await;
+    let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id, &data["reason"]), ("reset", None, &json!("not_reached")));
-    assert_eq!(event(&mut stream, &mut buffer).await.1, Some(1));
+    assert_eq!(next_event(&mut stream, &mut buffer).await.1, Some(1));
 
     api.send("PUT /v1/znodes/w", &[], "2").await;
-    let (kind, id, _) = event(&mut stream, &mut buffer).await;
+    let (kind, id, _) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((kind.as_str(), id), ("change", Some(2)), "and goes on from there");
 
     let poll = api.get("/v1/poll?watch=data:/w&since=18446744073709551615").await.json();
@@ -132,11 +139,11 @@ async fn a_stream_from_a_zxid_that_the_cluster_never_reached_is_reset() {
 
 #[tokio::test]
 async fn streams_and_polls_end_when_the_node_stops() {
-    let api = Bed::new().await;
-    let response = api.raw("GET /v1/watch?watch=subtree:/", &[], "").await;
+    let api = TestApi::new().await;
+    let response = api.send_streaming("GET /v1/watch?watch=subtree:/", &[], "").await;
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
-    assert_eq!(event(&mut stream, &mut buffer).await.0, "snapshot");
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "snapshot");
     assert!(
         stream.next().now_or_never().is_none(),
         "a snapshot is not followed by news of nothing"
@@ -151,7 +158,7 @@ async fn streams_and_polls_end_when_the_node_stops() {
 
 #[tokio::test]
 async fn a_poll_returns_after_a_change_or_when_its_wait_expires() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
 
     tokio::time::pause();
     let quiet = api.get("/v1/poll?watch=data:/p&since=0&wait_ms=60000").await.json();
@@ -169,7 +176,7 @@ async fn a_poll_returns_after_a_change_or_when_its_wait_expires() {
 
 #[tokio::test]
 async fn a_malformed_watch_is_rejected() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     for (query, code) in [
         ("", "bad_arguments"),
         ("watch=/a", "bad_arguments"),
@@ -190,7 +197,7 @@ async fn a_malformed_watch_is_rejected() {
 }
 
 /// Creates `/big` with 500 children of 1000 bytes.
-async fn create_big(api: &Bed) {
+async fn create_big(api: &TestApi) {
     api.post("/v1/znodes/big", "").await;
     let data = "x".repeat(1000);
     let create = |n: usize| json!({"op": "create", "path": format!("/big/{n:04}"), "data": data});
@@ -200,13 +207,13 @@ async fn create_big(api: &Bed) {
 
 #[tokio::test]
 async fn a_client_that_does_not_read_its_snapshot_cannot_pin_the_tree_forever() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     create_big(&api).await;
 
     // Read only the beginning of each snapshot.
     let mut streams = Vec::new();
     for request in ["GET /v1/watch?watch=subtree:/big", "GET /v1/poll?watch=subtree:/big"] {
-        let mut stream = api.raw(request, &[], "").await.into_body().into_data_stream();
+        let mut stream = api.send_streaming(request, &[], "").await.into_body().into_data_stream();
         while !stream.next().await.unwrap().unwrap().windows(7).any(|window| window == b"watches") {
         }
         streams.push(stream);
@@ -216,14 +223,14 @@ async fn a_client_that_does_not_read_its_snapshot_cannot_pin_the_tree_forever() 
     let old_tree = Arc::downgrade(&api.node.local());
     api.send("PUT /v1/znodes/big", &[], "later").await;
 
-    pass(Duration::from_millis(SNAPSHOT_SENT_MS_MAX - 1_000)).await;
+    advance_time(Duration::from_millis(SNAPSHOT_SENT_MS_MAX - 1_000)).await;
     for stream in &mut streams {
         assert!(stream.next().await.unwrap().is_ok(), "it may take its time");
     }
     assert!(old_tree.upgrade().is_some());
 
     // At the deadline, the tree is released and the streams are cut off.
-    pass(Duration::from_millis(1_001)).await;
+    advance_time(Duration::from_millis(1_001)).await;
     assert!(old_tree.upgrade().is_none(), "the state is kept");
     for mut stream in streams {
         let end = stream.next().await;
@@ -233,10 +240,11 @@ async fn a_client_that_does_not_read_its_snapshot_cannot_pin_the_tree_forever() 
 
 #[tokio::test]
 async fn a_large_snapshot_arrives_complete_in_several_chunks() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     create_big(&api).await;
 
-    let response = api.raw("GET /v1/poll?watch=subtree:/big&watch=children:/big", &[], "").await;
+    let response =
+        api.send_streaming("GET /v1/poll?watch=subtree:/big&watch=children:/big", &[], "").await;
     let chunks: Vec<_> =
         response.into_body().into_data_stream().map(Result::unwrap).collect().await;
     assert!(chunks.len() > 5, "{} pieces", chunks.len());

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use roost_core::limits::{DATA_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::types::{CreateMode, Feature, Op, SessionId, ZnodePath};
 
-use super::{Bed, pass};
+use super::{TestApi, advance_time};
 
 #[tokio::test]
 async fn data_and_reasons_have_a_limit() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let large = api.post("/v1/znodes/a", vec![b'x'; DATA_BYTES_MAX + 1]).await;
     assert_eq!(large.error(), (413, "too_large".to_owned()));
 
@@ -20,7 +20,7 @@ async fn data_and_reasons_have_a_limit() {
 
 #[tokio::test]
 async fn creating_missing_parents_tolerates_a_concurrent_create() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     assert_eq!(api.post("/v1/znodes/a/b/c", "").await.error(), (404, "no_node".to_owned()));
     assert_eq!(api.post("/v1/znodes/a/b/c?parents=true", "").await.status, 201);
 
@@ -31,7 +31,7 @@ async fn creating_missing_parents_tolerates_a_concurrent_create() {
         acl: Vec::new(),
         mode: CreateMode::Persistent,
     };
-    api.node.before_next(SessionId::NONE, concurrent_create("/", "x"));
+    api.node.submit_before_next_write(SessionId::NONE, concurrent_create("/", "x"));
     let key = [("idempotency-key", "k")];
     let first = api.send("POST /v1/znodes/x/y/z?parents=true", &key, "mine").await;
     assert_eq!(first.status, 201);
@@ -46,8 +46,8 @@ async fn creating_missing_parents_tolerates_a_concurrent_create() {
 
 #[tokio::test]
 async fn an_idempotency_key_cannot_be_reused_for_a_different_request() {
-    let api = Bed::new().await;
-    assert!(api.node.cluster().comes_into_force(Feature::KeysWithPrints).await);
+    let api = TestApi::new().await;
+    assert!(api.node.cluster().wait_for_feature(Feature::KeysWithPrints).await);
     api.post("/v1/znodes/a", "").await;
 
     let key = [("idempotency-key", "k")];
@@ -65,7 +65,7 @@ async fn an_idempotency_key_cannot_be_reused_for_a_different_request() {
 
 #[tokio::test]
 async fn a_stale_read_reports_its_age_and_a_read_ahead_of_the_node_times_out() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     let stale = api.get("/v1/znodes/?consistency=stale").await;
     assert!(stale.header("roost-age-ms").unwrap().parse::<u64>().is_ok());
     assert_eq!(api.get("/v1/znodes/").await.header("roost-age-ms"), None);
@@ -80,7 +80,7 @@ async fn a_stale_read_reports_its_age_and_a_read_ahead_of_the_node_times_out() {
 
 #[tokio::test]
 async fn a_ttl_znode_expires_after_its_ttl_and_before_one_with_a_longer_ttl() {
-    let api = Bed::new().await;
+    let api = TestApi::new().await;
     assert_eq!(api.post("/v1/znodes/lease?mode=ttl&ttl_ms=1000", "").await.status, 201);
     let created_ms = api.node.local().cluster_ms();
 
@@ -96,6 +96,6 @@ async fn a_ttl_znode_expires_after_its_ttl_and_before_one_with_a_longer_ttl() {
         }
 
         assert!(tree.get("/later").is_some(), "it outlives one that is due four intervals later");
-        pass(Duration::from_millis(50)).await;
+        advance_time(Duration::from_millis(50)).await;
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn check(stream: &[u8]) {
         }
     }
 
-    let reencoded = messages.into_iter().flat_map(|message| Parts::from(message).framed());
+    let reencoded = messages.into_iter().flat_map(|message| Parts::from(message).into_chunks());
     let reencoded: Vec<Bytes> = reencoded.chain([buffer.freeze()]).collect();
     assert_eq!(reencoded.concat(), stream, "what was read differs from what was sent");
 }
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_long_message_does_not_share_its_allocation_with_the_buffer() {
-        let long = Parts::from(Bytes::from(vec![7; 100_000])).framed().concat();
+        let long = Parts::from(Bytes::from(vec![7; 100_000])).into_chunks().concat();
         for rest in [&b""[..], b"rest"] {
             let mut buffer = BytesMut::from(&[&long[..], rest].concat()[..]);
             let message = take_message(&mut buffer, 100_000).unwrap().unwrap().bytes;
@@ -55,7 +55,7 @@ mod tests {
             chunk_size in any::<u8>(),
             rest in prop::collection::vec(any::<u8>(), 0..9),
         ) {
-            let framed = messages.into_iter().flat_map(|m| Parts::from(Bytes::from(m)).framed());
+            let framed = messages.into_iter().flat_map(|m| Parts::from(Bytes::from(m)).into_chunks());
             let stream: Vec<Bytes> = framed.chain([rest.into()]).collect();
             check(&[&[chunk_size][..], &stream.concat()].concat());
         }

@@ -25,9 +25,9 @@ use super::Connection;
 use super::grpc::{Messages, Parts};
 
 /// The maximum size of a gRPC response message.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long to wait for a gRPC response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a request as a client at the address `from`. `request_line` is the method and the URI,
 /// such as `GET /v1/cluster`.
@@ -51,25 +51,25 @@ pub(crate) async fn send(
 
 impl Connection {
     /// Creates a connection that is not backed by a socket.
-    pub(crate) fn lone(id: u64) -> Connection {
+    pub(crate) fn detached(id: u64) -> Connection {
         let (leaving, introduction) = Default::default();
-        Connection { id, messages: FairLimit::new(0), leaving, introduction }
+        Connection { id, messages: FairLimit::new(0), go_away: leaving, handshake: introduction }
     }
 }
 
 /// A response whose body has been read completely.
-pub(crate) struct Got {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Vec<u8>,
 }
 
-impl Got {
+impl TestResponse {
     /// Reads the whole body of `response`.
-    pub(crate) async fn whole(response: Response) -> Got {
+    pub(crate) async fn read(response: Response) -> TestResponse {
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, usize::MAX).await.unwrap().to_vec();
-        Got { status: parts.status.as_u16(), headers: parts.headers, body }
+        TestResponse { status: parts.status.as_u16(), headers: parts.headers, body }
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -102,17 +102,20 @@ impl Call {
         // `Messages` decodes only requests, so wrap the response body in one.
         let response =
             Request::builder().header(CONTENT_TYPE, content_type.1).body(response.into_body());
-        Call { requests, responses: Messages::of(response.unwrap()).up_to(ANSWER_BYTES_MAX) }
+        Call {
+            requests,
+            responses: Messages::from_request(response.unwrap()).with_max_size(RESPONSE_BYTES_MAX),
+        }
     }
 
     pub(crate) fn send(&self, message: &impl Message) {
         let message = Parts::from(Bytes::from(message.encode_to_vec()));
-        self.requests.unbounded_send(message.framed().concat()).unwrap();
+        self.requests.unbounded_send(message.into_chunks().concat()).unwrap();
     }
 
     /// Returns the next response, or `None` when the call has ended.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Option<A> {
-        let message = tokio::time::timeout(PATIENCE, self.responses.next()).await.unwrap();
+        let message = tokio::time::timeout(RESPONSE_TIMEOUT, self.responses.next()).await.unwrap();
         message.unwrap().map(|message| A::decode(message).unwrap())
     }
 }

@@ -12,7 +12,7 @@ use roost_core::access::{GRANTS, LOGINS, Right, TOKENS, USERS};
 use roost_core::identity::superuser;
 use roost_core::types::{CreateMode, Data, Op, SessionId, Txn};
 
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 use crate::services::write;
 
 /// The name of a user whose grants cover only paths that none of the requests touches.
@@ -27,7 +27,7 @@ pub(crate) struct User {
 
 /// Starts a node that requires authentication, and returns it with its users: an anonymous one, one
 /// for each permission, and `STRANGER` last.
-pub(crate) async fn with_users() -> (Node, Vec<User>) {
+pub(crate) async fn start_node_with_users() -> (Node, Vec<User>) {
     let node = Node::in_memory().await;
     let mut users = vec![User { name: "nobody", right: None, token: String::new() }];
     let mut records = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) async fn with_users() -> (Node, Vec<User>) {
     for (path, data) in records {
         let data = Some(Data::new(data.to_string().as_bytes()));
         let ops = node.local().create_ops(&testing::path(&path), data, CreateMode::Persistent);
-        submit(&node, write::together(ops)).await;
+        submit(&node, write::combine_ops(ops)).await;
     }
 
     (node, users)
@@ -65,7 +65,7 @@ async fn submit(node: &Node, op: Op) {
 
 /// Returns the permission and pattern of each `roost access grant` command that the error message
 /// `rejection` recommends.
-pub(crate) fn advice(rejection: &str) -> Vec<(&str, &str)> {
+pub(crate) fn recommended_grants(rejection: &str) -> Vec<(&str, &str)> {
     let commands = rejection.split("`roost access grant ").skip(1);
     let grants = commands.filter_map(|command| {
         let (right, rest) = command.split_once(" '")?;
@@ -76,7 +76,7 @@ pub(crate) fn advice(rejection: &str) -> Vec<(&str, &str)> {
 
 /// Reduces a response to the words without digits, which are the same on two nodes with the same
 /// content.
-pub(crate) fn words(text: &str) -> String {
+pub(crate) fn stable_words(text: &str) -> String {
     let words = text.split(|c: char| !c.is_alphanumeric());
     let stable = words.filter(|word| !word.is_empty() && !word.contains(|c: char| c.is_numeric()));
     stable.collect::<Vec<_>>().join(" ")
@@ -84,7 +84,7 @@ pub(crate) fn words(text: &str) -> String {
 
 /// Sends a request from `permissions.txt` as `user`, and returns the status and body of the
 /// response. The body of a streaming response is returned as empty.
-async fn ask(router: &Router, request: &str, user: &User) -> (u16, String) {
+async fn send_as(router: &Router, request: &str, user: &User) -> (u16, String) {
     let (method, rest) = request.split_once(' ').unwrap();
     let (uri, body) = rest.split_once(' ').unwrap_or((rest, ""));
     let encoded_name = BASE64_STANDARD.encode(user.name);
@@ -99,7 +99,7 @@ async fn ask(router: &Router, request: &str, user: &User) -> (u16, String) {
     let status = response.status().as_u16();
 
     match response.body().size_hint().exact() {
-        Some(_) => (status, Got::whole(response).await.text().to_owned()),
+        Some(_) => (status, TestResponse::read(response).await.text().to_owned()),
         None => (status, String::new()),
     }
 }
@@ -120,7 +120,8 @@ pub(crate) async fn check_permissions(
     let rows: Vec<(&str, &str)> = rows.collect();
     assert_eq!(rows.len(), operations, "each operation has a row");
 
-    let ((node, users), (empty, empty_users)) = (with_users().await, with_users().await);
+    let ((node, users), (empty, empty_users)) =
+        (start_node_with_users().await, start_node_with_users().await);
     let full = router(&node);
     let empty = router(&empty);
     let mut failures = Vec::new();
@@ -128,7 +129,7 @@ pub(crate) async fn check_permissions(
     for (required, request) in &rows {
         let right = Right::parse(required).ok();
         for user in users.iter().filter(|user| user.name != STRANGER && *required != "login") {
-            let (status, text) = ask(&full, request, user).await;
+            let (status, text) = send_as(&full, request, user).await;
             let is_allowed =
                 right.is_none_or(|right| user.right.is_some_and(|granted| granted.includes(right)));
             // etcd reports missing credentials as "user name is empty".
@@ -139,9 +140,9 @@ pub(crate) async fn check_permissions(
         }
 
         // The stranger must get the same response as from a node without registrations.
-        let known = ask(&full, request, users.last().unwrap()).await;
-        let unknown = ask(&empty, request, empty_users.last().unwrap()).await;
-        if (known.0, words(&known.1)) != (unknown.0, words(&unknown.1)) {
+        let known = send_as(&full, request, users.last().unwrap()).await;
+        let unknown = send_as(&empty, request, empty_users.last().unwrap()).await;
+        if (known.0, stable_words(&known.1)) != (unknown.0, stable_words(&unknown.1)) {
             failures.push(format!("{request} tells {STRANGER} {known:?}, elsewhere {unknown:?}"));
         }
     }
@@ -149,10 +150,10 @@ pub(crate) async fn check_permissions(
     // Apply the grants that each rejection recommends, retry, and revoke them again.
     let stranger = users.last().unwrap();
     for (_, request) in &rows {
-        let (_, rejection) = ask(&full, request, stranger).await;
+        let (_, rejection) = send_as(&full, request, stranger).await;
 
         let mut grants = Vec::new();
-        for (right, pattern) in advice(&rejection) {
+        for (right, pattern) in recommended_grants(&rejection) {
             let grant =
                 json!({"may": right, "pattern": pattern, "to": [format!("user:{STRANGER}")]});
             let path = testing::path(&format!("{GRANTS}/advice-{}", grants.len()));
@@ -161,7 +162,7 @@ pub(crate) async fn check_permissions(
             grants.push(path);
         }
 
-        let (status, text) = ask(&full, request, stranger).await;
+        let (status, text) = send_as(&full, request, stranger).await;
         if !grants.is_empty() && matches!(status, 401 | 403) {
             failures.push(format!("{request} is {status} after {rejection}: {text}"));
         }

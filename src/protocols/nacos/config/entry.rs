@@ -20,13 +20,13 @@ use roost_core::watch::WatchKind;
 use super::name::{ConfigName, ROOT};
 use crate::http_server::CachedResponse;
 use crate::nacos::clients::{NacosClient, Topic};
-use crate::nacos::fields::{Parameters, text};
-use crate::nacos::{NacosServer, count};
+use crate::nacos::fields::{Parameters, string_param};
+use crate::nacos::{NacosServer, increment};
 use crate::services::{self, Caller, ServiceError};
 
 /// How long a read waits for the leader before it falls back to local state. Clients wait for 3
 /// seconds.
-const LEADER_PATIENCE: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The attributes that are stored with an entry, besides its content.
 const DETAILS: [&str; 9] = [
@@ -41,10 +41,10 @@ const DETAILS: [&str; 9] = [
     "src_user",
 ];
 /// The format of an entry that specifies none.
-const TEXT: &str = "text";
+const DEFAULT_FORMAT: &str = "text";
 /// Parameters of unsupported features, such as beta releases and search. They all address something
 /// other than the entry that every client sees.
-const REFUSED: [&str; 8] =
+const UNSUPPORTED_PARAMS: [&str; 8] =
     ["betaIps", "beta", "tag", "search", "show", "delType", "export", "import"];
 
 /// A configuration entry, prepared for responses.
@@ -54,14 +54,14 @@ pub(in crate::nacos) struct ConfigEntry {
     /// The format, such as `yaml`.
     pub(super) kind: String,
     /// The `encryptedDataKey` with which clients decrypt the content, or empty if there is none.
-    pub(super) key: String,
+    pub(super) encrypted_data_key: String,
     /// All of the above, encoded as the fields of a JSON object.
     pub(super) fields: Bytes,
 }
 
 impl CachedResponse for Arc<ConfigEntry> {
     fn bytes(&self) -> usize {
-        self.content.len() + self.kind.len() + self.key.len() + self.fields.len()
+        self.content.len() + self.kind.len() + self.encrypted_data_key.len() + self.fields.len()
     }
 }
 
@@ -69,11 +69,11 @@ impl ConfigEntry {
     fn new(content: &Data, details: Option<&Data>, changed_ms: u64) -> ConfigEntry {
         let details: Parameters =
             details.and_then(|details| serde_json::from_slice(details).ok()).unwrap_or_default();
-        let kind = text(&details, "type");
-        let key = text(&details, "encryptedDataKey");
-        let kind = if kind.is_empty() { TEXT } else { &kind };
+        let kind = string_param(&details, "type");
+        let key = string_param(&details, "encryptedDataKey");
+        let kind = if kind.is_empty() { DEFAULT_FORMAT } else { &kind };
 
-        let md5 = md5_of(content);
+        let md5 = content_md5(content);
         let lossy = String::from_utf8_lossy(content);
         let [json, kind_json, key_json] = [&*lossy, kind, &key].map(Value::from);
         let fields = format!(
@@ -82,32 +82,38 @@ impl ConfigEntry {
 
         let kind = kind.to_owned();
         let key = key.into_owned();
-        ConfigEntry { content: content.clone(), md5, kind, key, fields: fields.into() }
+        ConfigEntry {
+            content: content.clone(),
+            md5,
+            kind,
+            encrypted_data_key: key,
+            fields: fields.into(),
+        }
     }
 }
 
 /// Returns an entry's content. A znode without data is not an entry, because clients cannot publish
 /// empty content and the znode may be just a parent.
-fn content_of(znode: &Znode) -> Option<&Data> {
+fn entry_content(znode: &Znode) -> Option<&Data> {
     znode.data().filter(|data| !data.is_empty())
 }
 
 /// Returns the MD5 of `content` as clients receive it, that is as UTF-8 text, even though other
 /// protocols can write arbitrary bytes.
-fn md5_of(content: &Data) -> String {
+fn content_md5(content: &Data) -> String {
     md5(String::from_utf8_lossy(content).as_bytes())
 }
 
 /// Fails if the request has a parameter of an unsupported feature.
-pub(super) fn check(fields: &Parameters) -> Result<(), ServiceError> {
-    match REFUSED.into_iter().find(|name| !text(fields, name).is_empty()) {
-        Some(name) => Err(refused(name)),
+pub(super) fn reject_unsupported(fields: &Parameters) -> Result<(), ServiceError> {
+    match UNSUPPORTED_PARAMS.into_iter().find(|name| !string_param(fields, name).is_empty()) {
+        Some(name) => Err(unsupported_param(name)),
         None => Ok(()),
     }
 }
 
 /// Returns the error for the unsupported parameter `name`.
-pub(super) fn refused(name: &str) -> ServiceError {
+pub(super) fn unsupported_param(name: &str) -> ServiceError {
     ServiceError::bad_arguments(format!(
         "{name}: roost has no beta releases and no search for clients of Nacos: use another namespace, or `roost search --below {ROOT} WORD`"
     ))
@@ -116,23 +122,23 @@ pub(super) fn refused(name: &str) -> ServiceError {
 impl NacosServer {
     /// Reads an entry from the latest state, or from local state while there is no leader. Fails if
     /// it does not exist or the client may not read it.
-    pub(super) async fn latest(
+    pub(super) async fn read_config(
         &self,
         authority: &[AclId],
         name: &ConfigName,
     ) -> Result<Arc<ConfigEntry>, ServiceError> {
-        count(&self.0.counters.config_reads);
+        increment(&self.0.counters.config_reads);
         self.check_readiness()?;
 
         let read = self.node().read(Consistency::Linearizable, Zxid(0));
-        let confirmed = timeout(LEADER_PATIENCE, read).await.ok().and_then(Result::ok);
+        let confirmed = timeout(LEADER_TIMEOUT, read).await.ok().and_then(Result::ok);
         let tree = confirmed.map_or_else(|| self.node().local(), |view| view.tree);
-        self.entry(&tree, authority, name).await
+        self.read_config_at(&tree, authority, name).await
     }
 
     /// Reads an entry from `tree`, using the cache. Fails if it does not exist or the client may
     /// not read it.
-    async fn entry(
+    async fn read_config_at(
         &self,
         tree: &Tree,
         authority: &[AclId],
@@ -146,13 +152,13 @@ impl NacosServer {
         self.node().access().admit_subscription(SessionId::NONE, authority, path, reach)?;
 
         let znode = tree.readable(path, authority).map_err(unreadable)?;
-        let content = content_of(znode).ok_or_else(|| unreadable(Code::NoNode))?;
+        let content = entry_content(znode).ok_or_else(|| unreadable(Code::NoNode))?;
         let stat = znode.stat();
-        let details = tree.get(name.details()?.as_str());
+        let details = tree.get(name.details_path()?.as_str());
 
         let version = (stat.mzxid, details.map(|details| details.stat().mzxid));
         let key = (hash(&path), hash(&version));
-        let cache = &self.0.entries;
+        let cache = &self.0.config_cache;
         if let Some(entry) = cache.get(key) {
             return Ok(entry);
         }
@@ -160,7 +166,7 @@ impl NacosServer {
         let details = details.and_then(|details| details.data());
         let build = || Arc::new(ConfigEntry::new(content, details, stat.mtime_ms));
         // Encoding a kilobyte takes about as long as encoding one instance.
-        Ok(cache.make(key, content.len() >> 10, build).await)
+        Ok(cache.build(key, content.len() >> 10, build).await)
     }
 
     /// Subscribes `client` to the `known` entries, and returns those whose MD5 differs from the
@@ -173,11 +179,11 @@ impl NacosServer {
         known: &[(ConfigName, String)],
     ) -> Result<Vec<ConfigName>, ServiceError> {
         self.check_readiness()?;
-        let topic = |name: &ConfigName| Arc::new(Topic::Entry(name.clone()));
+        let topic = |name: &ConfigName| Arc::new(Topic::Config(name.clone()));
 
         // Subscribe before comparing, so that no later change is missed.
         for (name, _) in known {
-            client.follow(&topic(name))?;
+            client.subscribe(&topic(name))?;
         }
 
         let mut changed: Vec<_> = known.iter().collect();
@@ -192,10 +198,10 @@ impl NacosServer {
             let mut differing = Vec::new();
             for item @ (name, md5) in changed {
                 consume_budget().await;
-                match self.entry(&tree, authority, name).await {
+                match self.read_config_at(&tree, authority, name).await {
                     Ok(entry) if entry.md5 == *md5 => {}
                     Ok(_) => differing.push(item),
-                    Err(err) if !err.is(Code::NoNode) => client.unfollow(&topic(name)),
+                    Err(err) if !err.has_code(Code::NoNode) => client.unsubscribe(&topic(name)),
                     Err(_) if md5.is_empty() => {}
                     Err(_) => differing.push(item),
                 }
@@ -214,7 +220,7 @@ impl NacosServer {
         (content, cas_md5): (&str, &str),
         params: &Parameters,
     ) -> Result<(), ServiceError> {
-        check(params)?;
+        reject_unsupported(params)?;
         if content.trim().is_empty() {
             return Err(ServiceError::bad_arguments("content is missing"));
         }
@@ -229,26 +235,27 @@ impl NacosServer {
         // This node may not yet have the content that the client read, or the current details.
         self.node().read(Consistency::Linearizable, Zxid(0)).await?;
 
-        let attributes = DETAILS.into_iter().map(|field| (field, text(params, field)));
-        let attributes = attributes
-            .filter(|attribute| !attribute.1.is_empty() && *attribute != ("type", TEXT.into()));
+        let attributes = DETAILS.into_iter().map(|field| (field, string_param(params, field)));
+        let attributes = attributes.filter(|attribute| {
+            !attribute.1.is_empty() && *attribute != ("type", DEFAULT_FORMAT.into())
+        });
         let attributes: BTreeMap<&str, Cow<'_, str>> = map_of(attributes);
-        let details = name.details()?;
+        let details = name.details_path()?;
         let json = json!(attributes).to_string();
 
         let plan = |tree: &Tree| {
             let current = tree.get(name.path.as_str()).filter(|_| !cas_md5.is_empty());
-            let current_md5 = current.and_then(|znode| content_of(znode)).map(md5_of);
+            let current_md5 = current.and_then(|znode| entry_content(znode)).map(content_md5);
             if current_md5.is_some_and(|current| current != cas_md5) {
                 let message = format!("the MD5 of {} is not {cas_md5}: read it again", name.path);
-                return Err(ServiceError::because(Code::BadVersion, message));
+                return Err(ServiceError::with_message(Code::BadVersion, message));
             }
 
             let mut ops = match tree.get(details.as_str()) {
                 // This also creates the entry itself if it is missing.
                 _ if !attributes.is_empty() => tree.put_ops(&details, Data::new(json.as_bytes())),
                 Some(_) => vec![Op::Delete { path: details.clone(), version: None }],
-                None => tree.missing([&name.path]),
+                None => tree.create_missing_ops([&name.path]),
             };
             let data = Data::new(content.as_bytes());
             let version = current.map(|znode| znode.stat().version);
@@ -257,24 +264,24 @@ impl NacosServer {
         };
 
         services::change(self.node(), caller, plan).await?;
-        count(&self.0.counters.config_writes);
+        increment(&self.0.counters.config_writes);
         Ok(())
     }
 
     /// Removes an entry. Succeeds if it does not exist.
-    pub(super) async fn remove(
+    pub(super) async fn remove_config(
         &self,
         caller: &Caller,
         name: &ConfigName,
         params: &Parameters,
     ) -> Result<(), ServiceError> {
-        check(params)?;
+        reject_unsupported(params)?;
         let node = self.node();
         let path = name.path.as_str();
         node.access().permit_at(SessionId::NONE, &caller.authority, path, Right::Write)?;
         node.read(Consistency::Linearizable, Zxid(0)).await?;
 
-        let details = name.details()?;
+        let details = name.details_path()?;
         let plan = |tree: &Tree| {
             let existing =
                 [&details, &name.path].into_iter().filter(|path| tree.get(path.as_str()).is_some());
@@ -282,13 +289,13 @@ impl NacosServer {
         };
 
         let mut result = services::change(node, caller, plan).await;
-        if result.as_ref().is_err_and(|err| err.is(Code::NotEmpty)) {
+        if result.as_ref().is_err_and(|err| err.has_code(Code::NotEmpty)) {
             // Another client may have added details in the meantime. Try once more.
             result = services::change(node, caller, plan).await;
         }
         result?;
 
-        count(&self.0.counters.config_writes);
+        increment(&self.0.counters.config_writes);
         Ok(())
     }
 }

@@ -13,42 +13,44 @@ use serde_json::Value;
 use roost_core::limits::POLL_ANSWERED_MS_MAX;
 use roost_core::types::Code;
 
-use super::entry::{check, refused};
+use super::entry::{reject_unsupported, unsupported_param};
 use super::name::ConfigName;
 use crate::nacos::clients::{NacosClient, Topic};
-use crate::nacos::fields::text;
-use crate::nacos::http::{ApiVersion, NO_REQUEST, NacosRequest, failure, json_answer};
+use crate::nacos::fields::string_param;
+use crate::nacos::http::{
+    ApiVersion, NacosRequest, UNSUPPORTED_REQUEST, error_response_with, json_response,
+};
 use crate::nacos::limits::NACOS_ENTRIES_HEARD_MAX;
 use crate::services::ServiceError;
 
 /// Separates the entries in a listener request and in its response.
-const ENTRIES: char = '\u{1}';
+const LINE_SEPARATOR: char = '\u{1}';
 /// Separates the fields of one entry.
-const PARTS: char = '\u{2}';
+const WORD_SEPARATOR: char = '\u{2}';
 /// A long poll returns this long before the client's own timeout.
-const AHEAD_MS: u64 = 500;
+const TIMEOUT_MARGIN_MS: u64 = 500;
 
 impl NacosRequest<'_> {
     /// Handles a configuration request.
-    pub(in crate::nacos) async fn configure(&self) -> Result<Response, ServiceError> {
+    pub(in crate::nacos) async fn handle_config_request(&self) -> Result<Response, ServiceError> {
         let NacosRequest { server, version, fields, caller, .. } = self;
         match (self.parts.method.as_str(), self.path) {
-            ("GET", "cs/configs" | "cs/config") => self.read().await,
+            ("GET", "cs/configs" | "cs/config") => self.get_config().await,
             ("POST", "cs/configs/listener") => self.listen().await,
             ("POST", _) => {
                 if !self.header("betaIps").is_empty() {
-                    return Err(refused("betaIps"));
+                    return Err(unsupported_param("betaIps"));
                 }
-                let name = ConfigName::read(fields)?;
-                let content = text(fields, "content");
+                let name = ConfigName::parse(fields)?;
+                let content = string_param(fields, "content");
                 server.publish(caller, &name, (&content, self.header("casMd5")), fields).await?;
-                Ok(json_answer(*version, "true"))
+                Ok(json_response(*version, "true"))
             }
             ("DELETE", _) => {
-                server.remove(caller, &ConfigName::read(fields)?, fields).await?;
-                Ok(json_answer(*version, "true"))
+                server.remove_config(caller, &ConfigName::parse(fields)?, fields).await?;
+                Ok(json_response(*version, "true"))
             }
-            _ => Ok(NO_REQUEST.into_response()),
+            _ => Ok(UNSUPPORTED_REQUEST.into_response()),
         }
     }
 
@@ -58,25 +60,25 @@ impl NacosRequest<'_> {
     }
 
     /// Returns an entry in the format of the request's API version.
-    async fn read(&self) -> Result<Response, ServiceError> {
-        check(self.fields)?;
-        let name = ConfigName::read(self.fields)?;
-        let entry = match self.server.latest(&self.caller.authority, &name).await {
-            Err(err) if err.is(Code::NoNode) => {
-                return Ok(failure(self.version, (StatusCode::NOT_FOUND, 20_004), err));
+    async fn get_config(&self) -> Result<Response, ServiceError> {
+        reject_unsupported(self.fields)?;
+        let name = ConfigName::parse(self.fields)?;
+        let entry = match self.server.read_config(&self.caller.authority, &name).await {
+            Err(err) if err.has_code(Code::NoNode) => {
+                return Ok(error_response_with(self.version, (StatusCode::NOT_FOUND, 20_004), err));
             }
             entry => entry?,
         };
 
         match self.version {
-            ApiVersion::One => {}
-            ApiVersion::Two => {
+            ApiVersion::V1 => {}
+            ApiVersion::V2 => {
                 let content = Value::from(String::from_utf8_lossy(&entry.content));
-                return Ok(json_answer(self.version, &content.to_string()));
+                return Ok(json_response(self.version, &content.to_string()));
             }
-            ApiVersion::Three => {
+            ApiVersion::V3 => {
                 let fields = String::from_utf8_lossy(&entry.fields);
-                return Ok(json_answer(self.version, &format!("{{{fields}}}")));
+                return Ok(json_response(self.version, &format!("{{{fields}}}")));
             }
         }
 
@@ -86,7 +88,7 @@ impl NacosRequest<'_> {
         let headers = [
             ("content-md5", &entry.md5),
             ("config-type", &entry.kind),
-            ("encrypted-data-key", &entry.key),
+            ("encrypted-data-key", &entry.encrypted_data_key),
         ];
         for (name, value) in headers {
             if let Ok(value) = HeaderValue::from_str(value) {
@@ -99,35 +101,39 @@ impl NacosRequest<'_> {
     /// Handles a listener request: returns the entries that differ from the client's copies. If
     /// there are none, it may long-poll for a change.
     async fn listen(&self) -> Result<Response, ServiceError> {
-        let text = text(self.fields, "Listening-Configs");
+        let text = string_param(self.fields, "Listening-Configs");
         if text.is_empty() {
             return Err(ServiceError::bad_arguments(
                 "Listening-Configs is missing: send it as a form",
             ));
         }
 
-        let known = known(&text);
+        let known = parse_listening_configs(&text);
         let client = NacosClient::new(self.server, self.parts.extensions.get(), None, "");
         let changed = self.server.listen(&client, &self.caller.authority, &known).await?;
         let timeout_ms: u64 = self.header("long-pulling-timeout").parse().unwrap_or(0);
         let may_wait = timeout_ms > 0 && self.header("long-pulling-timeout-no-hangup") != "true";
         if !changed.is_empty() || !may_wait {
-            return Ok(changed.iter().map(written).collect::<String>().into_response());
+            return Ok(changed
+                .iter()
+                .map(encode_changed_entry)
+                .collect::<String>()
+                .into_response());
         }
 
-        let timeout_ms = timeout_ms.saturating_sub(AHEAD_MS).min(POLL_ANSWERED_MS_MAX);
+        let timeout_ms = timeout_ms.saturating_sub(TIMEOUT_MARGIN_MS).min(POLL_ANSWERED_MS_MAX);
         let server = self.server.clone();
         // Send the headers now and the body later, which clients accept. That way the waiting
         // request does not count against the limit on concurrent requests.
         let long_poll = async move {
             let changed = tokio::select! {
                 biased;
-                () = server.ends() => None,
+                () = server.closing() => None,
                 update = client.topics.next(Duration::from_millis(timeout_ms)) => update,
             };
             let Some(Ok(changed)) = changed else { return Ok(String::new()) };
             let names = changed.topics.iter().filter_map(|topic| match &**topic {
-                Topic::Entry(name) => Some(written(name)),
+                Topic::Config(name) => Some(encode_changed_entry(name)),
                 _ => None,
             });
             Ok::<_, Infallible>(names.collect())
@@ -140,20 +146,24 @@ impl NacosRequest<'_> {
 ///
 /// Entries with invalid names cannot exist, and are skipped. Parsing stops just past the limit,
 /// because parsed entries take far more memory than their text.
-fn known(text: &str) -> Vec<(ConfigName, String)> {
+fn parse_listening_configs(text: &str) -> Vec<(ConfigName, String)> {
     let entry = |entry: &str| {
-        let mut parts = entry.split(PARTS);
+        let mut parts = entry.split(WORD_SEPARATOR);
         let [data_id, group, md5, tenant] = [(); 4].map(|()| parts.next().unwrap_or_default());
         Some((ConfigName::new(tenant, group, data_id).ok()?, md5.to_owned()))
     };
-    text.split_terminator(ENTRIES).filter_map(entry).take(NACOS_ENTRIES_HEARD_MAX + 1).collect()
+    text.split_terminator(LINE_SEPARATOR)
+        .filter_map(entry)
+        .take(NACOS_ENTRIES_HEARD_MAX + 1)
+        .collect()
 }
 
 /// Encodes a changed entry for the response: URL-encoded, and with the tenant if the client sent
 /// one.
-fn written(name: &ConfigName) -> String {
+fn encode_changed_entry(name: &ConfigName) -> String {
     let ConfigName { tenant, group, data_id, .. } = name;
-    let tenant = if tenant.is_empty() { String::new() } else { format!("{PARTS}{tenant}") };
-    let entry = format!("{data_id}{PARTS}{group}{tenant}{ENTRIES}");
+    let tenant =
+        if tenant.is_empty() { String::new() } else { format!("{WORD_SEPARATOR}{tenant}") };
+    let entry = format!("{data_id}{WORD_SEPARATOR}{group}{tenant}{LINE_SEPARATOR}");
     percent_encoding::utf8_percent_encode(&entry, percent_encoding::NON_ALPHANUMERIC).to_string()
 }

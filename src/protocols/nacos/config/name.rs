@@ -5,8 +5,8 @@ use serde::Serialize;
 use roost_core::registry::namespaced;
 use roost_core::types::{PathError, ZnodePath};
 
-use crate::nacos::fields::{Parameters, either, text};
-use crate::nacos::name::{GROUP, registry_namespace};
+use crate::nacos::fields::{Parameters, string_param, string_param_or};
+use crate::nacos::name::{DEFAULT_GROUP, registry_namespace};
 use crate::services::ServiceError;
 
 /// The parent znode of all groups in a namespace.
@@ -41,7 +41,7 @@ impl ConfigName {
             return Err(ServiceError::bad_arguments("dataId is missing"));
         }
 
-        let group = if group.is_empty() { GROUP.to_owned() } else { group };
+        let group = if group.is_empty() { DEFAULT_GROUP.to_owned() } else { group };
         let path = ZnodePath::parse(ROOT)?.child(&group)?.child(&data_id)?;
         let path = namespaced(registry_namespace(&tenant), &path)?;
         Ok(ConfigName { path, tenant, group, data_id })
@@ -49,13 +49,17 @@ impl ConfigName {
 
     /// Reads the name from request parameters, whose names vary by transport and API version. Fails
     /// like [`ConfigName::new`].
-    pub(super) fn read(fields: &Parameters) -> Result<ConfigName, ServiceError> {
-        let tenant = either(fields, "tenant", "namespaceId");
-        ConfigName::new(&tenant, &either(fields, "group", "groupName"), &text(fields, "dataId"))
+    pub(super) fn parse(fields: &Parameters) -> Result<ConfigName, ServiceError> {
+        let tenant = string_param_or(fields, "tenant", "namespaceId");
+        ConfigName::new(
+            &tenant,
+            &string_param_or(fields, "group", "groupName"),
+            &string_param(fields, "dataId"),
+        )
     }
 
     /// Returns the path of the znode that holds the entry's attributes.
-    pub(super) fn details(&self) -> Result<ZnodePath, PathError> {
+    pub(super) fn details_path(&self) -> Result<ZnodePath, PathError> {
         self.path.child(DETAILS)
     }
 }

@@ -10,10 +10,10 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Data, Op, SessionId};
 
 use super::name::ConfigName;
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 use crate::nacos::clients::NacosClient;
 use crate::nacos::fields::Parameters;
-use crate::nacos::tests::{self, Bed, Served};
+use crate::nacos::tests::{self, NacosFixture, NacosTestServer};
 use crate::nacos::{NacosServer, http};
 use crate::services::Caller;
 
@@ -21,18 +21,18 @@ const ENTRY: [(&str, &str); 2] = [("dataId", "shop.yaml"), ("group", "RED")];
 const V1: &str = "/nacos/v1/cs/configs";
 
 /// Returns the fields of `ENTRY`, followed by `extra`.
-fn with<'a>(extra: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+fn entry_with<'a>(extra: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     [&ENTRY[..], extra].concat()
 }
 
-async fn publish(fixture: &Bed, extra: &[(&str, &str)]) {
-    let response = fixture.ask(&format!("POST {V1}"), &with(extra)).await;
+async fn publish(fixture: &NacosFixture, extra: &[(&str, &str)]) {
+    let response = fixture.request(&format!("POST {V1}"), &entry_with(extra)).await;
     assert_eq!((response.status, response.text()), (200, "true"));
 }
 
 #[tokio::test]
 async fn entry_is_a_znode_that_every_api_version_reads() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let content = "name: caf\u{e9}\nprice: 50% + 1 \n";
     publish(&fixture, &[("content", content), ("type", "yaml"), ("desc", "prices")]).await;
 
@@ -42,16 +42,16 @@ async fn entry_is_a_znode_that_every_api_version_reads() {
     let details: Value = serde_json::from_slice(details).unwrap();
     assert_eq!(details, json!({"type": "yaml", "desc": "prices"}));
 
-    let response = fixture.ask(&format!("GET {V1}"), &ENTRY).await;
+    let response = fixture.request(&format!("GET {V1}"), &ENTRY).await;
     assert_eq!(
         (response.text(), &response.headers["config-type"]),
         (content, &"yaml".parse().unwrap())
     );
     let md5 = response.headers["content-md5"].to_str().unwrap().to_owned();
-    let v2 = fixture.ask("GET /nacos/v2/cs/config", &ENTRY).await.json();
+    let v2 = fixture.request("GET /nacos/v2/cs/config", &ENTRY).await.json();
     assert_eq!((&v2["code"], &v2["data"]), (&json!(0), &json!(content)));
     let v3 = [("dataId", "shop.yaml"), ("groupName", "RED"), ("namespaceId", "public")];
-    let v3 = fixture.ask("GET /nacos/v3/client/cs/config", &v3).await.json()["data"].take();
+    let v3 = fixture.request("GET /nacos/v3/client/cs/config", &v3).await.json()["data"].take();
     assert_eq!((&v3["content"], &v3["md5"]), (&json!(content), &json!(md5)));
 
     // Details that are not published again are removed.
@@ -59,23 +59,27 @@ async fn entry_is_a_znode_that_every_api_version_reads() {
     assert!(fixture.node.local().get("/nacos/RED/shop.yaml/details").is_none());
 
     // Another client adds details concurrently with the delete.
-    fixture.node.before_next(SessionId::NONE, create("/nacos/RED/shop.yaml/details", "{}"));
+    fixture
+        .node
+        .submit_before_next_write(SessionId::NONE, create("/nacos/RED/shop.yaml/details", "{}"));
     for _ in 0..2 {
-        assert_eq!(fixture.ask(&format!("DELETE {V1}"), &ENTRY).await.text(), "true");
-        assert_eq!(fixture.ask(&format!("GET {V1}"), &ENTRY).await.status, 404);
+        assert_eq!(fixture.request(&format!("DELETE {V1}"), &ENTRY).await.text(), "true");
+        assert_eq!(fixture.request(&format!("GET {V1}"), &ENTRY).await.status, 404);
     }
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn only_one_of_two_concurrent_cas_publishes_succeeds() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let cas = async |content: &str, md5: &str| {
         let headers = [("content-type", "application/x-www-form-urlencoded"), ("casMd5", md5)];
         let body = format!("dataId=a&group=G&tenant=dev&content={content}");
-        Got::whole(send(&fixture.router, "127.0.0.1", &format!("POST {V1}"), &headers, body).await)
-            .await
-            .status
+        TestResponse::read(
+            send(&fixture.router, "127.0.0.1", &format!("POST {V1}"), &headers, body).await,
+        )
+        .await
+        .status
     };
 
     let md5_of_1 = "c4ca4238a0b923820dcc509a6f75849b";
@@ -84,7 +88,7 @@ async fn only_one_of_two_concurrent_cas_publishes_succeeds() {
     let path = path("/ns/dev/nacos/G/a");
     let data = Some(Data::new(b"2"));
     let concurrent_write = Op::SetData { path: path.clone(), data, version: None };
-    fixture.node.before_next(SessionId::NONE, concurrent_write);
+    fixture.node.submit_before_next_write(SessionId::NONE, concurrent_write);
     assert_eq!(cas("3", md5_of_1).await, 409, "another client is faster");
     assert_eq!(&**fixture.node.local().get(path.as_str()).unwrap().data().unwrap(), b"2");
     assert_eq!(cas("4", "c81e728d9d4c2f636f067f89cc14862c").await, 200);
@@ -93,14 +97,14 @@ async fn only_one_of_two_concurrent_cas_publishes_succeeds() {
 
 #[tokio::test]
 async fn invalid_and_unsupported_requests_are_rejected() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     for (what, extra, status, expected) in [
         ("POST", &[("content", " ")][..], 400, "content is missing"),
         ("POST", &[("content", "a"), ("tag", "b")], 400, "tag: roost has no"),
         ("GET", &[("search", "blur")], 400, "search: roost has no"),
         ("GET", &[("dataId", "a/b")], 400, "slash"),
     ] {
-        let response = fixture.ask(&format!("{what} {V1}"), &with(extra)).await;
+        let response = fixture.request(&format!("{what} {V1}"), &entry_with(extra)).await;
         assert_eq!(response.status, status, "{what} {extra:?}: {}", response.text());
         assert!(response.text().contains(expected), "{}", response.text());
     }
@@ -119,8 +123,9 @@ async fn invalid_and_unsupported_requests_are_rejected() {
 
 #[tokio::test]
 async fn http_client_long_polls_for_a_change() {
-    let server = Served::over(Node::in_memory().await);
-    let fixture = Bed { node: server.server.node().clone(), router: http::router(&server.server) };
+    let server = NacosTestServer::start(Node::in_memory().await);
+    let fixture =
+        NacosFixture { node: server.server.node().clone(), router: http::router(&server.server) };
     let poll = async |known: &str, wait_ms: &str| {
         let headers = [
             ("content-type", "application/x-www-form-urlencoded"),
@@ -135,23 +140,23 @@ async fn http_client_long_polls_for_a_change() {
     let both =
         "a%2Fb%02G%02%01a%02G%02%01shop.yaml%02RED%02c4ca4238a0b923820dcc509a6f75849b%02public%01";
     let changed = "shop%2Eyaml%02RED%02public%01";
-    assert_eq!(Got::whole(poll(both, "0").await).await.text(), changed);
+    assert_eq!(TestResponse::read(poll(both, "0").await).await.text(), changed);
 
     publish(&fixture, &[("content", "1")]).await;
-    assert_eq!(Got::whole(poll(both, "501").await).await.text(), "");
+    assert_eq!(TestResponse::read(poll(both, "501").await).await.text(), "");
 
     let waiting = poll(both, "60000").await;
     publish(&fixture, &[("content", "2")]).await;
-    assert_eq!(Got::whole(waiting).await.text(), changed);
+    assert_eq!(TestResponse::read(waiting).await.text(), changed);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn grpc_client_publishes_and_is_notified_of_changes_by_others() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let [mut client, mut other] = [server.connect().await, server.connect().await];
-    client.introduce().await;
-    other.introduce().await;
+    client.set_up().await;
+    other.set_up().await;
 
     let entry = |extra: Value| {
         let mut fields = json!({"dataId": "a", "group": "G", "tenant": ""});
@@ -159,51 +164,54 @@ async fn grpc_client_publishes_and_is_notified_of_changes_by_others() {
         fields
     };
     let listen = |md5: &str, listen: bool| json!({"listen": listen, "configListenContexts": [{"dataId": "a/b"}, entry(json!({"md5": md5}))]});
-    let query =
-        async |client: &mut tests::Client| client.ask("ConfigQueryRequest", entry(json!({}))).await;
+    let query = async |client: &mut tests::Client| {
+        client.request("ConfigQueryRequest", entry(json!({}))).await
+    };
 
     let (kind, missing) = query(&mut client).await;
     assert_eq!((&*kind, &missing["errorCode"]), ("ConfigQueryResponse", &json!(300)));
-    let (kind, listening) = client.ask("ConfigBatchListenRequest", listen("", true)).await;
+    let (kind, listening) = client.request("ConfigBatchListenRequest", listen("", true)).await;
     let nothing = ("ConfigChangeBatchListenResponse", &json!([]));
     assert_eq!((&*kind, &listening["changedConfigs"]), nothing);
 
     let extra = json!({"encryptedDataKey": "k", "type": "json", "betaIps": null, "tag": ""});
     let publishing = entry(json!({"content": "{}", "casMd5": null, "additionMap": extra}));
-    let (kind, published) = other.ask("ConfigPublishRequest", publishing).await;
+    let (kind, published) = other.request("ConfigPublishRequest", publishing).await;
     assert_eq!((&*kind, &published["resultCode"]), ("ConfigPublishResponse", &json!(200)));
-    let (kind, notification) = client.told().await;
+    let (kind, notification) = client.next_push().await;
     assert_eq!(
         (&*kind, &notification["dataId"], &notification["tenant"]),
         ("ConfigChangeNotifyRequest", &json!("a"), &json!(""))
     );
 
-    let changed = client.ask("ConfigBatchListenRequest", listen("", true)).await.1;
+    let changed = client.request("ConfigBatchListenRequest", listen("", true)).await.1;
     assert_eq!(changed["changedConfigs"], json!([entry(json!({}))]));
     let read = query(&mut client).await.1;
     let fields =
         ["content", "contentType", "encryptedDataKey"].map(|field| read[field].as_str().unwrap());
     assert_eq!(fields, ["{}", "json", "k"]);
 
-    let known =
-        client.ask("ConfigBatchListenRequest", listen(read["md5"].as_str().unwrap(), true)).await.1;
+    let known = client
+        .request("ConfigBatchListenRequest", listen(read["md5"].as_str().unwrap(), true))
+        .await
+        .1;
     assert_eq!(known["changedConfigs"], json!([]));
 
     let cas = entry(json!({"content": "2", "casMd5": "old"}));
-    let (kind, rejected) = other.ask("ConfigPublishRequest", cas).await;
+    let (kind, rejected) = other.request("ConfigPublishRequest", cas).await;
     assert_eq!((&*kind, &rejected["success"]), ("ConfigPublishResponse", &json!(false)));
 
-    client.ask("ConfigBatchListenRequest", listen("", false)).await;
+    client.request("ConfigBatchListenRequest", listen("", false)).await;
     let name = ConfigName::new("", "DEFAULT_GROUP", "a").unwrap();
-    assert!(!is_followed(server.server.node(), &name).await, "nobody listens any more");
+    assert!(!has_listener(server.server.node(), &name).await, "nobody listens any more");
 
-    assert_eq!(other.ask("ConfigRemoveRequest", entry(json!({}))).await.1["success"], true);
+    assert_eq!(other.request("ConfigRemoveRequest", entry(json!({}))).await.1["success"], true);
     assert_eq!(query(&mut client).await.1["errorCode"], 300);
     server.stop().await;
 }
 
 /// Returns whether operators can see a client that listens to the entry `name`.
-async fn is_followed(node: &Node, name: &ConfigName) -> bool {
+async fn has_listener(node: &Node, name: &ConfigName) -> bool {
     !node.watching().watchers(&name.path).await.all.is_empty()
 }
 
@@ -218,7 +226,7 @@ async fn reading_needs_read_and_publishing_needs_write() {
     }
     put(&mut tree, SessionId::NONE, LOGINS, r#"{"required":true}"#);
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     let server = NacosServer::new(node.clone(), CancellationToken::new());
     let name = ConfigName::new("", "G", "a").unwrap();
     let none = Parameters::new();
@@ -226,13 +234,13 @@ async fn reading_needs_read_and_publishing_needs_write() {
     for (user, reads, writes) in [("bob", true, true), ("ann", true, false), ("eve", false, false)]
     {
         let authority = vec![AclId { scheme: USER_SCHEME.to_owned(), id: user.to_owned() }];
-        let caller = Caller::of(authority);
+        let caller = Caller::new(authority);
         let published = server.publish(&caller, &name, ("1", ""), &none).await;
         assert_eq!(published.is_ok(), writes, "{user}");
 
-        let read = server.latest(&caller.authority, &name).await.map(drop);
+        let read = server.read_config(&caller.authority, &name).await.map(drop);
         assert_eq!(
-            read.map_err(|err| err.is(Code::NoAuth)),
+            read.map_err(|err| err.has_code(Code::NoAuth)),
             if reads { Ok(()) } else { Err(true) }
         );
 
@@ -240,9 +248,15 @@ async fn reading_needs_read_and_publishing_needs_write() {
         let known = [(name.clone(), String::new())];
         let changed = server.listen(&client, &caller.authority, &known).await.unwrap();
         assert_eq!(changed.len(), usize::from(reads), "{user}");
-        assert_eq!(is_followed(&node, &name).await, reads, "{user} hears of changes");
+        assert_eq!(has_listener(&node, &name).await, reads, "{user} hears of changes");
         if !writes {
-            assert!(server.remove(&caller, &name, &none).await.unwrap_err().is(Code::NoAuth));
+            assert!(
+                server
+                    .remove_config(&caller, &name, &none)
+                    .await
+                    .unwrap_err()
+                    .has_code(Code::NoAuth)
+            );
         }
     }
     node.stop().await;
@@ -255,13 +269,13 @@ async fn policies_also_apply_to_entries_that_do_not_exist_yet() {
     let mut tree = Tree::new();
     put(&mut tree, SessionId::NONE, "/roost/policies/admission/secret", &rule.to_string());
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     let server = NacosServer::new(node.clone(), CancellationToken::new());
     let client = NacosClient::new(&server, None, None, "");
     let name = ConfigName::new("", "G", "a").unwrap();
     let known = [(name.clone(), String::new())];
 
     assert!(server.listen(&client, &[], &known).await.unwrap().is_empty());
-    assert!(!is_followed(&node, &name).await, "the client hears of the entry");
+    assert!(!has_listener(&node, &name).await, "the client hears of the entry");
     node.stop().await;
 }

@@ -6,19 +6,21 @@ use serde_json::Value;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
 
-use super::{Said, written};
+use super::{ClientMessage, encode_message};
 
 /// The memory budget for the fields of messages, in bytes.
-const ROOM: usize = 32 << 20;
+const MEMORY_BYTES: usize = 32 << 20;
 
-fn read(message: Bytes) -> Option<Said> {
-    Said::read(message, ClientNetwork::named(""), &FairLimit::new(ROOM)).ok()
+fn read(message: Bytes) -> Option<ClientMessage> {
+    ClientMessage::decode(message, ClientNetwork::parse_lossy(""), &FairLimit::new(MEMORY_BYTES))
+        .ok()
 }
 
 /// Checks that `message`, if it decodes at all, survives a round trip through the encoder.
 pub(crate) fn check(message: &[u8]) {
     let Some(decoded) = read(Bytes::copy_from_slice(message)) else { return };
-    let round_tripped = written(&decoded.kind, Value::Object(decoded.fields.clone()).to_string());
+    let round_tripped =
+        encode_message(&decoded.kind, Value::Object(decoded.fields.clone()).to_string());
     let round_tripped = read(round_tripped.0.concat().into()).expect("it was written here");
     assert_eq!((round_tripped.kind, round_tripped.fields), (decoded.kind, decoded.fields));
 }
@@ -36,7 +38,7 @@ mod tests {
             cut in any::<prop::sample::Index>(),
         ) {
             let json = serde_json::json!({ name: text, "a": [number, { "b": null }] });
-            let message = written(&kind, json.to_string()).0.concat();
+            let message = encode_message(&kind, json.to_string()).0.concat();
             let decoded = read(message.clone().into()).expect("it was written here");
             prop_assert_eq!((decoded.kind, Value::Object(decoded.fields)), (kind, json));
             check(&message);

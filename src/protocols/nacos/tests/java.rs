@@ -24,10 +24,10 @@ fn request(kind: &str, service: &str, extra: &[(&str, Value)]) -> (String, Value
 }
 
 /// Connects in the same way as Java's `GrpcClient`.
-async fn connect(server: &Served, version: &str) -> Client {
+async fn connect(server: &NacosTestServer, version: &str) -> Client {
     let mut client = server.connect().await;
     let check = json!({"headers": {}, "requestId": null, "module": "internal"});
-    let (kind, checked) = client.ask("ServerCheckRequest", check).await;
+    let (kind, checked) = client.request("ServerCheckRequest", check).await;
     assert_eq!((&*kind, &checked["resultCode"]), ("ServerCheckResponse", &json!(200)));
     // Otherwise, the client waits for a `SetupAckRequest` with the server's abilities, and gives up
     // if none arrives.
@@ -38,10 +38,10 @@ async fn connect(server: &Served, version: &str) -> Client {
         "labels": {"AppName": "unknown", "source": "sdk", "taskId": "0", "module": "naming"},
         "abilityTable": {"supportPersistentInstanceByGrpc": true, "fuzzyWatch": true, "lock": true},
     });
-    client.converse(&setup).await;
+    client.open_stream(&setup).await;
 
     let check = json!({"headers": {}, "requestId": "2", "module": "internal"});
-    while client.ask("HealthCheckRequest", check.clone()).await.0 != "HealthCheckResponse" {
+    while client.request("HealthCheckRequest", check.clone()).await.0 != "HealthCheckResponse" {
         tokio::task::yield_now().await;
     }
     client
@@ -49,8 +49,12 @@ async fn connect(server: &Served, version: &str) -> Client {
 
 impl Client {
     /// Sends a request, and asserts that it succeeds with a response of `expected_kind`.
-    async fn succeeds(&mut self, (kind, fields): (String, Value), expected_kind: &str) -> Value {
-        let (response_kind, response) = self.ask(&kind, fields).await;
+    async fn must_succeed(
+        &mut self,
+        (kind, fields): (String, Value),
+        expected_kind: &str,
+    ) -> Value {
+        let (response_kind, response) = self.request(&kind, fields).await;
         assert_eq!(
             (&*response_kind, &response["resultCode"]),
             (expected_kind, &json!(200)),
@@ -62,12 +66,12 @@ impl Client {
 
     /// Waits for a push that lists the `expected` ports. Acknowledges every push, as `GrpcClient`
     /// does.
-    async fn told_ports(&mut self, expected: &[u64]) {
+    async fn wait_for_ports(&mut self, expected: &[u64]) {
         loop {
-            let (kind, push) = self.told().await;
+            let (kind, push) = self.next_push().await;
             let id = &push["requestId"];
             let ack = json!({"resultCode": 200, "errorCode": 0, "message": null, "requestId": id, "success": true});
-            self.say(&kind.replace("Request", "Response"), &ack);
+            self.send_on_stream(&kind.replace("Request", "Response"), &ack);
 
             let ports = push["serviceInfo"]["hosts"].as_array().into_iter().flatten();
             let mut ports: Vec<_> = ports.map(|host| host["port"].as_u64().unwrap()).collect();
@@ -81,25 +85,25 @@ impl Client {
 
 #[tokio::test]
 async fn provider_registers_batches_and_repeats_everything_after_a_reconnect() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let mut consumer = connect(&server, "Nacos-Java-Client:v2.4.3").await;
     let subscribe = [("clusters", json!("")), ("subscribe", json!(true))];
     let subscribe = || request("SubscribeServiceRequest", "shop", &subscribe);
-    let first = consumer.succeeds(subscribe(), "SubscribeServiceResponse").await;
+    let first = consumer.must_succeed(subscribe(), "SubscribeServiceResponse").await;
     assert_eq!(first["serviceInfo"]["hosts"], json!([]));
 
     let mut provider = connect(&server, "Nacos-Java-Client:v3.1.0").await;
     let single = [("type", json!("registerInstance")), ("instance", instance(8080, "HZ"))];
-    provider.succeeds(request("InstanceRequest", "shop", &single), "InstanceResponse").await;
-    consumer.told_ports(&[8080]).await;
+    provider.must_succeed(request("InstanceRequest", "shop", &single), "InstanceResponse").await;
+    consumer.wait_for_ports(&[8080]).await;
 
     let batch = |instances: Value| {
         let fields = [("type", json!("batchRegisterInstance")), ("instances", instances)];
         request("BatchInstanceRequest", "shop", &fields)
     };
     let both = || batch(json!([instance(8080, "HZ"), instance(8081, "HZ")]));
-    provider.succeeds(both(), "BatchInstanceResponse").await;
-    consumer.told_ports(&[8080, 8081]).await;
+    provider.must_succeed(both(), "BatchInstanceResponse").await;
+    consumer.wait_for_ports(&[8080, 8081]).await;
 
     // After a reconnect, both clients repeat all their requests. The consumer ignores the response
     // but not the push.
@@ -107,22 +111,22 @@ async fn provider_registers_batches_and_repeats_everything_after_a_reconnect() {
         client.connection.abort();
     }
     let mut consumer = connect(&server, "Nacos-Java-Client:v2.4.3").await;
-    consumer.succeeds(subscribe(), "SubscribeServiceResponse").await;
-    consumer.told_ports(&[8080, 8081]).await;
+    consumer.must_succeed(subscribe(), "SubscribeServiceResponse").await;
+    consumer.wait_for_ports(&[8080, 8081]).await;
     let mut provider = connect(&server, "Nacos-Java-Client:v3.1.0").await;
-    provider.succeeds(both(), "BatchInstanceResponse").await;
+    provider.must_succeed(both(), "BatchInstanceResponse").await;
 
     // `batchDeregisterInstance` works by registering the remaining instances.
-    provider.succeeds(batch(json!([instance(8081, "HZ")])), "BatchInstanceResponse").await;
-    consumer.told_ports(&[8081]).await;
-    provider.succeeds(batch(json!([])), "BatchInstanceResponse").await;
-    consumer.told_ports(&[]).await;
+    provider.must_succeed(batch(json!([instance(8081, "HZ")])), "BatchInstanceResponse").await;
+    consumer.wait_for_ports(&[8081]).await;
+    provider.must_succeed(batch(json!([])), "BatchInstanceResponse").await;
+    consumer.wait_for_ports(&[]).await;
     server.stop().await;
 }
 
 #[tokio::test]
 async fn dubbo_finds_services_by_names_that_it_parses() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let mut client = connect(&server, "Nacos-Java-Client:v2.4.3").await;
     let register = |service: &str, port: u16| {
         let mut instance = instance(port, "DEFAULT");
@@ -134,26 +138,26 @@ async fn dubbo_finds_services_by_names_that_it_parses() {
         request("InstanceRequest", service, &fields)
     };
 
-    client.succeeds(register("providers:com.x.Y:1.0:", 20880), "InstanceResponse").await;
+    client.must_succeed(register("providers:com.x.Y:1.0:", 20880), "InstanceResponse").await;
     // Consumers have no port. A client would retry a rejected registration every 3 s.
-    client.succeeds(register("consumers:com.x.Y:1.0:", 0), "InstanceResponse").await;
+    client.must_succeed(register("consumers:com.x.Y:1.0:", 0), "InstanceResponse").await;
 
     // Dubbo requests the first page with a size of 2³¹ - 1.
     let page = [("pageNo", json!(1)), ("pageSize", json!(i32::MAX)), ("selector", Value::Null)];
     let names =
-        client.succeeds(request("ServiceListRequest", "", &page), "ServiceListResponse").await;
+        client.must_succeed(request("ServiceListRequest", "", &page), "ServiceListResponse").await;
     assert_eq!(names["serviceNames"], json!(["providers:com.x.Y:1.0:"]));
 
     let query = [("cluster", json!("")), ("healthyOnly", json!(false)), ("udpPort", json!(0))];
     let query = request("ServiceQueryRequest", "providers:com.x.Y:1.0:", &query);
-    let found = client.succeeds(query, "QueryServiceResponse").await;
+    let found = client.must_succeed(query, "QueryServiceResponse").await;
     assert_eq!(found["serviceInfo"]["hosts"][0]["metadata"]["methods"], "a,b");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn status_set_by_springs_endpoint_survives_reregistration() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     // The request of `NamingHttpClientProxy.updateInstance`.
     let update = async |enabled: &str, port: &str, weight: &str| {
         let fields = [
@@ -168,19 +172,19 @@ async fn status_set_by_springs_endpoint_survives_reregistration() {
             ("ephemeral", "true"),
             ("metadata", "{}"),
         ];
-        fixture.ask("PUT /nacos/v1/ns/instance", &fields).await.status
+        fixture.request("PUT /nacos/v1/ns/instance", &fields).await.status
     };
     let weights = async || {
-        let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+        let listed = fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
         let hosts = listed["hosts"].as_array().unwrap().iter();
         hosts.map(|host| host["weight"].clone()).collect::<Value>()
     };
 
-    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
     assert_eq!(update("false", "8080", "1.0").await, 200);
     assert_eq!(weights().await, json!([]));
 
-    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
     assert_eq!(weights().await, json!([]), "the program has registered again");
 
     assert_eq!(update("true", "8080", "2.0").await, 200);
@@ -191,41 +195,41 @@ async fn status_set_by_springs_endpoint_survives_reregistration() {
 
 #[tokio::test]
 async fn old_dubbo_consumers_and_health_checks_get_the_responses_that_they_expect() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let consumer = [SHOP[0], SHOP[1], ("port", "0")];
-    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &consumer).await.text(), "ok");
-    let beat = fixture.ask("PUT /nacos/v1/ns/instance/beat", &consumer).await.json();
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &consumer).await.text(), "ok");
+    let beat = fixture.request("PUT /nacos/v1/ns/instance/beat", &consumer).await.json();
     assert_eq!(beat["code"], 10_200, "it does not have to register again");
-    assert_eq!(fixture.ask("DELETE /nacos/v1/ns/instance", &consumer).await.text(), "ok");
+    assert_eq!(fixture.request("DELETE /nacos/v1/ns/instance", &consumer).await.text(), "ok");
     assert_eq!(fixture.node.local().session_count(), 0);
 
     // The request of `NamingHttpClientProxy.serverHealthy`.
-    let alive = fixture.ask("GET /nacos/v3/admin/core/state/liveness", &[]).await.json();
+    let alive = fixture.request("GET /nacos/v3/admin/core/state/liveness", &[]).await.json();
     assert_eq!(alive["code"], 0);
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn node_without_a_cluster_rejects_clients() {
-    let server = Served::over(Node::lone().await);
+    let server = NacosTestServer::start(Node::lone().await);
     let mut client = server.connect().await;
-    let (kind, rejected) = client.ask("ServerCheckRequest", json!({})).await;
+    let (kind, rejected) = client.request("ServerCheckRequest", json!({})).await;
     assert_eq!((&*kind, &rejected["errorCode"]), ("ErrorResponse", &json!(300)));
 
     // Rust clients skip the server check.
-    client.converse(&json!({"clientVersion": "0.3"})).await;
-    let ended = client.conversation.unwrap().frame().await;
+    client.open_stream(&json!({"clientVersion": "0.3"})).await;
+    let ended = client.stream_rx.unwrap().frame().await;
     assert!(ended.is_none_or(|frame| frame.unwrap().into_trailers().is_ok()), "a message");
     server.stop().await;
 
-    let fixture = Bed::over(Node::lone().await);
-    assert_eq!(fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.status, 503);
+    let fixture = NacosFixture::from_node(Node::lone().await);
+    assert_eq!(fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.status, 503);
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn every_request_counts_as_a_heartbeat() {
-    let test_server = Served::over(Node::in_memory().await);
+    let test_server = NacosTestServer::start(Node::in_memory().await);
     let mut client = connect(&test_server, "0.3").await;
     let server = &test_server.server;
     let start_ms = test_server.server.now_ms();
@@ -234,11 +238,11 @@ async fn every_request_counts_as_a_heartbeat() {
     }
 
     let since_ms = server.now_ms();
-    let has_heartbeat = || server.0.clients.all()[0].is_heard(since_ms, since_ms);
+    let has_heartbeat = || server.0.clients.all()[0].check_liveness(since_ms, since_ms);
     assert!(!has_heartbeat());
 
     // `nacos_rust_client` sends no other kind of heartbeat.
-    client.ask("ServerCheckRequest", json!({})).await;
+    client.request("ServerCheckRequest", json!({})).await;
     assert!(has_heartbeat());
     test_server.stop().await;
 }

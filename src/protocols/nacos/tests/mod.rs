@@ -24,31 +24,35 @@ use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
 use roost_cluster::node::Node;
 use roost_core::tree::Tree;
 
-use super::frame::{Said, written};
+use super::frame::{ClientMessage, encode_message};
 use super::{NacosServer, http, serve};
 use crate::http as api;
 use crate::http_server::testing::permissions::check_permissions;
-use crate::http_server::testing::{Got, send};
+use crate::http_server::testing::{TestResponse, send};
 
 /// A node and its router for the Nacos HTTP API.
-pub(super) struct Bed {
+pub(super) struct NacosFixture {
     pub(super) node: Node,
     pub(super) router: Router,
 }
 
-impl Bed {
-    pub(super) async fn new() -> Bed {
-        Bed::over(Node::in_memory().await)
+impl NacosFixture {
+    pub(super) async fn new() -> NacosFixture {
+        NacosFixture::from_node(Node::in_memory().await)
     }
 
-    fn over(node: Node) -> Bed {
+    fn from_node(node: Node) -> NacosFixture {
         let router = http::router(&NacosServer::new(node.clone(), CancellationToken::new()));
-        Bed { node, router }
+        NacosFixture { node, router }
     }
 
     /// Sends `request_line` with the parameters `fields`, in the query for a GET and as a form
     /// otherwise.
-    pub(super) async fn ask(&self, request_line: &str, fields: &[(&str, &str)]) -> Got {
+    pub(super) async fn request(
+        &self,
+        request_line: &str,
+        fields: &[(&str, &str)],
+    ) -> TestResponse {
         let escaped = |text: &str| {
             percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC)
                 .to_string()
@@ -62,7 +66,7 @@ impl Bed {
         } else {
             send(&self.router, "127.0.0.1", request_line, &headers, form).await
         };
-        Got::whole(response).await
+        TestResponse::read(response).await
     }
 }
 
@@ -71,11 +75,11 @@ const SHOP: [(&str, &str); 3] =
 
 #[tokio::test]
 async fn heartbeat_after_a_restart_reveals_an_unauthenticated_client() {
-    let before = Bed::new().await;
-    assert_eq!(before.ask("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
+    let before = NacosFixture::new().await;
+    assert_eq!(before.request("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
 
-    let fixture = Bed::over(Node::holding(Tree::clone(&before.node.local())).await);
-    let beat = fixture.ask("PUT /nacos/v1/ns/instance/beat", &SHOP).await.json();
+    let fixture = NacosFixture::from_node(Node::with_tree(Tree::clone(&before.node.local())).await);
+    let beat = fixture.request("PUT /nacos/v1/ns/instance/beat", &SHOP).await.json();
     assert_eq!(beat["code"], 10_200, "{beat}");
 
     let clients = fixture.node.access().anonymous_clients(None).await.all;
@@ -86,9 +90,9 @@ async fn heartbeat_after_a_restart_reveals_an_unauthenticated_client() {
 
 #[tokio::test]
 async fn client_with_heartbeats_is_registered_and_listed_by_every_api_version() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let beat = async |fields: &[(&str, &str)]| {
-        let response = fixture.ask("PUT /nacos/v1/ns/instance/beat", fields).await;
+        let response = fixture.request("PUT /nacos/v1/ns/instance/beat", fields).await;
         assert_eq!(response.status, 200, "{}", response.text());
         (
             response.json()["code"].as_u64().unwrap(),
@@ -97,12 +101,13 @@ async fn client_with_heartbeats_is_registered_and_listed_by_every_api_version() 
     };
 
     assert_eq!(beat(&SHOP).await, (20_404, 5_000), "it has to register");
-    let response =
-        fixture.ask("POST /nacos/v1/ns/instance", &[&SHOP[..], &[("weight", "2")]].concat()).await;
+    let response = fixture
+        .request("POST /nacos/v1/ns/instance", &[&SHOP[..], &[("weight", "2")]].concat())
+        .await;
     assert_eq!((response.status, response.text()), (200, "ok"));
     assert_eq!(beat(&SHOP).await.0, 10_200);
 
-    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+    let listed = fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!(
         (&listed["name"], &listed["groupName"]),
         (&json!("DEFAULT_GROUP@@shop"), &json!("DEFAULT_GROUP"))
@@ -115,22 +120,23 @@ async fn client_with_heartbeats_is_registered_and_listed_by_every_api_version() 
     });
     assert_eq!(listed["hosts"], json!([host]));
 
-    let v2 = fixture.ask("GET /nacos/v2/ns/instance/list", &[("serviceName", "shop")]).await.json();
+    let v2 =
+        fixture.request("GET /nacos/v2/ns/instance/list", &[("serviceName", "shop")]).await.json();
     assert_eq!((&v2["code"], &v2["data"]["hosts"]), (&json!(0), &json!([host])));
     let v3 = fixture
-        .ask("GET /nacos/v3/client/ns/instance/list", &[("serviceName", "shop")])
+        .request("GET /nacos/v3/client/ns/instance/list", &[("serviceName", "shop")])
         .await
         .json();
     assert_eq!(v3["data"], json!([host]));
 
     let names = [("pageNo", "1"), ("pageSize", "10")];
-    let services = fixture.ask("GET /nacos/v1/ns/service/list", &names).await.json();
+    let services = fixture.request("GET /nacos/v1/ns/service/list", &names).await.json();
     assert_eq!(services, json!({"count": 1, "doms": ["shop"]}));
 
-    let response = fixture.ask("DELETE /nacos/v1/ns/instance", &SHOP).await;
+    let response = fixture.request("DELETE /nacos/v1/ns/instance", &SHOP).await;
     assert_eq!((response.status, response.text()), (200, "ok"));
     let v3 = [("serviceName", "shop"), ("ip", "10.0.0.7"), ("port", "8080"), ("heartBeat", "True")];
-    let unknown = fixture.ask("POST /nacos/v3/client/ns/instance", &v3).await.json();
+    let unknown = fixture.request("POST /nacos/v3/client/ns/instance", &v3).await.json();
     assert_eq!(unknown["code"], 21_003);
 
     // A full heartbeat also registers the instance.
@@ -143,12 +149,15 @@ async fn client_with_heartbeats_is_registered_and_listed_by_every_api_version() 
     assert_eq!(beat(&full).await, (10_200, 1_000));
 
     let other_namespace = [("serviceName", "shop"), ("groupName", "RED"), ("namespaceId", "dev")];
-    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &other_namespace).await.json();
+    let listed = fixture.request("GET /nacos/v1/ns/instance/list", &other_namespace).await.json();
     assert_eq!(listed["hosts"][0]["clusterName"], "HZ");
 
     // PHP clients encode booleans as numbers, which Nacos reads as `false`.
     let other_namespace = [&other_namespace[..], &[("healthyOnly", "1")]].concat();
-    assert_eq!(fixture.ask("GET /nacos/v1/ns/instance/list", &other_namespace).await.status, 200);
+    assert_eq!(
+        fixture.request("GET /nacos/v1/ns/instance/list", &other_namespace).await.status,
+        200
+    );
     assert!(
         fixture.node.local().get("/ns/dev/services/shop/providers/10.0.0.7#8080#HZ#RED").is_some()
     );
@@ -157,16 +166,17 @@ async fn client_with_heartbeats_is_registered_and_listed_by_every_api_version() 
 
 #[tokio::test]
 async fn nacos_and_native_apis_show_the_same_instances() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let api = api::router(api::HttpServer::new(
         fixture.node.clone(),
         Arc::default(),
         CancellationToken::new(),
     ));
     let call_api = async |request_line: &str, headers: &[(&str, &str)], body: Value| {
-        let response =
-            Got::whole(send(&api, "127.0.0.1", request_line, headers, body.to_string()).await)
-                .await;
+        let response = TestResponse::read(
+            send(&api, "127.0.0.1", request_line, headers, body.to_string()).await,
+        )
+        .await;
         assert!(response.status < 300, "{request_line}: {}", response.text());
         response.json()
     };
@@ -178,7 +188,7 @@ async fn nacos_and_native_apis_show_the_same_instances() {
 
     let listed = async |group: &str| {
         let fields = [("serviceName", "shop"), ("groupName", group)];
-        fixture.ask("GET /nacos/v1/ns/instance/list", &fields).await.json()["hosts"].take()
+        fixture.request("GET /nacos/v1/ns/instance/list", &fields).await.json()["hosts"].take()
     };
     let hosts = listed("RED").await;
     assert_eq!((&hosts[0]["weight"], &hosts[0]["clusterName"]), (&json!(0.5), &json!("HZ")));
@@ -186,7 +196,7 @@ async fn nacos_and_native_apis_show_the_same_instances() {
 
     for (enabled, status, count) in [("false", "out_of_service", 0), ("true", "up", 1)] {
         let fields = [&SHOP[..], &[("enabled", enabled)]].concat();
-        assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &fields).await.status, 200);
+        assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &fields).await.status, 200);
         let shop = call_api("GET /v1/services/shop", &[], json!({})).await;
         let nacos_instance =
             shop["providers"].as_array().unwrap().iter().find(|entry| entry["host"] == "10.0.0.7");
@@ -198,7 +208,7 @@ async fn nacos_and_native_apis_show_the_same_instances() {
 
 #[tokio::test]
 async fn client_authenticates_once_or_sends_its_password_each_time() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let api = api::router(api::HttpServer::new(
         fixture.node.clone(),
         Arc::default(),
@@ -207,11 +217,11 @@ async fn client_authenticates_once_or_sends_its_password_each_time() {
 
     let password = ("password", "a long password");
     let open =
-        fixture.ask("POST /nacos/v1/auth/users/login", &[("username", "shop"), password]).await;
+        fixture.request("POST /nacos/v1/auth/users/login", &[("username", "shop"), password]).await;
     let token = open.json()["accessToken"].as_str().unwrap().to_owned();
     let fields = [&SHOP[..], &[("accessToken", token.as_str())]].concat();
     assert_eq!(
-        fixture.ask("POST /nacos/v1/ns/instance", &fields).await.status,
+        fixture.request("POST /nacos/v1/ns/instance", &fields).await.status,
         200,
         "no login is required"
     );
@@ -220,7 +230,7 @@ async fn client_authenticates_once_or_sends_its_password_each_time() {
         let admin = ("authorization", "Basic YWRtaW46YSBsb25nIHBhc3N3b3Jk");
         let path = format!("PUT /v1/access/{resource}");
         let response = send(&api, "127.0.0.1", &path, &[admin], body.to_string()).await;
-        let response = Got::whole(response).await;
+        let response = TestResponse::read(response).await;
         assert_eq!(response.status, 200, "{resource}: {}", response.text());
     };
     for (user, permission) in [("admin", "administer"), ("shop", "register")] {
@@ -234,37 +244,37 @@ async fn client_authenticates_once_or_sends_its_password_each_time() {
     for rejected in [&wrong[..], &[("accessToken", "none")], &[]] {
         let fields = [&SHOP[..], rejected].concat();
         assert_eq!(
-            fixture.ask("POST /nacos/v1/ns/instance", &fields).await.status,
+            fixture.request("POST /nacos/v1/ns/instance", &fields).await.status,
             403,
             "{rejected:?}"
         );
     }
-    assert_eq!(fixture.ask("POST /nacos/v1/auth/users/login", &wrong).await.status, 403);
+    assert_eq!(fixture.request("POST /nacos/v1/auth/users/login", &wrong).await.status, 403);
 
     let login = [("username", "shop"), password];
-    let response = fixture.ask("POST /nacos/v3/auth/user/login", &login).await.json();
+    let response = fixture.request("POST /nacos/v3/auth/user/login", &login).await.json();
     assert_eq!((&response["tokenTtl"], &response["username"]), (&json!(18_000), &json!("shop")));
     let token = [("accessToken", response["accessToken"].as_str().unwrap())];
     for accepted in [&login[..], &token] {
         let fields = [&SHOP[..], accepted].concat();
         assert_eq!(
-            fixture.ask("PUT /nacos/v1/ns/instance/beat", &fields).await.json()["code"],
+            fixture.request("PUT /nacos/v1/ns/instance/beat", &fields).await.json()["code"],
             10_200
         );
     }
 
     // This user may not set the status, so the weight is not changed either.
     let disabling = [&SHOP[..], &login, &[("enabled", "false"), ("weight", "2")]].concat();
-    assert_eq!(fixture.ask("PUT /nacos/v1/ns/instance", &disabling).await.status, 403);
+    assert_eq!(fixture.request("PUT /nacos/v1/ns/instance", &disabling).await.status, 403);
     let listing = [&SHOP[..1], &login].concat();
-    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &listing).await.json();
+    let listed = fixture.request("GET /nacos/v1/ns/instance/list", &listing).await.json();
     assert_eq!(listed["hosts"][0]["weight"], 1.0, "{listed}");
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn unsupported_requests_and_missing_parameters_are_named_in_the_error() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     for (request_line, fields, status, expected) in [
         ("GET /nacos/v1/cs/history", &SHOP[..], 501, "no such request"),
         ("PUT /nacos/v1/ns/operator/switches", &SHOP[..], 501, "no such request"),
@@ -272,7 +282,7 @@ async fn unsupported_requests_and_missing_parameters_are_named_in_the_error() {
         ("POST /nacos/v1/ns/instance", &SHOP[..2], 400, "port"),
         ("GET /index.html", &[][..], 404, "no such URL"),
     ] {
-        let response = fixture.ask(request_line, fields).await;
+        let response = fixture.request(request_line, fields).await;
         assert_eq!(response.status, status, "{request_line}: {}", response.text());
         assert!(response.text().contains(expected), "{request_line}: {}", response.text());
     }
@@ -280,14 +290,14 @@ async fn unsupported_requests_and_missing_parameters_are_named_in_the_error() {
 }
 
 /// A node that serves Nacos clients on real sockets.
-pub(crate) struct Served {
+pub(crate) struct NacosTestServer {
     pub(super) server: NacosServer,
     address: SocketAddr,
     serving: JoinHandle<std::io::Result<()>>,
 }
 
-impl Served {
-    pub(crate) fn over(node: Node) -> Served {
+impl NacosTestServer {
+    pub(crate) fn start(node: Node) -> NacosTestServer {
         let [http, grpc] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let address = grpc.local_addr().unwrap();
         let [http, grpc] = [http, grpc].map(|listener| {
@@ -297,14 +307,14 @@ impl Served {
 
         let server = NacosServer::new(node, CancellationToken::new());
         let serving = tokio::spawn(serve(http, grpc, server.clone()));
-        Served { server, address, serving }
+        NacosTestServer { server, address, serving }
     }
 
     pub(crate) async fn connect(&self) -> Client {
         let socket = TokioIo::new(TcpStream::connect(self.address).await.unwrap());
         let (requests, connection) = http2::handshake(TokioExecutor::new(), socket).await.unwrap();
         let connection = tokio::spawn(connection);
-        Client { requests, said: mpsc::unbounded().0, conversation: None, connection }
+        Client { requests, stream_tx: mpsc::unbounded().0, stream_rx: None, connection }
     }
 
     pub(super) async fn stop(self) {
@@ -318,18 +328,20 @@ impl Served {
 pub(crate) struct Client {
     requests: http2::SendRequest<Body>,
     /// The sending half of its bidirectional stream.
-    said: mpsc::UnboundedSender<Result<Bytes, std::io::Error>>,
-    conversation: Option<Incoming>,
+    stream_tx: mpsc::UnboundedSender<Result<Bytes, std::io::Error>>,
+    stream_rx: Option<Incoming>,
     connection: JoinHandle<hyper::Result<()>>,
 }
 
-fn framed(kind: &str, fields: &Value) -> Bytes {
-    written(kind, fields.to_string()).framed().concat().into()
+fn encode_frame(kind: &str, fields: &Value) -> Bytes {
+    encode_message(kind, fields.to_string()).into_chunks().concat().into()
 }
 
-fn said(mut framed: Bytes) -> (String, Value) {
+fn decode_frame(mut framed: Bytes) -> (String, Value) {
     framed.advance(5);
-    let message = Said::read(framed, ClientNetwork::named(""), &FairLimit::new(1 << 30)).unwrap();
+    let message =
+        ClientMessage::decode(framed, ClientNetwork::parse_lossy(""), &FairLimit::new(1 << 30))
+            .unwrap();
     (message.kind, message.fields.into())
 }
 
@@ -341,42 +353,42 @@ impl Client {
         async { response.await.unwrap().into_body() }
     }
 
-    pub(crate) async fn ask(&mut self, kind: &str, fields: Value) -> (String, Value) {
-        let body = self.call("Request/request", Body::from(framed(kind, &fields))).await;
-        said(body.collect().await.unwrap().to_bytes())
+    pub(crate) async fn request(&mut self, kind: &str, fields: Value) -> (String, Value) {
+        let body = self.call("Request/request", Body::from(encode_frame(kind, &fields))).await;
+        decode_frame(body.collect().await.unwrap().to_bytes())
     }
 
     /// Opens the bidirectional stream and sends `setup` as its first message.
-    async fn converse(&mut self, setup: &Value) {
+    async fn open_stream(&mut self, setup: &Value) {
         let (sender, receiver) = mpsc::unbounded();
-        self.said = sender;
-        self.say("ConnectionSetupRequest", setup);
+        self.stream_tx = sender;
+        self.send_on_stream("ConnectionSetupRequest", setup);
         let body = self.call("BiRequestStream/requestBiStream", Body::from_stream(receiver)).await;
-        self.conversation = Some(body);
+        self.stream_rx = Some(body);
     }
 
-    fn say(&self, kind: &str, fields: &Value) {
-        self.said.unbounded_send(Ok(framed(kind, fields))).unwrap();
+    fn send_on_stream(&self, kind: &str, fields: &Value) {
+        self.stream_tx.unbounded_send(Ok(encode_frame(kind, fields))).unwrap();
     }
 
-    pub(crate) async fn introduce(&mut self) {
-        self.converse(&json!({"clientVersion": "Nacos-Java-Client:v3.0.0", "labels": {}})).await;
+    pub(crate) async fn set_up(&mut self) {
+        self.open_stream(&json!({"clientVersion": "Nacos-Java-Client:v3.0.0", "labels": {}})).await;
         // This request may overtake the setup message.
-        assert_eq!(self.ask("HealthCheckRequest", json!({})).await.0, "HealthCheckResponse");
+        assert_eq!(self.request("HealthCheckRequest", json!({})).await.0, "HealthCheckResponse");
     }
 
-    pub(crate) async fn told(&mut self) -> (String, Value) {
-        let frame = self.conversation.as_mut().unwrap().frame().await.unwrap().unwrap();
-        said(frame.into_data().unwrap())
+    pub(crate) async fn next_push(&mut self) -> (String, Value) {
+        let frame = self.stream_rx.as_mut().unwrap().frame().await.unwrap().unwrap();
+        decode_frame(frame.into_data().unwrap())
     }
 }
 
 #[tokio::test]
 async fn grpc_client_registers_subscribes_and_is_notified() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let node = server.server.node().clone();
     let mut client = server.connect().await;
-    let (kind, checked) = client.ask("ServerCheckRequest", json!({"requestId": "7"})).await;
+    let (kind, checked) = client.request("ServerCheckRequest", json!({"requestId": "7"})).await;
     assert_eq!((&*kind, &checked["requestId"]), ("ServerCheckResponse", &json!("7")));
     assert_eq!(checked["supportAbilityNegotiation"], false);
 
@@ -387,12 +399,12 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
         fields.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         fields
     };
-    let (kind, unknown) = client.ask("ServiceQueryRequest", service.clone()).await;
+    let (kind, unknown) = client.request("ServiceQueryRequest", service.clone()).await;
     assert_eq!((&*kind, &unknown["errorCode"]), ("ErrorResponse", &json!(301)));
 
-    client.introduce().await;
+    client.set_up().await;
     let subscribe = with(json!({"subscribe": true, "clusters": ""}));
-    let (kind, subscribed) = client.ask("SubscribeServiceRequest", subscribe).await;
+    let (kind, subscribed) = client.request("SubscribeServiceRequest", subscribe).await;
     assert_eq!(
         (&*kind, &subscribed["serviceInfo"]["hosts"]),
         ("SubscribeServiceResponse", &json!([]))
@@ -401,16 +413,16 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
 
     // Python clients ignore the response, and so do Java clients after a reconnect, so the list is
     // also pushed.
-    let (kind, first) = client.told().await;
+    let (kind, first) = client.next_push().await;
     assert_eq!((&*kind, &first["serviceInfo"]["hosts"]), ("NotifySubscriberRequest", &json!([])));
 
     let mut other = server.connect().await;
-    other.introduce().await;
+    other.set_up().await;
     for port in [8080, 8081] {
         // Each registration replaces the previous one.
         let instance = json!({"ip": "10.0.0.7", "port": port, "metadata": {"zone": "a"}});
         let register = with(json!({"type": "registerInstance", "instance": instance}));
-        let (kind, registered) = other.ask("InstanceRequest", register).await;
+        let (kind, registered) = other.request("InstanceRequest", register).await;
         assert_eq!(
             (&*kind, &registered["resultCode"]),
             ("InstanceResponse", &json!(200)),
@@ -418,7 +430,7 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
         );
 
         loop {
-            let (kind, push) = client.told().await;
+            let (kind, push) = client.next_push().await;
             assert_eq!(
                 (&*kind, &push["serviceInfo"]["name"]),
                 ("NotifySubscriberRequest", &json!("shop"))
@@ -445,7 +457,7 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
             ("InstanceResponse", 400),
         ),
     ] {
-        let (kind, rejected) = other.ask(request.0, request.1).await;
+        let (kind, rejected) = other.request(request.0, request.1).await;
         assert_eq!((&*kind, rejected["errorCode"].as_u64().unwrap()), expected, "{rejected}");
     }
 
@@ -454,16 +466,16 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
     let path = "/services/shop/providers/10.0.0.7#8081#DEFAULT#DEFAULT_GROUP";
     let session = node.local().get(path).unwrap().ephemeral_owner().unwrap();
     let mut reconnected = server.connect().await;
-    reconnected.introduce().await;
+    reconnected.set_up().await;
 
     let batch = json!([{"ip": "10.0.0.7", "port": 8081, "metadata": {"zone": "a"}}, {"ip": "10.0.0.8", "port": 80}]);
     let batch = with(json!({"type": "batchRegisterInstance", "instances": batch}));
-    assert_eq!(reconnected.ask("BatchInstanceRequest", batch).await.0, "BatchInstanceResponse");
+    assert_eq!(reconnected.request("BatchInstanceRequest", batch).await.0, "BatchInstanceResponse");
     assert_eq!(node.local().get(path).unwrap().ephemeral_owner(), Some(session));
     assert_eq!(node.local().session_count(), 2);
 
     let names = with(json!({"pageNo": 1, "pageSize": 10}));
-    let (_, names) = reconnected.ask("ServiceListRequest", names).await;
+    let (_, names) = reconnected.request("ServiceListRequest", names).await;
     assert_eq!((&names["count"], &names["serviceNames"]), (&json!(1), &json!(["shop"])));
 
     // The old connection still counts as an owner until the node notices that it has closed.
@@ -473,7 +485,7 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
     }
     let deregister =
         with(json!({"type": "deregisterInstance", "instance": {"ip": "10.0.0.7", "port": 8081}}));
-    assert_eq!(reconnected.ask("InstanceRequest", deregister).await.1["resultCode"], 200);
+    assert_eq!(reconnected.request("InstanceRequest", deregister).await.1["resultCode"], 200);
     assert_eq!(node.local().session_count(), 1, "the rest of the batch stays");
 
     server.stop().await;
@@ -481,28 +493,28 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
 
 #[tokio::test]
 async fn list_timestamps_do_not_run_ahead_of_the_state() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let mut client = server.connect().await;
-    client.introduce().await;
+    client.set_up().await;
 
     let mut latest_ms = 0;
     for number in 0..20 {
         let fields = json!({"serviceName": format!("s{number}"), "subscribe": true});
-        let (_, subscribed) = client.ask("SubscribeServiceRequest", fields).await;
+        let (_, subscribed) = client.request("SubscribeServiceRequest", fields).await;
         latest_ms = subscribed["serviceInfo"]["lastRefTime"].as_u64().unwrap();
     }
 
     // The client gets each list twice: once as a response and once as a push.
-    let state_ms = super::time::time_of(&server.server.node().local());
+    let state_ms = super::time::timestamp_ms(&server.server.node().local());
     assert!(latest_ms <= state_ms + 2, "{latest_ms} after {state_ms}");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn node_without_memory_for_large_messages_still_serves_small_ones() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let mut client = server.connect().await;
-    client.introduce().await;
+    client.set_up().await;
 
     let kind = "ServiceQueryRequest";
     let messages = &server.server.0.messages;
@@ -510,13 +522,13 @@ async fn node_without_memory_for_large_messages_still_serves_small_ones() {
     let large = json!({"serviceName": "shop", "more": vec![json!({}); 100]});
 
     let reservation = messages.all_but(0);
-    let rejected = client.call("Request/request", Body::from(framed(kind, &large))).await;
+    let rejected = client.call("Request/request", Body::from(encode_frame(kind, &large))).await;
     assert!(rejected.collect().await.unwrap().to_bytes().is_empty(), "there is an answer");
-    let small = client.ask(kind, json!({"serviceName": "shop"})).await;
+    let small = client.request(kind, json!({"serviceName": "shop"})).await;
     assert_eq!(small.0, "QueryServiceResponse");
 
     drop(reservation);
-    assert_eq!(client.ask(kind, large).await.0, "QueryServiceResponse");
+    assert_eq!(client.request(kind, large).await.0, "QueryServiceResponse");
     assert_eq!(messages.taken(), 0, "the request is answered");
     server.stop().await;
 }
@@ -527,5 +539,6 @@ async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
     let count_routes = |method| source.matches(&format!("(\"{method}\", ")).count();
     let operations: usize = ["GET", "POST", "PUT", "DELETE"].map(count_routes).iter().sum();
     // Version 3 sends heartbeats as registrations, which have their own row in the table.
-    check_permissions("nacos", operations + 1, |node| Bed::over(node.clone()).router).await;
+    check_permissions("nacos", operations + 1, |node| NacosFixture::from_node(node.clone()).router)
+        .await;
 }

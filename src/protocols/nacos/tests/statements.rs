@@ -17,10 +17,10 @@ use crate::services::{Caller, registration};
 
 #[tokio::test]
 async fn operator_update_overrides_the_registration_until_it_is_reverted() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let registration = [&SHOP[..], &[("metadata", r#"{"version":"1","zone":"a"}"#)]].concat();
     let call = async |method: &str, fields: &[(&str, &str)]| {
-        let response = fixture.ask(&format!("{method} /nacos/v1/ns/instance"), fields).await;
+        let response = fixture.request(&format!("{method} /nacos/v1/ns/instance"), fields).await;
         assert_eq!(response.status, 200, "{method} {fields:?}: {}", response.text());
         response
     };
@@ -50,7 +50,7 @@ async fn operator_update_overrides_the_registration_until_it_is_reverted() {
 
     // Lists omit a disabled instance, but it can still be queried directly.
     call("PUT", &[&SHOP[..], &[("enabled", "false")]].concat()).await;
-    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+    let listed = fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!((shown().await, &listed["hosts"]), ((0.1, metadata, false), &json!([])));
 
     let revert = [("enabled", "true"), ("weight", "1"), ("metadata", r#"{"zone":"a"}"#)];
@@ -61,36 +61,40 @@ async fn operator_update_overrides_the_registration_until_it_is_reverted() {
 
 #[tokio::test]
 async fn http_api_identifies_an_instance_by_its_address() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     // The Python 1.x client first sends the string `None` as the cluster, and later no cluster at
     // all.
     let registered = [&SHOP[..], &[("clusterName", "None"), ("ephemeral", "True")]].concat();
-    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &registered).await.status, 200);
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &registered).await.status, 200);
 
     let full = json!({"serviceName": "DEFAULT_GROUP@@shop", "ip": "10.0.0.7", "port": 8080, "weight": 1.0, "scheduled": true}).to_string();
     let beat = [&SHOP[..1], &[("beat", &*full)]].concat();
-    assert_eq!(fixture.ask("PUT /nacos/v1/ns/instance/beat", &beat).await.json()["code"], 10_200);
+    assert_eq!(
+        fixture.request("PUT /nacos/v1/ns/instance/beat", &beat).await.json()["code"],
+        10_200
+    );
 
     let listed = async || {
-        let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+        let listed = fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
         listed["hosts"].as_array().unwrap().len()
     };
     assert_eq!((listed().await, fixture.node.local().session_count()), (1, 1));
-    assert_eq!(fixture.ask("DELETE /nacos/v1/ns/instance", &SHOP).await.status, 200);
+    assert_eq!(fixture.request("DELETE /nacos/v1/ns/instance", &SHOP).await.status, 200);
     assert_eq!(listed().await, 0);
     fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn an_instance_leaves_with_its_last_owner() {
-    let server = Served::over(Node::in_memory().await);
+    let server = NacosTestServer::start(Node::in_memory().await);
     let node = server.server.node().clone();
     let instance_request = |action: &str| json!({"serviceName": "shop", "type": action, "instance": {"ip": "10.0.0.7", "port": 8080}});
     let mut clients = [server.connect().await, server.connect().await];
 
     for client in &mut clients {
-        client.introduce().await;
-        let response = client.ask("InstanceRequest", instance_request("registerInstance")).await.1;
+        client.set_up().await;
+        let response =
+            client.request("InstanceRequest", instance_request("registerInstance")).await.1;
         assert_eq!(response["resultCode"], 200, "{response}");
     }
 
@@ -98,7 +102,7 @@ async fn an_instance_leaves_with_its_last_owner() {
     let [first, second] = &mut clients;
     for (client, remaining) in [(second, 1), (first, 0)] {
         let response =
-            client.ask("InstanceRequest", instance_request("deregisterInstance")).await.1;
+            client.request("InstanceRequest", instance_request("deregisterInstance")).await.1;
         assert_eq!(response["resultCode"], 200, "{response}");
         assert_eq!(node.local().session_count(), remaining);
     }
@@ -107,9 +111,9 @@ async fn an_instance_leaves_with_its_last_owner() {
 
 #[tokio::test]
 async fn provider_that_registers_through_several_protocols_is_one_instance() {
-    let fixture = Bed::new().await;
+    let fixture = NacosFixture::new().await;
     let weight = [&SHOP[..], &[("weight", "2")]].concat();
-    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &weight).await.status, 200);
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &weight).await.status, 200);
 
     // Register the same address as a Consul client would.
     let mut consul = Registration {
@@ -120,9 +124,9 @@ async fn provider_that_registers_through_several_protocols_is_one_instance() {
         ..Registration::default()
     };
     CheckedService::default().store(&mut consul.metadata);
-    registration::register(&fixture.node, &Caller::of(Vec::new()), consul, 10_000).await.unwrap();
+    registration::register(&fixture.node, &Caller::new(Vec::new()), consul, 10_000).await.unwrap();
 
-    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+    let listed = fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!(listed["hosts"].as_array().unwrap().len(), 1, "{listed}");
     assert_eq!(listed["hosts"][0]["weight"], 2.0, "what was registered with Nacos");
     let tree = fixture.node.local();
@@ -132,9 +136,9 @@ async fn provider_that_registers_through_several_protocols_is_one_instance() {
 }
 
 /// A prober for which every probe passes.
-struct Reaching;
+struct AlwaysHealthy;
 
-impl Prober for Reaching {
+impl Prober for AlwaysHealthy {
     fn allows(&self, _: IpAddr) -> bool {
         true
     }
@@ -146,16 +150,18 @@ impl Prober for Reaching {
 
 #[tokio::test]
 async fn persistent_instance_is_healthy_when_its_probe_passes_unless_it_is_disabled() {
-    let fixture = Bed::over(Node::probing(Tree::new(), Some(Arc::new(Reaching))).await);
+    let fixture = NacosFixture::from_node(
+        Node::with_prober(Tree::new(), Some(Arc::new(AlwaysHealthy))).await,
+    );
     for (port, field) in [("80", "healthy"), ("81", "enabled")] {
         let fields = [("serviceName", "db"), ("ip", "10.0.0.9"), ("port", port), (field, "false")];
         let fields = [&fields[..], &[("ephemeral", "false")]].concat();
-        assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &fields).await.status, 200);
+        assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &fields).await.status, 200);
     }
 
-    fixture.node.pass(20_000).await;
+    fixture.node.advance_time(20_000).await;
     let listed =
-        fixture.ask("GET /nacos/v1/ns/instance/list", &[("serviceName", "db")]).await.json();
+        fixture.request("GET /nacos/v1/ns/instance/list", &[("serviceName", "db")]).await.json();
     let hosts = listed["hosts"].as_array().unwrap();
     assert_eq!(hosts.len(), 1, "{listed}");
     assert_eq!((&hosts[0]["port"], &hosts[0]["healthy"]), (&json!(80), &json!(true)));

@@ -5,13 +5,15 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::{Deregistered, Deregistration, ProviderName};
 use roost_core::limits::{DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
-use roost_core::registry::own_directory;
+use roost_core::registry::native_directory;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
 
-use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone};
-use crate::services::admin::{Harm, Which, check_endable, end_others, shown_harm};
-use crate::services::registration::not_deregistered;
+use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone_path};
+use crate::services::admin::{
+    Impact, SessionFilter, check_may_close, close_other_sessions, visible_impact,
+};
+use crate::services::registration::deregistration_error;
 use crate::services::{Caller, ServiceError, write};
 
 /// The maximum number of rounds spent looking for instances that registered while the tombstones
@@ -21,7 +23,7 @@ const ROUNDS_MAX: usize = 6;
 /// The maximum number of a session's registrations that one request removes, so that it finishes
 /// before the client times out. Only a selection by session can match more. The session is closed
 /// once it has no registrations left.
-const REMOVED_AT_ONCE_MAX: usize = 4 * DEREGISTER_ZNODES_MAX;
+const REMOVED_PER_REQUEST_MAX: usize = 4 * DEREGISTER_ZNODES_MAX;
 
 /// Removes several registrations: either the listed ones of the caller's own session, or those of
 /// any session that match a filter. `namespace` applies to `body.services`.
@@ -44,31 +46,31 @@ pub(crate) async fn deregister_many(
         return Err(ServiceError::bad_arguments(message));
     }
 
-    let caller = caller.saying(body.reason.as_deref())?;
+    let caller = caller.with_reason(body.reason.as_deref())?;
     match providers {
-        Some(providers) => own(node, &caller, &providers, &body).await,
-        None => selected(node, &caller, RemovalRequest::new(namespace, body)?).await,
+        Some(providers) => deregister_own(node, &caller, &providers, &body).await,
+        None => deregister_selected(node, &caller, RemovalRequest::new(namespace, body)?).await,
     }
 }
 
 /// Atomically removes registrations that belong to the caller's own session.
-async fn own(
+async fn deregister_own(
     node: &Node,
     caller: &Caller,
     providers: &[ProviderName],
     body: &Deregistration,
 ) -> Result<Deregistered, ServiceError> {
-    let session = caller.need_session()?;
+    let session = caller.require_session()?;
     if body.services.is_some() || body.pattern.is_some() {
         let message =
             "services and pattern cannot be combined with providers, which names each registration";
         return Err(ServiceError::bad_arguments(message));
     }
 
-    let paths = paths(providers)?;
+    let paths = provider_paths(providers)?;
     let block = Block::new(body)?;
     let tombstones = match &block {
-        Some(_) => paths.iter().map(tombstone).collect::<Result<Vec<_>, _>>()?,
+        Some(_) => paths.iter().map(tombstone_path).collect::<Result<Vec<_>, _>>()?,
         None => Vec::new(),
     };
 
@@ -81,10 +83,10 @@ async fn own(
                 None => Code::NoNode,
             };
             let failure = Failure { code, multi_index: u32::try_from(index).ok() };
-            return Err(not_deregistered(&failure, &paths).at(view.tree.zxid()));
+            return Err(deregistration_error(&failure, &paths).with_zxid(view.tree.zxid()));
         }
         write::check_deletable(&view.tree, caller, paths.iter())?;
-        return Ok(trial(&view.tree, caller, &paths, &tombstones));
+        return Ok(dry_run_response(&view.tree, caller, &paths, &tombstones));
     }
 
     for round in 0..ROUNDS_MAX {
@@ -95,46 +97,47 @@ async fn own(
         }
 
         let attribute_to_block =
-            |cause: ServiceError| cause.of_field_beyond(paths.len(), "block_ms");
+            |cause: ServiceError| cause.attribute_to_field(paths.len(), "block_ms");
         let outcome = node.submit(caller.request(round, Op::Multi(ops))).await;
         let outcome = outcome.map_err(|err| attribute_to_block(err.into()))?;
 
         match outcome.result {
             Ok(Reply::Multi(_)) => {
                 return Ok(Deregistered {
-                    removed: texts(&paths),
-                    tombstones: texts(&tombstones),
+                    removed: path_strings(&paths),
+                    tombstones: path_strings(&tombstones),
                     zxid: outcome.zxid.0,
                     ..Deregistered::default()
                 });
             }
-            Ok(_) => return Err(write::other_kind(outcome.zxid)),
+            Ok(_) => return Err(write::idempotency_key_mismatch(outcome.zxid)),
             // Another client has created or deleted the same tombstone, so try again.
             Err(Failure { code: Code::NoNode | Code::NodeExists, multi_index: Some(index) })
                 if index as usize >= paths.len() => {}
             Err(failure) => {
-                return Err(attribute_to_block(not_deregistered(&failure, &paths)).at(outcome.zxid));
+                return Err(attribute_to_block(deregistration_error(&failure, &paths))
+                    .with_zxid(outcome.zxid));
             }
         }
     }
 
-    Err(others_interfere())
+    Err(contention_error())
 }
 
-fn texts(paths: &[ZnodePath]) -> Vec<String> {
+fn path_strings(paths: &[ZnodePath]) -> Vec<String> {
     paths.iter().map(ZnodePath::to_string).collect()
 }
 
 /// Builds the response to a dry run.
-fn trial(
+fn dry_run_response(
     tree: &Tree,
     caller: &Caller,
     paths: &[ZnodePath],
     tombstones: &[ZnodePath],
 ) -> Deregistered {
-    let Harm { emptied, harmed } = shown_harm(tree, &caller.authority, paths);
-    let removed = texts(paths);
-    let tombstones = texts(tombstones);
+    let Impact { emptied, harmed } = visible_impact(tree, &caller.authority, paths);
+    let removed = path_strings(paths);
+    let tombstones = path_strings(tombstones);
     let zxid = tree.zxid().0;
     Deregistered {
         removed,
@@ -148,7 +151,7 @@ fn trial(
 }
 
 /// Converts the listed providers to the paths of their registrations.
-fn paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceError> {
+fn provider_paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceError> {
     let count = providers.len();
     if count == 0 || count > MULTI_OPS_MAX {
         let reason =
@@ -158,20 +161,20 @@ fn paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceError> {
 
     let to_path = |(index, ProviderName { service, id, namespace }): (usize, &ProviderName)| {
         let namespace = namespace.as_deref().unwrap_or_default();
-        let list = own_directory(namespace, service, "providers");
+        let list = native_directory(namespace, service, "providers");
         list.and_then(|list| list.child(id))
-            .map_err(|reason| ServiceError::from(reason).in_item(index))
+            .map_err(|reason| ServiceError::from(reason).with_index(index))
     };
     providers.iter().enumerate().map(to_path).collect()
 }
 
-fn others_interfere() -> ServiceError {
+fn contention_error() -> ServiceError {
     ServiceError::busy("other clients keep changing the same tombstones: retry", 50)
 }
 
 /// Returns the registrations that a request would remove, limited to those that the caller may
 /// read.
-pub(super) async fn selected_by(
+pub(super) async fn select_registrations(
     node: &Node,
     caller: &Caller,
     namespace: &str,
@@ -190,19 +193,19 @@ pub(super) async fn selected_by(
 ///
 /// If the request creates tombstones, it then checks again for instances that registered just
 /// before the transaction. After the transaction, none can.
-async fn selected(
+async fn deregister_selected(
     node: &Node,
     caller: &Caller,
     mut removal: RemovalRequest,
 ) -> Result<Deregistered, ServiceError> {
-    if matches!(removal.wanted, RegistrationFilter::Session(session) if session != caller.session) {
+    if matches!(removal.filter, RegistrationFilter::Session(session) if session != caller.session) {
         node.access().permit_at(caller.session, &caller.authority, "/", Right::Operate)?;
     }
 
     let mut view = node.read(Consistency::Linearizable, Zxid(0)).await?;
     removal.resolve_services(&view.tree)?;
-    if let RegistrationFilter::Session(session) = removal.wanted {
-        check_endable(&view.tree, caller, session)?;
+    if let RegistrationFilter::Session(session) = removal.filter {
+        check_may_close(&view.tree, caller, session)?;
     }
 
     let mut response = Deregistered { zxid: view.tree.zxid().0, ..Deregistered::default() };
@@ -220,7 +223,7 @@ async fn selected(
         if removal.dry_run {
             permitted?;
             let paths: Vec<_> = candidates.into_iter().map(|(path, _)| path).collect();
-            return Ok(trial(&view.tree, caller, &paths, &tombstones));
+            return Ok(dry_run_response(&view.tree, caller, &paths, &tombstones));
         }
 
         let is_finished = round > 0 && candidates.is_empty();
@@ -244,8 +247,9 @@ async fn selected(
         // Our own error suggests the missing grants. Blocking requires a different permission, so
         // in that case keep the node's error, which names it.
         let denial = permitted.err().filter(|_| removal.block.is_none());
-        let explain =
-            |err: ServiceError| denial.clone().filter(|_| err.is(Code::NoAuth)).unwrap_or(err);
+        let explain = |err: ServiceError| {
+            denial.clone().filter(|_| err.has_code(Code::NoAuth)).unwrap_or(err)
+        };
         let outcome = node.submit(request).await.map_err(|error| explain(error.into()))?;
         view.tree = node.local();
 
@@ -253,26 +257,26 @@ async fn selected(
             Ok(Reply::Multi(mut replies)) => match replies.pop() {
                 Some(Reply::Deregistered { paths }) => {
                     response.zxid = outcome.zxid.0;
-                    response.removed.extend(texts(&paths));
-                    response.tombstones.extend(texts(&tombstones));
+                    response.removed.extend(path_strings(&paths));
+                    response.tombstones.extend(path_strings(&tombstones));
                     if removal.block.is_none() && is_last {
                         break;
                     }
-                    if response.removed.len() >= REMOVED_AT_ONCE_MAX {
+                    if response.removed.len() >= REMOVED_PER_REQUEST_MAX {
                         return Ok(response);
                     }
                 }
-                _ => return Err(write::other_kind(outcome.zxid)),
+                _ => return Err(write::idempotency_key_mismatch(outcome.zxid)),
             },
-            Ok(_) => return Err(write::other_kind(outcome.zxid)),
+            Ok(_) => return Err(write::idempotency_key_mismatch(outcome.zxid)),
             // Another client has created or deleted the same tombstone, so try again.
             Err(failure) if matches!(failure.code, Code::NoNode | Code::NodeExists) => {
                 if round + 1 == ROUNDS_MAX {
-                    return Err(others_interfere());
+                    return Err(contention_error());
                 }
             }
             Err(failure) => {
-                return Err(explain(ServiceError::code(failure.code)).at(outcome.zxid));
+                return Err(explain(ServiceError::from_code(failure.code)).with_zxid(outcome.zxid));
             }
         }
     }
@@ -280,13 +284,13 @@ async fn selected(
     response.tombstones.sort();
     response.tombstones.dedup();
 
-    if let RegistrationFilter::Session(session) = removal.wanted {
+    if let RegistrationFilter::Session(session) = removal.filter {
         // If this request is a retry, the first attempt may already have closed the session.
-        let (ended, _) = end_others(node, caller, &[session], Which::All).await?;
+        let (ended, _) = close_other_sessions(node, caller, &[session], SessionFilter::All).await?;
         response.session_closed = !ended.is_empty();
     }
 
-    let target = &removal.wanted;
+    let target = &removal.filter;
     let reason = &removal.reason;
     let removed = response.removed.len();
     tracing::info!(

@@ -10,21 +10,21 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use roost_cluster::node::{
-    self, Consistency, DrainProgress, Draining, Leaving, Node, drain_of, on_behalf,
+    self, ActiveDrain, Consistency, DrainProgress, DrainRequest, Node, find_drain, on_behalf,
 };
 use roost_core::access::Right;
 use roost_core::api::{Deregistration, Drain, DrainMany, DrainedMany, NotDrained};
-use roost_core::identity::called;
+use roost_core::identity::client_display_name;
 use roost_core::limits::{DRAIN_MS_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, REASON_BYTES_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, ZnodePath, Zxid};
 
-use super::deregister::selected_by;
-use super::harm::{harm, unserved};
+use super::deregister::select_registrations;
+use super::harm::{removal_impact, unserved_services};
 use crate::services::{Caller, ServiceError, write};
 
 /// The interval between checks of a drain's progress.
-const ASK_INTERVAL: Duration = Duration::from_millis(50);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Drains an instance, which is listed as `draining` with a weight of 0 and removed at the
 /// deadline.
@@ -36,10 +36,10 @@ pub(crate) async fn drain(
     caller: &Caller,
     path: ZnodePath,
     body: Drain,
-) -> Result<(Draining, DrainProgress), ServiceError> {
+) -> Result<(ActiveDrain, DrainProgress), ServiceError> {
     let deadline_ms = body.deadline_ms;
     let until_deadline = deadline_ms.clamp(1, POLL_WAIT_MS_MAX);
-    let wait_ms = within("wait_ms", body.wait_ms.unwrap_or(until_deadline), POLL_WAIT_MS_MAX)?;
+    let wait_ms = check_range("wait_ms", body.wait_ms.unwrap_or(until_deadline), POLL_WAIT_MS_MAX)?;
     let wait_ms = match body.wait.to_ascii_lowercase().as_str() {
         "all_subscribers" => wait_ms.min(deadline_ms),
         "none" => 0,
@@ -49,39 +49,39 @@ pub(crate) async fn drain(
         }
     };
 
-    let draining = announce(node, caller, path, deadline_ms, body.reason).await?;
-    let progress = notified(node, &draining, wait_ms).await;
+    let draining = start_drain(node, caller, path, deadline_ms, body.reason).await?;
+    let progress = wait_until_notified(node, &draining, wait_ms).await;
     Ok((draining, progress))
 }
 
 /// Starts a drain like [`drain`], without waiting for subscribers to be notified.
-pub(super) async fn announce(
+pub(super) async fn start_drain(
     node: &Node,
     caller: &Caller,
     path: ZnodePath,
     deadline_ms: u64,
     reason: Option<String>,
-) -> Result<Draining, ServiceError> {
-    let deadline_ms = within("deadline_ms", deadline_ms, DRAIN_MS_MAX)?;
+) -> Result<ActiveDrain, ServiceError> {
+    let deadline_ms = check_range("deadline_ms", deadline_ms, DRAIN_MS_MAX)?;
     let reason = reason.unwrap_or_else(|| "leaving".to_owned());
     if reason.len() > REASON_BYTES_MAX {
         let message = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
         return Err(ServiceError::bad_arguments(message));
     }
 
-    let leaving = Leaving {
+    let leaving = DrainRequest {
         path,
         session: caller.session,
         authority: caller.authority.clone(),
         deadline_ms,
-        set_by: called(&caller.authority),
+        set_by: client_display_name(&caller.authority),
         reason,
     };
 
     let result = node.instances().drain(&leaving).await?;
     result.map_err(|code| match code {
-        Code::NoAuth => not_permitted(&node.local(), caller, &leaving.path),
-        code => ServiceError::because(code, describe_failure(code, &leaving.path)),
+        Code::NoAuth => steer_denied_error(&node.local(), caller, &leaving.path),
+        code => ServiceError::with_message(code, describe_failure(code, &leaving.path)),
     })
 }
 
@@ -100,7 +100,11 @@ fn describe_failure(code: Code, path: &ZnodePath) -> String {
 
 /// Waits until all subscribers have been notified of a drain, or for `wait_ms` at most, and returns
 /// the progress.
-pub(crate) async fn notified(node: &Node, draining: &Draining, wait_ms: u64) -> DrainProgress {
+pub(crate) async fn wait_until_notified(
+    node: &Node,
+    draining: &ActiveDrain,
+    wait_ms: u64,
+) -> DrainProgress {
     let deadline_us = node.now_micros() + wait_ms.min(POLL_ANSWERED_MS_MAX) * 1_000;
     loop {
         let progress = node.instances().drain_progress(draining).await;
@@ -109,12 +113,12 @@ pub(crate) async fn notified(node: &Node, draining: &Draining, wait_ms: u64) -> 
         if is_complete || remaining_us == 0 {
             return progress;
         }
-        tokio::time::sleep(ASK_INTERVAL.min(Duration::from_micros(remaining_us))).await;
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL.min(Duration::from_micros(remaining_us))).await;
     }
 }
 
 /// Checks that the request field `name` is between 1 and `max`.
-fn within(name: &str, value: u64, max: u64) -> Result<u64, ServiceError> {
+fn check_range(name: &str, value: u64, max: u64) -> Result<u64, ServiceError> {
     if (1..=max).contains(&value) {
         return Ok(value);
     }
@@ -122,7 +126,7 @@ fn within(name: &str, value: u64, max: u64) -> Result<u64, ServiceError> {
 }
 
 /// The number of drains that are started concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENT_DRAINS: usize = 16;
 
 /// Drains all selected instances. Each is drained separately, because some layouts cannot represent
 /// a draining instance. `namespace` applies to `body.services`.
@@ -147,7 +151,7 @@ pub(crate) async fn drain_many(
             // Select the same registrations as a deregistration would.
             let selection =
                 Deregistration { ip, selector, services, pattern, ..Deregistration::default() };
-            selected_by(node, &caller, namespace, selection).await?
+            select_registrations(node, &caller, namespace, selection).await?
         }
     };
 
@@ -158,7 +162,7 @@ pub(crate) async fn drain_many(
     if paths.is_empty()
         && let Some(path) = denied.first()
     {
-        return Err(not_permitted(&tree, &caller, path));
+        return Err(steer_denied_error(&tree, &caller, path));
     }
 
     let not_drained = |path: &ZnodePath, cause: ServiceError| {
@@ -166,11 +170,12 @@ pub(crate) async fn drain_many(
         let message = cause.into_message();
         NotDrained { path, message }
     };
-    let refused = denied.iter().map(|path| not_drained(path, not_permitted(&tree, &caller, path)));
+    let refused =
+        denied.iter().map(|path| not_drained(path, steer_denied_error(&tree, &caller, path)));
     let mut response = DrainedMany {
         instances: Vec::new(),
         refused: refused.collect(),
-        unserved: unserved(&harm(&tree, &paths).harmed),
+        unserved: unserved_services(&removal_impact(&tree, &paths).harmed),
         dry_run,
         zxid: tree.zxid().0,
     };
@@ -179,10 +184,10 @@ pub(crate) async fn drain_many(
         return Ok(response);
     }
 
-    for batch in paths.chunks(AT_ONCE) {
+    for batch in paths.chunks(CONCURRENT_DRAINS) {
         let drains = batch
             .iter()
-            .map(|path| announce(node, &caller, path.clone(), deadline_ms, reason.clone()));
+            .map(|path| start_drain(node, &caller, path.clone(), deadline_ms, reason.clone()));
         for (path, drained) in batch.iter().zip(join_all(drains).await) {
             match drained {
                 Ok(draining) => {
@@ -204,19 +209,19 @@ fn may_drain(tree: &Tree, caller: &Caller, path: &ZnodePath) -> bool {
         || node::may_drain(tree, &caller.authority, path)
 }
 
-fn not_permitted(tree: &Tree, caller: &Caller, path: &ZnodePath) -> ServiceError {
+fn steer_denied_error(tree: &Tree, caller: &Caller, path: &ZnodePath) -> ServiceError {
     ServiceError::not_permitted(tree, &caller.authority, path.as_str(), Right::Steer)
 }
 
 /// Returns a warning if the instance at `path` is the last one of its service that receives
 /// traffic.
 pub(crate) fn drain_warning(tree: &Tree, path: &ZnodePath) -> Option<String> {
-    let service = unserved(&harm(tree, slice::from_ref(path)).harmed).pop()?;
-    Some(no_traffic(&service))
+    let service = unserved_services(&removal_impact(tree, slice::from_ref(path)).harmed).pop()?;
+    Some(no_traffic_warning(&service))
 }
 
 /// Formats the warning for a service that is left without traffic.
-pub(crate) fn no_traffic(service: &str) -> String {
+pub(crate) fn no_traffic_warning(service: &str) -> String {
     format!("no other instance of {service} gets traffic")
 }
 
@@ -232,16 +237,16 @@ pub(crate) async fn end_drain(
 ) -> Result<Zxid, ServiceError> {
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
     if !may_drain(&tree, &caller, path) {
-        return Err(not_permitted(&tree, &caller, path));
+        return Err(steer_denied_error(&tree, &caller, path));
     }
 
     let not_draining = || format!("{path} is not draining");
-    let (record, _) =
-        drain_of(&tree, path).ok_or_else(|| ServiceError::because(Code::NoNode, not_draining()))?;
+    let (record, _) = find_drain(&tree, path)
+        .ok_or_else(|| ServiceError::with_message(Code::NoNode, not_draining()))?;
 
     // The permission to drain does not cover writing system records, so the registry deletes the
     // record on the caller's behalf. The leader then reverts the drain's effects.
     caller.authority.push(on_behalf());
     let result = write::submit(node, caller, Op::Delete { path: record, version: None }).await;
-    result.map(|(_, zxid)| zxid).map_err(|err| err.explained(Code::NoNode, not_draining))
+    result.map(|(_, zxid)| zxid).map_err(|err| err.with_message_for(Code::NoNode, not_draining))
 }

@@ -13,11 +13,11 @@ use crate::services::{Caller, ServiceError, write};
 
 /// Which of the given sessions to close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum SessionFilter {
     /// All of the sessions.
     All,
     /// Only the unresponsive sessions. The caller confirms that their clients are dead.
-    Silent,
+    Unresponsive,
 }
 
 /// Closes `sessions`, skipping those that have already ended. Returns the sessions that were
@@ -25,22 +25,22 @@ pub(crate) enum Which {
 ///
 /// Fails with `no_auth`, without closing any session, unless the caller may delete all of their
 /// znodes.
-pub(crate) async fn end_others(
+pub(crate) async fn close_other_sessions(
     node: &Node,
     caller: &Caller,
     sessions: &[SessionId],
-    filter: Which,
+    filter: SessionFilter,
 ) -> Result<(Vec<SessionId>, Zxid), ServiceError> {
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
     for session in sessions {
-        check_endable(&tree, caller, *session)?;
+        check_may_close(&tree, caller, *session)?;
     }
 
     let (targets, term) = match filter {
-        Which::All => (sessions.to_vec(), None),
+        SessionFilter::All => (sessions.to_vec(), None),
         // A session may still be recorded as suspect even though it has just sent a request. Only
         // the leader knows for sure.
-        Which::Silent => {
+        SessionFilter::Unresponsive => {
             let silent = node.sessions().still_silent(sessions).await?;
             (silent.sessions, Some(silent.term))
         }
@@ -49,8 +49,8 @@ pub(crate) async fn end_others(
     let outcomes = join_all(targets.iter().map(|session| {
         let session = *session;
         let op = match filter {
-            Which::All => Op::CloseSession { session, unless_moved_from: None },
-            Which::Silent => {
+            SessionFilter::All => Op::CloseSession { session, unless_moved_from: None },
+            SessionFilter::Unresponsive => {
                 let unless_moved_from = tree.session(session).and_then(|record| record.owner());
                 Op::Expire { session, unless_moved_from, why: Silence::Confirmed, term }
             }
@@ -76,7 +76,7 @@ pub(crate) async fn end_others(
 /// Checks that the caller may close `session`, because it is the caller's own or the caller may
 /// delete all of its znodes. Fails with a `no_auth` error that does not reveal the session's
 /// znodes.
-pub(crate) fn check_endable(
+pub(crate) fn check_may_close(
     tree: &Tree,
     caller: &Caller,
     session: SessionId,
@@ -88,5 +88,5 @@ pub(crate) fn check_endable(
     let message =
         || format!("session {session} has znodes that you may not delete, so you cannot end it");
     write::check_deletable(tree, caller, tree.ephemerals(session))
-        .map_err(|err| err.explained(Code::NoAuth, message))
+        .map_err(|err| err.with_message_for(Code::NoAuth, message))
 }

@@ -10,14 +10,14 @@ use roost_core::api::{EmptiedService, HarmedService, full_name};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, NodeId, ZnodePath};
 
-use crate::services::discovery::view::is_admitted;
+use crate::services::discovery::view::may_subscribe_to_list;
 use crate::services::discovery::{Selection, ServiceView};
 
 /// The maximum number of instance IDs listed per service.
-const NAMED_MAX: usize = 5;
+const LISTED_IDS_MAX: usize = 5;
 
 /// What services would lose if some registrations were removed.
-pub(crate) struct Harm {
+pub(crate) struct Impact {
     /// The services that the registrations belong to. Only instances that receive traffic count, so
     /// a service may lose nothing.
     pub(crate) harmed: Vec<HarmedService>,
@@ -27,7 +27,7 @@ pub(crate) struct Harm {
 
 /// Computes the impact of removing the registrations in `leaving`, in any layout. Runs in
 /// O(instances of the affected services).
-pub(crate) fn harm(tree: &Tree, leaving: &[ZnodePath]) -> Harm {
+pub(crate) fn removal_impact(tree: &Tree, leaving: &[ZnodePath]) -> Impact {
     let leaving: BTreeSet<&ZnodePath> = leaving.iter().collect();
 
     // Count the instances that each service would lose.
@@ -53,7 +53,7 @@ pub(crate) fn harm(tree: &Tree, leaving: &[ZnodePath]) -> Harm {
         .into_keys()
         .filter_map(|(namespace, service)| traffic_loss(tree, namespace, service, &leaving))
         .collect();
-    Harm { harmed, emptied }
+    Impact { harmed, emptied }
 }
 
 /// Counts the entries in all instance lists of a service.
@@ -74,8 +74,8 @@ fn traffic_loss(
     leaving: &BTreeSet<&ZnodePath>,
 ) -> Option<HarmedService> {
     let authority = [on_behalf()];
-    let selection = Selection::of(&namespace, &service);
-    let instances = ServiceView::of(tree, &authority, selection).ok()?.instances().all;
+    let selection = Selection::new(&namespace, &service);
+    let instances = ServiceView::new(tree, &authority, selection).ok()?.instances().all;
 
     let serving = instances.iter().filter(|(main, _)| main.instance.wants_traffic());
     let (lost, left): (Vec<_>, Vec<_>) = serving.partition(|(main, others)| {
@@ -83,7 +83,7 @@ fn traffic_loss(
         registrations.any(|registered| leaving.contains(registered.path))
     });
 
-    let ids = lost.iter().take(NAMED_MAX).map(|(main, _)| main.path.name().to_owned());
+    let ids = lost.iter().take(LISTED_IDS_MAX).map(|(main, _)| main.path.name().to_owned());
     Some(HarmedService {
         ids: ids.collect(),
         instances: lost.len() as u64,
@@ -95,23 +95,24 @@ fn traffic_loss(
 
 /// Like `removal_impact`, but omits the services that the client may not see and those that lose no
 /// traffic.
-pub(crate) fn shown_harm(tree: &Tree, authority: &[AclId], leaving: &[ZnodePath]) -> Harm {
-    let Harm { mut harmed, mut emptied } = harm(tree, leaving);
+pub(crate) fn visible_impact(tree: &Tree, authority: &[AclId], leaving: &[ZnodePath]) -> Impact {
+    let Impact { mut harmed, mut emptied } = removal_impact(tree, leaving);
     let is_visible = |namespace: &str, service: &str| {
         let mut lists = tree.services().lists(namespace, service).iter();
         lists.any(|list| {
-            tree.readable(list.as_str(), authority).is_ok() && is_admitted(tree, authority, list)
+            tree.readable(list.as_str(), authority).is_ok()
+                && may_subscribe_to_list(tree, authority, list)
         })
     };
 
     harmed.retain(|entry| entry.instances > 0 && is_visible(&entry.namespace, &entry.service));
     emptied.retain(|entry| is_visible(&entry.namespace, &entry.service));
-    Harm { harmed, emptied }
+    Impact { harmed, emptied }
 }
 
 /// Returns the names of the services in `harmed` that are left without any instance that receives
 /// traffic.
-pub(crate) fn unserved(harmed: &[HarmedService]) -> Vec<String> {
+pub(crate) fn unserved_services(harmed: &[HarmedService]) -> Vec<String> {
     let unserved = harmed.iter().filter(|service| service.left == 0);
     unserved.map(|service| full_name(&service.namespace, &service.service)).collect()
 }
@@ -128,7 +129,7 @@ pub(crate) fn instances_below(tree: &Tree, path: &ZnodePath) -> Vec<ZnodePath> {
 
 /// Returns the ephemeral znodes of the clients that are connected to `node`. HTTP clients are not
 /// tied to any node. Runs in O(sessions).
-pub(crate) fn instances_through(tree: &Tree, node: NodeId) -> Vec<ZnodePath> {
+pub(crate) fn registrations_via_node(tree: &Tree, node: NodeId) -> Vec<ZnodePath> {
     let sessions = tree.sessions().filter(|(_, session)| {
         let owner = session.owner();
         owner.is_some_and(|owner| owner.node == node)
@@ -169,7 +170,7 @@ mod tests {
             ("/", &[all_of_web, db], &[three_of_web, one_of_db]),
             ("/none", &[], &[]),
         ] {
-            let harm = shown_harm(&tree, &[], &instances_below(&tree, &path(at)));
+            let harm = visible_impact(&tree, &[], &instances_below(&tree, &path(at)));
             let messages: Vec<String> = harm.harmed.iter().map(ToString::to_string).collect();
             assert_eq!(messages, expected, "{at}");
 

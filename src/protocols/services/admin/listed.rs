@@ -4,7 +4,7 @@
 use roost_cluster::node::on_behalf;
 use roost_core::access::Right;
 use roost_core::policy::Pattern;
-use roost_core::registry::{Category, LayoutKind, own_directory};
+use roost_core::registry::{Category, LayoutKind, native_directory};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{AclId, ZnodePath};
 
@@ -16,7 +16,7 @@ use crate::services::registration::provider_path;
 /// permissions. Runs in O(registrations of the service).
 pub(super) fn list_registrations(tree: &Tree, namespace: &str, service: &str) -> Vec<ZnodePath> {
     let authority = [on_behalf()];
-    let Ok(view) = ServiceView::of(tree, &authority, Selection::of(namespace, service)) else {
+    let Ok(view) = ServiceView::new(tree, &authority, Selection::new(namespace, service)) else {
         return Vec::new();
     };
 
@@ -62,7 +62,7 @@ pub(crate) fn find_instance(
         return Ok(native_path?);
     }
 
-    match find_in_lists(tree, authority, Selection::of(namespace, service), id) {
+    match find_in_lists(tree, authority, Selection::new(namespace, service), id) {
         Some(path) => Ok(path),
         None => Ok(native_path?),
     }
@@ -75,14 +75,14 @@ fn find_in_lists(
     id: &str,
 ) -> Option<ZnodePath> {
     let registry = [on_behalf()];
-    let view = ServiceView::of(tree, &registry, selection).ok()?;
+    let view = ServiceView::new(tree, &registry, selection).ok()?;
 
     let mut found = Vec::new();
     for (list_path, list) in view.selection.lists(tree) {
         for name in [id.to_owned(), format!("={id}")] {
             let Ok(path) = list_path.child(&name) else { continue };
-            let may_know =
-                tree.is_found(&path, authority) || tree.may(authority, path.as_str(), Right::Steer);
+            let may_know = tree.is_discoverable(&path, authority)
+                || tree.may(authority, path.as_str(), Right::Steer);
             if may_know && has_id(&path, id) && view.registered_at(path.as_str()).is_some() {
                 found.push((list.layout.rank(), path));
             }
@@ -106,7 +106,7 @@ pub(crate) fn list_patterns(
 ) -> Result<Vec<Pattern>, ServiceError> {
     let mut directories = Vec::new();
     let mut empty_curator_directories = Vec::new();
-    for (path, list) in Selection::of(namespace, service).resolved(tree).lists(tree) {
+    for (path, list) in Selection::new(namespace, service).resolve(tree).lists(tree) {
         if !list.category.is_instances() {
             continue;
         }
@@ -122,7 +122,7 @@ pub(crate) fn list_patterns(
 
     // Without any instance, the layout is unknown.
     if directories.is_empty() {
-        directories.push(own_directory(namespace, service, "providers")?);
+        directories.push(native_directory(namespace, service, "providers")?);
         directories.append(&mut empty_curator_directories);
     }
 

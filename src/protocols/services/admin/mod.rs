@@ -24,9 +24,13 @@ pub(crate) mod restart;
 mod undo;
 
 pub(crate) use deregister::deregister_many;
-pub(crate) use drain::{drain, drain_many, drain_warning, end_drain, no_traffic, notified};
-pub(crate) use ending::{Which, check_endable, end_others};
-pub(crate) use harm::{Harm, instances_below, instances_through, shown_harm, unserved};
+pub(crate) use drain::{
+    drain, drain_many, drain_warning, end_drain, no_traffic_warning, wait_until_notified,
+};
+pub(crate) use ending::{SessionFilter, check_may_close, close_other_sessions};
+pub(crate) use harm::{
+    Impact, instances_below, registrations_via_node, unserved_services, visible_impact,
+};
 pub(crate) use listed::{find_instance, list_patterns};
-pub(crate) use overrides::{ending, set_status, set_values};
-pub(crate) use undo::{RestoreRequest, count_restorable, restore, role_of};
+pub(crate) use overrides::{instance_overrides, set_status, set_values};
+pub(crate) use undo::{RestoreRequest, count_restorable, deleted_znode_role, restore};

@@ -15,28 +15,29 @@ use tokio::time::timeout;
 
 use roost_cluster::node::Node;
 use roost_core::access::Right;
-use roost_core::identity::called;
-use roost_core::policy::{self, Kind, Mode, Overrides, Policy, Target, Terms};
+use roost_core::identity::client_display_name;
+use roost_core::policy::{self, Kind, Mode, Overrides, Policy, PolicySpec, Target};
 use roost_core::registry::{
-    Instance, LayoutKind, Protocol, WEIGHT_DEFAULT, instance, is_of_one_protocol, own_list_of,
+    Instance, LayoutKind, Protocol, WEIGHT_DEFAULT, is_protocol_specific_key, native_list_path,
+    parse_instance,
 };
 use roost_core::traffic::{Patched, pointer_to};
 use roost_core::tree::{Lifetime, Tree, permits};
 use roost_core::types::{
-    Code, CreateMode, Data, Op, Perms, SessionId, ZnodePath, bare_host, escaped, map_of,
-    normal_host,
+    Code, CreateMode, Data, Op, Perms, SessionId, ZnodePath, bare_host, escape_name, map_of,
+    normalize_host,
 };
 
-use crate::services::registration::declared;
+use crate::services::registration::declared_registration;
 use crate::services::{Caller, ServiceError, registration, write};
 
 /// How long to wait for an override to take effect on the instance.
-const PATIENCE: Duration = Duration::from_secs(3);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a weight and metadata override outlives a deregistered instance, in ms, in case it
 /// comes back. Nacos does the same.
-const WAIT_MS: u64 = 60_000;
+const VALUES_RETENTION_MS: u64 = 60_000;
 /// The name suffix of a weight and metadata override.
-const VALUES: &str = "@values";
+const VALUES_SUFFIX: &str = "@values";
 
 /// The name and target of an override for a single instance.
 struct Scope {
@@ -48,14 +49,14 @@ struct Scope {
 
 impl Scope {
     /// Creates a scope that covers only the registration at `path`.
-    fn alone(path: &ZnodePath) -> Scope {
-        let name = escaped(path.as_str()).to_string();
+    fn for_path(path: &ZnodePath) -> Scope {
+        let name = escape_name(path.as_str()).to_string();
         Scope { name, pattern: path.to_string(), address: None }
     }
 
     /// Creates a scope that covers the address in `data` within the service of `path`. Returns
     /// `None` unless `path` is a registration in the native layout.
-    fn of_address(tree: &Tree, path: &ZnodePath, data: Option<&[u8]>) -> Option<Scope> {
+    fn for_address(tree: &Tree, path: &ZnodePath, data: Option<&[u8]>) -> Option<Scope> {
         let service = path.parent()?.parent()?;
         if tree.layouts().list_at(path.parent_str()?)?.layout != LayoutKind::Roost {
             return None;
@@ -64,7 +65,7 @@ impl Scope {
         let claim = tree.layouts().claim(path.as_str(), data)?;
         let (host, port) = claim.addresses.first()?;
         let address = format!("{host}:{}", (*port)?);
-        let name = escaped(&format!("{service}/{address}")).to_string();
+        let name = escape_name(&format!("{service}/{address}")).to_string();
         Some(Scope { name, pattern: format!("{service}/**"), address: Some(address) })
     }
 
@@ -72,39 +73,42 @@ impl Scope {
     ///
     /// This is normally its address. If other registrations share both the address and the
     /// protocol, as containers on different machines can, it is just this registration.
-    fn of(tree: &Tree, path: &ZnodePath) -> Scope {
+    fn for_instance(tree: &Tree, path: &ZnodePath) -> Scope {
         let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
-        let Some(scope) = Scope::of_address(tree, path, data) else { return Scope::alone(path) };
+        let Some(scope) = Scope::for_address(tree, path, data) else {
+            return Scope::for_path(path);
+        };
 
-        let protocols: Vec<Protocol> = scope.registrations(tree).collect();
+        let protocols: Vec<Protocol> = scope.registered_protocols(tree).collect();
         let distinct: BTreeSet<&Protocol> = protocols.iter().collect();
-        if distinct.len() == protocols.len() { scope } else { Scope::alone(path) }
+        if distinct.len() == protocols.len() { scope } else { Scope::for_path(path) }
     }
 
     /// Iterates over the protocols of the native-layout registrations that have the scope's
     /// address.
-    fn registrations<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = Protocol> + 'a {
+    fn registered_protocols<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = Protocol> + 'a {
         let service = self.pattern.strip_suffix("/**").unwrap_or(&self.pattern);
-        let list = tree.get(&own_list_of(service));
+        let list = tree.get(&native_list_path(service));
         list.into_iter().flat_map(|list| list.children()).filter_map(move |path| {
-            let (instance, protocol) = registration(tree, path)?;
-            let address = format!("{}:{}", normal_host(bare_host(&instance.host)), instance.port);
+            let (instance, protocol) = read_registration(tree, path)?;
+            let address =
+                format!("{}:{}", normalize_host(bare_host(&instance.host)), instance.port);
             (Some(address) == self.address).then_some(protocol)
         })
     }
 
     /// Converts the scope to the one for the weight and metadata override.
-    fn of_values(mut self) -> Scope {
-        self.name += VALUES;
+    fn into_values_scope(mut self) -> Scope {
+        self.name += VALUES_SUFFIX;
         self
     }
 }
 
 /// Parses the instance at `path`, and returns it with the protocol through which it was registered.
-fn registration(tree: &Tree, path: &ZnodePath) -> Option<(Instance, Protocol)> {
+fn read_registration(tree: &Tree, path: &ZnodePath) -> Option<(Instance, Protocol)> {
     let list = tree.layouts().list_at(path.parent_str()?)?;
-    let parsed = instance(&list, path.name(), tree.get(path.as_str())?.bytes()).ok()?;
-    let protocol = Protocol::of(path.name(), &parsed.metadata);
+    let parsed = parse_instance(&list, path.name(), tree.get(path.as_str())?.bytes()).ok()?;
+    let protocol = Protocol::detect(path.name(), &parsed.metadata);
     Some((parsed, protocol))
 }
 
@@ -122,35 +126,35 @@ pub(crate) async fn set_status(
     registration::check_registered(node, caller, path, Some(status.is_some()), |_| true).await?;
     let Some((status, reason)) = status else { return clear_status(node, caller, path).await };
 
-    let scope = Scope::of(&node.local(), path);
-    permit(node, caller, path, &scope.name)?;
+    let scope = Scope::for_instance(&node.local(), path);
+    check_permission(node, caller, path, &scope.name)?;
 
-    let set_by = called(&caller.authority);
+    let set_by = client_display_name(&caller.authority);
     let fields = json!({ "status": status, "reason": reason, "set_by": set_by });
-    put(node, &caller.on_behalf(), &scope, fields).await?;
+    write_override(node, &caller.on_behalf(), &scope, fields).await?;
 
     let expected: BTreeMap<String, Value> = map_of([("/status".to_owned(), json!(status))]);
-    until(node, path, |patched| shows(patched, &scope.name, &expected)).await;
+    wait_for_patch(node, path, |patched| is_applied(patched, &scope.name, &expected)).await;
     Ok(())
 }
 
 async fn clear_status(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
     let tree = node.local();
-    let names = overrides_of(&tree, path)?;
-    let own_name = Scope::of(&tree, path).name;
+    let names = status_overrides(&tree, path)?;
+    let own_name = Scope::for_instance(&tree, path).name;
 
     // The registry deletes the override that this module created. Deleting any other requires the
     // caller's own permissions.
     for name in &names {
         if *name == own_name {
-            permit(node, caller, path, name)?;
-            delete(node, &caller.on_behalf(), name).await?;
+            check_permission(node, caller, path, name)?;
+            delete_override(node, &caller.on_behalf(), name).await?;
         } else {
-            delete(node, caller, name).await?;
+            delete_override(node, caller, name).await?;
         }
     }
 
-    until(node, path, |patched| !patched.by.values().any(|by| names.contains(by))).await;
+    wait_for_patch(node, path, |patched| !patched.by.values().any(|by| names.contains(by))).await;
     Ok(())
 }
 
@@ -168,15 +172,16 @@ pub(crate) async fn set_values(
     registration::check_registered(node, caller, path, None, |_| true).await?;
 
     let tree = node.local();
-    let scope = Scope::of(&tree, path).of_values();
+    let scope = Scope::for_instance(&tree, path).into_values_scope();
     let name = &scope.name;
-    let not_registered = || ServiceError::because(Code::NoNode, "the instance is not registered");
-    let registered = declared(&tree, path).ok_or_else(not_registered)?;
+    let not_registered =
+        || ServiceError::with_message(Code::NoNode, "the instance is not registered");
+    let registered = declared_registration(&tree, path).ok_or_else(not_registered)?;
 
     // Merge the new values into the existing override.
     let existing = tree.policies().get(Kind::Overrides, name).map(|policy| &policy.terms);
     let (old_weight, mut merged) = match existing {
-        Some(Terms::Overrides(Overrides { weight, labels, .. })) => (*weight, labels.clone()),
+        Some(PolicySpec::Overrides(Overrides { weight, labels, .. })) => (*weight, labels.clone()),
         _ => (None, BTreeMap::new()),
     };
     let weight = weight.or(old_weight);
@@ -185,19 +190,19 @@ pub(crate) async fn set_values(
     // Drop values that equal the registered ones, so that the provider can still change them later.
     let weight = weight.filter(|weight| *weight != registered.weight.unwrap_or(WEIGHT_DEFAULT));
     merged.retain(|key, value| {
-        registered.metadata.get(key) != Some(value) && !is_of_one_protocol(key)
+        registered.metadata.get(key) != Some(value) && !is_protocol_specific_key(key)
     });
 
     let registry = caller.on_behalf();
     if weight.is_none() && merged.is_empty() {
-        delete(node, &registry, name).await?;
-        until(node, path, |patched| !patched.by.values().any(|by| by == name)).await;
+        delete_override(node, &registry, name).await?;
+        wait_for_patch(node, path, |patched| !patched.by.values().any(|by| by == name)).await;
         return Ok(());
     }
 
     let mut expected: BTreeMap<String, Value> =
         map_of(merged.iter().map(|(key, value)| (pointer_to("/metadata", key), json!(value))));
-    let set_by = called(&caller.authority);
+    let set_by = client_display_name(&caller.authority);
     let reason = "set by a client of the registry";
     let mut fields = json!({ "labels": merged, "reason": reason, "set_by": set_by });
     if let Some(weight) = weight {
@@ -205,79 +210,91 @@ pub(crate) async fn set_values(
         expected.insert("/weight".to_owned(), json!(weight));
     }
 
-    put(node, &registry, &scope, fields).await?;
-    until(node, path, |patched| shows(patched, name, &expected)).await;
+    write_override(node, &registry, &scope, fields).await?;
+    wait_for_patch(node, path, |patched| is_applied(patched, name, &expected)).await;
     Ok(())
 }
 
 /// The overrides that are tied to an instance's lifetime, and end with its last registration.
-pub(crate) struct Ending(Vec<Scope>);
+pub(crate) struct InstanceOverrides(Vec<Scope>);
 
 /// Finds the existing overrides of the instance registered at `path` with `data`. Overrides created
 /// with `roost override` are not included, because they also apply to later registrations.
-pub(crate) fn ending(tree: &Tree, path: &ZnodePath, data: Option<&[u8]>) -> Ending {
-    let scopes = [Some(Scope::alone(path)), Scope::of_address(tree, path, data)].into_iter();
-    let exists = |name: &str| at(name).is_ok_and(|path| tree.get(path.as_str()).is_some());
-    let is_used = |scope: &Scope| exists(&scope.name) || exists(&format!("{}{VALUES}", scope.name));
-    Ending(scopes.flatten().filter(is_used).collect())
+pub(crate) fn instance_overrides(
+    tree: &Tree,
+    path: &ZnodePath,
+    data: Option<&[u8]>,
+) -> InstanceOverrides {
+    let scopes = [Some(Scope::for_path(path)), Scope::for_address(tree, path, data)].into_iter();
+    let exists =
+        |name: &str| override_path(name).is_ok_and(|path| tree.get(path.as_str()).is_some());
+    let is_used =
+        |scope: &Scope| exists(&scope.name) || exists(&format!("{}{VALUES_SUFFIX}", scope.name));
+    InstanceOverrides(scopes.flatten().filter(is_used).collect())
 }
 
-impl Ending {
+impl InstanceOverrides {
     /// Cleans up after a deregistration. If no registration of the instance is left, its status
     /// override is deleted, and its weight and metadata override is kept for a while in case it
     /// comes back.
-    pub(crate) async fn leave(self, node: &Node, caller: &Caller) {
+    pub(crate) async fn after_deregister(self, node: &Node, caller: &Caller) {
         for scope in self.0 {
-            if scope.registrations(&node.local()).next().is_none() {
-                forget(node, caller, &scope.name).await;
-                keep(node, caller, &scope.of_values().name, CreateMode::Ttl(WAIT_MS)).await;
+            if scope.registered_protocols(&node.local()).next().is_none() {
+                discard(node, caller, &scope.name).await;
+                set_lifetime(
+                    node,
+                    caller,
+                    &scope.into_values_scope().name,
+                    CreateMode::Ttl(VALUES_RETENTION_MS),
+                )
+                .await;
             }
         }
     }
 
     /// Prepares for a new registration. An override that was kept for the instance's return becomes
     /// permanent again, and overrides left behind by an expired instance are deleted.
-    pub(crate) async fn give_way(self, node: &Node, caller: &Caller) {
+    pub(crate) async fn before_register(self, node: &Node, caller: &Caller) {
         for scope in self.0 {
             let tree = node.local();
-            if scope.registrations(&tree).next().is_some() {
+            if scope.registered_protocols(&tree).next().is_some() {
                 continue;
             }
 
-            forget(node, caller, &scope.name).await;
-            let name = scope.of_values().name;
-            let znode = at(&name).ok().and_then(|path| tree.get(path.as_str()));
+            discard(node, caller, &scope.name).await;
+            let name = scope.into_values_scope().name;
+            let znode = override_path(&name).ok().and_then(|path| tree.get(path.as_str()));
             if znode.is_some_and(|znode| matches!(znode.lifetime(), Lifetime::Ttl { .. })) {
-                keep(node, caller, &name, CreateMode::Persistent).await;
+                set_lifetime(node, caller, &name, CreateMode::Persistent).await;
             } else {
-                forget(node, caller, &name).await;
+                discard(node, caller, &name).await;
             }
         }
     }
 }
 
 /// Recreates the override `name` with a different lifetime, if it exists.
-async fn keep(node: &Node, caller: &Caller, name: &str, mode: CreateMode) {
+async fn set_lifetime(node: &Node, caller: &Caller, name: &str, mode: CreateMode) {
     let tree = node.local();
-    let Ok(path) = at(name) else { return };
+    let Ok(path) = override_path(name) else { return };
     let Some(data) = tree.get(path.as_str()).and_then(|znode| znode.data().cloned()) else {
         return;
     };
 
     let op = Op::Multi(tree.replace_ops(&path, data, mode));
-    note_failure(name, write::submit(node, caller.on_behalf(), op).await.map(drop));
+    log_failure(name, write::submit(node, caller.on_behalf(), op).await.map(drop));
 }
 
 /// Deletes the override `name` if it exists. Failures are only logged.
-async fn forget(node: &Node, caller: &Caller, name: &str) {
-    let exists = at(name).is_ok_and(|path| node.local().get(path.as_str()).is_some());
+async fn discard(node: &Node, caller: &Caller, name: &str) {
+    let exists = override_path(name).is_ok_and(|path| node.local().get(path.as_str()).is_some());
     if exists {
         // The registry deletes the override itself, so the client needs no permission on overrides.
-        note_failure(name, delete(node, &caller.on_behalf(), name).await);
+        log_failure(name, delete_override(node, &caller.on_behalf(), name).await);
     }
 }
 
-fn note_failure(name: &str, result: Result<(), ServiceError>) {
+fn log_failure(name: &str, result: Result<(), ServiceError>) {
     if let Err(err) = result {
         let why = err.into_message();
         tracing::debug!(name, why, "cannot keep or end the override of an instance");
@@ -289,9 +306,14 @@ fn note_failure(name: &str, result: Result<(), ServiceError>) {
 ///
 /// The registry then writes the override on the caller's behalf, because its pattern covers the
 /// whole service.
-fn permit(node: &Node, caller: &Caller, path: &ZnodePath, name: &str) -> Result<(), ServiceError> {
+fn check_permission(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+    name: &str,
+) -> Result<(), ServiceError> {
     let authority = &caller.authority;
-    let target = at(name)?;
+    let target = override_path(name)?;
     let tree = node.local();
     node.access().permit_at(SessionId::NONE, authority, path.as_str(), Right::Steer)?;
 
@@ -301,15 +323,15 @@ fn permit(node: &Node, caller: &Caller, path: &ZnodePath, name: &str) -> Result<
         let perms = if path == target.as_str() { Perms::WRITE } else { Perms::CREATE };
         permits(znode.acl(), authority, perms)
     });
-    if is_permitted { Ok(()) } else { Err(ServiceError::code(Code::NoAuth)) }
+    if is_permitted { Ok(()) } else { Err(ServiceError::from_code(Code::NoAuth)) }
 }
 
-fn at(name: &str) -> Result<ZnodePath, ServiceError> {
-    Ok(ZnodePath::parse(&policy::path_of(Kind::Overrides, name))?)
+fn override_path(name: &str) -> Result<ZnodePath, ServiceError> {
+    Ok(ZnodePath::parse(&policy::policy_path(Kind::Overrides, name))?)
 }
 
 /// Creates or replaces the override for `scope`, with the kind-specific `fields`.
-async fn put(
+async fn write_override(
     node: &Node,
     caller: &Caller,
     scope: &Scope,
@@ -325,22 +347,22 @@ async fn put(
     Policy::parse(Kind::Overrides, &data)
         .map_err(|err| ServiceError::bad_arguments(err.to_string()))?;
 
-    let path = at(&scope.name)?;
+    let path = override_path(&scope.name)?;
     write::change(node, caller, |tree| Ok(tree.put_ops(&path, Data::new(&data)))).await.map(drop)
 }
 
 /// Deletes the override `name`. A missing override is not an error.
-async fn delete(node: &Node, caller: &Caller, name: &str) -> Result<(), ServiceError> {
-    let op = Op::Delete { path: at(name)?, version: None };
-    match write::submit(node, caller.again(), op).await {
-        Err(err) if !err.is(Code::NoNode) => Err(err),
+async fn delete_override(node: &Node, caller: &Caller, name: &str) -> Result<(), ServiceError> {
+    let op = Op::Delete { path: override_path(name)?, version: None };
+    match write::submit(node, caller.for_next_request(), op).await {
+        Err(err) if !err.has_code(Code::NoNode) => Err(err),
         _ => Ok(()),
     }
 }
 
 /// Returns the names of the overrides that set the status of the instance at `path`. Fails if one
 /// of them also applies to other instances.
-fn overrides_of(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, ServiceError> {
+fn status_overrides(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, ServiceError> {
     let data = tree.get(path.as_str()).and_then(|znode| znode.data());
     let Some(claim) = tree.layouts().claim(path.as_str(), data.map(|data| &data[..])) else {
         return Ok(Vec::new());
@@ -348,7 +370,7 @@ fn overrides_of(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, ServiceErr
 
     let mut names = Vec::new();
     for (name, policy) in tree.policies().matching(Kind::Overrides, path.as_str()) {
-        let Terms::Overrides(overrides) = &policy.terms else { continue };
+        let PolicySpec::Overrides(overrides) = &policy.terms else { continue };
         let sets_status = policy.mode == Mode::Enforce
             && overrides.status.is_some()
             && overrides.target.selects(path.as_str(), &claim);
@@ -371,7 +393,7 @@ fn overrides_of(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, ServiceErr
 
 /// Returns whether each `expected` value of the override `name` has been applied, or is superseded
 /// by an override with higher precedence.
-fn shows(patched: &Patched, name: &str, expected: &BTreeMap<String, Value>) -> bool {
+fn is_applied(patched: &Patched, name: &str, expected: &BTreeMap<String, Value>) -> bool {
     expected.iter().all(|(pointer, value)| {
         let by = patched.by.get(pointer);
         by.is_some_and(|by| by != name || patched.shown.get(pointer) == Some(value))
@@ -380,7 +402,7 @@ fn shows(patched: &Patched, name: &str, expected: &BTreeMap<String, Value>) -> b
 
 /// Waits until the leader has patched the instance's data so that `is_done` holds, or until the
 /// timeout. Returns immediately for layouts that expose overrides elsewhere.
-async fn until(node: &Node, path: &ZnodePath, is_done: impl Fn(&Patched) -> bool) {
+async fn wait_for_patch(node: &Node, path: &ZnodePath, is_done: impl Fn(&Patched) -> bool) {
     let list = path.parent_str().unwrap_or_default();
     let is_roost =
         node.local().layouts().list_at(list).is_some_and(|list| list.layout == LayoutKind::Roost);
@@ -394,7 +416,7 @@ async fn until(node: &Node, path: &ZnodePath, is_done: impl Fn(&Patched) -> bool
         }
     };
 
-    if timeout(PATIENCE, wait).await.is_err() {
+    if timeout(APPLY_TIMEOUT, wait).await.is_err() {
         tracing::debug!(%path, "the leader has not applied an override yet");
     }
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use roost_core::api::Deregistration;
 use roost_core::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
 use roost_core::policy::{Pattern, Target};
-use roost_core::registry::own_directory;
+use roost_core::registry::native_directory;
 use roost_core::traffic::{TOMBSTONES, Tombstone};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
@@ -19,7 +19,7 @@ use super::listed::{
 use crate::services::ServiceError;
 
 /// Returns the path of the tombstone that blocks the registration at `path` from coming back.
-pub(super) fn tombstone(path: &ZnodePath) -> Result<ZnodePath, PathError> {
+pub(super) fn tombstone_path(path: &ZnodePath) -> Result<ZnodePath, PathError> {
     Tombstone::Path(path.clone()).path()
 }
 
@@ -53,7 +53,7 @@ impl Block {
         }
 
         let parent = ZnodePath::parse(TOMBSTONES)?;
-        let mut ops = tree.missing([&parent]);
+        let mut ops = tree.create_missing_ops([&parent]);
         let record = json!({
             "reason": self.reason,
             "set_at_ms": now_ms,
@@ -83,7 +83,7 @@ pub(super) enum RegistrationFilter {
 
 #[derive(Debug)]
 pub(super) struct RemovalRequest {
-    pub(super) wanted: RegistrationFilter,
+    pub(super) filter: RegistrationFilter,
     namespace: String,
     services: Vec<String>,
     /// The request's pattern, and the native directories of its services. Every registration that
@@ -119,7 +119,7 @@ impl RemovalRequest {
             // Also accept an IPv6 address in brackets without a port, as in a URL.
             let bare = ip.trim().strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
             let bare = bare.unwrap_or(ip.trim());
-            RegistrationFilter::Instances(Target::at(bare).ok_or_else(|| {
+            RegistrationFilter::Instances(Target::from_ip(bare).ok_or_else(|| {
                 ServiceError::bad_arguments(format!(
                     "ip is {ip:?}: expected an IP address, with or without a port"
                 ))
@@ -143,7 +143,7 @@ impl RemovalRequest {
 
         let reason = body.reason.unwrap_or_default();
         Ok(RemovalRequest {
-            wanted,
+            filter: wanted,
             namespace: namespace.to_owned(),
             services,
             patterns,
@@ -177,7 +177,7 @@ impl RemovalRequest {
             is_selected.then(|| (path.clone(), znode.stat().czxid))
         };
 
-        let mut found: Vec<_> = match &self.wanted {
+        let mut found: Vec<_> = match &self.filter {
             RegistrationFilter::Path(path) => select(path).into_iter().collect(),
             RegistrationFilter::Session(session) => {
                 tree.ephemerals(*session).filter_map(select).collect()
@@ -190,7 +190,7 @@ impl RemovalRequest {
             }
         };
 
-        let is_session = matches!(self.wanted, RegistrationFilter::Session(_));
+        let is_session = matches!(self.filter, RegistrationFilter::Session(_));
         if is_session && self.block.is_some() && found.len() > DEREGISTER_ZNODES_MAX {
             let message = format!(
                 "the session has {} registrations, and block_ms can block at most {DEREGISTER_ZNODES_MAX}: leave it out",
@@ -222,7 +222,7 @@ impl RemovalRequest {
             Some(pattern) => tree.selected_claim(path, znode, pattern),
             None => tree.instance_claim(path, znode),
         };
-        match &self.wanted {
+        match &self.filter {
             RegistrationFilter::Session(_) => true,
             RegistrationFilter::Path(_) => is_registration(tree, path, znode),
             RegistrationFilter::Id(id) if !has_id(path, id) => false,
@@ -244,7 +244,7 @@ impl RemovalRequest {
             return Ok(Vec::new());
         }
 
-        let paths = match &self.wanted {
+        let paths = match &self.filter {
             RegistrationFilter::Instances(Target::Address(host, port)) => {
                 let mut scopes: Vec<Pattern> = Vec::new();
                 for pattern in self.patterns.iter().chain(&self.service_patterns) {
@@ -264,8 +264,10 @@ impl RemovalRequest {
                     .collect::<Result<Vec<_>, _>>()?
             }
             // Block the path even if nothing is currently registered there.
-            RegistrationFilter::Path(path) => vec![tombstone(path)?],
-            _ => candidates.iter().map(|(path, _)| tombstone(path)).collect::<Result<_, _>>()?,
+            RegistrationFilter::Path(path) => vec![tombstone_path(path)?],
+            _ => {
+                candidates.iter().map(|(path, _)| tombstone_path(path)).collect::<Result<_, _>>()?
+            }
         };
         Ok(paths)
     }
@@ -298,7 +300,7 @@ fn parse_patterns(
 
     // Only other layouts, such as etcd's, allow a slash in the name of a service.
     for service in services.iter().filter(|service| !service.contains('/')) {
-        patterns.push(match_children(&own_directory(namespace, service, "providers")?)?);
+        patterns.push(match_children(&native_directory(namespace, service, "providers")?)?);
     }
     if let Some(pattern) = pattern {
         patterns.push(Pattern::parse(&pattern).map_err(ServiceError::bad_arguments)?);

@@ -11,13 +11,13 @@ pub(crate) struct Voter {
     pub(crate) node: NodeId,
     /// The number of log entries by which the voter lags behind the leader.
     pub(crate) lag: Option<u64>,
-    pub(crate) answers: bool,
+    pub(crate) is_reachable: bool,
 }
 
 impl Voter {
     /// Returns the reason that the voter cannot be counted on, if there is one.
-    fn flaw(&self) -> Option<String> {
-        let Voter { node, lag, answers } = self;
+    fn problem(&self) -> Option<String> {
+        let Voter { node, lag, is_reachable: answers } = self;
         if !answers {
             return Some(format!("node {node} does not answer"));
         }
@@ -34,7 +34,7 @@ impl Voter {
 /// the reason if it should not be restarted now.
 ///
 /// `obstacle` is the reason that the cluster is rejecting writes, if it is.
-pub(crate) fn remaining(
+pub(crate) fn check_restart(
     node: NodeId,
     voters: &[Voter],
     obstacle: Option<&str>,
@@ -49,7 +49,7 @@ pub(crate) fn remaining(
         return Ok("it has no vote".to_owned());
     }
 
-    let problems: Vec<String> = others.iter().filter_map(|voter| voter.flaw()).collect();
+    let problems: Vec<String> = others.iter().filter_map(|voter| voter.problem()).collect();
     let left = others.len() - problems.len();
     let majority = voters.len() / 2 + 1;
     if left >= majority {
@@ -66,34 +66,34 @@ mod tests {
     use super::*;
 
     fn voter(node: NodeId, lag: u64) -> Voter {
-        Voter { node, lag: Some(lag), answers: true }
+        Voter { node, lag: Some(lag), is_reachable: true }
     }
 
     #[test]
     fn node_can_restart_if_the_others_form_a_quorum() {
         let all = [voter(1, 0), voter(2, 3), voter(3, 0)];
-        assert_eq!(remaining(1, &all, None).unwrap(), "2 of 3 voters remain");
-        assert_eq!(remaining(9, &all, None).unwrap(), "it has no vote");
-        assert!(remaining(1, &all, Some("no leader")).unwrap_err().contains("no leader"));
+        assert_eq!(check_restart(1, &all, None).unwrap(), "2 of 3 voters remain");
+        assert_eq!(check_restart(9, &all, None).unwrap(), "it has no vote");
+        assert!(check_restart(1, &all, Some("no leader")).unwrap_err().contains("no leader"));
 
         let short = "0 of 1 voters would remain, and writes need 1";
-        assert_eq!(remaining(1, &all[..1], None).unwrap_err(), short);
+        assert_eq!(check_restart(1, &all[..1], None).unwrap_err(), short);
     }
 
     #[test]
     fn error_names_what_prevents_the_restart() {
-        let dead = Voter { answers: false, ..voter(2, 0) };
+        let dead = Voter { is_reachable: false, ..voter(2, 0) };
         let all = [voter(1, 0), dead, voter(3, 5_000)];
 
         assert_eq!(
-            remaining(1, &all, None).unwrap_err(),
+            check_restart(1, &all, None).unwrap_err(),
             "node 2 does not answer, node 3 is 5000 log entries behind, 0 of 3 voters would remain, and writes need 2"
         );
         assert!(
-            remaining(2, &all, None).unwrap_err().contains("node 3 is 5000 log entries behind")
+            check_restart(2, &all, None).unwrap_err().contains("node 3 is 5000 log entries behind")
         );
 
         let five = [voter(1, 0), voter(2, 0), voter(3, 0), voter(4, 0), voter(5, 5_000)];
-        assert_eq!(remaining(1, &five, None).unwrap(), "3 of 5 voters remain");
+        assert_eq!(check_restart(1, &five, None).unwrap(), "3 of 5 voters remain");
     }
 }

@@ -6,12 +6,12 @@ use subtle::ConstantTimeEq;
 use roost_cluster::fair_limit::ClientNetwork;
 use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
-use roost_core::identity::{Credentials, Peer, address_of, because, superuser};
+use roost_core::identity::{Credentials, Peer, client_address, reason_entry, superuser};
 use roost_core::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::types::{AclId, Code, Op, Password, SessionId, Txn, Zxid};
 use roost_core::watch::turn_of;
 
-use super::{Login, check_login, identify};
+use super::{Login, check_authenticated, identify};
 use crate::services::ServiceError;
 use crate::services::discovery::{Selection, view};
 
@@ -62,7 +62,7 @@ impl Caller {
     /// While authentication is optional, unknown tokens are ignored, because clients that migrate
     /// from another registry still send its tokens. Fails if the client must authenticate and has
     /// not, or if this node cannot verify the credentials.
-    pub(crate) async fn log_in(
+    pub(crate) async fn authenticate(
         node: &Node,
         peer: Option<&Peer>,
         credentials: Option<Credentials>,
@@ -73,27 +73,27 @@ impl Caller {
             Credentials::Password(_) => true,
         });
 
-        Caller::log_in_strictly(node, peer, credentials).await
+        Caller::authenticate_strictly(node, peer, credentials).await
     }
 
     /// Like `authenticate`, but always rejects an unknown token. This is for protocols whose
     /// clients have no tokens from another registry.
-    pub(crate) async fn log_in_strictly(
+    pub(crate) async fn authenticate_strictly(
         node: &Node,
         peer: Option<&Peer>,
         credentials: Option<Credentials>,
     ) -> Result<Caller, ServiceError> {
         let identified = identify(node, peer, credentials.clone()).await;
-        check_login(node, peer, &identified, None)?;
+        check_authenticated(node, peer, &identified, None)?;
         let authority = identified.0?;
 
-        node.access().note_poll(&authority);
+        node.access().record_poll(&authority);
         let login = Login::new(node, &authority, credentials.as_ref());
-        Ok(Caller { login, ..Caller::of(authority) })
+        Ok(Caller { login, ..Caller::new(authority) })
     }
 
     /// Creates a caller with the given identities and no session.
-    pub(crate) fn of(authority: Vec<AclId>) -> Caller {
+    pub(crate) fn new(authority: Vec<AclId>) -> Caller {
         Caller {
             authority,
             session: SessionId::NONE,
@@ -104,23 +104,23 @@ impl Caller {
 
     /// Checks that the client may read or subscribe to a service, which need not exist yet. A
     /// denial is recorded in the audit log.
-    pub(crate) fn admit(
+    pub(crate) fn authorize_service(
         &self,
         node: &Node,
         (namespace, service): (&str, &str),
         right: Right,
     ) -> Result<(), ServiceError> {
-        let selection = Selection::of(namespace, service);
-        view::admit_follower(node, self, &node.local(), &selection, right)
+        let selection = Selection::new(namespace, service);
+        view::authorize_subscriber(node, self, &node.local(), &selection, right)
     }
 
     /// Returns the client network that the caller counts against for per-address limits.
-    pub(crate) fn site(&self) -> ClientNetwork {
-        ClientNetwork::named(address_of(&self.authority))
+    pub(crate) fn client_network(&self) -> ClientNetwork {
+        ClientNetwork::parse_lossy(client_address(&self.authority))
     }
 
     /// Returns the request's session. Fails if it has none.
-    pub(crate) fn need_session(&self) -> Result<SessionId, ServiceError> {
+    pub(crate) fn require_session(&self) -> Result<SessionId, ServiceError> {
         if self.session.is_none() {
             return Err(ServiceError::bad_arguments(
                 "this request needs a session: open one with POST /v1/sessions, and send its token as Roost-Session",
@@ -130,20 +130,20 @@ impl Caller {
     }
 
     /// Returns the same client for a follow-up request, without the idempotency key.
-    pub(crate) fn again(&self) -> Caller {
-        Caller { session: self.session, ..Caller::of(self.authority.clone()) }
+    pub(crate) fn for_next_request(&self) -> Caller {
+        Caller { session: self.session, ..Caller::new(self.authority.clone()) }
     }
 
     /// Returns a caller with superuser rights, for a change that the registry makes on this
     /// caller's behalf after checking its permissions.
     pub(crate) fn on_behalf(&self) -> Caller {
-        let mut registry = self.again();
+        let mut registry = self.for_next_request();
         registry.authority.push(superuser());
         registry
     }
 
     /// Attaches the `reason` for the request, for the audit log. Fails if it is too long.
-    pub(crate) fn saying(mut self, reason: Option<&str>) -> Result<Caller, ServiceError> {
+    pub(crate) fn with_reason(mut self, reason: Option<&str>) -> Result<Caller, ServiceError> {
         let reason = reason.unwrap_or_default();
         if reason.len() > REASON_BYTES_MAX {
             let message = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
@@ -151,7 +151,7 @@ impl Caller {
         }
 
         if !reason.trim().is_empty() {
-            self.authority.push(because(reason));
+            self.authority.push(reason_entry(reason));
         }
         Ok(self)
     }
@@ -160,7 +160,7 @@ impl Caller {
     /// the session or address, so that it stays the same after a reconnect.
     pub(crate) fn turn(&self) -> u64 {
         if self.session.is_none() {
-            turn_of(address_of(&self.authority).as_bytes())
+            turn_of(client_address(&self.authority).as_bytes())
         } else {
             turn_of(&self.session.0.to_le_bytes())
         }
@@ -176,7 +176,7 @@ impl Caller {
         Txn {
             idempotency_key: key.map(|key| match attempt {
                 0 => key.clone(),
-                _ => format!("{key}{ATTEMPT_MARK}{attempt}"),
+                _ => format!("{key}{ATTEMPT_SEPARATOR}{attempt}"),
             }),
             ..Txn::new(self.session, self.authority.clone(), op)
         }
@@ -185,13 +185,13 @@ impl Caller {
 
 /// Separates a client's idempotency key from the attempt number. A header cannot contain this
 /// character, so a client's key can never collide with a later attempt of another key.
-const ATTEMPT_MARK: char = '\u{1}';
+const ATTEMPT_SEPARATOR: char = '\u{1}';
 /// The bytes reserved for the separator and the attempt number.
 const ATTEMPT_SUFFIX_BYTES: usize = 2;
 
 /// Validates a client's idempotency key. Fails if it is empty or too long. `field` is the name to
 /// use in the error.
-pub(crate) fn checked_key(key: &str, field: &str) -> Result<String, ServiceError> {
+pub(crate) fn validate_idempotency_key(key: &str, field: &str) -> Result<String, ServiceError> {
     let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
     if key.is_empty() || key.len() > max {
         return Err(ServiceError::bad_arguments(format!(
@@ -204,13 +204,18 @@ pub(crate) fn checked_key(key: &str, field: &str) -> Result<String, ServiceError
 
 /// Verifies the caller's session token, records a heartbeat, and returns the session. `field` is
 /// the name to use in errors.
-pub(crate) async fn prove(node: &Node, text: &str, field: &str) -> Result<SessionId, ServiceError> {
-    let session = verify(node, text, field).await?;
-    let session = session.map_err(|zxid| ServiceError::code(Code::SessionExpired).at(zxid))?;
+pub(crate) async fn authenticate_session(
+    node: &Node,
+    text: &str,
+    field: &str,
+) -> Result<SessionId, ServiceError> {
+    let session = verify_session_token(node, text, field).await?;
+    let session =
+        session.map_err(|zxid| ServiceError::from_code(Code::SessionExpired).with_zxid(zxid))?;
 
     // These clients do not report the last zxid that they have seen.
-    if node.sessions().end_unless_current(session, None).await? {
-        return Err(ServiceError::code(Code::SessionExpired).at(node.local().zxid()));
+    if node.sessions().close_unless_current(session, None).await? {
+        return Err(ServiceError::from_code(Code::SessionExpired).with_zxid(node.local().zxid()));
     }
 
     node.sessions().touch(session);
@@ -222,13 +227,13 @@ pub(crate) async fn prove(node: &Node, text: &str, field: &str) -> Result<Sessio
 ///
 /// If this node does not know the session, another node may have just opened it, which only a
 /// linearizable read can rule out.
-pub(crate) async fn verify(
+pub(crate) async fn verify_session_token(
     node: &Node,
     text: &str,
     field: &str,
 ) -> Result<Result<SessionId, Zxid>, ServiceError> {
     let invalid = || {
-        ServiceError::because(
+        ServiceError::with_message(
             Code::AuthFailed,
             format!("{field} is not a valid token of a session"),
         )
@@ -281,9 +286,11 @@ mod tests {
     #[test]
     fn idempotency_key_reserves_space_for_the_attempt_number() {
         let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
-        assert!(checked_key(&"k".repeat(max), "the key").is_ok());
+        assert!(validate_idempotency_key(&"k".repeat(max), "the key").is_ok());
         for bad in [String::new(), "k".repeat(max + 1)] {
-            assert!(checked_key(&bad, "the key").unwrap_err().is(Code::BadArguments));
+            assert!(
+                validate_idempotency_key(&bad, "the key").unwrap_err().has_code(Code::BadArguments)
+            );
         }
     }
 }

@@ -47,18 +47,18 @@ pub(crate) async fn identify(
     let address = peer.map_or("", |peer| &peer.address);
     // Box the future, so that the majority of requests, which have no credentials, use little
     // memory.
-    Identified(Box::pin(log_in(node, address, authority, credentials)).await)
+    Identified(Box::pin(verify_credentials(node, address, authority, credentials)).await)
 }
 
 /// Verifies `credentials`, and adds the identities that they establish to the connection's
 /// `authority`.
-async fn log_in(
+async fn verify_credentials(
     node: &Node,
     address: &str,
     mut authority: Vec<AclId>,
     credentials: Credentials,
 ) -> Result<Vec<AclId>, ServiceError> {
-    let auth_failed = |message: &'static str| ServiceError::because(Code::AuthFailed, message);
+    let auth_failed = |message: &'static str| ServiceError::with_message(Code::AuthFailed, message);
     let user = match credentials {
         // A node that has not joined a cluster knows no users, and only serves requests that need
         // no authentication.
@@ -68,7 +68,7 @@ async fn log_in(
             Some(user.ok_or_else(|| auth_failed("the token is wrong, has expired or was revoked"))?)
         }
         Credentials::Password(text) => {
-            let identities = identity::of_password(&text, node.access().super_digest());
+            let identities = identity::password_identities(&text, node.access().super_digest());
             let identities =
                 identities.map_err(|_| auth_failed("the name and password are too long"))?;
             let is_super = identity::is_super(&identities);
@@ -77,7 +77,7 @@ async fn log_in(
 
             // A member that has no state yet, for example after a restore, does not know its users.
             if node.cluster_id().is_some() && !is_super {
-                node.present()?;
+                node.read_stale()?;
             }
 
             let user_version = || node.local().access().user(name).map(|user| user.changed);
@@ -90,7 +90,7 @@ async fn log_in(
             // Any other name and password is just an identity for ACLs, as in ZooKeeper. Wrong
             // guesses at the superuser's password are throttled like those at a user's.
             let is_super_name =
-                node.access().super_digest().is_some_and(|digest| digest.is_of(name));
+                node.access().super_digest().is_some_and(|digest| digest.has_name(name));
             let mut is_user = !is_super
                 && (is_required
                     || known_version.is_some()
@@ -119,8 +119,8 @@ async fn log_in(
 }
 
 /// Returns the error for a client that must authenticate and has not.
-pub(crate) fn no_login() -> ServiceError {
-    ServiceError::because(
+pub(crate) fn authentication_required_error() -> ServiceError {
+    ServiceError::with_message(
         Code::AuthFailed,
         "this cluster requires a login: send a name and password, a token or a client certificate (`roost` reads ROOST_AUTH)",
     )
@@ -131,7 +131,7 @@ pub(crate) fn no_login() -> ServiceError {
 ///
 /// `needed` is the permission on `/` that a request about the whole node or cluster requires.
 /// Permissions on other paths are checked where they are used.
-pub(crate) fn check_login(
+pub(crate) fn check_authenticated(
     node: &Node,
     peer: Option<&Peer>,
     identified: &Identified,
@@ -150,7 +150,7 @@ pub(crate) fn check_login(
 
         // Nobody else can do anything before the cluster exists.
         if needed == Some(Right::Administer) {
-            return Err(ServiceError::because(
+            return Err(ServiceError::with_message(
                 Code::AuthFailed,
                 "this node belongs to no cluster yet, so the only login is the administrator in its configuration (access.administrator), with \
          the password that `roost prepare` has written. A restore brings back the present passwords. On the machine of the node, root \
@@ -161,7 +161,7 @@ pub(crate) fn check_login(
     }
 
     let authority = identified.authority()?;
-    let is_authenticated = access.knows(authority);
+    let is_authenticated = access.is_authenticated(authority);
     let result = match needed {
         Some(right) => node.access().permit_at(SessionId::NONE, authority, "/", right),
         _ if is_authenticated || access.may_anywhere(authority, Right::Read) => Ok(()),
@@ -171,8 +171,8 @@ pub(crate) fn check_login(
     match result {
         Err(_) if !is_authenticated => {
             let address = peer.map_or("", |peer| &peer.address);
-            node.access().refuse_login(address, "the client has not logged in");
-            Err(no_login())
+            node.access().record_login_rejection(address, "the client has not logged in");
+            Err(authentication_required_error())
         }
         result => Ok(result?),
     }
@@ -202,7 +202,7 @@ impl Caller {
     ) -> Result<Option<String>, ServiceError> {
         let Some((user, _)) = &self.login.user else {
             let is_required = node.local().access().are_logins_required();
-            return if is_required { Err(no_login()) } else { Ok(None) };
+            return if is_required { Err(authentication_required_error()) } else { Ok(None) };
         };
 
         let issued = node.access().new_token();

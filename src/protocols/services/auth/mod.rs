@@ -8,5 +8,9 @@
 mod caller;
 mod credentials;
 
-pub(crate) use caller::{Caller, Token, checked_key, prove, verify};
-pub(crate) use credentials::{Identified, Login, check_login, identify, no_login};
+pub(crate) use caller::{
+    Caller, Token, authenticate_session, validate_idempotency_key, verify_session_token,
+};
+pub(crate) use credentials::{
+    Identified, Login, authentication_required_error, check_authenticated, identify,
+};

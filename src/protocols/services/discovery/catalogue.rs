@@ -28,7 +28,7 @@ use crate::services::ServiceError;
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// The interval between background refreshes. Requests do not wait for it, because they refresh the
 /// index themselves.
-const PAUSE: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The services, as the projection `B` presents them to a protocol's clients.
 pub(crate) struct Catalogue<B: Projection>(Arc<Inner<B>>);
@@ -40,7 +40,7 @@ struct Inner<B: Projection> {
     names: Mutex<Option<Names>>,
     /// The background task that keeps the catalogue in sync with the tree. It starts with the first
     /// request.
-    following: OnceLock<AbortOnDropHandle<()>>,
+    refresh_task: OnceLock<AbortOnDropHandle<()>>,
 }
 
 /// The clients that have the same view of a namespace, and therefore share an index.
@@ -48,15 +48,15 @@ struct ClientGroup<B: Projection> {
     namespace: Arc<str>,
     visibility: Visibility,
     /// The time of the group's last request.
-    asked: Instant,
+    last_used: Instant,
     /// The number of registrations in the group's index.
     size: Arc<AtomicUsize>,
     /// The group's index. Clients that subscribe to all services hold a weak reference to it, which
     /// keeps the group from being evicted as idle.
-    seen: Arc<tokio::sync::Mutex<ServiceIndex<B>>>,
+    index: Arc<tokio::sync::Mutex<ServiceIndex<B>>>,
 }
 
-type Guard<B> = OwnedMutexGuard<ServiceIndex<B>>;
+type IndexGuard<B> = OwnedMutexGuard<ServiceIndex<B>>;
 
 impl<B: Projection> Catalogue<B> {
     pub(crate) fn new(node: Node) -> Catalogue<B> {
@@ -64,7 +64,7 @@ impl<B: Projection> Catalogue<B> {
             node,
             groups: Mutex::default(),
             names: Mutex::default(),
-            following: OnceLock::new(),
+            refresh_task: OnceLock::new(),
         }))
     }
 
@@ -80,14 +80,14 @@ impl<B: Projection> Catalogue<B> {
         if self.0.node.local().services().named(namespace, "", "").next().is_none() {
             return Ok(None);
         }
-        self.seen(authority, namespace).await.service(name)
+        self.lock_index(authority, namespace).await.service(name)
     }
 
     /// Returns all services of `namespace` in this node's latest state. The first call parses every
     /// instance.
-    pub(crate) async fn all(&self, authority: &[AclId], namespace: &str) -> Guard<B> {
-        let mut index = self.seen(authority, namespace).await;
-        index.read_all();
+    pub(crate) async fn all(&self, authority: &[AclId], namespace: &str) -> IndexGuard<B> {
+        let mut index = self.lock_index(authority, namespace).await;
+        index.load_all();
         index
     }
 
@@ -98,8 +98,8 @@ impl<B: Projection> Catalogue<B> {
 
     /// Returns the services in the default namespace whose name equals `name`, ignoring case, and
     /// that the client can see in the service list.
-    pub(crate) fn spelled_like(&self, authority: &[AclId], name: &str) -> Vec<Arc<str>> {
-        let mut names = self.with_names(|names| names.like(name));
+    pub(crate) fn find_ignoring_case(&self, authority: &[AclId], name: &str) -> Vec<Arc<str>> {
+        let mut names = self.with_names(|names| names.find_ignoring_case(name));
         let tree = self.0.node.local();
         names.retain(|name| is_listed::<B>(&tree, authority, "", name));
         names
@@ -107,31 +107,31 @@ impl<B: Projection> Catalogue<B> {
 
     /// Returns whether the name of any service in the default namespace ends with a dot followed by
     /// `name`, ignoring case.
-    pub(crate) fn is_end_of_names(&self, name: &str) -> bool {
-        self.with_names(|names| names.has_below(name))
+    pub(crate) fn is_name_suffix(&self, name: &str) -> bool {
+        self.with_names(|names| names.has_suffix(name))
     }
 
     fn with_names<T>(&self, find: impl FnOnce(&Names) -> T) -> T {
-        self.begin();
+        self.start_refresh_task();
 
         let mut names = self.0.names.lock();
         let names = names.get_or_insert_default();
-        names.follow(self.0.node.local().services());
+        names.update(self.0.node.local().services());
         find(names)
     }
 
     /// Starts the background refresh, unless it is already running. Without it, an idle index would
     /// keep an old version of the tree in memory.
-    fn begin(&self) {
-        self.0.following.get_or_init(|| {
+    fn start_refresh_task(&self) {
+        self.0.refresh_task.get_or_init(|| {
             let mut zxids = self.0.node.watching().zxids();
             let inner = Arc::downgrade(&self.0);
             let task = async move {
                 while zxids.next().await.is_some() {
                     let Some(catalogue) = inner.upgrade().map(Catalogue) else { return };
-                    catalogue.follow().await;
+                    catalogue.refresh().await;
                     drop(catalogue);
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(REFRESH_INTERVAL).await;
                 }
             };
 
@@ -141,38 +141,41 @@ impl<B: Projection> Catalogue<B> {
     }
 
     /// Brings all groups up to date with the latest state, and evicts idle ones.
-    async fn follow(&self) {
+    async fn refresh(&self) {
         let tree = self.0.node.local();
         if let Some(names) = &mut *self.0.names.lock() {
-            names.follow(tree.services());
+            names.update(tree.services());
         }
 
         let groups: Vec<_> = {
             let mut groups = self.0.groups.lock();
-            let latest = groups.iter().map(|group| group.asked).max();
+            let latest = groups.iter().map(|group| group.last_used).max();
             // Always keep the most recently used group, so that a client that rarely polls still
             // gets a fast response. Also keep each group that a stream subscribes to.
             groups.retain(|group| {
-                let has_subscribers = Arc::weak_count(&group.seen) > 0;
-                has_subscribers || group.asked.elapsed() < IDLE_MAX || Some(group.asked) == latest
+                let has_subscribers = Arc::weak_count(&group.index) > 0;
+                has_subscribers
+                    || group.last_used.elapsed() < IDLE_MAX
+                    || Some(group.last_used) == latest
             });
-            groups.iter().map(|group| group.seen.clone()).collect()
+            groups.iter().map(|group| group.index.clone()).collect()
         };
 
         for index in groups {
-            index.lock().await.follow(&tree);
+            index.lock().await.advance(&tree);
         }
     }
 
     /// Locks the index of the client's group and brings it up to date with this node's latest
     /// state.
-    async fn seen(&self, authority: &[AclId], namespace: &str) -> Guard<B> {
-        self.begin();
+    async fn lock_index(&self, authority: &[AclId], namespace: &str) -> IndexGuard<B> {
+        self.start_refresh_task();
         loop {
             let tree = self.0.node.local();
             let visibility = tree.visibility(authority, namespace);
-            let mut index = self.group(&tree, &visibility, authority, namespace).lock_owned().await;
-            index.follow(&tree);
+            let mut index =
+                self.group_index(&tree, &visibility, authority, namespace).lock_owned().await;
+            index.advance(&tree);
             if index.visibility == visibility {
                 return index;
             }
@@ -187,7 +190,7 @@ impl<B: Projection> Catalogue<B> {
     }
 
     /// Returns the index of the group with the given `visibility`, creating the group if necessary.
-    fn group(
+    fn group_index(
         &self,
         tree: &Tree,
         visibility: &Visibility,
@@ -201,8 +204,8 @@ impl<B: Projection> Catalogue<B> {
         let existing =
             groups.iter_mut().find(|group| in_namespace(group) && group.visibility == *visibility);
         if let Some(group) = existing {
-            group.asked = now;
-            return group.seen.clone();
+            group.last_used = now;
+            return group.index.clone();
         }
 
         let total_entries: usize = groups.iter().map(|group| group.size.load(Relaxed)).sum();
@@ -224,7 +227,13 @@ impl<B: Projection> Catalogue<B> {
         let shared = Arc::new(tokio::sync::Mutex::new(index));
         let namespace = Arc::from(namespace);
         let visibility = visibility.clone();
-        groups.push(ClientGroup { namespace, visibility, asked: now, size, seen: shared.clone() });
+        groups.push(ClientGroup {
+            namespace,
+            visibility,
+            last_used: now,
+            size,
+            index: shared.clone(),
+        });
         shared
     }
 }
@@ -254,8 +263,9 @@ mod tests {
     async fn subscribed_and_most_recent_groups_are_kept_and_idle_ones_are_evicted() {
         let catalogue = Catalogue::<Ports>::new(Node::lone().await);
         let tree = catalogue.0.node.local();
-        let use_group =
-            |namespace| catalogue.group(&tree, &tree.visibility(&[], namespace), &[], namespace);
+        let use_group = |namespace| {
+            catalogue.group_index(&tree, &tree.visibility(&[], namespace), &[], namespace)
+        };
 
         let _subscribed = Arc::downgrade(&use_group("followed"));
         use_group("idle");
@@ -263,7 +273,7 @@ mod tests {
         tokio::time::advance(IDLE_MAX).await;
         use_group("latest");
 
-        catalogue.follow().await;
+        catalogue.refresh().await;
         let name = |group: &ClientGroup<Ports>| group.namespace.to_string();
         let kept: Vec<String> = catalogue.0.groups.lock().iter().map(name).collect();
         assert_eq!(kept, ["followed", "latest"]);
@@ -291,7 +301,7 @@ mod tests {
             let index = |name: &String| {
                 let authority = [AclId { scheme: USER_SCHEME.to_owned(), id: name.clone() }];
                 let index =
-                    catalogue.group(&tree, &tree.visibility(&authority, ""), &authority, "");
+                    catalogue.group_index(&tree, &tree.visibility(&authority, ""), &authority, "");
                 catalogue.0.groups.lock()[0].size.store(size, Relaxed);
                 index
             };

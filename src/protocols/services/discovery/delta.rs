@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_cluster::node::{Node, Recent};
+use roost_cluster::node::{Node, RecentChange};
 use roost_core::policy::{self, Kind};
 use roost_core::registry::{Category, Instance, Layouts, List};
 use roost_core::tree::Tree;
@@ -23,57 +23,62 @@ pub(crate) struct Delta<'a> {
     pub(crate) changed: Vec<(ListEntry<'a>, Result<Instance, String>)>,
     /// The paths of the removed registrations. The value is true if the instance stopped sending
     /// heartbeats, and false if it was deregistered.
-    pub(crate) gone: BTreeMap<&'a str, bool>,
+    pub(crate) removed: BTreeMap<&'a str, bool>,
     /// The zxid of the most recent change.
     pub(crate) revision: Zxid,
 
     /// The checksum of the list after applying the delta.
-    pub(crate) sign: u64,
+    pub(crate) checksum: u64,
 }
 
 /// The recent changes from which a delta is computed.
 #[derive(Clone, Debug)]
-pub(crate) struct Past {
-    pub(crate) changes: Vec<Recent>,
+pub(crate) struct RecentChanges {
+    pub(crate) changes: Vec<RecentChange>,
     /// Whether `changes` includes every change to a registration. If not, it only has the changes
     /// that cannot be derived from the current lists.
     pub(crate) is_complete: bool,
 }
 
-impl Past {
-    /// Collects the changes after `zxid` to the lists that satisfy `is_wanted`. Returns `None` if
+impl RecentChanges {
+    /// Collects the changes after `zxid` to the lists that satisfy `is_selected`. Returns `None` if
     /// the node no longer retains them.
     pub(crate) fn since(
         node: &Node,
         tree: &Tree,
         zxid: Zxid,
         is_wanted: impl Fn(&List<'_>) -> bool,
-    ) -> Option<Past> {
-        let is_relevant = |event: &Event| is_past(event, tree.layouts(), &is_wanted);
+    ) -> Option<RecentChanges> {
+        let is_relevant = |event: &Event| is_needed_for_delta(event, tree.layouts(), &is_wanted);
         let changes = node.watching().events_since(zxid, is_relevant)?;
-        Some(Past { changes, is_complete: false })
+        Some(RecentChanges { changes, is_complete: false })
     }
 }
 
 /// Returns whether a delta needs `event`, because it cannot be derived from the current lists. That
 /// is the case if it deletes a registration from a wanted list, or changes which instances belong
 /// to a service.
-fn is_past(event: &Event, layouts: &Layouts, is_wanted: impl Fn(&List<'_>) -> bool) -> bool {
+fn is_needed_for_delta(
+    event: &Event,
+    layouts: &Layouts,
+    is_wanted: impl Fn(&List<'_>) -> bool,
+) -> bool {
     let is_wanted = |path: &str| layouts.list_at(path).is_some_and(|list| is_wanted(&list));
     let is_in_wanted_list = || event.path.parent_str().is_some_and(is_wanted);
-    event.kind == EventKind::Deleted && is_in_wanted_list() || tells_whose(&event.path, layouts)
+    event.kind == EventKind::Deleted && is_in_wanted_list()
+        || affects_membership(&event.path, layouts)
 }
 
 /// Returns whether the znode at `path` determines which instances belong to a service. This is true
 /// of `layout` policies, and of Dubbo's lists of the applications that provide an interface.
-pub(crate) fn tells_whose(path: &ZnodePath, layouts: &Layouts) -> bool {
-    describes_layout(path)
+pub(crate) fn affects_membership(path: &ZnodePath, layouts: &Layouts) -> bool {
+    is_layout_policy(path)
         || layouts.list_at(path.as_str()).is_some_and(|list| list.category == Category::Mapping)
 }
 
 /// Returns whether a znode is a `layout` policy.
-pub(crate) fn describes_layout(path: &ZnodePath) -> bool {
-    policy::at(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Layout)
+pub(crate) fn is_layout_policy(path: &ZnodePath) -> bool {
+    policy::parse_path(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Layout)
 }
 
 impl<'a> Delta<'a> {
@@ -85,7 +90,7 @@ impl<'a> Delta<'a> {
     pub(crate) fn new(
         service: &'a ServiceView<'_>,
         since: Option<Zxid>,
-        past: Option<&'a Past>,
+        past: Option<&'a RecentChanges>,
         to: Zxid,
     ) -> Delta<'a> {
         let selection = &service.selection;
@@ -94,17 +99,17 @@ impl<'a> Delta<'a> {
         // An incremental delta needs the history, and no change of membership within it.
         let baseline = since.filter(|since| *since <= to).zip(past).filter(|(since, past)| {
             !past.changes.iter().any(|change| {
-                is_between(*since, change.zxid) && selection.is_moved_by(&change.path)
+                is_between(*since, change.zxid) && selection.membership_depends_on(&change.path)
             })
         });
 
-        let (revision, sign) = service.state(true);
+        let (revision, sign) = service.revision_and_checksum(true);
         let mut delta = Delta {
             is_full: baseline.is_none(),
             changed: Vec::new(),
-            gone: BTreeMap::new(),
+            removed: BTreeMap::new(),
             revision,
-            sign,
+            checksum: sign,
         };
 
         // Find the new and changed entries. With a complete history, only the entries that it
@@ -113,7 +118,7 @@ impl<'a> Delta<'a> {
         let touched = baseline.filter(|(_, past)| past.is_complete).map(|(_, past)| {
             let paths: BTreeSet<&str> =
                 past.changes.iter().map(|change| change.path.as_str()).collect();
-            paths.into_iter().filter_map(|path| service.entry_named(path)).collect()
+            paths.into_iter().filter_map(|path| service.find_entry(path)).collect()
         });
         let all_entries = || service.all_entries(Category::is_instances).collect::<Vec<_>>();
         for entry in touched.unwrap_or_else(all_entries) {
@@ -129,7 +134,7 @@ impl<'a> Delta<'a> {
             }
 
             let instance = service.instance(&entry).map(|shown| shown.instance);
-            if instance.as_ref().is_ok_and(|instance| !selection.is_met(instance)) {
+            if instance.as_ref().is_ok_and(|instance| !selection.matches(instance)) {
                 // The instance may have matched the selected group or label before this change.
                 if baseline.is_some() {
                     unlisted.push((entry.path.as_str(), false));
@@ -142,17 +147,17 @@ impl<'a> Delta<'a> {
         // Deleted registrations are no longer in the tree, so they come from the history.
         if let Some((since, past)) = baseline {
             let deleted =
-                past.changes.iter().filter(|Recent { zxid: deleted_at, path, .. }| {
+                past.changes.iter().filter(|RecentChange { zxid: deleted_at, path, .. }| {
                     let list =
                         path.parent_str().and_then(|parent| service.tree.layouts().list_at(parent));
                     is_between(since, *deleted_at)
                         && list.is_some_and(|list| {
-                            selection.has(&list) && list.layout.is_entry(path.name())
+                            selection.includes_list(&list) && list.layout.is_entry(path.name())
                         })
                         && service.tree.get(path.as_str()).is_none()
                 });
             // If a registration was deleted several times, the last deletion wins.
-            delta.gone = map_of(
+            delta.removed = map_of(
                 deleted.map(|change| (change.path.as_str(), change.is_silent)).chain(unlisted),
             );
         }

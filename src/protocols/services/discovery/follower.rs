@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 
 use roost_cluster::node::{Delivery, Node, Subscription, WatchList};
 use roost_core::access::Right;
-use roost_core::policy::{Kind, folder_of};
+use roost_core::policy::{Kind, kind_path};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind, Watched};
@@ -30,13 +30,13 @@ use crate::services::{Caller, ServiceError};
 
 /// Returns the watch on the layout policies. Every service subscription needs it, because layouts
 /// determine which service an instance belongs to.
-pub(crate) fn layouts() -> Watched {
-    let path = ZnodePath::parse(&folder_of(Kind::Layout)).expect("it is a path");
+pub(crate) fn layout_watch() -> Watched {
+    let path = ZnodePath::parse(&kind_path(Kind::Layout)).expect("it is a path");
     Filter { path, kind: WatchKind::ChildrenData }.into()
 }
 
 /// Returns a watch on the data of the znode at `path`.
-fn data(path: &ZnodePath) -> Watched {
+fn data_watch(path: &ZnodePath) -> Watched {
     Filter { path: path.clone(), kind: WatchKind::Data }.into()
 }
 
@@ -56,21 +56,21 @@ pub(crate) struct Update<T> {
 /// subscribers.
 ///
 /// Clones share their state, so one task can add topics while another waits for changes.
-pub(crate) struct Follower<T>(Arc<Inner<T>>);
+pub(crate) struct Subscriber<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
     node: Node,
     caller: Caller,
     /// The minimum interval between updates. Changes in quick succession are reported together.
-    pause: Duration,
+    min_interval: Duration,
     state: Mutex<State<T>>,
     /// Notified when the subscription has been created or a topic has become due.
     changed: Notify,
     /// The state of the task that waits for changes.
-    waiting: tokio::sync::Mutex<Waiting>,
+    waiter: tokio::sync::Mutex<Waiter>,
 }
 
-struct Waiting {
+struct Waiter {
     /// `None` until the first topic is added.
     subscription: Option<Subscription>,
 
@@ -87,7 +87,7 @@ struct TopicWatches {
 }
 
 struct State<T> {
-    followed: HashMap<T, TopicWatches>,
+    topics: HashMap<T, TopicWatches>,
     /// The reverse index, from each watch to the topics that need it.
     by_watched: HashMap<Watched, BTreeSet<T>>,
     /// The topics to report even if nothing has changed.
@@ -95,33 +95,33 @@ struct State<T> {
     /// The handle for changing the subscription's watches. `None` until the first topic is added.
     list: Option<WatchList>,
     /// A newly created subscription that the waiting task has not taken over yet.
-    begun: Option<Subscription>,
+    new_subscription: Option<Subscription>,
 }
 
-impl<T> Clone for Follower<T> {
-    fn clone(&self) -> Follower<T> {
-        Follower(self.0.clone())
+impl<T> Clone for Subscriber<T> {
+    fn clone(&self) -> Subscriber<T> {
+        Subscriber(self.0.clone())
     }
 }
 
-impl<T: Ord + Hash + Clone> Follower<T> {
-    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> Follower<T> {
+impl<T: Ord + Hash + Clone> Subscriber<T> {
+    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> Subscriber<T> {
         let state = State {
-            followed: HashMap::new(),
+            topics: HashMap::new(),
             by_watched: HashMap::new(),
             due: BTreeSet::new(),
             list: None,
-            begun: None,
+            new_subscription: None,
         };
-        let waiter = Waiting { subscription: None, quiet_until: Instant::now() };
+        let waiter = Waiter { subscription: None, quiet_until: Instant::now() };
 
-        Follower(Arc::new(Inner {
+        Subscriber(Arc::new(Inner {
             node: node.clone(),
             caller,
-            pause: min_interval,
+            min_interval,
             state: Mutex::new(state),
             changed: Notify::new(),
-            waiting: tokio::sync::Mutex::new(waiter),
+            waiter: tokio::sync::Mutex::new(waiter),
         }))
     }
 
@@ -130,63 +130,63 @@ impl<T: Ord + Hash + Clone> Follower<T> {
     ///
     /// Read the current state after this call, so that no change is missed. Permissions are not
     /// checked. Fails if the client or the node has reached its watch limit.
-    pub(crate) fn follow(
+    pub(crate) fn subscribe(
         &self,
         topic: T,
         namespace: &str,
         name: Option<&str>,
     ) -> Result<(), ServiceError> {
         let Some(name) = name else {
-            return self.begin(topic, None, vec![Watched::Services(Arc::from(namespace))]);
+            return self.add_topic(topic, None, vec![Watched::Services(Arc::from(namespace))]);
         };
 
-        let watched = Selection::of(namespace, name).resolved(&self.0.node.local()).watched();
-        self.begin(topic, Some([namespace, name].map(str::to_owned)), watched)
+        let watched = Selection::new(namespace, name).resolve(&self.0.node.local()).watches();
+        self.add_topic(topic, Some([namespace, name].map(str::to_owned)), watched)
     }
 
     /// Like `subscribe`, but for the data of the znode at `path`.
-    pub(crate) fn follow_data(&self, topic: T, path: &ZnodePath) -> Result<(), ServiceError> {
-        self.begin(topic, None, vec![data(path)])
+    pub(crate) fn subscribe_data(&self, topic: T, path: &ZnodePath) -> Result<(), ServiceError> {
+        self.add_topic(topic, None, vec![data_watch(path)])
     }
 
     /// Adds `topic` with its watches. Does nothing if the topic already exists.
-    fn begin(
+    fn add_topic(
         &self,
         topic: T,
         service: Option<[String; 2]>,
         watched: Vec<Watched>,
     ) -> Result<(), ServiceError> {
         let mut state = self.0.state.lock();
-        if state.followed.contains_key(&topic) {
+        if state.topics.contains_key(&topic) {
             return Ok(());
         }
 
-        state.followed.insert(topic.clone(), TopicWatches { service, watched: Vec::new() });
-        let result = self.watch(&mut state, &topic, watched);
+        state.topics.insert(topic.clone(), TopicWatches { service, watched: Vec::new() });
+        let result = self.set_watches(&mut state, &topic, watched);
         if result.is_err() {
-            state.forget(&topic);
+            state.remove_topic(&topic);
         }
         result
     }
 
     /// Includes `topic` in the next update, which is then returned without waiting for a change.
-    pub(crate) fn report(&self, topic: T) {
+    pub(crate) fn mark_due(&self, topic: T) {
         self.0.state.lock().due.insert(topic);
         self.0.changed.notify_one();
     }
 
-    pub(crate) fn forget(&self, topic: &T) {
-        self.0.state.lock().forget(topic);
+    pub(crate) fn unsubscribe(&self, topic: &T) {
+        self.0.state.lock().remove_topic(topic);
     }
 
     /// Replaces the watches of `topic` with `watched`.
-    fn watch(
+    fn set_watches(
         &self,
         state: &mut State<T>,
         topic: &T,
         watched: Vec<Watched>,
     ) -> Result<(), ServiceError> {
-        let Some(entry) = state.followed.get_mut(topic) else { return Ok(()) };
+        let Some(entry) = state.topics.get_mut(topic) else { return Ok(()) };
         let mut unused = std::mem::replace(&mut entry.watched, watched.clone());
         unused.retain(|watch| !watched.contains(watch));
         for watch in &watched {
@@ -199,12 +199,12 @@ impl<T: Ord + Hash + Clone> Follower<T> {
                 // This is the first topic, so create the subscription and hand it to the waiting
                 // task.
                 let Inner { node, caller, changed, .. } = &*self.0;
-                let all: Vec<Watched> = watched.into_iter().chain([layouts()]).collect();
-                let subscription = node.subscribe_to_later(all, caller.turn())?;
-                let subscription = subscription.of(&caller.authority)?;
+                let all: Vec<Watched> = watched.into_iter().chain([layout_watch()]).collect();
+                let subscription = node.subscribe_from_now(all, caller.turn())?;
+                let subscription = subscription.with_client(&caller.authority)?;
 
                 state.list = Some(subscription.list());
-                state.begun = Some(subscription);
+                state.new_subscription = Some(subscription);
                 changed.notify_one();
             }
         }
@@ -215,15 +215,15 @@ impl<T: Ord + Hash + Clone> Follower<T> {
 
     /// Recomputes the watches of `topics` from `tree`, because the set of Dubbo applications that
     /// provide a service may have changed.
-    fn renew(&self, topics: &BTreeSet<T>, tree: &Tree) -> Result<(), ServiceError> {
+    fn refresh_watches(&self, topics: &BTreeSet<T>, tree: &Tree) -> Result<(), ServiceError> {
         let mut state = self.0.state.lock();
         for topic in topics {
-            let Some(entry) = state.followed.get(topic) else { continue };
+            let Some(entry) = state.topics.get(topic) else { continue };
             let Some([namespace, name]) = &entry.service else { continue };
 
-            let watched = Selection::of(namespace, name).resolved(tree).watched();
+            let watched = Selection::new(namespace, name).resolve(tree).watches();
             if watched != entry.watched {
-                self.watch(&mut state, topic, watched)?;
+                self.set_watches(&mut state, topic, watched)?;
             }
         }
         Ok(())
@@ -234,15 +234,15 @@ impl<T: Ord + Hash + Clone> Follower<T> {
     /// Returns `None` when the node stops. Fails if the client or the node has reached its watch
     /// limit. This method is cancel safe.
     pub(crate) async fn next(&self, wait: Duration) -> Option<Result<Update<T>, ServiceError>> {
-        let Inner { node, pause: min_interval, state, changed, waiting, .. } = &*self.0;
+        let Inner { node, min_interval, state, changed, waiter: waiting, .. } = &*self.0;
         let deadline = Instant::now() + wait;
-        let Waiting { subscription, quiet_until } = &mut *waiting.lock().await;
+        let Waiter { subscription, quiet_until } = &mut *waiting.lock().await;
 
         loop {
             let mut topics = std::mem::take(&mut state.lock().due);
             if topics.is_empty() {
                 if subscription.is_none() {
-                    *subscription = state.lock().begun.take();
+                    *subscription = state.lock().new_subscription.take();
                 }
 
                 let not_before = *quiet_until;
@@ -261,8 +261,8 @@ impl<T: Ord + Hash + Clone> Follower<T> {
                         Delivery::Idle { upto } => {
                             return Some(Ok(Update { tree: node.local(), topics, upto }));
                         }
-                        Delivery::Snapshot { .. } => state.lock().followed.keys().cloned().collect(),
-                        Delivery::Messages { messages, .. } => state.lock().touched(&messages),
+                        Delivery::Snapshot { .. } => state.lock().topics.keys().cloned().collect(),
+                        Delivery::Messages { messages, .. } => state.lock().affected_topics(&messages),
                     },
                 };
 
@@ -272,7 +272,7 @@ impl<T: Ord + Hash + Clone> Follower<T> {
                 *quiet_until = Instant::now() + *min_interval;
             }
 
-            if let Err(err) = self.renew(&topics, &node.local()) {
+            if let Err(err) = self.refresh_watches(&topics, &node.local()) {
                 return Some(Err(err));
             }
 
@@ -284,9 +284,9 @@ impl<T: Ord + Hash + Clone> Follower<T> {
 }
 
 impl<T: Ord + Hash + Clone> State<T> {
-    fn forget(&mut self, topic: &T) {
+    fn remove_topic(&mut self, topic: &T) {
         self.due.remove(topic);
-        if let Some(entry) = self.followed.remove(topic) {
+        if let Some(entry) = self.topics.remove(topic) {
             self.unwatch(topic, &entry.watched);
         }
     }
@@ -309,24 +309,24 @@ impl<T: Ord + Hash + Clone> State<T> {
     }
 
     /// Returns the topics that `messages` may affect.
-    fn touched(&self, messages: &[Message]) -> BTreeSet<T> {
+    fn affected_topics(&self, messages: &[Message]) -> BTreeSet<T> {
         let mut affected = BTreeSet::new();
         for message in messages {
             for (index, event) in message.events() {
-                let service_watches = message.change.concerned(index).map(|concerned| {
+                let service_watches = message.change.affected_service(index).map(|concerned| {
                     let namespace = &concerned.service.namespace;
                     let services = Watched::Services(namespace.clone());
                     [Watched::Service(concerned.service.clone()), services]
                 });
                 let watched = service_watches.into_iter().flatten();
-                let watched = watched.chain([data(&event.path)]);
+                let watched = watched.chain([data_watch(&event.path)]);
 
                 let topics = watched.filter_map(|watch| self.by_watched.get(&watch));
                 let topics: Vec<&BTreeSet<T>> = topics.collect();
                 if topics.is_empty() {
                     // No topic watches this znode, so it is a layout policy, which can affect every
                     // topic.
-                    return self.followed.keys().cloned().collect();
+                    return self.topics.keys().cloned().collect();
                 }
                 affected.extend(topics.into_iter().flatten().cloned());
             }
@@ -336,8 +336,8 @@ impl<T: Ord + Hash + Clone> State<T> {
 }
 
 /// A client that subscribes to services, and tracks the last state of each that it has been given.
-pub(crate) struct ServiceFollower {
-    follower: Follower<Arc<Selection>>,
+pub(crate) struct ServiceSubscriber {
+    subscriber: Subscriber<Arc<Selection>>,
 
     /// The last reported state of each service, or `None` if it has not been reported yet.
     known: HashMap<Arc<Selection>, Option<Revision>>,
@@ -347,10 +347,10 @@ pub(crate) struct ServiceFollower {
 /// allowed to subscribe to it.
 type Revision = Option<(Zxid, u64)>;
 
-impl ServiceFollower {
-    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> ServiceFollower {
-        ServiceFollower {
-            follower: Follower::new(node, caller, min_interval),
+impl ServiceSubscriber {
+    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> ServiceSubscriber {
+        ServiceSubscriber {
+            subscriber: Subscriber::new(node, caller, min_interval),
             known: HashMap::new(),
         }
     }
@@ -364,12 +364,12 @@ impl ServiceFollower {
             return Ok(());
         }
 
-        let Inner { node, caller, .. } = &*self.follower.0;
+        let Inner { node, caller, .. } = &*self.subscriber.0;
         let tree = node.local();
         selection.check_layout(&tree)?;
-        view::admit_follower(node, caller, &tree, &selection, Right::Follow)?;
-        if let Err(err) = ServiceView::of(&tree, &caller.authority, selection.clone())
-            && !err.is(Code::NoNode)
+        view::authorize_subscriber(node, caller, &tree, &selection, Right::Follow)?;
+        if let Err(err) = ServiceView::new(&tree, &caller.authority, selection.clone())
+            && !err.has_code(Code::NoNode)
         {
             return Err(err);
         }
@@ -379,8 +379,8 @@ impl ServiceFollower {
 
         let selection = Arc::new(selection);
         let Selection { namespace, service, .. } = &*selection;
-        self.follower.follow(selection.clone(), namespace, Some(service))?;
-        self.follower.report(selection.clone());
+        self.subscriber.subscribe(selection.clone(), namespace, Some(service))?;
+        self.subscriber.mark_due(selection.clone());
         self.known.insert(selection, None);
         Ok(())
     }
@@ -394,12 +394,12 @@ impl ServiceFollower {
         let deadline = Instant::now() + wait;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let mut update = match self.follower.next(remaining).await? {
+            let mut update = match self.subscriber.next(remaining).await? {
                 Ok(update) if !update.topics.is_empty() => update,
                 other => return Some(other),
             };
 
-            update.topics.retain(|selection| self.has_changed(&update.tree, selection));
+            update.topics.retain(|selection| self.update_state(&update.tree, selection));
             if !update.topics.is_empty() {
                 return Some(Ok(update));
             }
@@ -407,7 +407,7 @@ impl ServiceFollower {
     }
 
     pub(crate) fn authority(&self) -> &[AclId] {
-        &self.follower.0.caller.authority
+        &self.subscriber.0.caller.authority
     }
 
     /// Returns the view of a service in `tree`, or `None` if it does not exist. Fails if the client
@@ -417,17 +417,18 @@ impl ServiceFollower {
         tree: &'a Tree,
         selection: &Selection,
     ) -> Result<Option<ServiceView<'a>>, ServiceError> {
-        match ServiceView::followed(tree, self.authority(), selection.clone()) {
-            Err(err) if err.is(Code::NoNode) => Ok(None),
+        match ServiceView::for_subscriber(tree, self.authority(), selection.clone()) {
+            Err(err) if err.has_code(Code::NoNode) => Ok(None),
             result => result.map(Some),
         }
     }
 
     /// Records the state of a service in `tree`, and returns whether it differs from the previous
     /// one.
-    fn has_changed(&mut self, tree: &Tree, selection: &Arc<Selection>) -> bool {
+    fn update_state(&mut self, tree: &Tree, selection: &Arc<Selection>) -> bool {
         let state = self.view(tree, selection).ok();
-        let state = state.map(|view| view.map_or((Zxid(0), 0), |view| view.state(false)));
+        let state =
+            state.map(|view| view.map_or((Zxid(0), 0), |view| view.revision_and_checksum(false)));
         let known = self.known.get_mut(selection);
         known.is_some_and(|known| known.replace(state) != Some(state))
     }
@@ -448,8 +449,8 @@ mod tests {
     const SERVICES: [&str; 4] = ["web", "Web", "shop", "idle"];
 
     /// Formats the instances of a service as clients see them.
-    fn shown(tree: &Tree, service: &str) -> String {
-        let view = ServiceView::of(tree, &[], Selection::of("", service));
+    fn describe_instances(tree: &Tree, service: &str) -> String {
+        let view = ServiceView::new(tree, &[], Selection::new("", service));
         let all = view.iter().flat_map(|view| view.instances().all);
         all.map(|(entry, _)| {
             format!("{:?} {:?} {:?}", entry.instance, entry.stat.czxid, entry.health)
@@ -460,9 +461,9 @@ mod tests {
     #[tokio::test]
     async fn subscriber_is_told_of_every_change_to_its_services() {
         let node = Node::in_memory().await;
-        let subscriber = Follower::new(&node, Caller::of(Vec::new()), Duration::ZERO);
+        let subscriber = Subscriber::new(&node, Caller::new(Vec::new()), Duration::ZERO);
         for name in SERVICES {
-            subscriber.follow(name, "", Some(name)).unwrap();
+            subscriber.subscribe(name, "", Some(name)).unwrap();
         }
 
         let mut rng = StdRng::seed_from_u64(3);
@@ -477,21 +478,21 @@ mod tests {
                 }
                 Some(_) => Op::Delete { path: target, version: None },
             };
-            node.done(SessionId::NONE, op).await;
+            node.submit_ok(SessionId::NONE, op).await;
 
             let tree = node.local();
             let reported = subscriber.next(Duration::ZERO).await.unwrap().unwrap().topics;
             for name in SERVICES {
-                let is_same = shown(&before, name) == shown(&tree, name);
+                let is_same = describe_instances(&before, name) == describe_instances(&tree, name);
                 assert!(is_same || reported.contains(name), "step {step}: {name} by {place}");
             }
         }
 
         for name in SERVICES {
-            subscriber.forget(&name);
+            subscriber.unsubscribe(&name);
         }
         let list = path("/services/web/providers");
-        assert!(node.watching().followers(&list).await.all.is_empty());
+        assert!(node.watching().child_subscribers(&list).await.all.is_empty());
         node.stop().await;
     }
 }

@@ -17,10 +17,10 @@ use roost_core::registry::{Category, ROOTS};
 use roost_core::tree::{Tree, Visibility};
 use roost_core::types::{AclId, Code, ZnodePath, Zxid, hash};
 
-use super::instances::{Address, Registered, by_name, described_by};
+use super::instances::{Address, Registered, instance_sort_key, record_target};
 use super::projection::Projection;
 use super::selection::Selection;
-use super::view::{self, ServiceView, is_admitted};
+use super::view::{self, ServiceView, may_subscribe_to_list};
 use crate::services::ServiceError;
 
 /// An immutable snapshot of a service, shared by all clients that have the same view.
@@ -34,18 +34,18 @@ pub(crate) struct IndexedService<B: Projection> {
     pub(crate) visibility: u64,
     /// The instances, sorted by name.
     pub(crate) instances: Vec<Arc<B::Instance>>,
-    answer: OnceCell<B::Answer>,
+    response: OnceCell<B::Answer>,
 }
 
 impl<B: Projection> IndexedService<B> {
     /// Returns the response shared by these clients. `build` creates it from the instances, and is
     /// called at most once per snapshot.
-    pub(crate) async fn answer(
+    pub(crate) async fn response(
         &self,
         build: impl FnOnce(&[Arc<B::Instance>]) -> B::Answer,
     ) -> B::Answer {
         let init = async || work_on(self.instances.len(), || build(&self.instances));
-        self.answer.get_or_init(init).await.clone()
+        self.response.get_or_init(init).await.clone()
     }
 }
 
@@ -61,20 +61,20 @@ pub(crate) struct ServiceIndex<B: Projection> {
     /// What the clients are allowed to see in `tree`.
     pub(crate) visibility: Visibility,
     /// Whether the index holds all services, rather than only the requested ones.
-    is_whole: bool,
+    is_complete: bool,
     services: HashMap<Arc<str>, ServiceEntry<B>>,
     /// The total number of registrations in `services`.
     pub(super) size: Arc<AtomicUsize>,
     /// The service names, ordered by revision.
-    by_change: BTreeSet<(Zxid, Arc<str>)>,
-    offers: Offers,
+    by_revision: BTreeSet<(Zxid, Arc<str>)>,
+    offers: InterfacesByApplication,
     /// The protocol's own data about the services that appear in the clients' service list.
     pub(crate) projection: B,
 }
 
 /// The interfaces that each Dubbo application provides. An interface also includes the instances of
 /// its applications.
-type Offers = BTreeMap<String, BTreeSet<Arc<str>>>;
+type InterfacesByApplication = BTreeMap<String, BTreeSet<Arc<str>>>;
 
 struct ServiceEntry<B: Projection> {
     /// Whether the service appears in the clients' service list. They may be allowed to read
@@ -87,16 +87,16 @@ struct ServiceEntry<B: Projection> {
     registered: RegisteredAddresses,
     instances: BTreeMap<InstancePath, Arc<B::Instance>>,
     /// The cached snapshot. It is built on request, and cleared when the service changes.
-    shared: Option<Arc<IndexedService<B>>>,
+    snapshot: Option<Arc<IndexedService<B>>>,
 }
 
 /// The registrations of a service, indexed by address.
 #[derive(Default)]
 struct RegisteredAddresses {
     /// The address of each registration.
-    all: BTreeMap<ZnodePath, Address>,
+    by_path: BTreeMap<ZnodePath, Address>,
     /// The registrations at each address. Clients see only some of them.
-    groups: BTreeMap<Address, BTreeSet<ZnodePath>>,
+    by_address: BTreeMap<Address, BTreeSet<ZnodePath>>,
 }
 
 /// The path of an instance, ordered by its last segment.
@@ -105,7 +105,7 @@ struct InstancePath(ZnodePath);
 
 impl Ord for InstancePath {
     fn cmp(&self, other: &InstancePath) -> Ordering {
-        by_name(&self.0).cmp(&by_name(&other.0))
+        instance_sort_key(&self.0).cmp(&instance_sort_key(&other.0))
     }
 }
 
@@ -116,7 +116,7 @@ impl PartialOrd for InstancePath {
 }
 
 /// The registrations of a service that must be read again, or `None` for all of them.
-type Touched = Option<BTreeSet<ZnodePath>>;
+type DirtyPaths = Option<BTreeSet<ZnodePath>>;
 
 impl<B: Projection> ServiceIndex<B> {
     /// Creates an empty index for the client with `authority`, and for all other clients that have
@@ -133,7 +133,7 @@ impl<B: Projection> ServiceIndex<B> {
 
     /// Advances the index to `tree`, unless it is already at least as new. Runs in O(changes · log
     /// n), or in O(n) if layouts or permissions have changed.
-    pub(crate) fn follow(&mut self, tree: &Tree) {
+    pub(crate) fn advance(&mut self, tree: &Tree) {
         if self.tree.zxid() >= tree.zxid() {
             return;
         }
@@ -141,15 +141,15 @@ impl<B: Projection> ServiceIndex<B> {
         // Update incrementally if possible. Otherwise read everything again.
         let visibility = tree.visibility(&self.authority, &self.namespace);
         let dirty = if visibility == self.visibility {
-            touched((&self.tree, tree), &self.namespace, &self.offers)
+            dirty_services((&self.tree, tree), &self.namespace, &self.offers)
         } else {
             None
         };
         let services = match dirty {
-            Some(dirty) => dirty.into_iter().filter(|(name, _)| !self.lacks(name)).collect(),
-            None => self.everything(tree),
+            Some(dirty) => dirty.into_iter().filter(|(name, _)| !self.is_untracked(name)).collect(),
+            None => self.all_services_dirty(tree),
         };
-        self.read(tree, services);
+        self.reload(tree, services);
 
         // Record the new state last, so that the update is repeated if it panics.
         self.tree = tree.clone();
@@ -157,13 +157,13 @@ impl<B: Projection> ServiceIndex<B> {
     }
 
     /// Returns whether the service `name` is not covered by the index.
-    fn lacks(&self, name: &str) -> bool {
-        !self.is_whole && !self.services.contains_key(name)
+    fn is_untracked(&self, name: &str) -> bool {
+        !self.is_complete && !self.services.contains_key(name)
     }
 
     /// Loads all services, unless the index is already complete.
-    pub(crate) fn read_all(&mut self) {
-        if self.is_whole {
+    pub(crate) fn load_all(&mut self) {
+        if self.is_complete {
             return;
         }
         let tree = self.tree.clone();
@@ -171,12 +171,12 @@ impl<B: Projection> ServiceIndex<B> {
         // Start over, because the projection has not been told about the services that were loaded
         // individually.
         self.services = HashMap::new();
-        self.by_change = BTreeSet::new();
-        self.offers = Offers::new();
+        self.by_revision = BTreeSet::new();
+        self.offers = InterfacesByApplication::new();
         self.size.store(0, Relaxed);
 
-        self.is_whole = true;
-        self.read(&tree, self.everything(&tree));
+        self.is_complete = true;
+        self.reload(&tree, self.all_services_dirty(&tree));
     }
 
     /// Returns a snapshot of the service `name`, loading it if necessary. Returns `None` if it does
@@ -185,17 +185,17 @@ impl<B: Projection> ServiceIndex<B> {
         &mut self,
         name: &str,
     ) -> Result<Option<Arc<IndexedService<B>>>, ServiceError> {
-        if self.lacks(name) {
+        if self.is_untracked(name) {
             let tree = self.tree.clone();
-            self.read(&tree, vec![(name.to_owned(), None)]);
+            self.reload(&tree, vec![(name.to_owned(), None)]);
         }
         if let Some(entry) = self.services.get_mut(name) {
-            return Ok(Some(entry.shared(&self.visibility)));
+            return Ok(Some(entry.snapshot(&self.visibility)));
         }
 
         // The service was not loaded. Find out whether it is missing or forbidden.
-        match admitted(&self.tree, &self.authority, &self.namespace, name) {
-            Err(err) if !err.is(Code::NoNode) => Err(err),
+        match authorized_view(&self.tree, &self.authority, &self.namespace, name) {
+            Err(err) if !err.has_code(Code::NoNode) => Err(err),
             _ => Ok(None),
         }
     }
@@ -209,8 +209,8 @@ impl<B: Projection> ServiceIndex<B> {
 
     /// Returns the zxid of the last change to any service, provided that the index is complete.
     /// Runs in O(log services).
-    pub(crate) fn latest(&self) -> Zxid {
-        let latest = self.by_change.last().map_or(Zxid(0), |(revision, _)| *revision);
+    pub(crate) fn last_change(&self) -> Zxid {
+        let latest = self.by_revision.last().map_or(Zxid(0), |(revision, _)| *revision);
         // A deleted service no longer has a revision, but its deletion changed the children of a
         // layout root.
         let roots = ROOTS.iter().filter_map(|root| self.tree.get(root));
@@ -218,9 +218,9 @@ impl<B: Projection> ServiceIndex<B> {
     }
 
     /// Returns every service that the index holds or should hold, marked for a full reload.
-    fn everything(&self, tree: &Tree) -> Vec<(String, Touched)> {
-        let mut names: Vec<&str> = self.by_change.iter().map(|(_, name)| &**name).collect();
-        if self.is_whole {
+    fn all_services_dirty(&self, tree: &Tree) -> Vec<(String, DirtyPaths)> {
+        let mut names: Vec<&str> = self.by_revision.iter().map(|(_, name)| &**name).collect();
+        if self.is_complete {
             names.extend(tree.services().named(&self.namespace, "", "").map(|(name, _)| name));
         }
 
@@ -231,7 +231,7 @@ impl<B: Projection> ServiceIndex<B> {
 
     /// Reloads the dirty registrations of `services`. The amount of work is estimated first,
     /// because a large update must not block the runtime.
-    fn read(&mut self, tree: &Tree, services: Vec<(String, Touched)>) {
+    fn reload(&mut self, tree: &Tree, services: Vec<(String, DirtyPaths)>) {
         let lists = |name: &str| tree.services().lists(&self.namespace, name).iter();
         let entries =
             |list: &ZnodePath| tree.services().list(list.as_str()).map(|info| info.entries);
@@ -242,49 +242,50 @@ impl<B: Projection> ServiceIndex<B> {
 
         work_on(sizes.sum(), || {
             for (name, dirty) in services {
-                self.update(tree, &name, dirty);
+                self.update_service(tree, &name, dirty);
             }
-            if self.is_whole {
+            if self.is_complete {
                 self.projection.note_state(tree.zxid(), tree.wall_ms());
             }
         });
     }
 
     /// Updates the service `name` from `tree`, and tells the projection what has changed.
-    fn update(&mut self, tree: &Tree, name: &str, dirty: Touched) {
+    fn update_service(&mut self, tree: &Tree, name: &str, dirty: DirtyPaths) {
         let authority = self.authority.clone();
-        let view = admitted(tree, &authority, &self.namespace, name).ok();
-        let is_listed = view.is_some() && is_found::<B>(tree, &authority, &self.namespace, name);
+        let view = authorized_view(tree, &authority, &self.namespace, name).ok();
+        let is_listed =
+            view.is_some() && is_discoverable::<B>(tree, &authority, &self.namespace, name);
 
         // Take the existing entry out of the index. Discard it if the service is gone, or if it has
         // entered or left the service list.
         let mut existing = self.services.remove_entry(name);
-        let size = existing.as_ref().map_or(0, |(_, existing)| existing.registered.all.len());
+        let size = existing.as_ref().map_or(0, |(_, existing)| existing.registered.by_path.len());
         self.size.fetch_sub(size, Relaxed);
         let is_stale = |existing: &mut (Arc<str>, ServiceEntry<_>)| {
             view.is_none() || existing.1.is_listed != is_listed
         };
         if let Some((name, stale)) = existing.take_if(is_stale) {
-            self.note_service(tree, &name, stale.is_listed, false);
-            self.forget(tree, &name, stale);
+            self.notify_listing(tree, &name, stale.is_listed, false);
+            self.discard(tree, &name, stale);
         }
         let Some(view) = view else { return };
 
         let is_new = existing.is_none();
         let new = || (Arc::from(name), ServiceEntry::new(is_listed));
         let (name, mut service) = existing.unwrap_or_else(new);
-        self.note_service(tree, &name, is_new && is_listed, true);
+        self.notify_listing(tree, &name, is_new && is_listed, true);
 
         // Reload the dirty registrations, and apply the differences to the instances.
         let all_paths = || {
             let entries = view.all_entries(Category::is_instances);
-            let existing = service.registered.all.keys().cloned();
+            let existing = service.registered.by_path.keys().cloned();
             existing.chain(entries.map(|entry| entry.path.clone())).collect()
         };
         let paths = dirty.filter(|_| !is_new).unwrap_or_else(all_paths);
-        let notifies_projection = is_listed && self.is_whole;
+        let notifies_projection = is_listed && self.is_complete;
         let mut has_changed = is_new;
-        for (path, item) in service.registered.read(&view, paths, B::chosen) {
+        for (path, item) in service.registered.reload(&view, paths, B::chosen) {
             let key = InstancePath(path.clone());
             let after = item.map(|item| Arc::new(B::instance(&name, &item)));
             if service.instances.get(&key) == after.as_ref() {
@@ -306,37 +307,37 @@ impl<B: Projection> ServiceIndex<B> {
         }
 
         // Invalidate the snapshot if anything has changed.
-        let (revision, _) = view.state(true);
+        let (revision, _) = view.revision_and_checksum(true);
         if has_changed || revision != service.revision {
-            self.by_change.remove(&(service.revision, name.clone()));
-            self.by_change.insert((revision, name.clone()));
-            (service.revision, service.zxid, service.shared) = (revision, tree.zxid(), None);
+            self.by_revision.remove(&(service.revision, name.clone()));
+            self.by_revision.insert((revision, name.clone()));
+            (service.revision, service.zxid, service.snapshot) = (revision, tree.zxid(), None);
         }
 
         let applications = &view.selection.applications;
         if *applications != service.applications {
-            self.offer(&name, &service.applications, false);
-            self.offer(&name, applications, true);
+            self.set_provided(&name, &service.applications, false);
+            self.set_provided(&name, applications, true);
             service.applications.clone_from(applications);
         }
 
-        self.size.fetch_add(service.registered.all.len(), Relaxed);
+        self.size.fetch_add(service.registered.by_path.len(), Relaxed);
         self.services.insert(name, service);
     }
 
-    /// Tells the projection that a service has entered or left the service list, if `has_changed`
+    /// Tells the projection that a service has entered or left the service list, if `update_state`
     /// is set.
-    fn note_service(&mut self, tree: &Tree, name: &Arc<str>, has_changed: bool, is_listed: bool) {
-        if has_changed && self.is_whole {
+    fn notify_listing(&mut self, tree: &Tree, name: &Arc<str>, has_changed: bool, is_listed: bool) {
+        if has_changed && self.is_complete {
             self.projection.note_service(tree.zxid(), name, is_listed);
         }
     }
 
     /// Removes the remaining traces of a service entry that was taken out of `services`.
-    fn forget(&mut self, tree: &Tree, name: &Arc<str>, entry: ServiceEntry<B>) {
-        self.by_change.remove(&(entry.revision, name.clone()));
-        self.offer(name, &entry.applications, false);
-        if entry.is_listed && self.is_whole {
+    fn discard(&mut self, tree: &Tree, name: &Arc<str>, entry: ServiceEntry<B>) {
+        self.by_revision.remove(&(entry.revision, name.clone()));
+        self.set_provided(name, &entry.applications, false);
+        if entry.is_listed && self.is_complete {
             for (InstancePath(path), instance) in entry.instances {
                 self.projection.note_instance(tree.zxid(), &(name.clone(), path), instance, false);
             }
@@ -344,7 +345,7 @@ impl<B: Projection> ServiceIndex<B> {
     }
 
     /// Records whether `applications` provide the service `name`.
-    fn offer(&mut self, name: &Arc<str>, applications: &[String], is_provided: bool) {
+    fn set_provided(&mut self, name: &Arc<str>, applications: &[String], is_provided: bool) {
         for application in applications {
             let interfaces = self.offers.entry(application.clone()).or_default();
             if is_provided {
@@ -368,12 +369,12 @@ impl<B: Projection> ServiceEntry<B> {
             applications: Vec::new(),
             registered: RegisteredAddresses::default(),
             instances: BTreeMap::new(),
-            shared: None,
+            snapshot: None,
         }
     }
 
     /// Returns the cached snapshot, building it if necessary.
-    fn shared(&mut self, visibility: &Visibility) -> Arc<IndexedService<B>> {
+    fn snapshot(&mut self, visibility: &Visibility) -> Arc<IndexedService<B>> {
         let zxid = self.zxid;
         let revision = self.revision;
         let instances = &self.instances;
@@ -381,9 +382,9 @@ impl<B: Projection> ServiceEntry<B> {
             let instances = instances.values().cloned().collect();
             let visibility = hash(&visibility);
             let answer = OnceCell::new();
-            Arc::new(IndexedService { zxid, revision, visibility, instances, answer })
+            Arc::new(IndexedService { zxid, revision, visibility, instances, response: answer })
         };
-        self.shared.get_or_insert_with(build).clone()
+        self.snapshot.get_or_insert_with(build).clone()
     }
 }
 
@@ -393,7 +394,7 @@ impl RegisteredAddresses {
     /// Returns every registration that may look different as a result, including those that share
     /// an address with a changed one. Each is paired with what clients see of it, which is `None`
     /// if it is gone or `choose` hides it.
-    fn read<'a>(
+    fn reload<'a>(
         &mut self,
         view: &ServiceView<'a>,
         paths: BTreeSet<ZnodePath>,
@@ -405,8 +406,8 @@ impl RegisteredAddresses {
 
         // Update the address of each dirty registration.
         for path in paths {
-            if let Some(address) = self.all.remove(&path) {
-                self.groups.entry(address.clone()).or_default().remove(&path);
+            if let Some(address) = self.by_path.remove(&path) {
+                self.by_address.entry(address.clone()).or_default().remove(&path);
                 changed.insert(address);
             }
             let Some(entry) = view.registered_at(path.as_str()) else {
@@ -415,15 +416,15 @@ impl RegisteredAddresses {
             };
 
             let address = entry.address();
-            self.all.insert(path.clone(), address.clone());
-            self.groups.entry(address.clone()).or_default().insert(path.clone());
+            self.by_path.insert(path.clone(), address.clone());
+            self.by_address.entry(address.clone()).or_default().insert(path.clone());
             changed.insert(address);
             loaded.insert(path, entry);
         }
 
         // Decide again which registrations are visible at each affected address.
         for address in changed {
-            let group = &self.groups[&address];
+            let group = &self.by_address[&address];
             let registered = group.iter().filter_map(|path| {
                 loaded.remove(path).or_else(|| view.registered_at(path.as_str()))
             });
@@ -433,7 +434,7 @@ impl RegisteredAddresses {
 
             results.extend(group.iter().map(|path| (path.clone(), loaded.remove(path))));
             if group.is_empty() {
-                self.groups.remove(&address);
+                self.by_address.remove(&address);
             }
         }
         results
@@ -442,11 +443,11 @@ impl RegisteredAddresses {
 
 /// Returns the services of `namespace` that changed between `before` and `tree`. Returns `None` if
 /// the changes are unknown or could affect any service.
-fn touched(
+fn dirty_services(
     (before, tree): (&Tree, &Tree),
     namespace: &str,
-    offers: &Offers,
-) -> Option<BTreeMap<String, Touched>> {
+    offers: &InterfacesByApplication,
+) -> Option<BTreeMap<String, DirtyPaths>> {
     let changed = tree.changed_since(before)?;
     let layouts = tree.layouts();
     if layouts != before.layouts() {
@@ -458,14 +459,14 @@ fn touched(
         [service].into_iter().chain(interfaces).map(str::to_owned).collect::<Vec<String>>()
     };
 
-    let mut dirty: BTreeMap<String, Touched> = BTreeMap::new();
+    let mut dirty: BTreeMap<String, DirtyPaths> = BTreeMap::new();
     for path in changed {
-        if policy::at(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Admission) {
+        if policy::parse_path(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Admission) {
             return None;
         }
 
         // A change to a system record counts as a change to the instance that it describes.
-        let target = described_by(path);
+        let target = record_target(path);
         let path = target.as_ref().unwrap_or(path);
         let entry = layouts.entry_at(path).map(|(list, _)| list);
         let is_entry = entry.is_some();
@@ -509,29 +510,34 @@ pub(crate) fn is_listed<B: Projection>(
     namespace: &str,
     name: &str,
 ) -> bool {
-    admitted(tree, authority, namespace, name).is_ok()
-        && is_found::<B>(tree, authority, namespace, name)
+    authorized_view(tree, authority, namespace, name).is_ok()
+        && is_discoverable::<B>(tree, authority, namespace, name)
 }
 
-fn is_found<B: Projection>(tree: &Tree, authority: &[AclId], namespace: &str, name: &str) -> bool {
+fn is_discoverable<B: Projection>(
+    tree: &Tree,
+    authority: &[AclId],
+    namespace: &str,
+    name: &str,
+) -> bool {
     let lists = tree.services().lists(namespace, name);
-    view::is_service(tree, lists) && (B::FINDS_ALL || view::is_shown(tree, authority, lists))
+    view::is_service(tree, lists) && (B::FINDS_ALL || view::is_browsable(tree, authority, lists))
 }
 
 /// Returns the view of a service. Fails if it does not exist, or if the client may not read it or
 /// subscribe to its instances.
-fn admitted<'a>(
+fn authorized_view<'a>(
     tree: &'a Tree,
     authority: &'a [AclId],
     namespace: &str,
     name: &str,
 ) -> Result<ServiceView<'a>, ServiceError> {
-    let service = ServiceView::of(tree, authority, Selection::of(namespace, name))?;
-    let mut lists = service.followed_lists().into_iter();
-    if lists.all(|path| is_admitted(tree, authority, path)) {
+    let service = ServiceView::new(tree, authority, Selection::new(namespace, name))?;
+    let mut lists = service.subscribed_lists().into_iter();
+    if lists.all(|path| may_subscribe_to_list(tree, authority, path)) {
         Ok(service)
     } else {
-        Err(service.is_denied())
+        Err(service.denied_error())
     }
 }
 
@@ -550,9 +556,9 @@ pub(super) mod tests {
 
     /// A projection that records the instances that it is told about, keyed by service and path.
     #[derive(Default)]
-    struct Noted(BTreeMap<(Arc<str>, ZnodePath), Arc<String>>);
+    struct Recorder(BTreeMap<(Arc<str>, ZnodePath), Arc<String>>);
 
-    impl Projection for Noted {
+    impl Projection for Recorder {
         type Instance = String;
         type Answer = ();
 
@@ -576,20 +582,20 @@ pub(super) mod tests {
         }
     }
 
-    fn new(tree: &Tree) -> ServiceIndex<Noted> {
+    fn complete_index(tree: &Tree) -> ServiceIndex<Recorder> {
         let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
-        index.follow(tree);
-        index.read_all();
+        index.advance(tree);
+        index.load_all();
         index
     }
 
     /// Returns everything that clients can see in the index.
-    fn content(index: &ServiceIndex<Noted>) -> (Vec<(String, Vec<&str>)>, Zxid) {
-        let all = index.everything(&index.tree).into_iter().map(|(name, _)| {
+    fn content(index: &ServiceIndex<Recorder>) -> (Vec<(String, Vec<&str>)>, Zxid) {
+        let all = index.all_services_dirty(&index.tree).into_iter().map(|(name, _)| {
             let instances = index.instances(&name).map(|instance| instance.as_str()).collect();
             (name, instances)
         });
-        (all.collect(), index.latest())
+        (all.collect(), index.last_change())
     }
 
     /// The paths and data of the znodes that the randomized tests create and delete.
@@ -608,7 +614,7 @@ pub(super) mod tests {
     #[test]
     fn incrementally_updated_index_equals_a_fresh_one() {
         let (mut tree, session) = with_session();
-        let mut index = new(&tree);
+        let mut index = complete_index(&tree);
         let mut partial = ServiceIndex::new(&Tree::new(), "", &[]);
         let mut rng = StdRng::seed_from_u64(3);
 
@@ -638,15 +644,15 @@ pub(super) mod tests {
                 continue;
             }
 
-            index.follow(&tree);
-            let mut expected = new(&tree);
+            index.advance(&tree);
+            let mut expected = complete_index(&tree);
             assert_eq!(content(&index), content(&expected), "step {step}");
             assert_eq!(index.projection.0, expected.projection.0, "step {step}");
             assert_eq!(index.size.load(Relaxed), expected.size.load(Relaxed), "step {step}");
 
             // The same holds for an index that only tracks a single requested service.
-            partial.follow(&tree);
-            let instances = |index: &mut ServiceIndex<Noted>| {
+            partial.advance(&tree);
+            let instances = |index: &mut ServiceIndex<Recorder>| {
                 let found = index.service("web").ok().flatten();
                 found.map(|found| (found.revision, found.instances.clone()))
             };
@@ -665,7 +671,7 @@ pub(super) mod tests {
             put(&mut tree, session, &format!("/services/web/providers/{n}"), &data);
         }
 
-        let mut index = new(&tree);
+        let mut index = complete_index(&tree);
         assert_eq!(index.instances("web").count(), 500);
 
         let data = r#"{"host":"10.0.0.7","port":1000}"#;
@@ -673,7 +679,7 @@ pub(super) mod tests {
         put(&mut tree, SessionId::NONE, "/config/other", "x");
         index.projection.0.clear();
 
-        let ((), lookups) = looked_up::during(|| index.follow(&tree));
+        let ((), lookups) = looked_up::during(|| index.advance(&tree));
         assert_eq!(index.projection.0.len(), 1);
         assert!(lookups < 100, "{lookups} lookups");
     }

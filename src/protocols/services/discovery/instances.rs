@@ -2,11 +2,12 @@
 
 use roost_core::policy::Kind;
 use roost_core::registry::{
-    CheckedService, Health, Instance, LayoutKind, Protocol, StatusSource, callable, noted_at,
+    CheckedService, Health, Instance, LayoutKind, Protocol, StatusSource, health_record_target,
+    retain_callable,
 };
 use roost_core::traffic::{EFFECTS, Effect};
 use roost_core::tree::Tree;
-use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normal_host};
+use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normalize_host};
 
 use super::view::ListEntry;
 
@@ -43,7 +44,7 @@ impl<'a> Registered<'a> {
 
     /// Returns the normalized address, for comparison with other registrations.
     pub(crate) fn address(&self) -> Address {
-        (normal_host(bare_host(&self.instance.host)), self.instance.port)
+        (normalize_host(bare_host(&self.instance.host)), self.instance.port)
     }
 
     /// Chooses which of the registrations at one address clients see.
@@ -51,7 +52,7 @@ impl<'a> Registered<'a> {
     /// Live registrations made through the clients' own `protocol` are preferred. Among competing
     /// sessions, only the newest counts, and registrations in several layouts or protocols are
     /// merged into one.
-    pub(crate) fn valid(
+    pub(crate) fn select_visible(
         mut registered: Vec<Registered<'a>>,
         protocol: Option<Protocol>,
     ) -> Vec<Registered<'a>> {
@@ -67,12 +68,12 @@ impl<'a> Registered<'a> {
 
     /// Returns the protocol through which the instance was registered.
     pub(crate) fn protocol(&self) -> Protocol {
-        Protocol::of(self.path.name(), &self.instance.metadata)
+        Protocol::detect(self.path.name(), &self.instance.metadata)
     }
 
     /// Returns the layout and protocol of the registration. A provider can register the same
     /// address once for each combination.
-    fn way(&self) -> (LayoutKind<'_>, Protocol) {
+    fn source(&self) -> (LayoutKind<'_>, Protocol) {
         (self.kind, self.protocol())
     }
 
@@ -96,22 +97,22 @@ pub(crate) struct Instances<'a> {
 pub(crate) type Address = (String, u16);
 
 /// Returns the sort key for the instances of a service.
-pub(crate) fn by_name(path: &ZnodePath) -> (&str, &ZnodePath) {
+pub(crate) fn instance_sort_key(path: &ZnodePath) -> (&str, &ZnodePath) {
     (path.name(), path)
 }
 
 /// Returns the instance that the effect or health record at `path` describes.
-pub(super) fn described_by(path: &ZnodePath) -> Option<ZnodePath> {
+pub(super) fn record_target(path: &ZnodePath) -> Option<ZnodePath> {
     match path.parent_str() {
-        Some(EFFECTS) => Effect::target_of(path),
-        _ => noted_at(path.as_str()),
+        Some(EFFECTS) => Effect::target_path(path),
+        _ => health_record_target(path.as_str()),
     }
 }
 
 impl<'a> Instances<'a> {
     /// Removes the instances that are dead or failing their probes, as `retain_callable` does.
-    pub(crate) fn only_healthy(&mut self) {
-        callable(&mut self.all, |(main, _)| main.health.0);
+    pub(crate) fn retain_healthy(&mut self) {
+        retain_callable(&mut self.all, |(main, _)| main.health.0);
     }
 
     /// Adds the registrations at one address, which yield one instance, or one per group and
@@ -123,9 +124,9 @@ impl<'a> Instances<'a> {
         }
 
         let first = self.all.len();
-        for entry in self.without_rivals(registered) {
+        for entry in self.resolve_conflicts(registered) {
             match self.all.get_mut(first) {
-                Some((main, others)) if main.way() != entry.way() => {
+                Some((main, others)) if main.source() != entry.source() => {
                     // An instance is only as healthy as its least healthy registration.
                     main.health.0 = main.health.0.max(entry.health.0);
                     others.push(entry);
@@ -140,7 +141,7 @@ impl<'a> Instances<'a> {
     ///
     /// If two sessions have registered the address with the same protocol, layout, group and
     /// release, the newer registration wins.
-    fn without_rivals(&mut self, mut registered: Vec<Registered<'a>>) -> Vec<Registered<'a>> {
+    fn resolve_conflicts(&mut self, mut registered: Vec<Registered<'a>>) -> Vec<Registered<'a>> {
         registered.sort_by_key(|entry| (entry.kind.rank(), std::cmp::Reverse(entry.stat.czxid)));
         let mut kept: Vec<Registered<'a>> = Vec::with_capacity(registered.len());
 
@@ -148,7 +149,7 @@ impl<'a> Instances<'a> {
             let conflicts_with = |other: &&Registered<'a>| {
                 let same =
                     |a: &Instance, b: &Instance| a.group == b.group && a.release == b.release;
-                entry.way() == other.way()
+                entry.source() == other.source()
                     && same(&entry.instance, &other.instance)
                     && entry.owner().zip(other.owner()).is_some_and(|(a, b)| a != b)
             };

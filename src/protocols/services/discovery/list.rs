@@ -25,7 +25,7 @@ pub(crate) struct Summary<'a> {
 ///
 /// Only names that start with `prefix` and sort after `after` are considered. The service name in
 /// `selection` is ignored, and its other fields restrict the page to services with matching
-/// instances. `is_wanted` is called with each remaining service and its lists.
+/// instances. `is_selected` is called with each remaining service and its lists.
 pub(crate) fn page<'a>(
     node: &Node,
     caller: &Caller,
@@ -38,7 +38,7 @@ pub(crate) fn page<'a>(
     let has_filter =
         selection.layout.is_some() || selection.group.is_some() || selection.label.is_some();
     let named = tree.services().named(&selection.namespace, prefix, after);
-    let is_shown = |lists| view::is_shown(tree, &caller.authority, lists);
+    let is_shown = |lists| view::is_browsable(tree, &caller.authority, lists);
     let is_visible_service = |lists| view::is_service(tree, lists) && is_shown(lists);
     let mut candidates = named.filter(|(_, lists)| is_visible_service(*lists)).peekable();
 
@@ -51,13 +51,13 @@ pub(crate) fn page<'a>(
 
         let qualified_name = (&*selection.namespace, name);
         let (providers, consumers, layouts) =
-            view::counts_of(tree, &caller.authority, qualified_name, lists);
+            view::counts_for_lists(tree, &caller.authority, qualified_name, lists);
 
         // Filtering has to read the instances, so it counts against the page's budget.
         if has_filter {
             examined += 1 + providers;
             let filtered = Selection { service: name.to_owned(), ..selection.clone() };
-            let view = ServiceView::readable(node, caller, tree, filtered);
+            let view = ServiceView::for_listing(node, caller, tree, filtered);
             if view.is_none_or(|service| service.instances().all.is_empty()) {
                 continue;
             }

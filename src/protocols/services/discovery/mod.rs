@@ -21,9 +21,9 @@ mod selection;
 pub(crate) mod view;
 
 pub(crate) use catalogue::Catalogue;
-pub(crate) use follower::{Follower, ServiceFollower, layouts};
+pub(crate) use follower::{ServiceSubscriber, Subscriber, layout_watch};
 pub(crate) use index::ServiceIndex;
 pub(crate) use instances::Registered;
 pub(crate) use projection::Projection;
-pub(crate) use selection::{Selection, label};
+pub(crate) use selection::{Selection, parse_label};
 pub(crate) use view::ServiceView;

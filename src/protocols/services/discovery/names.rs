@@ -21,8 +21,8 @@ fn key(name: &str) -> String {
 
 impl Names {
     /// Brings the index up to date with `services`. Runs in O(added or removed services · log n).
-    pub(super) fn follow(&mut self, services: &Services) {
-        for (namespace, name) in services.renamed_since(&self.known) {
+    pub(super) fn update(&mut self, services: &Services) {
+        for (namespace, name) in services.added_or_removed_since(&self.known) {
             if !namespace.is_empty() {
                 continue;
             }
@@ -42,12 +42,12 @@ impl Names {
     }
 
     /// Returns the names that equal `name`, ignoring case.
-    pub(super) fn like(&self, name: &str) -> Vec<Arc<str>> {
+    pub(super) fn find_ignoring_case(&self, name: &str) -> Vec<Arc<str>> {
         self.all.get(&key(name)).into_iter().flatten().cloned().collect()
     }
 
     /// Returns whether any name ends with a dot followed by `name`, ignoring case.
-    pub(super) fn has_below(&self, name: &str) -> bool {
+    pub(super) fn has_suffix(&self, name: &str) -> bool {
         let prefix = key(name) + ".";
         self.all.range(prefix.clone()..).next().is_some_and(|(name, _)| name.starts_with(&prefix))
     }
@@ -67,20 +67,20 @@ mod tests {
         let mut names = Names::default();
         for name in ["Web", "web", "db.Shop.eu"] {
             put(&mut tree, SessionId::NONE, &format!("/services/{name}/providers/a"), "{}");
-            names.follow(tree.services());
+            names.update(tree.services());
         }
 
-        assert_eq!(names.like("WEB"), [Arc::from("Web"), Arc::from("web")]);
+        assert_eq!(names.find_ignoring_case("WEB"), [Arc::from("Web"), Arc::from("web")]);
         for (name, expected) in
             [("EU", true), ("shop.eu", true), ("db.shop.eu", false), ("hop.eu", false)]
         {
-            assert_eq!(names.has_below(name), expected, "{name}");
+            assert_eq!(names.has_suffix(name), expected, "{name}");
         }
 
         for gone in ["/services/web/providers/a", "/services/web/providers", "/services/web"] {
             apply(&mut tree, SessionId::NONE, Op::Delete { path: path(gone), version: None });
         }
-        names.follow(tree.services());
-        assert_eq!(names.like("web"), [Arc::from("Web")]);
+        names.update(tree.services());
+        assert_eq!(names.find_ignoring_case("web"), [Arc::from("Web")]);
     }
 }

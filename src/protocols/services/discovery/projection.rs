@@ -28,7 +28,7 @@ pub(crate) trait Projection: Default + Send + 'static {
 
     /// Chooses which of the registrations at one address clients see.
     fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
-        Registered::valid(registered, Self::PROTOCOL)
+        Registered::select_visible(registered, Self::PROTOCOL)
     }
 
     /// Called when a service enters or leaves the service list at `zxid`.

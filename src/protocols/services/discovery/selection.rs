@@ -2,13 +2,13 @@
 
 use roost_core::policy::Kind;
 use roost_core::registry::{
-    Category, DUBBO_APPLICATION, Instance, LayoutKind, List, mapped, mapping_path,
+    Category, DUBBO_APPLICATION, Instance, LayoutKind, List, mapping_path, parse_mapping,
 };
 use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath};
 use roost_core::watch::{ServiceName, Watched};
 
-use super::delta::describes_layout;
+use super::delta::is_layout_policy;
 use crate::services::ServiceError;
 
 /// A service, with optional filters on its instances.
@@ -29,7 +29,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// Creates a selection of all instances of a service.
-    pub(crate) fn of(namespace: &str, service: &str) -> Selection {
+    pub(crate) fn new(namespace: &str, service: &str) -> Selection {
         let namespace = namespace.to_owned();
         let service = service.to_owned();
         Selection { namespace, service, ..Selection::default() }
@@ -37,30 +37,30 @@ impl Selection {
 
     /// Fills in the applications that provide this interface, according to Dubbo's mapping in
     /// `tree`.
-    pub(crate) fn resolved(mut self, tree: &Tree) -> Selection {
+    pub(crate) fn resolve(mut self, tree: &Tree) -> Selection {
         let mapping = mapping_path(&self.namespace, &self.service).ok();
-        let mapping = mapping.filter(|_| self.takes(LayoutKind::Curator));
+        let mapping = mapping.filter(|_| self.accepts_layout(LayoutKind::Curator));
         let znode = mapping.and_then(|mapping| tree.get(mapping.as_str()));
 
         self.applications =
-            znode.and_then(|znode| znode.data()).map_or_else(Vec::new, |data| mapped(data));
+            znode.and_then(|znode| znode.data()).map_or_else(Vec::new, |data| parse_mapping(data));
         self.applications.retain(|name| *name != self.service);
         self
     }
 
     /// Returns the watches needed to observe the selected instances. Call `resolve` first.
-    pub(crate) fn watched(&self) -> Vec<Watched> {
+    pub(crate) fn watches(&self) -> Vec<Watched> {
         let names = [&self.service].into_iter().chain(&self.applications);
         names.map(|name| Watched::Service(ServiceName::new(&self.namespace, name))).collect()
     }
 
     /// Returns the error for a service that does not exist.
-    pub(crate) fn is_missing(&self) -> ServiceError {
+    pub(crate) fn not_found_error(&self) -> ServiceError {
         let mut message = format!("there is no service {:?}", self.service);
         if !self.namespace.is_empty() {
             message += &format!(" in the namespace {:?}", self.namespace);
         }
-        ServiceError::because(Code::NoNode, message)
+        ServiceError::with_message(Code::NoNode, message)
     }
 
     /// Checks that the selected layout exists. It must be built in, defined by a `layout` policy,
@@ -68,7 +68,7 @@ impl Selection {
     pub(crate) fn check_layout(&self, tree: &Tree) -> Result<(), ServiceError> {
         let is_known = |name: &String| {
             LayoutKind::BUILT_IN.iter().any(|layout| layout.name() == name)
-                || is_on_curator(name)
+                || is_curator_framework(name)
                 || tree.policies().get(Kind::Layout, name).is_some()
         };
 
@@ -90,15 +90,17 @@ impl Selection {
         let lists = paths.filter_map(|path| Some((path, tree.layouts().list_at(path.as_str())?)));
 
         let is_wanted = |(_, list): &(&ZnodePath, List<'_>)| match list.category {
-            Category::Mapping => list.service == self.service && self.takes(LayoutKind::Curator),
-            _ if list.service == self.service => self.takes(list.layout),
-            _ => self.has(list),
+            Category::Mapping => {
+                list.service == self.service && self.accepts_layout(LayoutKind::Curator)
+            }
+            _ if list.service == self.service => self.accepts_layout(list.layout),
+            _ => self.includes_list(list),
         };
         lists.filter(is_wanted).collect()
     }
 
     /// Returns whether `list` contains instances of the service.
-    pub(crate) fn has(&self, list: &List<'_>) -> bool {
+    pub(crate) fn includes_list(&self, list: &List<'_>) -> bool {
         let is_of_application = || {
             list.layout == LayoutKind::Curator
                 && self.applications.iter().any(|name| *name == list.service)
@@ -107,38 +109,38 @@ impl Selection {
         list.category.is_instances()
             && list.namespace == self.namespace
             && (list.service == self.service || is_of_application())
-            && self.takes(list.layout)
+            && self.accepts_layout(list.layout)
     }
 
     /// Returns whether a change to the znode at `path` can change which instances belong to the
     /// service.
-    pub(crate) fn is_moved_by(&self, path: &ZnodePath) -> bool {
+    pub(crate) fn membership_depends_on(&self, path: &ZnodePath) -> bool {
         let is_mapping = || {
             let mapping = mapping_path(&self.namespace, &self.service);
             mapping.is_ok_and(|mapping| mapping == *path)
         };
-        describes_layout(path) || is_mapping()
+        is_layout_policy(path) || is_mapping()
     }
 
     /// Returns whether the service has a list in a custom layout.
-    pub(crate) fn is_described(&self, tree: &Tree) -> bool {
+    pub(crate) fn has_custom_layout(&self, tree: &Tree) -> bool {
         let lists = self.lists(tree);
         lists.iter().any(|(_, list)| matches!(list.layout, LayoutKind::Custom(_)))
     }
 
     /// Returns whether lists in `layout` can contain selected instances.
-    fn takes(&self, layout: LayoutKind<'_>) -> bool {
+    fn accepts_layout(&self, layout: LayoutKind<'_>) -> bool {
         self.layout.as_ref().is_none_or(|name| {
             let is_curator = matches!(layout, LayoutKind::Curator);
-            name == layout.name() || (is_curator && is_on_curator(name))
+            name == layout.name() || (is_curator && is_curator_framework(name))
         })
     }
 
     /// Returns whether `instance` passes the filters.
-    pub(crate) fn is_met(&self, instance: &Instance) -> bool {
+    pub(crate) fn matches(&self, instance: &Instance) -> bool {
         // The lists have already been filtered by layout. Frameworks that share Curator's layout
         // can only be told apart by the entry itself.
-        let framework = |name: &String| !is_on_curator(name) || *name == instance.layout;
+        let framework = |name: &String| !is_curator_framework(name) || *name == instance.layout;
         self.layout.as_ref().is_none_or(framework)
             && self.group.as_ref().is_none_or(|group| instance.group.as_ref() == Some(group))
             && self
@@ -149,7 +151,7 @@ impl Selection {
 }
 
 /// Parses a label filter of the form `key=value`.
-pub(crate) fn label(text: &str) -> Result<(String, String), ServiceError> {
+pub(crate) fn parse_label(text: &str) -> Result<(String, String), ServiceError> {
     let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
     pair.ok_or_else(|| {
         ServiceError::bad_arguments(format!("label is {text:?}: expected key=value"))
@@ -157,11 +159,11 @@ pub(crate) fn label(text: &str) -> Result<(String, String), ServiceError> {
 }
 
 /// Returns whether `instance` belongs to a Dubbo application, which provides interfaces.
-pub(crate) fn is_of_application(instance: &Instance) -> bool {
+pub(crate) fn is_dubbo_application(instance: &Instance) -> bool {
     instance.layout == DUBBO_APPLICATION
 }
 
 /// Returns whether `name` is a framework that uses Curator's layout.
-fn is_on_curator(name: &str) -> bool {
+fn is_curator_framework(name: &str) -> bool {
     matches!(name, "spring" | DUBBO_APPLICATION)
 }

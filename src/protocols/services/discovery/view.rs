@@ -11,14 +11,14 @@ use roost_cluster::node::Node;
 use roost_core::access::Right;
 use roost_core::policy::{self, Reach};
 use roost_core::registry::{
-    self, Category, DubboRules, Effective, Health, Instance, LayoutKind, List, StatusSource,
-    own_directory,
+    self, Category, DubboRules, EffectiveInstance, Health, Instance, LayoutKind, List,
+    StatusSource, native_directory,
 };
 use roost_core::tree::{Lists, Tree, Znode, permits};
 use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
 
-use super::instances::{Address, Instances, Registered, by_name};
-use super::selection::{Selection, is_of_application};
+use super::instances::{Address, Instances, Registered, instance_sort_key};
+use super::selection::{Selection, is_dubbo_application};
 use crate::services::{Caller, ServiceError};
 
 /// The reason reported for an entry that the caller may not read.
@@ -26,7 +26,7 @@ pub(crate) const NOT_PERMITTED: &str =
     "you may not read it: its access control list does not allow it";
 
 /// The estimated size of a registration in a response, excluding its path and data, in bytes.
-const ENTRY_BYTES: usize = 512;
+const ENTRY_OVERHEAD_BYTES: usize = 512;
 
 /// A znode in a list of instances or consumers.
 pub(crate) struct ListEntry<'a> {
@@ -56,7 +56,7 @@ impl<'a> ListEntry<'a> {
 
     /// Parses the entry as a consumer and returns its metadata.
     pub(crate) fn consumer(&self) -> Result<BTreeMap<String, String>, String> {
-        registry::consumer(&self.list, self.path.name(), self.data()?)
+        registry::parse_consumer(&self.list, self.path.name(), self.data()?)
     }
 }
 
@@ -77,12 +77,12 @@ impl<'a> ServiceView<'a> {
     ///
     /// Fails with `no_node` if the service has no lists. Fails with `no_auth` if the caller may not
     /// read one of them, because silently omitting a list would look like an outage.
-    pub(crate) fn of(
+    pub(crate) fn new(
         tree: &'a Tree,
         authority: &'a [AclId],
         selection: Selection,
     ) -> Result<ServiceView<'a>, ServiceError> {
-        let selection = selection.resolved(tree);
+        let selection = selection.resolve(tree);
         let lists = selection.lists(tree);
 
         for (path, _) in &lists {
@@ -91,7 +91,7 @@ impl<'a> ServiceView<'a> {
             readable.map_err(|code| ServiceError::unreadable(tree, authority, path, code))?;
         }
         if lists.is_empty() {
-            return Err(selection.is_missing().at(tree.zxid()));
+            return Err(selection.not_found_error().with_zxid(tree.zxid()));
         }
 
         Ok(ServiceView { tree, authority, selection, lists, rules: OnceCell::new() })
@@ -99,51 +99,56 @@ impl<'a> ServiceView<'a> {
 
     /// Creates a view for a subscriber. In addition to the errors of `new`, fails with `no_auth` if
     /// the client is no longer allowed to subscribe to the service.
-    pub(crate) fn followed(
+    pub(crate) fn for_subscriber(
         tree: &'a Tree,
         authority: &'a [AclId],
         selection: Selection,
     ) -> Result<ServiceView<'a>, ServiceError> {
-        let service = ServiceView::of(tree, authority, selection)?;
+        let service = ServiceView::new(tree, authority, selection)?;
         let may_subscribe = |(path, list): &(&ZnodePath, List<'_>)| {
             tree.may(authority, path.as_str(), Right::Follow)
-                && (!list.category.is_instances() || is_admitted(tree, authority, path))
+                && (!list.category.is_instances() || may_subscribe_to_list(tree, authority, path))
         };
-        if service.lists.iter().all(may_subscribe) { Ok(service) } else { Err(service.is_denied()) }
+        if service.lists.iter().all(may_subscribe) {
+            Ok(service)
+        } else {
+            Err(service.denied_error())
+        }
     }
 
     /// Creates a view for use in a list of services. Returns `None` if the caller may not read the
     /// service, without recording a denied request in the audit log.
-    pub(crate) fn readable(
+    pub(crate) fn for_listing(
         node: &Node,
         caller: &'a Caller,
         tree: &'a Tree,
         selection: Selection,
     ) -> Option<ServiceView<'a>> {
-        let service = ServiceView::of(tree, &caller.authority, selection).ok()?;
+        let service = ServiceView::new(tree, &caller.authority, selection).ok()?;
         let is_permitted = |(path, list): &(&ZnodePath, List<'_>)| {
             tree.may(&caller.authority, path.as_str(), Right::Read)
-                && (!list.category.is_instances() || admit_at(node, caller, path.as_str()).is_ok())
+                && (!list.category.is_instances()
+                    || authorize_list(node, caller, path.as_str()).is_ok())
         };
         service.lists.iter().all(is_permitted).then_some(service)
     }
 
     /// Returns the error for a client that may not subscribe to the service.
-    pub(super) fn is_denied(&self) -> ServiceError {
+    pub(super) fn denied_error(&self) -> ServiceError {
         let message = format!("a policy does not allow you to follow {}", self.selection.service);
-        ServiceError::because(Code::NoAuth, message).at(self.tree.zxid())
+        ServiceError::with_message(Code::NoAuth, message).with_zxid(self.tree.zxid())
     }
 
     /// Returns the originally registered values of the fields that overrides or Dubbo rules have
     /// changed, keyed by JSON pointer.
-    pub(crate) fn declared(&self, registered: &Registered<'a>) -> BTreeMap<String, Value> {
+    pub(crate) fn declared_values(&self, registered: &Registered<'a>) -> BTreeMap<String, Value> {
         if registered.kind.has_rules() {
             let entry = self
                 .entry_at(registered.path)
                 .filter(|_| self.rules_for(registered.path).is_some());
-            let original = entry.and_then(|entry| self.without_rules(&entry).ok());
+            let original = entry.and_then(|entry| self.instance_without_rules(&entry).ok());
             return original.map_or_else(BTreeMap::new, |original| {
-                original.instance.hidden_by(&registered.instance)
+                original.instance.original_values(&registered.instance)
             });
         }
         self.tree.patched(registered.path).before
@@ -151,7 +156,7 @@ impl<'a> ServiceView<'a> {
 
     /// Returns the instance lists that consumers subscribe to. An empty Curator list is skipped,
     /// because only its path suggests that it is one.
-    pub(crate) fn followed_lists(&self) -> Vec<&'a ZnodePath> {
+    pub(crate) fn subscribed_lists(&self) -> Vec<&'a ZnodePath> {
         let is_subscribed = |path: &ZnodePath, list: &List<'_>| {
             let state = self.tree.services().list(path.as_str());
             let has_entries = state.is_some_and(|state| state.entries > 0);
@@ -164,7 +169,7 @@ impl<'a> ServiceView<'a> {
 
     /// Returns the zxid of the service's last change, and its checksum. Only instance lists count
     /// if `instances_only` is set. Runs in O(lists).
-    pub(crate) fn state(&self, instances_only: bool) -> (Zxid, u64) {
+    pub(crate) fn revision_and_checksum(&self, instances_only: bool) -> (Zxid, u64) {
         let mut revision = Zxid(0);
         let mut checksum = 0_u64;
         for (path, list) in &self.lists {
@@ -185,8 +190,8 @@ impl<'a> ServiceView<'a> {
         (revision, checksum)
     }
 
-    /// Iterates over the entries in the lists whose category satisfies `is_wanted`, sorted by list
-    /// and name. Entries of dead providers are skipped.
+    /// Iterates over the entries in the lists whose category satisfies `is_selected`, sorted by
+    /// list and name. Entries of dead providers are skipped.
     pub(crate) fn entries(
         &self,
         is_wanted: fn(Category) -> bool,
@@ -209,7 +214,7 @@ impl<'a> ServiceView<'a> {
     }
 
     /// Iterates over the instances whose providers are dead, each with the reason.
-    pub(crate) fn gone(&self) -> impl Iterator<Item = (ListEntry<'a>, &'static str)> {
+    pub(crate) fn dead_entries(&self) -> impl Iterator<Item = (ListEntry<'a>, &'static str)> {
         let dead = self.all_entries(Category::is_instances).filter(ListEntry::is_gone);
         dead.filter_map(move |entry| {
             let (record, _) = self.tree.finding(entry.path, entry.stat().czxid)?;
@@ -220,7 +225,7 @@ impl<'a> ServiceView<'a> {
     /// Returns the entry at `path`, if it is in one of the service's instance lists.
     pub(crate) fn entry_at(&self, path: &'a ZnodePath) -> Option<ListEntry<'a>> {
         let (list, _) = self.tree.layouts().entry_at(path)?;
-        let znode = self.tree.get(path.as_str()).filter(|_| self.selection.has(&list))?;
+        let znode = self.tree.get(path.as_str()).filter(|_| self.selection.includes_list(&list))?;
         self.entry(path, list, znode)
     }
 
@@ -242,9 +247,9 @@ impl<'a> ServiceView<'a> {
     }
 
     /// Parses `entry` into the instance that clients see, with overrides and Dubbo rules applied.
-    pub(crate) fn instance(&self, entry: &ListEntry<'_>) -> Result<Effective, String> {
-        let mut effective = self.without_rules(entry)?;
-        self.check_offer(&entry.list, &effective.instance)?;
+    pub(crate) fn instance(&self, entry: &ListEntry<'_>) -> Result<EffectiveInstance, String> {
+        let mut effective = self.instance_without_rules(entry)?;
+        self.check_provides_service(&entry.list, &effective.instance)?;
 
         if entry.list.layout.has_rules()
             && let Some(rules) = self.rules_for(entry.path)
@@ -259,24 +264,24 @@ impl<'a> ServiceView<'a> {
         Ok(effective)
     }
 
-    fn without_rules(&self, entry: &ListEntry<'_>) -> Result<Effective, String> {
+    fn instance_without_rules(&self, entry: &ListEntry<'_>) -> Result<EffectiveInstance, String> {
         self.tree.instance(&entry.list, entry.path, entry.data()?, entry.health.0)
     }
 
     /// Checks that an instance of a Dubbo application provides this service, if the metadata of its
     /// revision lists its services. During a rollout, only some instances of an application may
     /// provide an interface.
-    fn check_offer(&self, list: &List<'_>, instance: &Instance) -> Result<(), String> {
+    fn check_provides_service(&self, list: &List<'_>, instance: &Instance) -> Result<(), String> {
         let application = &*list.service;
         let service = self.selection.service.as_str();
         let Some(revision) = instance.metadata_revision.as_deref() else { return Ok(()) };
-        if application == service || !is_of_application(instance) {
+        if application == service || !is_dubbo_application(instance) {
             return Ok(());
         }
 
         let metadata = registry::revision_path(list.namespace, application, revision).ok();
         let znode = metadata.and_then(|path| self.tree.get(path.as_str()));
-        match znode.and_then(|znode| registry::offers(znode.data()?, service)) {
+        match znode.and_then(|znode| registry::revision_provides(znode.data()?, service)) {
             Some(false) => {
                 Err(format!("revision {revision} of {application} does not offer {service}"))
             }
@@ -287,15 +292,15 @@ impl<'a> ServiceView<'a> {
     /// Returns the Dubbo rules that may apply to the entry at path `entry`, if there are any.
     fn rules_for(&self, entry: &ZnodePath) -> Option<&DubboRules> {
         let by_parent = self.rules.get_or_init(|| self.load_rules());
-        by_parent.get(above_list(entry)?).filter(|rules| !rules.is_empty())
+        by_parent.get(list_parent(entry)?).filter(|rules| !rules.is_empty())
     }
 
     /// Parses the service's Dubbo rules, and groups them by the parent of their list.
     fn load_rules(&self) -> BTreeMap<&'a str, DubboRules> {
         let mut by_parent: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for entry in self.entries(|category| category == Category::Configurator) {
-            if let Some(parent) = above_list(entry.path)
-                && let Ok(rule) = registry::rule(entry.path.name())
+            if let Some(parent) = list_parent(entry.path)
+                && let Ok(rule) = registry::parse_rule(entry.path.name())
             {
                 by_parent.entry(parent).or_default().push(rule);
             }
@@ -312,7 +317,7 @@ impl<'a> ServiceView<'a> {
         let mut instances = Instances::default();
         let mut by_address: BTreeMap<Address, Vec<Registered<'a>>> = BTreeMap::new();
         for entry in self.entries(Category::is_instances) {
-            match self.registered(&entry) {
+            match self.parse_registration(&entry) {
                 Ok(Some(parsed)) => by_address.entry(parsed.address()).or_default().push(parsed),
                 Ok(None) => {}
                 Err(reason) => instances.unparsable.push((entry, reason)),
@@ -322,35 +327,37 @@ impl<'a> ServiceView<'a> {
         for group in by_address.into_values() {
             instances.add(group);
         }
-        instances.all.sort_by(|(a, _), (b, _)| by_name(a.path).cmp(&by_name(b.path)));
+        instances
+            .all
+            .sort_by(|(a, _), (b, _)| instance_sort_key(a.path).cmp(&instance_sort_key(b.path)));
         instances
     }
 
     /// Like `entry_at`, but takes the path as a string.
-    pub(super) fn entry_named(&self, path: &str) -> Option<ListEntry<'a>> {
+    pub(super) fn find_entry(&self, path: &str) -> Option<ListEntry<'a>> {
         let (found, _) = self.tree.subtree(path).next()?;
         self.entry_at(found).filter(|entry| entry.path.as_str() == path)
     }
 
     /// Returns the registration at `path`, if it belongs to the service and the client may read it.
     pub(crate) fn registered_at(&self, path: &str) -> Option<Registered<'a>> {
-        self.registered(&self.entry_named(path)?).ok()?
+        self.parse_registration(&self.find_entry(path)?).ok()?
     }
 
     /// Parses `entry` into a registration. Returns `None` if it is not selected. Fails with the
     /// reason if it cannot be parsed.
-    fn registered(&self, entry: &ListEntry<'a>) -> Result<Option<Registered<'a>>, String> {
+    fn parse_registration(&self, entry: &ListEntry<'a>) -> Result<Option<Registered<'a>>, String> {
         let is_same_service = entry.list.service == self.selection.service;
         let parsed = self.instance(entry);
         // From an application that provides this interface, only the Dubbo instances count.
         if !is_same_service
-            && !parsed.as_ref().is_ok_and(|parsed| is_of_application(&parsed.instance))
+            && !parsed.as_ref().is_ok_and(|parsed| is_dubbo_application(&parsed.instance))
         {
             return Ok(None);
         }
 
-        let Effective { instance, status_by, checked } = parsed?;
-        if !self.selection.is_met(&instance) {
+        let EffectiveInstance { instance, status_by, checked } = parsed?;
+        if !self.selection.matches(&instance) {
             return Ok(None);
         }
 
@@ -368,7 +375,7 @@ impl<'a> ServiceView<'a> {
 }
 
 /// Returns the parent of the list that contains `entry`.
-fn above_list(entry: &ZnodePath) -> Option<&str> {
+fn list_parent(entry: &ZnodePath) -> Option<&str> {
     Some(entry.parent_str()?.rsplit_once('/')?.0)
 }
 
@@ -376,7 +383,7 @@ fn above_list(entry: &ZnodePath) -> Option<&str> {
 ///
 /// If the service has no lists, the parent of its future list is checked instead, so that a
 /// rejection does not reveal whether the service exists.
-pub(crate) fn not_permitted(
+pub(crate) fn find_denied_path(
     tree: &Tree,
     authority: &[AclId],
     selection: &Selection,
@@ -386,10 +393,10 @@ pub(crate) fn not_permitted(
         return None;
     }
 
-    let lists = selection.clone().resolved(tree).lists(tree);
+    let lists = selection.clone().resolve(tree).lists(tree);
     let mut paths: Vec<ZnodePath> = lists.into_iter().map(|(path, _)| path.clone()).collect();
     if paths.is_empty() {
-        let path = own_directory(&selection.namespace, &selection.service, "providers");
+        let path = native_directory(&selection.namespace, &selection.service, "providers");
         paths.extend(path.ok().and_then(|path| path.parent()));
     }
 
@@ -398,21 +405,21 @@ pub(crate) fn not_permitted(
 
 /// Checks that the caller has `right` on a service, and that policies allow it to subscribe to all
 /// of the service's instance lists.
-pub(crate) fn admit(
+pub(crate) fn authorize(
     node: &Node,
     caller: &Caller,
     tree: &Tree,
     selection: &Selection,
     right: Right,
 ) -> Result<(), ServiceError> {
-    if let Some(path) = not_permitted(tree, &caller.authority, selection, right) {
+    if let Some(path) = find_denied_path(tree, &caller.authority, selection, right) {
         node.access().permit_at(caller.session, &caller.authority, path.as_str(), right)?;
     }
 
-    let lists = selection.clone().resolved(tree).lists(tree);
+    let lists = selection.clone().resolve(tree).lists(tree);
     for (path, list) in &lists {
         if list.category.is_instances() {
-            admit_at(node, caller, path.as_str())?;
+            authorize_list(node, caller, path.as_str())?;
         }
     }
     Ok(())
@@ -420,32 +427,32 @@ pub(crate) fn admit(
 
 /// Like `authorize`, but also checks the service's native provider list if that does not exist yet,
 /// since a subscriber will receive its future changes.
-pub(crate) fn admit_follower(
+pub(crate) fn authorize_subscriber(
     node: &Node,
     caller: &Caller,
     tree: &Tree,
     selection: &Selection,
     right: Right,
 ) -> Result<(), ServiceError> {
-    admit(node, caller, tree, selection, right)?;
-    match own_directory(&selection.namespace, &selection.service, "providers") {
+    authorize(node, caller, tree, selection, right)?;
+    match native_directory(&selection.namespace, &selection.service, "providers") {
         Ok(native) if tree.services().list(native.as_str()).is_none() => {
-            admit_at(node, caller, native.as_str())
+            authorize_list(node, caller, native.as_str())
         }
         _ => Ok(()),
     }
 }
 
 /// Checks that policies allow the caller to subscribe to the instance list at `path`.
-fn admit_at(node: &Node, caller: &Caller, path: &str) -> Result<(), ServiceError> {
+fn authorize_list(node: &Node, caller: &Caller, path: &str) -> Result<(), ServiceError> {
     Ok(node.access().admit_subscription(caller.session, &caller.authority, path, Reach::Entries)?)
 }
 
 /// Returns whether a client may read the instance list at `path`, and policies allow it to
 /// subscribe. A denial is not recorded in the audit log.
-pub(crate) fn is_admitted(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
+pub(crate) fn may_subscribe_to_list(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
     tree.may(authority, path.as_str(), Right::Read)
-        && policy::may_follow(tree.policies(), path.as_str(), Reach::Entries, authority)
+        && policy::may_subscribe(tree.policies(), path.as_str(), Reach::Entries, authority)
 }
 
 /// Returns whether `lists` belong to a real service, rather than just being the ancestors of a
@@ -460,9 +467,9 @@ pub(crate) fn is_service(tree: &Tree, lists: Lists<'_>) -> bool {
 
 /// Returns whether a client could discover a service by browsing the tree, which requires listing
 /// one of the service's lists and all of that list's ancestors. Runs in O(lists).
-pub(crate) fn is_shown(tree: &Tree, authority: &[AclId], lists: Lists<'_>) -> bool {
+pub(crate) fn is_browsable(tree: &Tree, authority: &[AclId], lists: Lists<'_>) -> bool {
     let may_list = |list: &ZnodePath| tree.readable(list.as_str(), authority).is_ok();
-    lists.iter().any(|list| tree.is_found(list, authority) && may_list(list))
+    lists.iter().any(|list| tree.is_discoverable(list, authority) && may_list(list))
 }
 
 /// Returns the numbers of instances and of consumers that the caller may list, and their layouts.
@@ -472,15 +479,15 @@ pub(crate) fn counts<'a>(
     authority: &[AclId],
     selection: &Selection,
 ) -> (usize, usize, BTreeSet<&'a str>) {
-    count(tree, authority, selection.clone().resolved(tree).lists(tree))
+    count_entries(tree, authority, selection.clone().resolve(tree).lists(tree))
 }
 
 /// Estimates the size of a response with all registrations of `services`, in bytes. Returns 0 if
 /// there are only a few.
 ///
 /// Runs in O(lists), or in O(entries) if there are many.
-pub(crate) fn large_bytes(tree: &Tree, services: &[Selection]) -> usize {
-    let lists = services.iter().flat_map(|selection| selection.clone().resolved(tree).lists(tree));
+pub(crate) fn estimate_large_response_bytes(tree: &Tree, services: &[Selection]) -> usize {
+    let lists = services.iter().flat_map(|selection| selection.clone().resolve(tree).lists(tree));
     let lists: Vec<&ZnodePath> = lists.map(|(path, _)| path).collect();
     let states = lists.iter().filter_map(|list| tree.services().list(list.as_str()));
     let count: usize = states.map(|state| state.entries).sum();
@@ -491,12 +498,14 @@ pub(crate) fn large_bytes(tree: &Tree, services: &[Selection]) -> usize {
     let data_len = |path: &ZnodePath| tree.get(path.as_str()).map_or(0, |entry| entry.data_len());
     let entries = lists.iter().filter_map(|list| tree.get(list.as_str()));
     let entries = entries.flat_map(|list| list.children());
-    work_on(count, || entries.map(|path| ENTRY_BYTES + path.as_str().len() + data_len(path)).sum())
+    work_on(count, || {
+        entries.map(|path| ENTRY_OVERHEAD_BYTES + path.as_str().len() + data_len(path)).sum()
+    })
 }
 
 /// Like [`counts`], for an unfiltered service whose `lists` are already known. This is much faster,
 /// because it does not compare names.
-pub(crate) fn counts_of<'a>(
+pub(crate) fn counts_for_lists<'a>(
     tree: &'a Tree,
     authority: &[AclId],
     (namespace, name): (&str, &str),
@@ -509,12 +518,12 @@ pub(crate) fn counts_of<'a>(
     // If there is a mapping, applications may provide this interface too, and their lists must be
     // included.
     if classified().any(|(_, list)| list.category == Category::Mapping) {
-        return counts(tree, authority, &Selection::of(namespace, name));
+        return counts(tree, authority, &Selection::new(namespace, name));
     }
-    count(tree, authority, classified())
+    count_entries(tree, authority, classified())
 }
 
-fn count<'a>(
+fn count_entries<'a>(
     tree: &'a Tree,
     authority: &[AclId],
     lists: impl IntoIterator<Item = (&'a ZnodePath, List<'a>)>,

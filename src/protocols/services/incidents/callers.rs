@@ -16,7 +16,7 @@ pub(crate) struct Callers<'a> {
 
 impl<'a> Callers<'a> {
     /// Finds the services that run on `hosts`. Runs in O(services).
-    pub(crate) fn on(
+    pub(crate) fn new(
         tree: &'a Tree,
         authority: &'a [AclId],
         overviews: &OverviewCache,
@@ -29,10 +29,10 @@ impl<'a> Callers<'a> {
 
         let reader = OverviewReader::new(overviews, tree, authority);
         for (namespace, name, lists) in tree.services().all_after(None) {
-            if !view::is_shown(tree, authority, lists) {
+            if !view::is_browsable(tree, authority, lists) {
                 continue;
             }
-            let Some(overview) = reader.at(namespace, name) else { continue };
+            let Some(overview) = reader.get(namespace, name) else { continue };
             for host in hosts.iter().filter(|host| overview.hosts.contains(**host)) {
                 let names = by_host.entry((*host).to_owned()).or_default();
                 names.insert(full_name(namespace, name));
@@ -44,7 +44,11 @@ impl<'a> Callers<'a> {
 
     /// Returns the names of the services that a client provides, judging by its session's
     /// registrations and by its host.
-    pub(crate) fn names(&self, session: Option<SessionId>, host: Option<&str>) -> BTreeSet<String> {
+    pub(crate) fn service_names(
+        &self,
+        session: Option<SessionId>,
+        host: Option<&str>,
+    ) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for path in session.into_iter().flat_map(|session| self.tree.ephemerals(session)) {
             let Some((list, _)) = self.tree.layouts().entry_at(path) else { continue };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use roost_cluster::node::{Departure, Happened, Node};
 use roost_core::api::{Cause, Condition, EffectReason};
 use roost_core::identity::permits;
-use roost_core::registry::{Absence, Finding, Health, health_note};
+use roost_core::registry::{Absence, Health, HealthRecord, health_record_path};
 use roost_core::traffic::SUSPECTS;
 use roost_core::tree::{Lists, Tree};
 use roost_core::types::{AclId, Code, Data, Perms, SessionId, ZnodePath};
@@ -19,7 +19,7 @@ pub(crate) struct ServiceCondition<'a> {
     pub(crate) namespace: Cow<'a, str>,
     pub(crate) name: Cow<'a, str>,
     /// The path of one of the service's former lists, if all of them have been deleted.
-    gone: Option<ZnodePath>,
+    deleted_list: Option<ZnodePath>,
     pub(crate) condition: Condition,
     pub(crate) providers: u64,
     pub(crate) consumers: u64,
@@ -39,23 +39,24 @@ pub(crate) struct ServiceCondition<'a> {
     /// When the most recent problem started.
     latest_ms: Option<u64>,
     /// A summary of the instances, or `None` if the client may not read all of the service.
-    pub(crate) glance: Option<Arc<ServiceOverview>>,
+    pub(crate) overview: Option<Arc<ServiceOverview>>,
 }
 
 impl ServiceCondition<'_> {
     /// Returns whether a client can see one of the service's lists, including a deleted one.
-    pub(super) fn is_found(&self, tree: &Tree, authority: &[AclId]) -> bool {
-        let mut lists = tree.services().lists(&self.namespace, &self.name).iter().chain(&self.gone);
-        lists.any(|list| tree.is_found(list, authority))
+    pub(super) fn is_visible_to(&self, tree: &Tree, authority: &[AclId]) -> bool {
+        let mut lists =
+            tree.services().lists(&self.namespace, &self.name).iter().chain(&self.deleted_list);
+        lists.any(|list| tree.is_discoverable(list, authority))
     }
 
     /// Returns the number of instances that report themselves as out of service.
-    pub(crate) fn failed(&self) -> u64 {
-        self.glance.as_ref().map_or(0, |overview| overview.failed)
+    pub(crate) fn failed_count(&self) -> u64 {
+        self.overview.as_ref().map_or(0, |overview| overview.failed)
     }
 
-    pub(crate) fn problems(&self) -> u64 {
-        self.lost + self.suspect + self.unhealthy + self.failed()
+    pub(crate) fn problem_count(&self) -> u64 {
+        self.lost + self.suspect + self.unhealthy + self.failed_count()
     }
 
     /// Returns whether the service is in use. Services without instances or consumers would only
@@ -66,31 +67,31 @@ impl ServiceCondition<'_> {
 
     /// Returns whether the service has instances, but none of them receives traffic.
     pub(super) fn is_unserved(&self) -> bool {
-        self.glance.as_ref().is_some_and(|overview| !overview.is_served && overview.readable() > 0)
+        self.overview.as_ref().is_some_and(|overview| !overview.is_served && overview.total() > 0)
     }
 
     /// Returns whether the service has instances, but none that both receives traffic and is
     /// healthy.
-    fn is_dark(&self) -> bool {
-        match &self.glance {
+    fn has_no_healthy_instance(&self) -> bool {
+        match &self.overview {
             Some(overview) => {
-                overview.instances.up == 0 && !overview.is_starting && overview.readable() > 0
+                overview.instances.up == 0 && !overview.is_starting && overview.total() > 0
             }
             None => self.providers > 0 && self.suspect + self.unhealthy >= self.providers,
         }
     }
 
     /// Derives `condition` and `since_ms` from the counts.
-    fn judge(&mut self) {
+    fn evaluate(&mut self) {
         self.condition = match self.providers {
             0 if self.lost + self.removed == 0 => Condition::Empty,
             0 => Condition::Down,
-            _ if self.is_dark() => Condition::Down,
-            _ if self.problems() > 0 => Condition::Degraded,
+            _ if self.has_no_healthy_instance() => Condition::Down,
+            _ if self.problem_count() > 0 => Condition::Degraded,
             _ => Condition::Ok,
         };
 
-        let changed_ms = self.glance.as_ref().map(|overview| overview.changed_ms);
+        let changed_ms = self.overview.as_ref().map(|overview| overview.changed_ms);
         self.since_ms = match self.condition {
             Condition::Down if self.is_unserved() => changed_ms,
             // The service was working until its last instance developed a problem.
@@ -118,7 +119,7 @@ pub(super) struct InstanceProblem {
     pub(super) is_registered: bool,
     /// Whether the instance's ACL allows the client to read it.
     pub(super) is_permitted: bool,
-    pub(super) because: EffectReason,
+    pub(super) origin_reason: EffectReason,
     /// The zxid at which a client removed the instance.
     pub(super) removed_at: Option<u64>,
 }
@@ -129,30 +130,30 @@ pub(crate) struct Fleet<'a> {
     pub(crate) authority: &'a [AclId],
     /// Sorted by namespace and name, followed by the services that no longer have any znodes.
     pub(crate) services: Vec<ServiceCondition<'a>>,
-    pub(super) troubles: Vec<InstanceProblem>,
+    pub(super) problems: Vec<InstanceProblem>,
 }
 
 impl<'a> Fleet<'a> {
     /// Evaluates all services. Runs in O(services + problems + instances of changed services).
-    pub(crate) fn of(
+    pub(crate) fn new(
         node: &Node,
         tree: &'a Tree,
         authority: &'a [AclId],
         overviews: &OverviewCache,
     ) -> Fleet<'a> {
-        Fleet::among(&node.monitoring().departures(), tree, authority, overviews, None)
+        Fleet::with_subset(&node.monitoring().departures(), tree, authority, overviews, None)
     }
 
     /// Evaluates the services in `subset`, given as a namespace and names, or all services if it is
     /// `None`. Runs in O(those services + problems + instances of changed services).
-    pub(crate) fn among(
+    pub(crate) fn with_subset(
         departures: &[Arc<Departure>],
         tree: &'a Tree,
         authority: &'a [AclId],
         overviews: &OverviewCache,
         subset: Option<(&'a str, &[&'a str])>,
     ) -> Fleet<'a> {
-        let mut fleet = Fleet { tree, authority, services: Vec::new(), troubles: Vec::new() };
+        let mut fleet = Fleet { tree, authority, services: Vec::new(), problems: Vec::new() };
         let reader = OverviewReader::new(overviews, tree, authority);
         let mut lists = BTreeMap::new();
 
@@ -174,7 +175,7 @@ impl<'a> Fleet<'a> {
         fleet.add_registered(&lists);
 
         // Add up the problems of each service.
-        for InstanceProblem { cause, at_ms, service, is_registered, .. } in &fleet.troubles {
+        for InstanceProblem { cause, at_ms, service, is_registered, .. } in &fleet.problems {
             let service = &mut fleet.services[*service];
             match cause {
                 Cause::Silent if *is_registered => service.suspect += 1,
@@ -199,7 +200,7 @@ impl<'a> Fleet<'a> {
         }
 
         for service in &mut fleet.services {
-            service.judge();
+            service.evaluate();
         }
         fleet
     }
@@ -215,13 +216,14 @@ impl<'a> Fleet<'a> {
     ) {
         let tree = self.tree;
         let authority = self.authority;
-        if !view::is_service(tree, service_lists) || !view::is_shown(tree, authority, service_lists)
+        if !view::is_service(tree, service_lists)
+            || !view::is_browsable(tree, authority, service_lists)
         {
             return;
         }
 
         let (providers, consumers, layouts) =
-            view::counts_of(tree, authority, (namespace, name), service_lists);
+            view::counts_for_lists(tree, authority, (namespace, name), service_lists);
 
         // Ignore the instances in lists that the client may not read.
         let counted = service_lists.iter().filter(|list| {
@@ -237,7 +239,7 @@ impl<'a> Fleet<'a> {
             providers: providers as u64,
             consumers: consumers as u64,
             layouts,
-            glance: if providers > 0 { reader.at(namespace, name) } else { None },
+            overview: if providers > 0 { reader.get(namespace, name) } else { None },
             ..ServiceCondition::default()
         });
     }
@@ -267,7 +269,7 @@ impl<'a> Fleet<'a> {
                 Some(service) => *service,
                 None if cause == Cause::Left || !has_all => continue,
                 None => {
-                    let Some(deleted) = self.vanished(&departure.path) else { continue };
+                    let Some(deleted) = self.deleted_service(&departure.path) else { continue };
                     let is_same = |other: &ServiceCondition<'_>| {
                         (&other.namespace, &other.name) == (&deleted.namespace, &deleted.name)
                     };
@@ -288,7 +290,7 @@ impl<'a> Fleet<'a> {
             // the registry can record different reasons for their expiry.
             let [set_by, reason] =
                 [by, reason].map(|value| value.clone().filter(|_| cause == Cause::Removed));
-            self.troubles.push(InstanceProblem {
+            self.problems.push(InstanceProblem {
                 cause,
                 at_ms: *at_ms,
                 service,
@@ -297,7 +299,7 @@ impl<'a> Fleet<'a> {
                 data: data.clone(),
                 is_registered: false,
                 is_permitted: permits(acl, self.authority, Perms::READ),
-                because: EffectReason { set_by, reason, ..EffectReason::default() },
+                origin_reason: EffectReason { set_by, reason, ..EffectReason::default() },
                 removed_at: (cause == Cause::Removed).then_some(*zxid),
             });
         }
@@ -305,7 +307,7 @@ impl<'a> Fleet<'a> {
 
     /// Creates the entry for the service of a missing instance whose list has been deleted. Returns
     /// `None` if the service still has a list, or if the client could not have seen it.
-    fn vanished(&self, path: &ZnodePath) -> Option<ServiceCondition<'a>> {
+    fn deleted_service(&self, path: &ZnodePath) -> Option<ServiceCondition<'a>> {
         let list = path.parent()?;
         let is_gone = self.tree.readable(list.as_str(), self.authority).err() == Some(Code::NoNode);
         let place = self.tree.layouts().list_at(list.as_str())?;
@@ -314,12 +316,17 @@ impl<'a> Fleet<'a> {
 
         // The service may still have another list.
         let has_other_list = self.tree.services().lists(&namespace, &name).iter().next().is_some();
-        if !is_gone || has_other_list || !self.tree.is_found(&list, self.authority) {
+        if !is_gone || has_other_list || !self.tree.is_discoverable(&list, self.authority) {
             return None;
         }
 
         let gone = Some(list.clone());
-        Some(ServiceCondition { namespace, name, gone, ..ServiceCondition::default() })
+        Some(ServiceCondition {
+            namespace,
+            name,
+            deleted_list: gone,
+            ..ServiceCondition::default()
+        })
     }
 
     /// Adds the problems of registered instances: held, unhealthy, and finally dead ones. Consumers
@@ -329,30 +336,30 @@ impl<'a> Fleet<'a> {
         for (record, session) in tree.suspects_after(SUSPECTS) {
             let at_ms = tree.get(record.as_str()).map_or(0, |record| record.stat().ctime_ms);
             for path in tree.ephemerals(session) {
-                self.add((Cause::Silent, true), at_ms, path, lists);
+                self.add_problem((Cause::Silent, true), at_ms, path, lists);
             }
         }
 
         let read_health = |path: &ZnodePath| {
-            let record = tree.get(health_note(path).ok()?.as_str())?;
-            Some((record.stat().mtime_ms, Finding::read(record.data()?)?.absence))
+            let record = tree.get(health_record_path(path).ok()?.as_str())?;
+            Some((record.stat().mtime_ms, HealthRecord::read(record.data()?)?.absence))
         };
         for (path, _) in tree.unhealthy() {
             let (at_ms, _) = read_health(&path).unwrap_or_default();
-            self.add((Cause::Unhealthy, true), at_ms, &path, lists);
+            self.add_problem((Cause::Unhealthy, true), at_ms, &path, lists);
         }
 
         for (path, _) in tree.gone() {
             let (at_ms, absence) = read_health(&path).unwrap_or_default();
             let has_died = absence == Some(Absence::Refused);
             let cause = if has_died { Cause::Died } else { Cause::Silent };
-            self.add((cause, false), at_ms, &path, lists);
+            self.add_problem((cause, false), at_ms, &path, lists);
         }
     }
 
     /// Adds a problem of the instance at `path`. `is_registered` is whether consumers still see the
     /// instance.
-    fn add(
+    fn add_problem(
         &mut self,
         (cause, is_registered): (Cause, bool),
         at_ms: u64,
@@ -368,7 +375,7 @@ impl<'a> Fleet<'a> {
             return;
         }
 
-        self.troubles.push(InstanceProblem {
+        self.problems.push(InstanceProblem {
             cause,
             at_ms,
             service: *service,
@@ -377,7 +384,7 @@ impl<'a> Fleet<'a> {
             data: znode.data().cloned(),
             is_registered,
             is_permitted: permits(znode.acl(), self.authority, Perms::READ),
-            because: EffectReason::default(),
+            origin_reason: EffectReason::default(),
             removed_at: None,
         });
     }

@@ -7,7 +7,7 @@ use roost_core::access::Right;
 use roost_core::api::{Cause, Condition, EffectReason};
 use roost_core::policy::Kind;
 use roost_core::registry::Claim;
-use roost_core::traffic::{DRAINS, Drain, INCIDENTS, IncidentNote, Remark};
+use roost_core::traffic::{DRAINS, Drain, INCIDENTS, IncidentRecord, Remark};
 use roost_core::tree::Tree;
 use roost_core::types::{SessionId, ZnodePath, map_of};
 
@@ -16,9 +16,9 @@ use super::overview::ServiceOverview;
 use crate::services::discovery::{Selection, ServiceView};
 
 /// The maximum gap between two problems with the same cause that belong to one incident, in ms.
-pub(crate) const PAUSE_MS_MAX: u64 = 30_000;
+pub(crate) const INCIDENT_GAP_MS_MAX: u64 = 30_000;
 /// How long it is reported that a service's last instance has deregistered, in ms.
-const LEFT_MS: u64 = 3_600_000;
+const DEREGISTERED_REPORT_MS: u64 = 3_600_000;
 
 /// The labels that identify failure domains, within which instances tend to fail together.
 pub(crate) const LABELS: [&str; 5] = ["zone", "region", "rack", "team", "version"];
@@ -65,22 +65,22 @@ impl Fleet<'_> {
     pub(crate) fn incidents(&self) -> Vec<Incident> {
         let has_no_instances =
             |problem: &&InstanceProblem| self.services[problem.service].providers == 0;
-        let mut problems: Vec<&InstanceProblem> = self.troubles.iter().collect();
+        let mut problems: Vec<&InstanceProblem> = self.problems.iter().collect();
         // A deliberate removal or deregistration is only an incident if the service has no
         // instances left.
         problems.retain(|problem| match problem.cause {
             Cause::Removed => has_no_instances(problem),
             Cause::Left => {
                 self.services[problem.service].condition == Condition::Empty
-                    && problem.at_ms.saturating_add(LEFT_MS) > self.tree.wall_ms()
+                    && problem.at_ms.saturating_add(DEREGISTERED_REPORT_MS) > self.tree.wall_ms()
             }
             _ => true,
         });
-        let unserved = self.unserved();
+        let unserved = self.unserved_problems();
         problems.extend(&unserved);
 
         // Sort by origin and time, and split wherever the origin changes or the gap is too long.
-        let records = noted(self.tree);
+        let records = recorded_incidents(self.tree);
         problems.sort_by(|a, b| (a.origin(), a.at_ms).cmp(&(b.origin(), b.at_ms)));
         let is_same_incident = |a: &&InstanceProblem, b: &&InstanceProblem| {
             let gap_ms = b.at_ms.abs_diff(a.at_ms);
@@ -89,14 +89,16 @@ impl Fleet<'_> {
             let is_recorded = || {
                 let kind = a.kind();
                 let both_ms = (b.at_ms, a.at_ms);
-                records.iter().any(|(id, record)| record.has(id, &kind, both_ms, PAUSE_MS_MAX))
+                records
+                    .iter()
+                    .any(|(id, record)| record.has(id, &kind, both_ms, INCIDENT_GAP_MS_MAX))
             };
             a.origin() == b.origin()
-                && (a.cause == Cause::Left || gap_ms <= PAUSE_MS_MAX || is_recorded())
+                && (a.cause == Cause::Left || gap_ms <= INCIDENT_GAP_MS_MAX || is_recorded())
         };
         let groups = problems.chunk_by(is_same_incident);
         let mut incidents: Vec<Incident> =
-            groups.map(|group| self.incident(group, &records)).collect();
+            groups.map(|group| self.build_incident(group, &records)).collect();
 
         incidents.sort_by_key(|incident| {
             let is_settled = (incident.cause == Cause::Left, incident.acknowledged.is_some());
@@ -106,10 +108,10 @@ impl Fleet<'_> {
     }
 
     /// Builds the incident for `problems`, which must be non-empty and sorted by time.
-    fn incident(
+    fn build_incident(
         &self,
         problems: &[&InstanceProblem],
-        records: &BTreeMap<String, IncidentNote>,
+        records: &BTreeMap<String, IncidentRecord>,
     ) -> Incident {
         let mut services = BTreeMap::new();
         let mut hosts = BTreeMap::new();
@@ -142,32 +144,36 @@ impl Fleet<'_> {
         let last = problems[problems.len() - 1];
         let kind = first.kind();
         let times_ms = (first.at_ms, last.at_ms);
-        let record =
-            records.iter().find(|(id, record)| record.has(id, &kind, times_ms, PAUSE_MS_MAX));
+        let record = records
+            .iter()
+            .find(|(id, record)| record.has(id, &kind, times_ms, INCIDENT_GAP_MS_MAX));
         let id = record.map_or_else(|| format!("{}-{kind}", first.at_ms), |(id, _)| id.clone());
 
         Incident {
-            acknowledged: self.acknowledged(&id),
+            acknowledged: self.acknowledgement(&id),
             id,
             cause: first.cause,
-            because: first.because.clone(),
+            because: first.origin_reason.clone(),
             from_ms: first.at_ms,
             to_ms: last.at_ms,
             instances: problems.iter().map(|member| member.path.clone()).collect(),
             registered: problems.iter().filter(|member| member.is_registered).count() as u64,
             sessions: sessions.collect(),
-            policies: problems.iter().filter_map(|member| member.because.policy.clone()).collect(),
+            policies: problems
+                .iter()
+                .filter_map(|member| member.origin_reason.policy.clone())
+                .collect(),
             removed_at: problems.iter().filter_map(|member| member.removed_at).collect(),
             down: down.len(),
-            shared: self.shared(&claims, &services),
+            shared: self.distinguishing_labels(&claims, &services),
             services,
-            hosts: most_first(hosts),
-            networks: most_first(networks),
+            hosts: sort_by_count_desc(hosts),
+            networks: sort_by_count_desc(networks),
         }
     }
 
-    fn acknowledged(&self, id: &str) -> Option<(Remark, u64)> {
-        let record = self.tree.get(Remark::on_incident(id).ok()?.as_str())?;
+    fn acknowledgement(&self, id: &str) -> Option<(Remark, u64)> {
+        let record = self.tree.get(Remark::incident_path(id).ok()?.as_str())?;
         Some((Remark::read(record.data()?)?, record.stat().mtime_ms))
     }
 
@@ -195,7 +201,7 @@ impl Fleet<'_> {
     /// Returns the labels that distinguish the affected instances from the healthy instances of the
     /// same services. A label qualifies if all `claims` share it and fewer than half of the healthy
     /// instances do.
-    fn shared(
+    fn distinguishing_labels(
         &self,
         claims: &[Claim],
         services: &[(usize, u64)],
@@ -206,7 +212,7 @@ impl Fleet<'_> {
         }
 
         let overviews =
-            || services.iter().filter_map(|(index, _)| self.services[*index].glance.as_ref());
+            || services.iter().filter_map(|(index, _)| self.services[*index].overview.as_ref());
         let healthy: u64 = overviews().map(|overview| overview.healthy).sum();
 
         let common = LABELS.into_iter().filter_map(|label| Some((label, first.labels.get(label)?)));
@@ -222,21 +228,22 @@ impl Fleet<'_> {
 
     /// Returns a problem for each instance of the services that have instances, but none that
     /// receives traffic.
-    fn unserved(&self) -> Vec<InstanceProblem> {
+    fn unserved_problems(&self) -> Vec<InstanceProblem> {
         let mut problems = Vec::new();
         for (index, condition) in self.services.iter().enumerate() {
             if !condition.is_unserved() {
                 continue;
             }
 
-            let selection = Selection::of(&condition.namespace, &condition.name);
-            let Ok(service) = ServiceView::of(self.tree, self.authority, selection) else {
+            let selection = Selection::new(&condition.namespace, &condition.name);
+            let Ok(service) = ServiceView::new(self.tree, self.authority, selection) else {
                 continue;
             };
 
             for (main, _) in service.instances().all {
                 let by = self.tree.patched(main.path).by;
-                let because = by.values().next().and_then(|by| reason_of(self.tree, main.path, by));
+                let because =
+                    by.values().next().and_then(|by| effect_reason(self.tree, main.path, by));
                 let data =
                     self.tree.get(main.path.as_str()).and_then(|znode| znode.data().cloned());
                 problems.push(InstanceProblem {
@@ -248,7 +255,7 @@ impl Fleet<'_> {
                     data,
                     is_registered: true,
                     is_permitted: true,
-                    because: because.unwrap_or_default(),
+                    origin_reason: because.unwrap_or_default(),
                     removed_at: None,
                 });
             }
@@ -261,11 +268,16 @@ impl Fleet<'_> {
 /// `made_by` is the name of the override or drain.
 ///
 /// Runs in O(drains) for the drain of a Dubbo provider.
-pub(crate) fn reason_of(tree: &Tree, target: &ZnodePath, made_by: &str) -> Option<EffectReason> {
+pub(crate) fn effect_reason(
+    tree: &Tree,
+    target: &ZnodePath,
+    made_by: &str,
+) -> Option<EffectReason> {
     if let Some(czxid) = made_by.strip_prefix("drain/") {
         let read = |record: &ZnodePath| Drain::read(tree.get(record.as_str())?.data()?);
         let is_match = |drain: &Drain| drain.czxid.to_string() == czxid;
-        let direct = Drain::note_of(target).ok().and_then(|record| read(&record)).filter(is_match);
+        let direct =
+            Drain::record_path(target).ok().and_then(|record| read(&record)).filter(is_match);
 
         // The effect on a Dubbo provider is a rule with its own path, so its drain has to be
         // searched for.
@@ -289,10 +301,10 @@ pub(crate) fn reason_of(tree: &Tree, target: &ZnodePath, made_by: &str) -> Optio
 }
 
 /// Returns the incidents that the leader has recorded, keyed by ID.
-pub(crate) fn noted(tree: &Tree) -> BTreeMap<String, IncidentNote> {
+pub(crate) fn recorded_incidents(tree: &Tree) -> BTreeMap<String, IncidentRecord> {
     let records = tree.get(INCIDENTS).into_iter().flat_map(|parent| parent.children());
     let records = records.filter_map(|path| {
-        let record = IncidentNote::read(tree.get(path.as_str())?.data()?)?;
+        let record = IncidentRecord::read(tree.get(path.as_str())?.data()?)?;
         Some((path.name().to_owned(), record))
     });
     map_of(records)
@@ -301,7 +313,7 @@ pub(crate) fn noted(tree: &Tree) -> BTreeMap<String, IncidentNote> {
 impl InstanceProblem {
     /// Returns the key that all problems of an incident share.
     fn origin(&self) -> (Cause, Option<&str>, Option<&str>) {
-        (self.cause, self.because.set_by.as_deref(), self.because.reason.as_deref())
+        (self.cause, self.origin_reason.set_by.as_deref(), self.origin_reason.reason.as_deref())
     }
 
     /// Returns a hash of the origin, which forms the suffix of the incident's ID.
@@ -325,7 +337,7 @@ fn network_of(host: &str) -> Option<String> {
     })
 }
 
-fn most_first(counts: BTreeMap<String, u64>) -> Vec<(String, u64)> {
+fn sort_by_count_desc(counts: BTreeMap<String, u64>) -> Vec<(String, u64)> {
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, count)| Reverse(*count));
     counts

@@ -19,6 +19,8 @@ mod sentence;
 
 pub(crate) use callers::Callers;
 pub(crate) use condition::{Fleet, ServiceCondition};
-pub(crate) use incidents::{Incident, LABELS, PAUSE_MS_MAX, noted, reason_of};
-pub(crate) use outage::{Outages, finding, outages};
+pub(crate) use incidents::{
+    INCIDENT_GAP_MS_MAX, Incident, LABELS, effect_reason, recorded_incidents,
+};
+pub(crate) use outage::{Outages, find_outages, outage_finding};
 pub(crate) use overview::OverviewCache;

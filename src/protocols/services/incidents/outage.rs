@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_cluster::node::{HIDDEN_WITHOUT, Node};
+use roost_cluster::node::{HIDDEN_EMPTY_SERVICE, Node};
 use roost_core::api::{Cause, Condition, Finding, Urgency};
 use roost_core::checkup::about_services;
 use roost_core::identity::superuser;
@@ -18,7 +18,7 @@ pub(crate) type Outages = BTreeMap<(String, String), u64>;
 ///
 /// Services whose last provider has expired are excluded, because the checkup detects those from
 /// the reports of all nodes. The cost is that of `Fleet::new`.
-pub(crate) fn outages(
+pub(crate) fn find_outages(
     node: &Node,
     tree: &Tree,
     authority: &[AclId],
@@ -27,7 +27,7 @@ pub(crate) fn outages(
     // Evaluate as the superuser, because even a client that may not read the instances needs to
     // know about an outage.
     let superuser_authority = [superuser()];
-    let fleet = Fleet::of(node, tree, &superuser_authority, overviews);
+    let fleet = Fleet::new(node, tree, &superuser_authority, overviews);
 
     let mut outages = Outages::new();
     for incident in fleet.incidents().into_iter().filter(|incident| incident.down > 0) {
@@ -46,10 +46,10 @@ pub(crate) fn outages(
                 continue;
             }
 
-            let outage = if service.is_found(tree, authority) {
+            let outage = if service.is_visible_to(tree, authority) {
                 (service.full_name(), incident.because.set_by.clone().unwrap_or_default())
             } else {
-                (HIDDEN_WITHOUT.to_owned(), String::new())
+                (HIDDEN_EMPTY_SERVICE.to_owned(), String::new())
             };
             *outages.entry(outage).or_default() += instances;
         }
@@ -58,7 +58,7 @@ pub(crate) fn outages(
 }
 
 /// Converts `outages` into a finding for `roost doctor`.
-pub(crate) fn finding(outages: Outages) -> Option<Finding> {
+pub(crate) fn outage_finding(outages: Outages) -> Option<Finding> {
     let details = outages.into_iter().map(|((service, _), count)| {
         let text = format!("{service} ({count})");
         (service, text)
@@ -86,8 +86,8 @@ mod tests {
             vec![(path(instance_path), tree.get(instance_path).unwrap().stat().czxid, None)];
         apply(&mut tree, SessionId::NONE, Op::SetDead { instances, dead: true, term: 1 });
 
-        let node = Node::holding(tree.clone()).await;
-        let outages = outages(&node, &tree, &[], &OverviewCache::default());
+        let node = Node::with_tree(tree.clone()).await;
+        let outages = find_outages(&node, &tree, &[], &OverviewCache::default());
         assert_eq!(outages.get(&("web".to_owned(), String::new())), Some(&1), "{outages:?}");
         node.stop().await;
     }

@@ -40,13 +40,13 @@ pub(crate) struct ServiceOverview {
 
 impl ServiceOverview {
     /// Returns the number of instances whose registrations could be parsed.
-    pub(super) fn readable(&self) -> u64 {
+    pub(super) fn total(&self) -> u64 {
         let ServiceInstances { up, suspect, unhealthy, moving, out, .. } = self.instances;
         up + suspect + unhealthy + moving + out
     }
 
     /// Summarizes the instances of `service`. Runs in O(instances).
-    fn of(service: &ServiceView<'_>) -> ServiceOverview {
+    fn new(service: &ServiceView<'_>) -> ServiceOverview {
         let mut overview = ServiceOverview::default();
         for (main, _) in service.instances().all {
             // An instance that an operator has taken out of service has not failed.
@@ -106,7 +106,7 @@ impl Fleet<'_> {
         label: &str,
     ) -> BTreeMap<String, LabelShare> {
         let mut shares: BTreeMap<String, LabelShare> = BTreeMap::new();
-        if let Some(overview) = &service.glance {
+        if let Some(overview) = &service.overview {
             let mut unlabelled = overview.healthy;
             for ((_, value), count) in
                 overview.labels.iter().filter(|((name, _), _)| *name == label)
@@ -123,7 +123,7 @@ impl Fleet<'_> {
             std::ptr::eq(&self.services[candidate.service], service)
                 && matches!(candidate.cause, Cause::Died | Cause::Silent | Cause::Unhealthy)
         };
-        for problem in self.troubles.iter().filter(is_relevant) {
+        for problem in self.problems.iter().filter(is_relevant) {
             let value = self.claim(problem).and_then(|claim| claim.labels.get(label).cloned());
             shares.entry(value.unwrap_or_default()).or_default().troubled += 1;
         }
@@ -147,14 +147,14 @@ type OverviewsByService = HashMap<(Arc<str>, Arc<str>), CachedOverview>;
 struct CachedOverview {
     /// The revision and checksum of the service's lists when the overview was computed.
     state: (Zxid, u64),
-    glance: Arc<ServiceOverview>,
+    overview: Arc<ServiceOverview>,
 }
 
 /// Provides the overviews of services for one client and one state of the tree.
 pub(super) struct OverviewReader<'a> {
     tree: &'a Tree,
     authority: &'a [AclId],
-    known: Arc<Mutex<OverviewsByService>>,
+    cache: Arc<Mutex<OverviewsByService>>,
 }
 
 impl<'a> OverviewReader<'a> {
@@ -163,9 +163,9 @@ impl<'a> OverviewReader<'a> {
         tree: &'a Tree,
         authority: &'a [AclId],
     ) -> OverviewReader<'a> {
-        let readable = tree.access().readable(authority, |_| true);
+        let readable = tree.access().readable_patterns(authority, |_| true);
         let readable = readable.map(|entries| entries.into_iter().map(str::to_owned).collect());
-        let rights: ViewerRights = (readable, tree.reads_as(authority));
+        let rights: ViewerRights = (readable, tree.read_identities(authority));
 
         let mut entries = overviews.0.lock();
         if entries.len() >= GLANCE_READERS_MAX && !entries.contains_key(&rights) {
@@ -178,23 +178,23 @@ impl<'a> OverviewReader<'a> {
         if is_full {
             cache.lock().clear();
         }
-        OverviewReader { tree, authority, known: cache }
+        OverviewReader { tree, authority, cache }
     }
 
     /// Returns the overview of a service, or `None` if the client may not read all of it.
-    pub(super) fn at(&self, namespace: &str, name: &str) -> Option<Arc<ServiceOverview>> {
-        let selection = Selection::of(namespace, name);
-        let service = ServiceView::of(self.tree, self.authority, selection).ok()?;
-        let state = service.state(true);
+    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<Arc<ServiceOverview>> {
+        let selection = Selection::new(namespace, name);
+        let service = ServiceView::new(self.tree, self.authority, selection).ok()?;
+        let state = service.revision_and_checksum(true);
 
         let key = (Arc::from(namespace), Arc::from(name));
-        let cached = self.known.lock().get(&key).cloned();
+        let cached = self.cache.lock().get(&key).cloned();
         if let Some(cached) = cached.filter(|cached| cached.state == state) {
-            return Some(cached.glance);
+            return Some(cached.overview);
         }
 
-        let overview = Arc::new(ServiceOverview::of(&service));
-        self.known.lock().insert(key, CachedOverview { state, glance: overview.clone() });
+        let overview = Arc::new(ServiceOverview::new(&service));
+        self.cache.lock().insert(key, CachedOverview { state, overview: overview.clone() });
         Some(overview)
     }
 }

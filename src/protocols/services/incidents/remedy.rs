@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use roost_cluster::node::Node;
 use roost_core::access::Right;
 use roost_core::api::{ActionRequest, Cause, Condition, IncidentAction};
-use roost_core::checkup::quoted;
+use roost_core::checkup::shell_quote;
 use roost_core::policy::Kind;
 use roost_core::types::{NodeId, ZnodePath, map_of};
 
@@ -14,14 +14,14 @@ use super::condition::Fleet;
 use super::incidents::Incident;
 
 /// The labels of locations whose instances can be taken out of service together.
-const PLACES: [&str; 3] = ["zone", "region", "rack"];
+const LOCATION_LABELS: [&str; 3] = ["zone", "region", "rack"];
 const EVERYWHERE: &str = "/**";
 
 /// How long a suggested override takes a location out of service, in seconds.
-const OUT_S: u64 = 3_600;
+const OVERRIDE_TTL_S: u64 = 3_600;
 
 /// The maximum number of actions that are merged into one.
-const AT_ONCE_MAX: usize = 20;
+const MERGED_ACTIONS_MAX: usize = 20;
 /// If an incident has left more services than this without instances, they were not decommissioned
 /// on purpose, so retiring them is not suggested.
 const RETIRED_MAX: usize = 3;
@@ -44,7 +44,7 @@ impl Fleet<'_> {
     /// Returns advice on what to investigate first. `lost` is the node that has to be brought back
     /// before anything else.
     pub(crate) fn advice(&self, node: &Node, incident: &Incident, lost: Option<NodeId>) -> String {
-        let has_rejected_clients = node.access().refuses_clients();
+        let has_rejected_clients = node.access().has_recent_rejections();
         if incident.cause == Cause::Silent
             && !has_rejected_clients
             && let Some(first) = lost
@@ -77,7 +77,7 @@ impl Fleet<'_> {
             Cause::Unserved if incident.because.set_by.is_none() => {
                 "the programs say themselves that they take no traffic: look at their logs"
             }
-            Cause::Removed if undoable(node, incident).is_empty() => {
+            Cause::Removed if undoable_deletions(node, incident).is_empty() => {
                 "ask this person. Programs that still run have to register again: restart them"
             }
             Cause::Removed | Cause::Unserved => "ask this person, or undo it",
@@ -101,18 +101,18 @@ impl Fleet<'_> {
         let first: Vec<String> =
             incident.instances.first().map(ToString::to_string).into_iter().collect();
 
-        let may_be_running = node.access().refuses_clients() || lost.is_some();
+        let may_be_running = node.access().has_recent_rejections() || lost.is_some();
         if *cause == Cause::Silent && *registered > 0 && !may_be_running {
-            actions.push(confirm(incident, first.clone()));
+            actions.push(confirm_dead_action(incident, first.clone()));
         }
         if matches!(cause, Cause::Silent | Cause::Unhealthy) && *registered > 0 {
-            actions.extend(self.take_place_out(incident));
+            actions.extend(self.isolate_location_action(incident));
         }
         if *cause == Cause::Unserved {
-            actions.extend(self.serve_again(incident));
+            actions.extend(self.restore_traffic_action(incident));
         }
 
-        let undo = undoable(node, incident).into_iter().map(|deletion| IncidentAction {
+        let undo = undoable_deletions(node, incident).into_iter().map(|deletion| IncidentAction {
             label: "Undo the removal".to_owned(),
             about: "Restore the registrations of programs that still run".to_owned(),
             command: format!("roost undo {deletion} --reason 'it was a mistake'"),
@@ -120,7 +120,7 @@ impl Fleet<'_> {
             right: Right::Register.to_string(),
             at: first.clone(),
         });
-        actions.extend(joined(undo.collect()));
+        actions.extend(merge_actions(undo.collect()));
 
         let is_empty = |(index, _): &&(usize, u64)| {
             let service = &self.services[*index];
@@ -128,15 +128,15 @@ impl Fleet<'_> {
         };
         let empty = incident.services.iter().filter(is_empty);
         if empty.clone().count() <= RETIRED_MAX {
-            actions.extend(empty.map(|(index, _)| self.retire(*index)));
+            actions.extend(empty.map(|(index, _)| self.retire_action(*index)));
         }
         actions
     }
 
     /// Suggests taking all instances of the affected location out of traffic, provided that other
     /// instances remain.
-    fn take_place_out(&self, incident: &Incident) -> Option<IncidentAction> {
-        let mut labels = PLACES.into_iter();
+    fn isolate_location_action(&self, incident: &Incident) -> Option<IncidentAction> {
+        let mut labels = LOCATION_LABELS.into_iter();
         let (label, value) = labels.find_map(|key| Some((key, incident.shared.get(key)?)))?;
         let is_served =
             |(index, _): &(usize, u64)| self.services[*index].condition != Condition::Down;
@@ -146,9 +146,9 @@ impl Fleet<'_> {
 
         let name = format!("out-{label}-{value}").replace(|c: char| !c.is_alphanumeric(), "-");
         let policy = json!({
-            "pattern": EVERYWHERE, "selector": {label: value}, "status": "out_of_service", "ttl_s": OUT_S,
+            "pattern": EVERYWHERE, "selector": {label: value}, "status": "out_of_service", "ttl_s": OVERRIDE_TTL_S,
         });
-        let selector = quoted(&format!("{label}={value}"));
+        let selector = shell_quote(&format!("{label}={value}"));
         Some(IncidentAction {
             label: format!("Take {label} {value} out"),
             about: "If only this place is in trouble, let consumers call the others for an hour"
@@ -163,26 +163,32 @@ impl Fleet<'_> {
     }
 
     /// Suggests removing the overrides or drains that took the instances out of traffic.
-    fn serve_again(&self, incident: &Incident) -> Option<IncidentAction> {
+    fn restore_traffic_action(&self, incident: &Incident) -> Option<IncidentAction> {
         let Incident { policies, instances, because, .. } = incident;
         if policies.len() == 1 {
-            return self.end_policy(Kind::Overrides, policies.first()?);
+            return self.remove_policy_action(Kind::Overrides, policies.first()?);
         }
 
         // Without a known author, the instances took themselves out, and there is nothing to undo.
         because.set_by.as_ref()?;
 
         let actions = if policies.is_empty() {
-            instances.iter().map(end_drain).collect()
+            instances.iter().map(end_drain_action).collect()
         } else {
-            policies.iter().filter_map(|name| self.end_policy(Kind::Overrides, name)).collect()
+            policies
+                .iter()
+                .filter_map(|name| self.remove_policy_action(Kind::Overrides, name))
+                .collect()
         };
-        Some(IncidentAction { label: "Give them traffic again".to_owned(), ..joined(actions)? })
+        Some(IncidentAction {
+            label: "Give them traffic again".to_owned(),
+            ..merge_actions(actions)?
+        })
     }
 
     /// Returns the action that removes a policy, or `None` if there is no such policy or it is
     /// built in.
-    pub(crate) fn end_policy(&self, kind: Kind, name: &str) -> Option<IncidentAction> {
+    pub(crate) fn remove_policy_action(&self, kind: Kind, name: &str) -> Option<IncidentAction> {
         let policy = self.tree.policies().get(kind, name).filter(|policy| !policy.is_built_in)?;
         let right = if kind == Kind::Overrides { Right::Steer } else { Right::Operate };
         let (noun, command) = match kind {
@@ -193,7 +199,7 @@ impl Fleet<'_> {
         Some(IncidentAction {
             label: format!("End the {noun} {name}"),
             about: format!("End what {} has set ({})", policy.set_by, policy.reason),
-            command: format!("roost {command} {} --reason 'it does harm'", quoted(name)),
+            command: format!("roost {command} {} --reason 'it does harm'", shell_quote(name)),
             requests: vec![request("DELETE", &policy_url(kind, name), None)],
             right: right.to_string(),
             at: vec![policy.pattern.as_str().to_owned()],
@@ -201,13 +207,13 @@ impl Fleet<'_> {
     }
 
     /// Suggests retiring the service at `index`, which has no instances.
-    fn retire(&self, index: usize) -> IncidentAction {
+    fn retire_action(&self, index: usize) -> IncidentAction {
         let service = &self.services[index];
         let name = &*service.name;
         let namespace = &*service.namespace;
         let options = match namespace {
             "" => String::new(),
-            namespace => format!(" --namespace {}", quoted(namespace)),
+            namespace => format!(" --namespace {}", shell_quote(namespace)),
         };
         let body = json!({"service": name, "namespace": namespace});
 
@@ -217,18 +223,18 @@ impl Fleet<'_> {
                 .to_owned(),
             command: format!(
                 "roost incidents retire {}{options} --reason 'it was given up'",
-                quoted(name)
+                shell_quote(name)
             ),
             requests: vec![request("POST", "/v1/incidents", Some(body))],
             right: Right::Steer.to_string(),
-            at: self.troubled(index).take(1).map(ZnodePath::to_string).collect(),
+            at: self.problem_paths(index).take(1).map(ZnodePath::to_string).collect(),
         }
     }
 
     /// Iterates over the instances with problems of the service at `index`. Their lists may have
     /// been deleted.
-    pub(crate) fn troubled(&self, index: usize) -> impl Iterator<Item = &ZnodePath> {
-        self.troubles
+    pub(crate) fn problem_paths(&self, index: usize) -> impl Iterator<Item = &ZnodePath> {
+        self.problems
             .iter()
             .filter(move |problem| problem.service == index)
             .map(|problem| &problem.path)
@@ -237,7 +243,7 @@ impl Fleet<'_> {
 
 /// Returns the IDs of the deletions that removed an incident's instances, as far as this node still
 /// retains them.
-fn undoable(node: &Node, incident: &Incident) -> Vec<u64> {
+fn undoable_deletions(node: &Node, incident: &Incident) -> Vec<u64> {
     let removed_at = &incident.removed_at;
     if removed_at.is_empty() {
         return Vec::new();
@@ -251,8 +257,8 @@ fn undoable(node: &Node, incident: &Incident) -> Vec<u64> {
 }
 
 /// Merges related actions into one. Returns `None` if there are none, or too many.
-fn joined(actions: Vec<IncidentAction>) -> Option<IncidentAction> {
-    if actions.len() > AT_ONCE_MAX {
+fn merge_actions(actions: Vec<IncidentAction>) -> Option<IncidentAction> {
+    if actions.len() > MERGED_ACTIONS_MAX {
         return None;
     }
 
@@ -265,7 +271,7 @@ fn joined(actions: Vec<IncidentAction>) -> Option<IncidentAction> {
 }
 
 /// Suggests expiring the sessions of unresponsive instances that are held by removal protection.
-fn confirm(incident: &Incident, at: Vec<String>) -> IncidentAction {
+fn confirm_dead_action(incident: &Incident, at: Vec<String>) -> IncidentAction {
     let body = json!({"incident": incident.id});
     IncidentAction {
         label: format!("Confirm {} as dead", incident.registered),
@@ -282,12 +288,15 @@ fn confirm_command(incident: &Incident) -> String {
     format!("roost protection confirm --incident {} --reason 'the hosts are gone'", incident.id)
 }
 
-fn end_drain(path: &ZnodePath) -> IncidentAction {
+fn end_drain_action(path: &ZnodePath) -> IncidentAction {
     let instance = map_of([("instance".to_owned(), path.to_string())]);
     IncidentAction {
         label: "End the drain".to_owned(),
         about: "Let the instances get traffic again".to_owned(),
-        command: format!("roost drain {} --end --reason 'it was a mistake'", quoted(path.as_str())),
+        command: format!(
+            "roost drain {} --end --reason 'it was a mistake'",
+            shell_quote(path.as_str())
+        ),
         requests: vec![ActionRequest {
             params: Some(instance),
             ..request("DELETE", "/v1/drains", None)

@@ -1,12 +1,12 @@
 use roost_core::api::{Cause, full_name};
-use roost_core::checkup::joined;
+use roost_core::checkup::join_with_and;
 
 use super::condition::{Fleet, ServiceCondition};
 use super::incidents::Incident;
 
 /// The number of services that a summary names before abbreviating the rest. A single extra service
 /// is named too.
-const NAMED: usize = 2;
+const NAMED_SERVICES_MAX: usize = 2;
 
 impl ServiceCondition<'_> {
     pub(crate) fn full_name(&self) -> String {
@@ -16,19 +16,19 @@ impl ServiceCondition<'_> {
 
 impl Fleet<'_> {
     /// Summarizes in one sentence what happened, and what the affected instances have in common.
-    pub(crate) fn sentence(&self, incident: &Incident) -> String {
+    pub(crate) fn summary(&self, incident: &Incident) -> String {
         let Incident { cause, because, from_ms, to_ms, .. } = incident;
         let count = incident.instances.len();
         let sessions = incident.sessions.len();
-        let names = self.names(incident);
-        let instances = format!("{} of {names}", counted(count, "instance"));
+        let names = self.list_services(incident);
+        let instances = format!("{} of {names}", pluralize(count, "instance"));
 
         let describe_loss = |how: &str| match (count, sessions) {
             (1, _) => format!("An instance of {names} {how}"),
             (_, 0) => format!("{instances} {how}"),
             _ => {
                 let within = describe_span(to_ms.saturating_sub(*from_ms));
-                format!("{} {how}{within}: {instances}", counted(sessions, "program"))
+                format!("{} {how}{within}: {instances}", pluralize(sessions, "program"))
             }
         };
 
@@ -50,16 +50,20 @@ impl Fleet<'_> {
         };
 
         let reason = because.reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
-        format!("{event}{reason}{}", common(incident))
+        format!("{event}{reason}{}", describe_commonalities(incident))
     }
 
     /// Lists the services that `incident` affects, abbreviating a long list.
-    fn names(&self, incident: &Incident) -> String {
+    fn list_services(&self, incident: &Incident) -> String {
         let services = &incident.services;
-        let shown = if services.len() <= NAMED + 1 { services.len() } else { NAMED };
+        let shown = if services.len() <= NAMED_SERVICES_MAX + 1 {
+            services.len()
+        } else {
+            NAMED_SERVICES_MAX
+        };
         let names = services.iter().take(shown).map(|(index, _)| self.services[*index].full_name());
         let more = (services.len() > shown).then(|| format!("{} more", services.len() - shown));
-        joined(names.chain(more))
+        join_with_and(names.chain(more))
     }
 }
 
@@ -75,7 +79,7 @@ fn describe_span(span_ms: u64) -> String {
 
 /// Returns the end of the summary, which gives the labels and the location that the instances
 /// share.
-fn common(incident: &Incident) -> String {
+fn describe_commonalities(incident: &Incident) -> String {
     let Incident { shared, hosts, networks, instances, .. } = incident;
     let labels: Vec<String> = shared.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let labels = if labels.is_empty() {
@@ -97,6 +101,6 @@ fn common(incident: &Incident) -> String {
 }
 
 /// Formats a count with its noun, such as `1 instance` or `3 instances`.
-fn counted(count: usize, noun: &str) -> String {
+fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

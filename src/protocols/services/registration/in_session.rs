@@ -11,7 +11,7 @@ use roost_core::identity::superuser;
 use roost_core::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX};
 use roost_core::move_optional_fields;
 use roost_core::registry::{
-    Consumer, Instance, STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, own_directory,
+    Consumer, Instance, STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, native_directory,
 };
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
@@ -19,14 +19,14 @@ use roost_core::types::{
     SessionId, Txn, ZnodePath, Zxid,
 };
 
-use crate::services::auth::verify;
+use crate::services::auth::verify_session_token;
 use crate::services::{Caller, ServiceError, write};
 
 /// How many times a client should retry within the timeout of the session that holds its
 /// registration.
 const RETRIES_PER_TIMEOUT: u64 = 5;
 /// The maximum number of attempts to record the new original values of an overridden registration.
-const NOTE_ATTEMPTS: usize = 4;
+const RECORD_ATTEMPTS_MAX: usize = 4;
 /// The minimum retry delay suggested to a client, in ms.
 const RETRY_AFTER_MS_MIN: u64 = 200;
 
@@ -40,7 +40,7 @@ pub(crate) struct NewRegistration {
     /// A session whose registration this one may replace.
     takes_over: Option<SessionId>,
     /// If set, the registration must not replace any existing one, even one of the same session.
-    is_new: bool,
+    must_be_new: bool,
 }
 
 impl NewRegistration {
@@ -51,28 +51,36 @@ impl NewRegistration {
             return Err(Error::TooLarge { what: "the registration, in bytes,", limit }.into());
         }
 
-        let parent = path.parent().ok_or_else(|| ServiceError::code(Code::BadArguments))?;
+        let parent = path.parent().ok_or_else(|| ServiceError::from_code(Code::BadArguments))?;
         let id = path.name().to_owned();
         let data = Data::new(data);
-        Ok(NewRegistration { service, id, parent, path, data, takes_over: None, is_new: false })
+        Ok(NewRegistration {
+            service,
+            id,
+            parent,
+            path,
+            data,
+            takes_over: None,
+            must_be_new: false,
+        })
     }
 
     /// Builds the registration of an instance. Fails with a message that names the invalid field.
-    pub(crate) async fn of_provider(
+    pub(crate) async fn for_provider(
         node: &Node,
         mut request: Registration,
     ) -> Result<NewRegistration, ServiceError> {
         let takes_over = match request.takes_over.take().filter(|token| !token.is_empty()) {
             // If that session has ended, there is nothing left to take over.
-            Some(token) => verify(node, &token, "takes_over").await?.ok(),
+            Some(token) => verify_session_token(node, &token, "takes_over").await?.ok(),
             None => None,
         };
-        Ok(NewRegistration { takes_over, ..NewRegistration::checked(request)? })
+        Ok(NewRegistration { takes_over, ..NewRegistration::from_request(request)? })
     }
 
     /// Builds the registration of a consumer. Fails if the path is invalid or the metadata is too
     /// large.
-    pub(crate) fn of_consumer(
+    pub(crate) fn for_consumer(
         service: String,
         path: ZnodePath,
         consumer: &Consumer,
@@ -82,12 +90,12 @@ impl NewRegistration {
 
     /// Sets whether the registration must be new. If so, it does not even replace one of the same
     /// session.
-    pub(crate) fn only_new(self, is_new: bool) -> NewRegistration {
-        NewRegistration { is_new, ..self }
+    pub(crate) fn require_new(self, is_new: bool) -> NewRegistration {
+        NewRegistration { must_be_new: is_new, ..self }
     }
 
     /// Validates a registration request and fills in its defaults.
-    fn checked(wanted: Registration) -> Result<NewRegistration, ServiceError> {
+    fn from_request(wanted: Registration) -> Result<NewRegistration, ServiceError> {
         let Registration { service, namespace, id, host, port, weight, metadata, status, .. } =
             wanted;
         let service =
@@ -103,12 +111,12 @@ impl NewRegistration {
         let mut instance = Instance {
             weight: weight.unwrap_or(WEIGHT_DEFAULT),
             metadata,
-            status: status.as_deref().map_or(Ok(STATUS_DEFAULT), known_status)?.to_owned(),
-            ..Instance::at("roost", &host, port).map_err(ServiceError::bad_arguments)?
+            status: status.as_deref().map_or(Ok(STATUS_DEFAULT), parse_status)?.to_owned(),
+            ..Instance::new("roost", &host, port).map_err(ServiceError::bad_arguments)?
         };
         move_optional_fields!(wanted => instance);
 
-        let list = own_directory(&namespace.unwrap_or_default(), &service, "providers")?;
+        let list = native_directory(&namespace.unwrap_or_default(), &service, "providers")?;
         let path = list.child(&id)?;
         NewRegistration::new(service, path, &instance.to_data(wanted.more))
     }
@@ -120,7 +128,7 @@ impl NewRegistration {
         let existing = tree.get(self.path.as_str());
 
         match existing.and_then(|znode| Some((znode.ephemeral_owner()?, znode.stat().czxid))) {
-            _ if self.is_new => vec![create(data)],
+            _ if self.must_be_new => vec![create(data)],
             // The tree verifies again that the session still owns the znode.
             Some((owner, _)) if owner == session => {
                 let (data, _) = tree.with_patches(&self.path, &self.data);
@@ -140,10 +148,10 @@ impl NewRegistration {
     }
 
     /// Returns the error to report if an existing znode prevents `session` from registering.
-    fn held(&self, tree: &Tree, session: SessionId) -> Option<ServiceError> {
+    fn conflict_error(&self, tree: &Tree, session: SessionId) -> Option<ServiceError> {
         let owner = tree.get(self.path.as_str())?.ephemeral_owner();
-        if self.is_new {
-            return Some(ServiceError::code(Code::NodeExists));
+        if self.must_be_new {
+            return Some(ServiceError::from_code(Code::NodeExists));
         }
         if owner == Some(session) || owner.is_some() && owner == self.takes_over {
             return None;
@@ -151,7 +159,7 @@ impl NewRegistration {
 
         let Some(owner) = owner else {
             let message = format!("{} is registered without a session: delete it first", self.path);
-            return Some(ServiceError::because(Code::NodeExists, message));
+            return Some(ServiceError::with_message(Code::NodeExists, message));
         };
 
         let timeout_ms = tree.session(owner).map_or(0, |record| u64::from(record.timeout_ms()));
@@ -162,12 +170,12 @@ impl NewRegistration {
             self.path
         );
         let retry_after_ms = (timeout_ms / RETRIES_PER_TIMEOUT).max(RETRY_AFTER_MS_MIN);
-        Some(ServiceError::because(Code::NodeExists, message).retry_after(retry_after_ms))
+        Some(ServiceError::with_message(Code::NodeExists, message).retry_after(retry_after_ms))
     }
 }
 
 /// Normalizes the spelling of a status. Fails if the status is unknown.
-fn known_status(text: &str) -> Result<&'static str, ServiceError> {
+fn parse_status(text: &str) -> Result<&'static str, ServiceError> {
     let name = text.trim().to_ascii_lowercase().replace(['-', ' '], "_");
     STATUSES.into_iter().find(|known| *known == name).ok_or_else(|| {
         ServiceError::bad_arguments(format!(
@@ -178,23 +186,23 @@ fn known_status(text: &str) -> Result<&'static str, ServiceError> {
 }
 
 /// Builds the error for registrations that an ACL or a tombstone has rejected.
-fn blocked(tree: &Tree, caller: &Caller, entries: &[NewRegistration]) -> ServiceError {
+fn blocked_error(tree: &Tree, caller: &Caller, entries: &[NewRegistration]) -> ServiceError {
     for (index, NewRegistration { path, data, .. }) in entries.iter().enumerate() {
         if let Some(tombstone) = tree.tombstone_of(path, Some(data), true, &caller.authority) {
             let message = format!(
                 "{path} was deregistered and may not register again yet: the block {tombstone} ends by itself, or delete it"
             );
-            let err = ServiceError::because(Code::NoAuth, message);
-            return if entries.len() > 1 { err.in_item(index) } else { err };
+            let err = ServiceError::with_message(Code::NoAuth, message);
+            return if entries.len() > 1 { err.with_index(index) } else { err };
         }
     }
 
-    ServiceError::code(Code::NoAuth)
+    ServiceError::from_code(Code::NoAuth)
 }
 
 /// Records the new values of registrations that are currently overridden. Consumers keep seeing the
 /// overrides, and see these values once the overrides end.
-async fn note_own_values(
+async fn record_original_values(
     node: &Node,
     caller: &Caller,
     entries: &[NewRegistration],
@@ -207,7 +215,7 @@ async fn note_own_values(
 
     for NewRegistration { path, data, .. } in entries.iter().filter(is_owned) {
         // Retry, because the leader may be changing the effect record concurrently.
-        for _ in 0..NOTE_ATTEMPTS {
+        for _ in 0..RECORD_ATTEMPTS_MAX {
             let (_, Some(update)) = node.local().with_patches(path, data) else { break };
             let session = caller.session;
             let authority = &caller.authority;
@@ -220,7 +228,7 @@ async fn note_own_values(
 }
 
 /// The result of `register_all`.
-pub(crate) struct AllRegistered {
+pub(crate) struct RegistrationResult {
     /// The new session, if the request opened one.
     pub(crate) session: Option<SessionId>,
     /// For each registration, whether it was newly created, and its incarnation.
@@ -235,16 +243,16 @@ pub(crate) async fn register_all(
     caller: &Caller,
     entries: &[NewRegistration],
     opening: Option<Op>,
-) -> Result<AllRegistered, ServiceError> {
+) -> Result<RegistrationResult, ServiceError> {
     let session = match &opening {
-        None => caller.need_session()?,
+        None => caller.require_session()?,
         Some(_) => SessionId::NONE,
     };
-    note_own_values(node, caller, entries).await?;
+    record_original_values(node, caller, entries).await?;
 
     let plan = |tree: &Tree| {
         let mut ops: Vec<Op> = opening.iter().cloned().collect();
-        ops.extend(tree.missing(entries.iter().map(|entry| &entry.parent)));
+        ops.extend(tree.create_missing_ops(entries.iter().map(|entry| &entry.parent)));
         ops.extend(entries.iter().flat_map(|entry| entry.ops(tree, session)));
         if ops.len() > MULTI_OPS_MAX {
             let message = format!(
@@ -253,7 +261,7 @@ pub(crate) async fn register_all(
             );
             return Err(ServiceError::bad_arguments(message));
         }
-        Ok(write::together(ops))
+        Ok(write::combine_ops(ops))
     };
     let settle = |failure: &Failure, tree: &Tree| {
         settle_registration(failure, tree, caller, session, entries)
@@ -271,13 +279,16 @@ pub(crate) async fn register_all(
     };
 
     // The replies for the parents come first, and their number depends on which attempt succeeded.
-    let first = replies.len().checked_sub(entries.len()).ok_or_else(|| write::other_kind(zxid))?;
+    let first = replies
+        .len()
+        .checked_sub(entries.len())
+        .ok_or_else(|| write::idempotency_key_mismatch(zxid))?;
     let outcomes = replies[first..].iter().map(|reply| match reply {
         Reply::Created { stat, .. } => Ok((true, stat.czxid.0)),
         Reply::DataSet { stat } => Ok((false, stat.czxid.0)),
-        _ => Err(write::other_kind(zxid)),
+        _ => Err(write::idempotency_key_mismatch(zxid)),
     });
-    Ok(AllRegistered { session, entries: outcomes.collect::<Result<_, _>>()?, zxid })
+    Ok(RegistrationResult { session, entries: outcomes.collect::<Result<_, _>>()?, zxid })
 }
 
 /// The `settle` function for `register_all`. Returns the error for the client, or `None` if a new
@@ -292,7 +303,7 @@ fn settle_registration(
     match failure.code {
         Code::NoNode => return None,
         Code::NodeExists | Code::NoAuth => {}
-        code => return Some(ServiceError::code(code)),
+        code => return Some(ServiceError::from_code(code)),
     }
 
     for (index, entry) in entries.iter().enumerate() {
@@ -300,14 +311,14 @@ fn settle_registration(
         let may_create = tree
             .get(entry.parent.as_str())
             .is_some_and(|parent| permits(parent.acl(), &caller.authority, Perms::CREATE));
-        if may_create && let Some(err) = entry.held(tree, session) {
-            return Some(if entries.len() > 1 { err.in_item(index) } else { err });
+        if may_create && let Some(err) = entry.conflict_error(tree, session) {
+            return Some(if entries.len() > 1 { err.with_index(index) } else { err });
         }
     }
 
     // No other session holds the registrations. Either they are blocked, or another request of this
     // session was faster, in which case a new plan may succeed.
-    if failure.code == Code::NoAuth { Some(blocked(tree, caller, entries)) } else { None }
+    if failure.code == Code::NoAuth { Some(blocked_error(tree, caller, entries)) } else { None }
 }
 
 /// Removes the registration at `path` and returns the zxid.
@@ -323,15 +334,15 @@ pub(crate) async fn deregister(
     let op = if force {
         Op::Delete { path: path.clone(), version: None }
     } else {
-        caller.need_session()?;
+        caller.require_session()?;
         Op::DeleteOwn { path: path.clone() }
     };
 
     let outcome = node.submit(caller.request(0, op)).await?;
     match outcome.result {
         Ok(Reply::Deleted) => Ok(outcome.zxid),
-        Ok(_) => Err(write::other_kind(outcome.zxid)),
-        Err(failure) => Err(not_deregistered(&failure, &[path]).at(outcome.zxid)),
+        Ok(_) => Err(write::idempotency_key_mismatch(outcome.zxid)),
+        Err(failure) => Err(deregistration_error(&failure, &[path]).with_zxid(outcome.zxid)),
     }
 }
 
@@ -345,7 +356,7 @@ pub(crate) fn provider_path(
     service: &str,
     id: &str,
 ) -> Result<ZnodePath, PathError> {
-    let list = own_directory(namespace, service, "providers")?;
+    let list = native_directory(namespace, service, "providers")?;
     let path = list.child(id)?;
 
     if tree.get(path.as_str()).is_none()
@@ -359,22 +370,22 @@ pub(crate) fn provider_path(
 }
 
 /// Builds the error for a `failure` to delete the registrations at `paths`.
-pub(crate) fn not_deregistered(failure: &Failure, paths: &[ZnodePath]) -> ServiceError {
+pub(crate) fn deregistration_error(failure: &Failure, paths: &[ZnodePath]) -> ServiceError {
     let index = failure.multi_index.map_or(0, |index| index as usize);
     let err = match (failure.code, paths.get(index)) {
         (Code::NoAuth, Some(path)) => {
             let message =
                 format!("{path} does not belong to this session, or you may not delete it");
-            ServiceError::because(Code::NoAuth, message)
+            ServiceError::with_message(Code::NoAuth, message)
         }
         (Code::NoNode, Some(path)) => {
-            ServiceError::because(Code::NoNode, format!("nothing is registered at {path}"))
+            ServiceError::with_message(Code::NoNode, format!("nothing is registered at {path}"))
         }
-        (code, _) => ServiceError::code(code),
+        (code, _) => ServiceError::from_code(code),
     };
 
     match failure.multi_index {
-        Some(index) => err.in_item(index as usize),
+        Some(index) => err.with_index(index as usize),
         None => err,
     }
 }
@@ -401,30 +412,30 @@ pub(crate) async fn register_in_session(
         && let Some(op) = opening.take()
     {
         let idempotency_key = caller.idempotency_key.clone();
-        let opener = Caller { idempotency_key, ..caller.again() };
+        let opener = Caller { idempotency_key, ..caller.for_next_request() };
         caller.session = match write::submit(node, opener, op).await? {
             (Reply::Session { session, .. }, _) => session,
-            (_, zxid) => return Err(write::other_kind(zxid)),
+            (_, zxid) => return Err(write::idempotency_key_mismatch(zxid)),
         };
         is_opened = true;
     }
 
     let registered = register_all(node, caller, std::slice::from_ref(entry), opening).await;
     if is_opened && registered.is_err() {
-        close_session(node, caller).await;
+        discard_session(node, caller).await;
         caller.session = SessionId::NONE;
     }
 
-    let AllRegistered { session, entries, zxid } = registered?;
+    let RegistrationResult { session, entries, zxid } = registered?;
     caller.session = session.unwrap_or(caller.session);
-    node.access().note_client(caller.session, &caller.authority);
-    let (_, incarnation) = entries.first().ok_or_else(|| write::other_kind(zxid))?;
+    node.access().record_client(caller.session, &caller.authority);
+    let (_, incarnation) = entries.first().ok_or_else(|| write::idempotency_key_mismatch(zxid))?;
     Ok((*incarnation, zxid))
 }
 
 /// Closes a session that was opened for a rejected registration. If that fails, the session expires
 /// on its own.
-async fn close_session(node: &Node, caller: &Caller) {
+async fn discard_session(node: &Node, caller: &Caller) {
     let op = Op::CloseSession { session: caller.session, unless_moved_from: None };
     let request = Txn { idempotency_key: None, ..caller.request(0, op) };
     if let Err(error) = node.submit(request).await {
@@ -434,7 +445,7 @@ async fn close_session(node: &Node, caller: &Caller) {
 
 /// Returns the incarnation and the current zxid if `session` has already registered `entry` with
 /// identical data, in which case no write is needed.
-pub(crate) fn incarnation_of(
+pub(crate) fn unchanged_incarnation(
     tree: &Tree,
     session: SessionId,
     entry: &NewRegistration,
@@ -450,7 +461,7 @@ pub(crate) fn incarnation_of(
 
 /// Returns the native-layout registration at `path`, as it was before overrides and drains were
 /// applied. Returns `None` if there is none.
-pub(crate) fn declared(tree: &Tree, path: &ZnodePath) -> Option<Registration> {
+pub(crate) fn declared_registration(tree: &Tree, path: &ZnodePath) -> Option<Registration> {
     let data = tree.registered(path)?;
     let list = tree.layouts().list_at(path.parent_str()?)?;
     let mut registration = Registration::deserialize(&data).ok()?;
@@ -479,7 +490,7 @@ pub(crate) async fn set_timeout(
     node.sessions().resume(caller.session, timeout_ms).await?;
     let tree = node.local();
     let Some(record) = tree.session(caller.session) else {
-        return Err(ServiceError::code(Code::SessionExpired).at(tree.zxid()));
+        return Err(ServiceError::from_code(Code::SessionExpired).with_zxid(tree.zxid()));
     };
 
     let op = Op::AttachSession {
@@ -488,19 +499,19 @@ pub(crate) async fn set_timeout(
         owner: record.owner(),
         timeout_ms,
     };
-    write::submit(node, caller.again(), op).await.map(drop)
+    write::submit(node, caller.for_next_request(), op).await.map(drop)
 }
 
 /// Closes the caller's session, which removes all of its registrations before this function
 /// returns. Returns the number of removed znodes and the zxid.
-pub(crate) async fn end(node: &Node, caller: Caller) -> Result<(u32, Zxid), ServiceError> {
+pub(crate) async fn end_session(node: &Node, caller: Caller) -> Result<(u32, Zxid), ServiceError> {
     let timeout_ms = node.local().session(caller.session).map(|record| record.timeout_ms());
     node.sessions().resume(caller.session, timeout_ms.unwrap_or_default()).await?;
 
     let op = Op::CloseSession { session: caller.session, unless_moved_from: None };
     match write::submit(node, caller, op).await? {
         (Reply::Removed { znodes }, zxid) => Ok((znodes, zxid)),
-        (_, zxid) => Err(write::other_kind(zxid)),
+        (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
     }
 }
 
@@ -511,8 +522,8 @@ mod tests {
     use super::*;
     use crate::services::registration;
 
-    fn nobody() -> Caller {
-        Caller::of(Vec::new())
+    fn anonymous() -> Caller {
+        Caller::new(Vec::new())
     }
 
     #[test]
@@ -522,7 +533,7 @@ mod tests {
         let data = r#"{"host":"10.0.0.7","port":80,"group":"red","priority":7}"#;
         testing::put(&mut tree, session, path.as_str(), data);
 
-        let Registration { group, more, .. } = declared(&tree, &path).unwrap();
+        let Registration { group, more, .. } = declared_registration(&tree, &path).unwrap();
         assert_eq!((group.as_deref(), json!(more)), (Some("red"), json!({"priority": 7})));
     }
 
@@ -534,10 +545,10 @@ mod tests {
         let tree = tree.restored(1 << 50, || [9; 16]);
 
         for is_changed in [true, false] {
-            let node = Node::holding(tree.clone()).await;
+            let node = Node::with_tree(tree.clone()).await;
             // The first write publishes the restored state.
-            write::submit(&node, nobody(), Op::NOOP).await.unwrap();
-            let mut caller = Caller { session, ..nobody() };
+            write::submit(&node, anonymous(), Op::NOOP).await.unwrap();
+            let mut caller = Caller { session, ..anonymous() };
 
             if is_changed {
                 let service = Some("web".to_owned());
@@ -545,13 +556,13 @@ mod tests {
                 let host = "10.0.0.7".to_owned();
                 let wanted =
                     Registration { service, id, host, port: 81, ..Registration::default() };
-                let entry = NewRegistration::of_provider(&node, wanted).await.unwrap();
+                let entry = NewRegistration::for_provider(&node, wanted).await.unwrap();
                 register_in_session(&node, &mut caller, &entry, None, 10_000).await.unwrap();
-                assert!(incarnation_of(&node.local(), session, &entry).is_some());
+                assert!(unchanged_incarnation(&node.local(), session, &entry).is_some());
                 set_timeout(&node, &caller, 20_000).await.unwrap();
             }
 
-            assert_eq!(end(&node, caller).await.unwrap().0, 1);
+            assert_eq!(end_session(&node, caller).await.unwrap().0, 1);
             node.stop().await;
         }
     }
@@ -561,15 +572,15 @@ mod tests {
         let (mut tree, session) = testing::with_session();
         let path = ZnodePath::parse("/services/web/providers/a").unwrap();
         testing::put(&mut tree, session, path.as_str(), r#"{"host":"10.0.0.7","port":80}"#);
-        let node = Node::holding(tree.restored(1 << 50, || [9; 16])).await;
-        write::submit(&node, nobody(), Op::NOOP).await.unwrap();
+        let node = Node::with_tree(tree.restored(1 << 50, || [9; 16])).await;
+        write::submit(&node, anonymous(), Op::NOOP).await.unwrap();
 
-        assert!(!registration::renew(&node, &nobody(), &path).await.unwrap());
+        assert!(!registration::renew(&node, &anonymous(), &path).await.unwrap());
 
-        let registration = declared(&node.local(), &path).unwrap();
-        registration::register(&node, &nobody(), registration, 20_000).await.unwrap();
+        let registration = declared_registration(&node.local(), &path).unwrap();
+        registration::register(&node, &anonymous(), registration, 20_000).await.unwrap();
         assert_eq!(node.local().session(session).unwrap().timeout_ms(), 20_000);
-        assert!(registration::renew(&node, &nobody(), &path).await.unwrap());
+        assert!(registration::renew(&node, &anonymous(), &path).await.unwrap());
         node.stop().await;
     }
 }

@@ -9,8 +9,8 @@ mod in_session;
 mod sessionless;
 
 pub(crate) use in_session::{
-    AllRegistered, NewRegistration, declared, deregister, end, incarnation_of, not_deregistered,
-    owner_of, provider_path, register_all, register_in_session,
+    NewRegistration, RegistrationResult, declared_registration, deregister, deregistration_error,
+    end_session, owner_of, provider_path, register_all, register_in_session, unchanged_incarnation,
 };
 pub(crate) use sessionless::{
     change_checks, check_registered, find, register, remove, renew, renewable, report,

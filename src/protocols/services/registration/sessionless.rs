@@ -18,18 +18,22 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, Feature, Op, SessionId, ZnodePath, Zxid};
 
 use super::in_session::{
-    NewRegistration, declared, incarnation_of, owner_of, provider_path, register_in_session,
-    set_timeout,
+    NewRegistration, declared_registration, owner_of, provider_path, register_in_session,
+    set_timeout, unchanged_incarnation,
 };
-use crate::services::admin::{Which, end_others};
+use crate::services::admin::{SessionFilter, close_other_sessions};
 use crate::services::{Caller, ServiceError, admin, write};
 
 /// The maximum number of attempts to register when other requests concurrently modify the same
 /// instance.
-const ATTEMPTS: usize = 4;
+const ATTEMPTS_MAX: usize = 4;
 
 /// Checks that the caller has the `register` permission on `path`.
-fn permit(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
+fn check_register_permission(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+) -> Result<(), ServiceError> {
     let authority = &caller.authority;
     let path = path.as_str();
     Ok(node.access().permit_at(SessionId::NONE, authority, path, Right::Register)?)
@@ -38,15 +42,15 @@ fn permit(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceE
 /// Checks that the caller may register the instance and change its status. If it lacks both
 /// permissions, the error names both.
 ///
-/// `is_set` is false when the request only clears the status, which requires just the `register`
+/// `take_bool` is false when the request only clears the status, which requires just the `register`
 /// permission.
-fn permit_status(
+fn check_status_permission(
     node: &Node,
     caller: &Caller,
     path: &ZnodePath,
     is_set: bool,
 ) -> Result<(), ServiceError> {
-    let registering = permit(node, caller, path);
+    let registering = check_register_permission(node, caller, path);
     if registering.is_ok() && !is_set {
         return Ok(());
     }
@@ -56,17 +60,17 @@ fn permit_status(
     let steering = node.access().permit_at(SessionId::NONE, authority, target, Right::Steer);
     match (registering, steering.map_err(ServiceError::from)) {
         (Err(register_err), Err(steer_err)) => {
-            Err(register_err.adding(&format!("; {}", steer_err.into_message())))
+            Err(register_err.append_message(&format!("; {}", steer_err.into_message())))
         }
         (registering, steering) => registering.and(steering),
     }
 }
 
 /// Returns the dedicated session of the registration at `path`, if it was made through `protocol`.
-fn same_owner(tree: &Tree, path: &ZnodePath, protocol: Protocol) -> Option<SessionId> {
+fn owner_if_same_protocol(tree: &Tree, path: &ZnodePath, protocol: Protocol) -> Option<SessionId> {
     let owner = tree.own_session(path.as_str())?;
-    let existing = declared(tree, path)?;
-    (Protocol::of(path.name(), &existing.metadata) == protocol).then_some(owner)
+    let existing = declared_registration(tree, path)?;
+    (Protocol::detect(path.name(), &existing.metadata) == protocol).then_some(owner)
 }
 
 /// Registers an instance that expires after `timeout_ms` without a heartbeat, or replaces its
@@ -78,31 +82,33 @@ pub(crate) async fn register(
     timeout_ms: u32,
 ) -> Result<ZnodePath, ServiceError> {
     let id = registration.id.as_deref().unwrap_or_default();
-    let protocol = Protocol::of(id, &registration.metadata);
-    let checked = CheckedService::of(&registration.metadata);
+    let protocol = Protocol::detect(id, &registration.metadata);
+    let checked = CheckedService::from_metadata(&registration.metadata);
     if let Some(checked) = &checked {
         let declared_status = registration.status.as_deref().unwrap_or(STATUS_DEFAULT);
         registration.status = Some(node.local().stored_status(checked, declared_status).to_owned());
     }
 
-    let entry = NewRegistration::of_provider(node, registration).await?;
-    permit(node, caller, &entry.path)?;
+    let entry = NewRegistration::for_provider(node, registration).await?;
+    check_register_permission(node, caller, &entry.path)?;
     if let Some(checked) = &checked {
-        check_version(node, checked).await?;
+        check_feature_level(node, checked).await?;
     }
 
     let timeout_ms = node.sessions().negotiate_timeout_ms(timeout_ms);
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let mut caller = caller.again();
-        let result = attempt_to_register(node, &mut caller, &entry, timeout_ms, protocol).await;
+        let mut caller = caller.for_next_request();
+        let result = try_register(node, &mut caller, &entry, timeout_ms, protocol).await;
 
         // Retry if another request has registered or removed the same instance in the meantime.
-        let is_registered = || same_owner(&node.local(), &entry.path, protocol).is_some();
+        let is_registered =
+            || owner_if_same_protocol(&node.local(), &entry.path, protocol).is_some();
         if let Err(err) = &result
-            && attempts < ATTEMPTS
-            && (err.is(Code::SessionExpired) || err.is(Code::NodeExists) && is_registered())
+            && attempts < ATTEMPTS_MAX
+            && (err.has_code(Code::SessionExpired)
+                || err.has_code(Code::NodeExists) && is_registered())
         {
             continue;
         }
@@ -115,7 +121,7 @@ pub(crate) async fn register(
 
 /// Makes one attempt to register `entry`, reusing the instance's session if it has one. Sets
 /// `caller.session` to the session that it uses.
-async fn attempt_to_register(
+async fn try_register(
     node: &Node,
     caller: &mut Caller,
     entry: &NewRegistration,
@@ -123,16 +129,19 @@ async fn attempt_to_register(
     protocol: Protocol,
 ) -> Result<(), ServiceError> {
     let tree = node.local();
-    caller.session = same_owner(&tree, &entry.path, protocol).unwrap_or(SessionId::NONE);
+    caller.session =
+        owner_if_same_protocol(&tree, &entry.path, protocol).unwrap_or(SessionId::NONE);
     let old_timeout_ms = tree.session(caller.session).map(|record| record.timeout_ms());
 
     if owner_of(&tree, &entry.path).is_none() {
-        admin::ending(&tree, &entry.path, Some(&entry.data)).give_way(node, caller).await;
+        admin::instance_overrides(&tree, &entry.path, Some(&entry.data))
+            .before_register(node, caller)
+            .await;
     }
 
     // If nothing has changed, the request is just a heartbeat.
     let is_unchanged = old_timeout_ms == Some(timeout_ms)
-        && incarnation_of(&tree, caller.session, entry).is_some()
+        && unchanged_incarnation(&tree, caller.session, entry).is_some()
         && node.sessions().renew(caller.session).await?;
     if is_unchanged {
         return Ok(());
@@ -147,13 +156,13 @@ async fn attempt_to_register(
 }
 
 /// Checks that every node in the cluster supports instances with these checks.
-async fn check_version(node: &Node, checked: &CheckedService) -> Result<(), ServiceError> {
+async fn check_feature_level(node: &Node, checked: &CheckedService) -> Result<(), ServiceError> {
     let has_request = |check: &HealthCheck| check.request != CheckRequest::default();
 
-    let message = if !node.cluster().comes_into_force(Feature::InstancesOutlivePrograms).await {
+    let message = if !node.cluster().wait_for_feature(Feature::InstancesOutlivePrograms).await {
         "instances with checks cannot be registered before all nodes of the cluster run roost 0.3.0"
     } else if checked.checks.iter().any(has_request)
-        && !node.cluster().comes_into_force(Feature::ChecksWithRequests).await
+        && !node.cluster().wait_for_feature(Feature::ChecksWithRequests).await
     {
         "checks cannot have Method, Header or Body before all nodes of the cluster run roost 0.4.0"
     } else {
@@ -170,13 +179,14 @@ pub(crate) async fn change_checks(
     path: &ZnodePath,
     change: impl Fn(&mut CheckedService),
 ) -> Result<CheckedService, ServiceError> {
-    permit(node, caller, path)?;
+    check_register_permission(node, caller, path)?;
 
-    let not_registered = || ServiceError::because(Code::NoNode, "the instance is not registered");
+    let not_registered =
+        || ServiceError::with_message(Code::NoNode, "the instance is not registered");
     let apply_change = |tree: &Tree| tree.change_checks(path, &change).ok_or_else(not_registered);
     let (checked, op) = apply_change(&node.local())?;
     if op.is_some() {
-        check_version(node, &checked).await?;
+        check_feature_level(node, &checked).await?;
         // Plan the write against the latest state, because another request may be changing a
         // different check concurrently.
         let plan = |tree: &Tree| Ok(vec![apply_change(tree)?.1.unwrap_or(Op::NOOP)]);
@@ -189,7 +199,7 @@ pub(crate) async fn change_checks(
     if let Some(session) = tree.own_session(path.as_str())
         && tree.session(session).is_some_and(|record| record.timeout_ms() != timeout_ms)
     {
-        set_timeout(node, &Caller { session, ..caller.again() }, timeout_ms).await?;
+        set_timeout(node, &Caller { session, ..caller.for_next_request() }, timeout_ms).await?;
     }
 
     Ok(checked)
@@ -207,9 +217,9 @@ pub(crate) async fn report(
     let report = |checked: &mut CheckedService| checked.report(id, result, cluster_ms);
     let checked = change_checks(node, caller, path, report).await?;
 
-    let is_passing = checked.reported() != CheckStatus::Critical;
+    let is_passing = checked.worst_status() != CheckStatus::Critical;
     if let Some(session) = node.local().own_session(path.as_str()) {
-        node.access().note_client(session, &caller.authority);
+        node.access().record_client(session, &caller.authority);
         // A critical report is not a heartbeat. The session is left to time out, so that the
         // instance is removed on schedule.
         if is_passing {
@@ -230,7 +240,7 @@ pub(crate) async fn renew(
     caller: &Caller,
     path: &ZnodePath,
 ) -> Result<bool, ServiceError> {
-    permit(node, caller, path)?;
+    check_register_permission(node, caller, path)?;
 
     let mut session = node.local().own_session(path.as_str());
     if session.is_none() || node.readiness().is_err() {
@@ -240,7 +250,8 @@ pub(crate) async fn renew(
         session = tree.own_session(path.as_str());
     }
 
-    let Some(session) = session.filter(|session| !is_awaited(&node.local(), *session)) else {
+    let Some(session) = session.filter(|session| !is_awaiting_client(&node.local(), *session))
+    else {
         return Ok(false);
     };
 
@@ -250,7 +261,7 @@ pub(crate) async fn renew(
 }
 
 /// Returns whether `session` was restored from a backup and its client has not come back yet.
-fn is_awaited(tree: &Tree, session: SessionId) -> bool {
+fn is_awaiting_client(tree: &Tree, session: SessionId) -> bool {
     tree.session(session).is_some_and(|record| record.awaited_since().is_some())
 }
 
@@ -259,7 +270,7 @@ fn is_awaited(tree: &Tree, session: SessionId) -> bool {
 pub(crate) fn renewable(tree: &Tree, caller: &Caller, path: &str) -> Option<SessionId> {
     let session = tree.own_session(path)?;
     let may_renew = tree.may(&caller.authority, path, Right::Register);
-    (may_renew && !is_awaited(tree, session)).then_some(session)
+    (may_renew && !is_awaiting_client(tree, session)).then_some(session)
 }
 
 /// Looks up an instance by service and ID, and returns its path. See [`check_registered`] for the
@@ -291,8 +302,8 @@ pub(crate) async fn check_registered(
     is_match: impl Fn(&[u8]) -> bool,
 ) -> Result<(), ServiceError> {
     match sets_status {
-        Some(is_set) => permit_status(node, caller, path, is_set)?,
-        None => permit(node, caller, path)?,
+        Some(is_set) => check_status_permission(node, caller, path, is_set)?,
+        None => check_register_permission(node, caller, path)?,
     }
 
     let is_registered_in = |tree: &Tree| {
@@ -304,7 +315,7 @@ pub(crate) async fn check_registered(
     {
         return Ok(());
     }
-    Err(ServiceError::because(Code::NoNode, "the instance is not registered"))
+    Err(ServiceError::with_message(Code::NoNode, "the instance is not registered"))
 }
 
 /// Marks an instance's provider as recovered if it was considered dead or unhealthy.
@@ -329,7 +340,7 @@ async fn revive(node: &Node, path: &ZnodePath, is_report: bool) -> Result<(), Se
         && let Some(session) = tree.own_session(path.as_str())
         && node.sessions().renew(session).await?
     {
-        node.instances().note_recovery(path, czxid).await?;
+        node.instances().record_recovery(path, czxid).await?;
     }
     Ok(())
 }
@@ -341,7 +352,7 @@ pub(crate) async fn remove(
     paths: &[ZnodePath],
 ) -> Result<(), ServiceError> {
     for path in paths {
-        permit(node, caller, path)?;
+        check_register_permission(node, caller, path)?;
     }
 
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
@@ -349,13 +360,13 @@ pub(crate) async fn remove(
     let (paths, sessions): (Vec<&ZnodePath>, Vec<SessionId>) = existing.unzip();
     let cleanups = paths.into_iter().map(|path| {
         let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
-        admin::ending(&tree, path, data)
+        admin::instance_overrides(&tree, path, data)
     });
     let cleanups: Vec<_> = cleanups.collect();
 
-    end_others(node, &caller.again(), &sessions, Which::All).await?;
+    close_other_sessions(node, &caller.for_next_request(), &sessions, SessionFilter::All).await?;
     for cleanup in cleanups {
-        cleanup.leave(node, caller).await;
+        cleanup.after_deregister(node, caller).await;
     }
     Ok(())
 }

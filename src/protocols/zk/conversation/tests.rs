@@ -6,35 +6,35 @@ use roost_core::jute::{
 use roost_core::types::{Acl, Data, Perms};
 
 use super::*;
-use crate::http_server::testing::permissions::{STRANGER, User, with_users};
+use crate::http_server::testing::permissions::{STRANGER, User, start_node_with_users};
 use crate::zk::limits::ZK_CONNECTIONS_MAX;
 
 /// Returns a conversation with the leader of a single-node cluster.
-async fn conversation() -> Conversation {
+async fn conversation() -> ConnectionState {
     conversation_of(&Node::in_memory().await, Vec::new())
 }
 
 /// Returns a conversation for a client with the identities in `authority`.
-fn conversation_of(node: &Node, authority: Vec<AclId>) -> Conversation {
-    let server = ZkServer::of(node.clone());
-    let slot = server.meters.enter(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
+fn conversation_of(node: &Node, authority: Vec<AclId>) -> ConnectionState {
+    let server = ZkServer::for_test(node.clone());
+    let slot = server.metrics.try_register(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
     let channel = node.open_channel(authority).unwrap();
     let zxid = node.local().zxid();
-    Conversation::new(server, channel, slot.tally.clone(), zxid)
+    ConnectionState::new(server, channel, slot.stats.clone(), zxid)
 }
 
-fn take(conversation: &mut Conversation, request: &Request) {
+fn receive(conversation: &mut ConnectionState, request: &Request) {
     let mut frame = Vec::new();
     let header = RequestHeader { xid: 1, opcode: request.opcode() };
     append_message(&mut frame, &header, |writer| request.encode(writer));
-    assert_eq!(conversation.take(&frame[4..], 0), Ok(()));
+    assert_eq!(conversation.handle_frame(&frame[4..], 0), Ok(()));
 }
 
 fn get() -> Request {
-    Request::Read(ReadOp::GetData(wanted()))
+    Request::Read(ReadOp::GetData(root_path()))
 }
 
-fn wanted() -> PathWatch {
+fn root_path() -> PathWatch {
     PathWatch { path: "/".to_owned(), watch: false }
 }
 
@@ -44,11 +44,11 @@ fn set(bytes: usize) -> Request {
 }
 
 /// Sends `request` and returns the error code of its reply, which is 0 on success.
-async fn outcome(conversation: &mut Conversation, request: &Request) -> i32 {
-    take(conversation, request);
+async fn error_code_for(conversation: &mut ConnectionState, request: &Request) -> i32 {
+    receive(conversation, request);
     assert_eq!(conversation.advance(0), Ok(()));
     while conversation.output().is_empty() {
-        conversation.line().rung().await;
+        conversation.channel().notified().await;
         assert_eq!(conversation.advance(0), Ok(()));
     }
 
@@ -58,7 +58,7 @@ async fn outcome(conversation: &mut Conversation, request: &Request) -> i32 {
 
 #[tokio::test]
 async fn each_request_needs_a_permission_whether_or_not_the_znode_exists() {
-    let (node, users) = with_users().await;
+    let (node, users) = start_node_with_users().await;
     let requests = |path: &str| {
         let path = path.to_owned();
         let watch = |watch| PathWatch { path: path.clone(), watch };
@@ -89,7 +89,7 @@ async fn each_request_needs_a_permission_whether_or_not_the_znode_exists() {
         let mut conversation = conversation_of(&node, authority);
         for (required, request) in ["/roost", "/none"].into_iter().flat_map(requests) {
             let is_allowed = right.is_some_and(|right| right.includes(required));
-            let error = outcome(&mut conversation, &request).await;
+            let error = error_code_for(&mut conversation, &request).await;
             let is_rejected = error == Code::NoAuth.number();
             assert!(is_allowed || is_rejected, "{name}: {request:?} is {error}");
         }
@@ -101,16 +101,16 @@ async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
     const BYTES: usize = 300_000;
     const READS: usize = 40;
     let mut conversation = conversation().await;
-    take(&mut conversation, &set(BYTES));
+    receive(&mut conversation, &set(BYTES));
     assert_eq!(conversation.advance(0), Ok(()));
-    conversation.line().rung().await;
+    conversation.channel().notified().await;
     assert_eq!(conversation.advance(0), Ok(()));
     conversation.output().clear();
 
-    let multi_read = Request::MultiRead(Ops(vec![ReadOp::GetData(wanted()); 3]));
+    let multi_read = Request::MultiRead(Ops(vec![ReadOp::GetData(root_path()); 3]));
     for _ in 0..READS {
-        take(&mut conversation, &get());
-        take(&mut conversation, &multi_read);
+        receive(&mut conversation, &get());
+        receive(&mut conversation, &multi_read);
     }
 
     let mut total = 0;
@@ -126,20 +126,20 @@ async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
 async fn client_that_missed_notifications_gets_no_more_responses() {
     for reason in [CloseReason::Skipped, CloseReason::Overrun] {
         let mut reading = conversation().await;
-        take(&mut reading, &get());
+        receive(&mut reading, &get());
         assert_eq!(reading.advance(0), Ok(()));
         assert!(!std::mem::take(reading.output()).is_empty(), "before it has missed any");
 
-        take(&mut reading, &get());
-        reading.line().end(reason);
+        receive(&mut reading, &get());
+        reading.channel().disconnect(reason);
         assert!(reading.advance(0).is_err(), "{reason:?}");
         assert!(reading.output().is_empty(), "a read of what it has not heard of: {reason:?}");
 
         let mut writing = conversation().await;
-        take(&mut writing, &set(1));
+        receive(&mut writing, &set(1));
         assert_eq!(writing.advance(0), Ok(()));
-        writing.line().rung().await;
-        writing.line().end(reason);
+        writing.channel().notified().await;
+        writing.channel().disconnect(reason);
         assert!(writing.advance(0).is_err(), "{reason:?}");
         assert!(writing.output().is_empty(), "the answer to a write: {reason:?}");
     }
@@ -148,16 +148,16 @@ async fn client_that_missed_notifications_gets_no_more_responses() {
 #[tokio::test]
 async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
     let mut conversation = conversation().await;
-    take(&mut conversation, &Request::Sasl(None));
+    receive(&mut conversation, &Request::Sasl(None));
     assert_eq!(conversation.advance(0), Ok(()));
     assert!(!std::mem::take(conversation.output()).is_empty(), "the challenge comes at once");
 
-    take(&mut conversation, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
+    receive(&mut conversation, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
     assert_eq!(conversation.advance(0), Ok(()));
-    assert!(conversation.output().is_empty() && !conversation.takes_requests());
-    assert!(conversation.errand().is_some());
+    assert!(conversation.output().is_empty() && !conversation.accepts_requests());
+    assert!(conversation.background_task().is_some());
 
-    conversation.logged_in(false);
+    conversation.complete_auth(false);
     assert!(conversation.advance(0).is_err());
     // ZooKeeper's Java client always reads a token after the header, so the reply must contain a
     // null one.
@@ -173,8 +173,8 @@ async fn superuser_password_is_queued_even_if_authentication_is_not_required() {
         let mut conversation = conversation().await;
         let scheme = "digest".to_owned();
         let auth = Some(Data::new(auth.as_bytes()));
-        take(&mut conversation, &Request::Auth(Auth { kind: 0, scheme, auth }));
+        receive(&mut conversation, &Request::Auth(Auth { kind: 0, scheme, auth }));
         assert_eq!(conversation.advance(0), Ok(()));
-        assert_eq!(conversation.errand().is_some(), waits);
+        assert_eq!(conversation.background_task().is_some(), waits);
     }
 }

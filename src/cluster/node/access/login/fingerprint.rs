@@ -35,14 +35,14 @@ impl NodeAccess<'_> {
     /// Verifies a password against one slow hash. The result is cached, and never goes stale.
     async fn matches_hash(self, password: &str, hash: &str) -> Result<bool, Error> {
         let logins = &self.node.inner.access.logins;
-        let key = logins.memory.print(LoginFact::MatchesHash, &[hash, password]);
-        if let Some(matches) = logins.memory.known(&key, Zxid(0)) {
+        let key = logins.memory.cache_key(LoginFact::MatchesHash, &[hash, password]);
+        if let Some(matches) = logins.memory.get(&key, Zxid(0)) {
             return Ok(matches);
         }
 
         // Another client with the same password may finish while this one waits.
         let turn = logins.queue.turn().await;
-        if let Some(matches) = logins.memory.known(&key, Zxid(0)) {
+        if let Some(matches) = logins.memory.get(&key, Zxid(0)) {
             return Ok(matches);
         }
 
@@ -51,7 +51,7 @@ impl NodeAccess<'_> {
         let hash = hash.to_owned();
         let verification = blocking::run(move || {
             let matches = verify(&password, Some(&hash));
-            memory.learn(key, Zxid(0), matches);
+            memory.insert(key, Zxid(0), matches);
             drop(turn);
             matches
         });

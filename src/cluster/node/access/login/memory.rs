@@ -11,11 +11,11 @@ use sha2::Sha256;
 use roost_core::limits::{LOGIN_PATIENCE_MS_MAX, LOGINS_GUESSED_MAX, LOGINS_KNOWN_MAX};
 use roost_core::types::Zxid;
 
-use super::Guesser;
+use super::LoginSource;
 
 /// The base of the exponential backoff, in milliseconds. The delay doubles with each failed
 /// attempt.
-const GUESS_PAUSE_MS: u64 = 100;
+const BACKOFF_BASE_MS: u64 = 100;
 
 /// A map that evicts its oldest key when it exceeds `max` entries.
 struct BoundedMap<K, V> {
@@ -43,7 +43,7 @@ impl<K: Eq + Hash + Clone, V> BoundedMap<K, V> {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Guesses {
+struct FailedAttempts {
     count: u32,
     /// The earliest time at which the next attempt is checked, in milliseconds on the node's
     /// monotonic clock.
@@ -66,22 +66,22 @@ pub(super) enum LoginFact {
 }
 
 /// An HMAC of the strings that identify a fact, keyed with a secret that only this process knows.
-pub(super) type Print = [u8; 32];
+pub(super) type CacheKey = [u8; 32];
 
-pub(super) struct Memory {
+pub(super) struct LoginCache {
     key: [u8; 32],
     /// For each fact, the zxid of the user's last change and whether the password was correct.
-    known: Mutex<BoundedMap<Print, (Zxid, bool)>>,
-    guesses: Mutex<BoundedMap<Guesser, Guesses>>,
+    known: Mutex<BoundedMap<CacheKey, (Zxid, bool)>>,
+    guesses: Mutex<BoundedMap<LoginSource, FailedAttempts>>,
     #[cfg(test)]
     checked: std::sync::atomic::AtomicU64,
 }
 
-impl Default for Memory {
-    fn default() -> Memory {
+impl Default for LoginCache {
+    fn default() -> LoginCache {
         let mut key = [0; 32];
         rand::rng().fill_bytes(&mut key);
-        Memory {
+        LoginCache {
             key,
             known: Mutex::new(BoundedMap::new(LOGINS_KNOWN_MAX)),
             guesses: Mutex::new(BoundedMap::new(LOGINS_GUESSED_MAX)),
@@ -91,9 +91,9 @@ impl Default for Memory {
     }
 }
 
-impl Memory {
+impl LoginCache {
     /// Returns the cache key for `fact` about `parts`.
-    pub(super) fn print(&self, fact: LoginFact, parts: &[&str]) -> Print {
+    pub(super) fn cache_key(&self, fact: LoginFact, parts: &[&str]) -> CacheKey {
         let mut hash =
             <Hmac<Sha256> as Mac>::new_from_slice(&self.key).expect("any length is fine");
         hash.update(&[fact as u8]);
@@ -105,17 +105,17 @@ impl Memory {
     }
 
     /// Returns the cached result for `key`, unless the user has changed since it was cached.
-    pub(super) fn known(&self, key: &Print, user_zxid: Zxid) -> Option<bool> {
+    pub(super) fn get(&self, key: &CacheKey, user_zxid: Zxid) -> Option<bool> {
         let known = self.known.lock();
         known.entries.get(key).filter(|(zxid, _)| *zxid == user_zxid).map(|(_, is_valid)| *is_valid)
     }
 
-    pub(super) fn learn(&self, key: Print, user_zxid: Zxid, is_valid: bool) {
+    pub(super) fn insert(&self, key: CacheKey, user_zxid: Zxid, is_valid: bool) {
         self.known.lock().set(key, (user_zxid, is_valid));
     }
 
     /// Returns how long the next attempt from `source` has to wait, in milliseconds.
-    pub(super) fn pause_ms(&self, source: &Guesser, now_ms: u64) -> u64 {
+    pub(super) fn backoff_ms(&self, source: &LoginSource, now_ms: u64) -> u64 {
         let guesses = self.guesses.lock();
         let pause_ms = guesses
             .entries
@@ -126,26 +126,26 @@ impl Memory {
 
     /// Records an attempt whose response is sent at `at_ms`. A failure doubles the backoff, and a
     /// success resets it.
-    pub(super) fn guessed(&self, source: Guesser, is_valid: bool, at_ms: u64) {
+    pub(super) fn record_attempt(&self, source: LoginSource, is_valid: bool, at_ms: u64) {
         #[cfg(test)]
         self.checked.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
 
         let mut guesses = self.guesses.lock();
         if is_valid {
             if let Some(guesses) = guesses.entries.get_mut(&source) {
-                *guesses = Guesses::default();
+                *guesses = FailedAttempts::default();
             }
             return;
         }
 
         let count =
             guesses.entries.get(&source).map_or(0, |guesses| guesses.count).saturating_add(1);
-        let pause_ms = (GUESS_PAUSE_MS << count.min(10)).min(LOGIN_PATIENCE_MS_MAX);
-        guesses.set(source, Guesses { count, next_ms: at_ms.saturating_add(pause_ms) });
+        let pause_ms = (BACKOFF_BASE_MS << count.min(10)).min(LOGIN_PATIENCE_MS_MAX);
+        guesses.set(source, FailedAttempts { count, next_ms: at_ms.saturating_add(pause_ms) });
     }
 
     #[cfg(test)]
-    pub(super) fn guesses_checked(&self) -> u64 {
+    pub(super) fn attempts_checked(&self) -> u64 {
         self.checked.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

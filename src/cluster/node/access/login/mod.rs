@@ -29,7 +29,7 @@ use rand::RngCore;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use roost_core::access::{StoredPassword, check_token_id};
+use roost_core::access::{StoredPassword, is_valid_token_id};
 use roost_core::identity::SuperDigest;
 use roost_core::limits::LOGIN_PATIENCE_MS_MAX;
 use roost_core::types::{AclId, Error, SessionId, Zxid};
@@ -37,7 +37,7 @@ use roost_core::types::{AclId, Error, SessionId, Zxid};
 use crate::blocking;
 use crate::fair_limit::ClientNetwork;
 use crate::node::{Consistency, NodeAccess};
-use memory::{LoginFact, Memory};
+use memory::{LoginCache, LoginFact};
 use queue::Queue;
 
 /// The prefix of every token, which lets people and secret scanners recognize one.
@@ -51,21 +51,21 @@ const BUSY: Error =
 
 /// The client network and user name for which failed attempts are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-struct Guesser {
+struct LoginSource {
     address: String,
     name: String,
 }
 
-impl Guesser {
-    fn new(peer: &str, name: &str) -> Guesser {
-        Guesser { address: ClientNetwork::named(peer).to_string(), name: name.to_owned() }
+impl LoginSource {
+    fn new(peer: &str, name: &str) -> LoginSource {
+        LoginSource { address: ClientNetwork::parse_lossy(peer).to_string(), name: name.to_owned() }
     }
 }
 
 /// The node's authentication state: the credential cache, the hashing queue and a failure counter.
 #[derive(Default)]
 pub(crate) struct Logins {
-    memory: Arc<Memory>,
+    memory: Arc<LoginCache>,
     queue: Arc<Queue>,
     failed: AtomicU64,
 }
@@ -77,7 +77,7 @@ impl Logins {
     }
 }
 
-fn slow_hash() -> Argon2<'static> {
+fn password_hasher() -> Argon2<'static> {
     let params = Params::new(MEMORY_KIB, ROUNDS, THREADS, None).expect("the parameters are valid");
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
@@ -86,9 +86,10 @@ fn slow_hash() -> Argon2<'static> {
 /// does not reveal which users exist.
 fn verify(password: &str, hash: Option<&str>) -> bool {
     match hash.and_then(|hash| PasswordHash::new(hash).ok()) {
-        Some(hash) => slow_hash().verify_password(password.as_bytes(), &hash).is_ok(),
+        Some(hash) => password_hasher().verify_password(password.as_bytes(), &hash).is_ok(),
         None => {
-            let _ = slow_hash().hash_password_into(password.as_bytes(), &[0; 16], &mut [0; 32]);
+            let _ =
+                password_hasher().hash_password_into(password.as_bytes(), &[0; 16], &mut [0; 32]);
             false
         }
     }
@@ -112,7 +113,7 @@ pub(super) fn hash_password(password: &str) -> String {
     let mut salt = [0; 16];
     rand::rng().fill_bytes(&mut salt);
     let salt = SaltString::encode_b64(&salt).expect("16 bytes are a salt");
-    let hash = slow_hash().hash_password(password.as_bytes(), &salt);
+    let hash = password_hasher().hash_password(password.as_bytes(), &salt);
     hash.expect("the parameters are valid").to_string()
 }
 
@@ -162,7 +163,7 @@ impl Purpose {
 
     /// Returns the string from which the credential's code is derived, and the prefix of that code.
     /// The prefix takes the place of a token id, but is never a valid one.
-    fn marks(self) -> (&'static str, &'static str) {
+    fn label_and_prefix(self) -> (&'static str, &'static str) {
         match self {
             Purpose::Read => ("owner of the data", "owner_"),
             Purpose::Backup => ("backups", "backup_"),
@@ -185,7 +186,7 @@ impl<'a> NodeAccess<'a> {
     /// Returns whether the user `name` exists and has the given `password`. The response is delayed
     /// after failed attempts from `peer`. Fails with `Busy` if too many attempts are waiting.
     pub async fn log_in(self, peer: &str, name: &str, password: &str) -> Result<bool, Error> {
-        let is_valid = self.has_password(Guesser::new(peer, name), password).await?;
+        let is_valid = self.verify_password(LoginSource::new(peer, name), password).await?;
         if !is_valid {
             let reason = format!("the password of {name:?} is wrong, or there is no such user");
             self.login_failed(peer, &reason);
@@ -195,7 +196,7 @@ impl<'a> NodeAccess<'a> {
 
     /// Verifies a password, using the cache where possible and the rate-limited slow hash
     /// otherwise.
-    async fn has_password(self, source: Guesser, password: &str) -> Result<bool, Error> {
+    async fn verify_password(self, source: LoginSource, password: &str) -> Result<bool, Error> {
         let Logins { memory, queue, .. } = &self.node.inner.access.logins;
         let user_zxid =
             || self.node.local().access().user(&source.name).map_or(Zxid(0), |user| user.changed);
@@ -210,17 +211,17 @@ impl<'a> NodeAccess<'a> {
         let former_count = former_count.to_string();
 
         let parts: [&str; 4] = [&source.address, &source.name, password, &former_count];
-        let address_key = memory.print(LoginFact::PasswordFrom, &parts);
-        if memory.known(&address_key, user_zxid()) == Some(true) {
+        let address_key = memory.cache_key(LoginFact::PasswordFrom, &parts);
+        if memory.get(&address_key, user_zxid()) == Some(true) {
             return Ok(true);
         }
 
-        let password_key = memory.print(LoginFact::Password, &parts[1..]);
+        let password_key = memory.cache_key(LoginFact::Password, &parts[1..]);
         // A correct password that was only seen from another address is delayed like a guess.
         // Otherwise the fast response would distinguish it from wrong ones.
-        let cached_result = || match memory.known(&address_key, user_zxid()) {
+        let cached_result = || match memory.get(&address_key, user_zxid()) {
             Some(true) => Some(true),
-            _ => memory.known(&password_key, user_zxid()).filter(|is_valid| !is_valid),
+            _ => memory.get(&password_key, user_zxid()).filter(|is_valid| !is_valid),
         };
         if let Some(is_valid) = cached_result() {
             return Ok(is_valid);
@@ -229,27 +230,27 @@ impl<'a> NodeAccess<'a> {
         // Wait behind other clients with the same credentials, whose result may settle this attempt
         // too.
         let slot = queue.enter(&source, password_key).ok_or(BUSY)?;
-        let slot_guard = slot.first().await;
+        let slot_guard = slot.wait_until_first().await;
         if let Some(is_valid) = cached_result() {
             return Ok(is_valid);
         }
 
         // Wait out the backoff, and then for the turn to compute a hash.
         let turn = loop {
-            self.pause_after_guesses(&source).await;
-            let known = || memory.known(&password_key, user_zxid());
+            self.wait_for_backoff(&source).await;
+            let known = || memory.get(&password_key, user_zxid());
             let turn = if known().is_none() { Some(slot.turn().await) } else { None };
 
             // Another client may have had the same password verified in the meantime.
             if let Some(is_valid) = known() {
                 if is_valid {
-                    memory.learn(address_key, user_zxid(), true);
+                    memory.insert(address_key, user_zxid(), true);
                 }
                 return Ok(is_valid);
             }
 
             // Further failed attempts may have extended the backoff in the meantime.
-            if memory.pause_ms(&source, self.node.now_ms()) == 0 {
+            if memory.backoff_ms(&source, self.node.now_ms()) == 0 {
                 break turn;
             }
         };
@@ -267,11 +268,11 @@ impl<'a> NodeAccess<'a> {
         let verified = blocking::run(move || {
             let is_valid =
                 stored.iter().any(|candidate| verify(&password, candidate.password.as_deref()));
-            memory.learn(password_key, user_zxid, is_valid);
+            memory.insert(password_key, user_zxid, is_valid);
             if is_valid {
-                memory.learn(address_key, user_zxid, true);
+                memory.insert(address_key, user_zxid, true);
             }
-            memory.guessed(source, is_valid, clock.now_ms());
+            memory.record_attempt(source, is_valid, clock.now_ms());
             drop((turn, slot_guard, slot));
             is_valid
         });
@@ -284,15 +285,15 @@ impl<'a> NodeAccess<'a> {
     pub fn passwords_of(self, name: &str) -> Vec<StoredPassword> {
         let root = self.node.local();
         let Some(user) = root.access().user(name) else {
-            let password = self.node.inner.access.founding.hash_of(&root, name);
+            let password = self.node.inner.access.founding.password_hash(&root, name);
             return vec![StoredPassword { password, ..StoredPassword::default() }];
         };
         user.passwords(self.node.cluster_ms()).collect()
     }
 
     /// Waits out the backoff caused by failed attempts for this user and address.
-    async fn pause_after_guesses(self, source: &Guesser) {
-        let pause_ms = self.node.inner.access.logins.memory.pause_ms(source, self.node.now_ms());
+    async fn wait_for_backoff(self, source: &LoginSource) {
+        let pause_ms = self.node.inner.access.logins.memory.backoff_ms(source, self.node.now_ms());
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 
@@ -301,29 +302,29 @@ impl<'a> NodeAccess<'a> {
     /// Waits if there have been failed attempts from `peer`, and counts this attempt if it failed.
     /// A successful attempt is not delayed if the user has authenticated from that address before.
     /// Fails with `Busy` if too many attempts are waiting.
-    pub async fn slow_down(self, peer: &str, name: &str, is_valid: bool) -> Result<(), Error> {
+    pub async fn throttle_login(self, peer: &str, name: &str, is_valid: bool) -> Result<(), Error> {
         let Logins { memory, queue, .. } = &self.node.inner.access.logins;
-        let source = Guesser::new(peer, name);
+        let source = LoginSource::new(peer, name);
         let created = self.node.local().access().user(name).map_or(Zxid(0), |user| user.created);
-        let address_key = memory.print(LoginFact::UserFrom, &[&source.address, name]);
-        if is_valid && memory.known(&address_key, created) == Some(true) {
+        let address_key = memory.cache_key(LoginFact::UserFrom, &[&source.address, name]);
+        if is_valid && memory.get(&address_key, created) == Some(true) {
             return Ok(());
         }
 
         let now_ms = self.node.now_ms();
-        let pause_ms = memory.pause_ms(&source, now_ms);
+        let pause_ms = memory.backoff_ms(&source, now_ms);
         let _slot = match pause_ms {
             0 => None,
             _ => Some(queue.enter(&source, rand::random()).ok_or(BUSY)?),
         };
         if !is_valid {
             // Count the failure before sleeping, so that concurrent attempts are delayed by it too.
-            memory.guessed(source, false, now_ms + pause_ms);
+            memory.record_attempt(source, false, now_ms + pause_ms);
         }
 
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         if is_valid {
-            memory.learn(address_key, created, true);
+            memory.insert(address_key, created, true);
         }
         Ok(())
     }
@@ -331,8 +332,8 @@ impl<'a> NodeAccess<'a> {
     /// Applies the backoff before a correct superuser password is accepted. A fast response would
     /// distinguish it from wrong ones.
     pub async fn pause_superuser(self, peer: &str, name: &str) {
-        if self.slow_down(peer, name, true).await.is_err() {
-            self.pause_after_guesses(&Guesser::new(peer, name)).await;
+        if self.throttle_login(peer, name, true).await.is_err() {
+            self.wait_for_backoff(&LoginSource::new(peer, name)).await;
         }
     }
 
@@ -360,7 +361,7 @@ impl<'a> NodeAccess<'a> {
     pub fn user_of_token(self, token: &str) -> Option<String> {
         let root = self.node.local();
         let (id, secret) = split_token(token)?;
-        let token = root.access().token(id).filter(|_| check_token_id(id))?;
+        let token = root.access().token(id).filter(|_| is_valid_token_id(id))?;
 
         let is_valid = bool::from(token_hash(secret).as_bytes().ct_eq(token.hash.as_bytes()));
         if !is_valid {
@@ -379,8 +380,8 @@ impl<'a> NodeAccess<'a> {
     /// cluster accepts it. Returns `None` if the cluster secret is guessable, because the
     /// credential would be too.
     pub fn credential_for(self, purpose: Purpose) -> Option<String> {
-        let (label, prefix) = purpose.marks();
-        let code = self.node.inner.cluster.membership.secret().code(label)?;
+        let (label, prefix) = purpose.label_and_prefix();
+        let code = self.node.inner.cluster.membership.secret().derive_token(label)?;
         Some(format!("{TOKEN_PREFIX}{prefix}{code}"))
     }
 
@@ -388,10 +389,10 @@ impl<'a> NodeAccess<'a> {
     pub fn purpose_of(self, credential: &str) -> Option<Purpose> {
         let rest = credential.strip_prefix(TOKEN_PREFIX)?;
         Purpose::ALL.into_iter().find(|purpose| {
-            let (label, prefix) = purpose.marks();
+            let (label, prefix) = purpose.label_and_prefix();
             let code = rest.strip_prefix(prefix);
             code.is_some_and(|code| {
-                self.node.inner.cluster.membership.secret().has_code(label, code)
+                self.node.inner.cluster.membership.secret().verify_token(label, code)
             })
         })
     }
@@ -399,24 +400,26 @@ impl<'a> NodeAccess<'a> {
     /// Counts a failed authentication attempt and records it in the audit log.
     pub fn login_failed(self, peer: &str, reason: &str) {
         self.node.inner.access.logins.failed.fetch_add(1, Relaxed);
-        self.refuse_login(peer, reason);
+        self.record_login_rejection(peer, reason);
     }
 
     /// Returns a callback that records clients rejected before they could send a request. The
     /// callback does not keep the node alive.
-    pub fn handshake_refusals(self) -> impl Fn(IpAddr, &'static str) + Send + Sync + use<> {
+    pub fn handshake_rejection_recorder(
+        self,
+    ) -> impl Fn(IpAddr, &'static str) + Send + Sync + use<> {
         let inner = Arc::downgrade(&self.node.inner);
         move |peer, reason| {
             if let Some(inner) = inner.upgrade() {
                 let at_ms = inner.applier.clock.wall_ms();
-                inner.access.refusals.note(&peer.to_string(), reason, at_ms);
+                inner.access.refusals.record(&peer.to_string(), reason, at_ms);
             }
         }
     }
 
     /// Records that a client was rejected because its credentials are invalid or missing.
-    pub fn refuse_login(self, peer: &str, reason: &str) {
-        self.note_refusal((SessionId::NONE, &[AclId::new("ip", peer)]), ("login", "/"), reason);
+    pub fn record_login_rejection(self, peer: &str, reason: &str) {
+        self.record_rejection((SessionId::NONE, &[AclId::new("ip", peer)]), ("login", "/"), reason);
     }
 
     /// Computes the slow hash of a new password. Fails if the node is stopping.
@@ -443,6 +446,28 @@ impl<'a> NodeAccess<'a> {
     /// Returns the digest of the credentials that authenticate a client as `super`, if configured.
     pub fn super_digest(self) -> Option<&'a SuperDigest> {
         self.node.inner.access.super_digest.as_ref()
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl<'a> NodeAccess<'a> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `throttle_login`")]
+    pub async fn slow_down(self, peer: &str, name: &str, is_valid: bool) -> Result<(), Error> {
+        self.throttle_login(peer, name, is_valid).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `handshake_rejection_recorder`")]
+    pub fn handshake_refusals(self) -> impl Fn(IpAddr, &'static str) + Send + Sync + use<> {
+        self.handshake_rejection_recorder()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_login_rejection`")]
+    pub fn refuse_login(self, peer: &str, reason: &str) {
+        self.record_login_rejection(peer, reason)
     }
 }
 

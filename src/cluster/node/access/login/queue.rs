@@ -21,10 +21,10 @@ use roost_core::limits::{
     LOGINS_WAITING_PER_USER_MAX,
 };
 
-use super::Guesser;
-use super::memory::Print;
+use super::LoginSource;
+use super::memory::CacheKey;
 
-type Key = (Guesser, Print);
+type Key = (LoginSource, CacheKey);
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -35,17 +35,17 @@ pub(super) struct Queue {
 
 #[derive(Default)]
 struct Waiting {
-    places: BTreeMap<Key, AddressLine>,
-    addresses: BTreeMap<String, AddressLine>,
+    slots: BTreeMap<Key, WaitLine>,
+    addresses: BTreeMap<String, WaitLine>,
 }
 
 /// The lock and the reference counts of one slot or one address.
 #[derive(Default)]
-struct AddressLine {
+struct WaitLine {
     line: Arc<Line<()>>,
     clients: usize,
     /// For an address, the number of slots that it occupies.
-    places: usize,
+    slots: usize,
 }
 
 /// A slot in the queue, which is released on drop.
@@ -53,7 +53,7 @@ pub(super) struct QueueSlot {
     queue: Arc<Queue>,
     key: Key,
     /// The lock shared by attempts with the same address, user and password.
-    same: Arc<Line<()>>,
+    same_credentials: Arc<Line<()>>,
     /// The lock shared by all attempts from this address.
     address: Arc<Line<()>>,
 }
@@ -67,10 +67,14 @@ pub(super) struct Turn {
 impl Queue {
     /// Reserves a slot for verifying `password`, or returns `None` if too many attempts are
     /// waiting.
-    pub(super) fn enter(self: &Arc<Queue>, source: &Guesser, password: Print) -> Option<QueueSlot> {
+    pub(super) fn enter(
+        self: &Arc<Queue>,
+        source: &LoginSource,
+        password: CacheKey,
+    ) -> Option<QueueSlot> {
         let key = (source.clone(), password);
         let mut waiting = self.waiting.lock();
-        let Waiting { places: slots, addresses } = &mut *waiting;
+        let Waiting { slots, addresses } = &mut *waiting;
 
         let address = addresses.get(&source.address);
         let is_new = !slots.contains_key(&key);
@@ -81,7 +85,7 @@ impl Queue {
             let user_slots =
                 slots.range((source.clone(), [0; 32])..=(source.clone(), [u8::MAX; 32]));
             if user_slots.count() >= LOGINS_WAITING_PER_USER_MAX
-                || address.map_or(0, |address| address.places) >= LOGINS_WAITING_PER_ADDRESS_MAX
+                || address.map_or(0, |address| address.slots) >= LOGINS_WAITING_PER_ADDRESS_MAX
                 || slots.len() >= LOGINS_WAITING_MAX
             {
                 return None;
@@ -90,17 +94,17 @@ impl Queue {
 
         let address = addresses.entry(source.address.clone()).or_default();
         address.clients += 1;
-        address.places += usize::from(is_new);
+        address.slots += usize::from(is_new);
         let slot = slots.entry(key.clone()).or_default();
         slot.clients += 1;
         let same = slot.line.clone();
         let address = address.line.clone();
-        Some(QueueSlot { queue: self.clone(), key, same, address })
+        Some(QueueSlot { queue: self.clone(), key, same_credentials: same, address })
     }
 
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
-        self.waiting.lock().places.len()
+        self.waiting.lock().slots.len()
     }
 
     /// Waits for a turn to compute a hash outside of an authentication attempt.
@@ -111,8 +115,8 @@ impl Queue {
 
 impl QueueSlot {
     /// Waits until the earlier clients that share this slot have finished.
-    pub(super) async fn first(&self) -> OwnedMutexGuard<()> {
-        self.same.clone().lock_owned().await
+    pub(super) async fn wait_until_first(&self) -> OwnedMutexGuard<()> {
+        self.same_credentials.clone().lock_owned().await
     }
 
     /// Waits for the address's turn, and then for the node's.
@@ -125,11 +129,11 @@ impl QueueSlot {
 impl Drop for QueueSlot {
     fn drop(&mut self) {
         let mut waiting = self.queue.waiting.lock();
-        let Waiting { places: slots, addresses } = &mut *waiting;
+        let Waiting { slots, addresses } = &mut *waiting;
         let is_slot_freed = leave(slots, &self.key);
         let address = &self.key.0.address;
         if let Some(address) = addresses.get_mut(address) {
-            address.places -= usize::from(is_slot_freed);
+            address.slots -= usize::from(is_slot_freed);
         }
         leave(addresses, address);
     }
@@ -137,7 +141,7 @@ impl Drop for QueueSlot {
 
 /// Removes one client from the line at `key`, and drops the line once it is empty. Returns whether
 /// that was the last client.
-fn leave<K: Ord>(lines: &mut BTreeMap<K, AddressLine>, key: &K) -> bool {
+fn leave<K: Ord>(lines: &mut BTreeMap<K, WaitLine>, key: &K) -> bool {
     let Some(line) = lines.get_mut(key) else { return false };
     line.clients -= 1;
     let is_last = line.clients == 0;

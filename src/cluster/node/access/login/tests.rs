@@ -13,22 +13,22 @@ use crate::node::{Node, testing};
 const PASSWORD: &str = "correct horse";
 
 /// Starts a node whose cluster has the user `ann`.
-async fn node() -> Node {
+async fn node_with_user() -> Node {
     let salt = SaltString::encode_b64(&[7; 16]).unwrap();
-    let hash = slow_hash().hash_password(PASSWORD.as_bytes(), &salt).unwrap().to_string();
+    let hash = password_hasher().hash_password(PASSWORD.as_bytes(), &salt).unwrap().to_string();
     let mut tree = Tree::new();
     let user = serde_json::json!({ "password": hash }).to_string();
     testing::put(&mut tree, SessionId::NONE, &format!("{USERS}/ann"), &user);
 
-    let node = Node::holding(tree).await;
+    let node = Node::with_tree(tree).await;
     while node.local().access().user("ann").is_none() {
         tokio::task::yield_now().await;
     }
     node
 }
 
-fn hashes(node: &Node) -> u64 {
-    node.inner.access.logins.memory.guesses_checked()
+fn hash_count(node: &Node) -> u64 {
+    node.inner.access.logins.memory.attempts_checked()
 }
 
 /// Returns the output of `future`, and how long it took in tenths of a second.
@@ -40,7 +40,7 @@ async fn timed<T>(future: impl Future<Output = T>) -> (T, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guessing_from_one_address_does_not_delay_other_addresses() {
-    let node = node().await;
+    let node = node_with_user().await;
     let attempts: Vec<_> = (0..2 * LOGINS_WAITING_PER_ADDRESS_MAX)
         .map(|number| {
             let node = node.clone();
@@ -53,11 +53,11 @@ async fn guessing_from_one_address_does_not_delay_other_addresses() {
         tokio::task::yield_now().await;
     }
 
-    let before = hashes(&node);
+    let before = hash_count(&node);
     assert_eq!(node.access().log_in("10.0.0.2", "ann", PASSWORD).await, Ok(true));
     // At most the hash in progress, the next one, its own, and one that started before `before` was
     // read.
-    assert!(hashes(&node) - before <= 4, "it waited for {} hashes", hashes(&node) - before);
+    assert!(hash_count(&node) - before <= 4, "it waited for {} hashes", hash_count(&node) - before);
 
     for attempt in &attempts {
         attempt.abort();
@@ -70,7 +70,7 @@ async fn guessing_from_one_address_does_not_delay_other_addresses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_clients_of_one_user_cost_one_hash() {
-    let node = node().await;
+    let node = node_with_user().await;
     let logins = (0..10_000).map(|number| {
         // Half of the clients share one address.
         let address = if number % 2 == 0 { 0 } else { number };
@@ -82,13 +82,13 @@ async fn ten_thousand_clients_of_one_user_cost_one_hash() {
     for login in join_all(logins).await {
         assert_eq!(login.unwrap(), Ok(true));
     }
-    assert_eq!(hashes(&node), 1);
+    assert_eq!(hash_count(&node), 1);
     assert_eq!(node.inner.access.logins.queue.waiting(), 0);
 }
 
 #[tokio::test]
 async fn backoff_doubles_with_each_failed_attempt_from_an_address() {
-    let node = node().await;
+    let node = node_with_user().await;
     tokio::time::pause();
 
     let mut waited = Vec::new();
@@ -113,11 +113,11 @@ async fn backoff_doubles_with_each_failed_attempt_from_an_address() {
 
 #[tokio::test]
 async fn externally_verified_attempts_get_the_same_backoff() {
-    let node = node().await;
+    let node = node_with_user().await;
     tokio::time::pause();
 
     let login = async |peer: &str, is_valid| {
-        let (outcome, took) = timed(node.access().slow_down(peer, "ann", is_valid)).await;
+        let (outcome, took) = timed(node.access().throttle_login(peer, "ann", is_valid)).await;
         assert_eq!(outcome, Ok(()));
         took
     };
@@ -136,7 +136,7 @@ async fn externally_verified_attempts_get_the_same_backoff() {
     assert_eq!(login("10.0.0.1", true).await, 0);
 
     // Sending many attempts concurrently does not get more of them checked.
-    let guesses = (0..100).map(|_| node.access().slow_down("10.0.0.4", "ann", false));
+    let guesses = (0..100).map(|_| node.access().throttle_login("10.0.0.4", "ann", false));
     let rejected = join_all(guesses).await.into_iter().filter(Result::is_err).count();
     assert_eq!(rejected, 100 - 1 - LOGINS_WAITING_PER_USER_MAX);
 
@@ -149,12 +149,12 @@ async fn externally_verified_attempts_get_the_same_backoff() {
 #[test]
 fn equal_passwords_share_a_slot_and_clients_per_address_are_limited() {
     let queue = Arc::new(Queue::default());
-    let source = Guesser::new("10.0.0.1", "ann");
+    let source = LoginSource::new("10.0.0.1", "ann");
     let enter = |password| queue.enter(&source, [password; 32]);
 
     let mut slots: Vec<_> = (0..LOGINS_CLIENTS_PER_ADDRESS_MAX).map(|_| enter(1)).collect();
     assert!(slots.iter().all(Option::is_some) && enter(1).is_none() && enter(2).is_none());
-    assert!(queue.enter(&Guesser::new("10.0.0.2", "ann"), [1; 32]).is_some());
+    assert!(queue.enter(&LoginSource::new("10.0.0.2", "ann"), [1; 32]).is_some());
     assert_eq!(queue.waiting(), 1);
 
     slots.truncate(1);
@@ -165,7 +165,7 @@ fn equal_passwords_share_a_slot_and_clients_per_address_are_limited() {
 
 #[test]
 fn an_ipv6_network_counts_as_one_address() {
-    let network = |peer: &str| Guesser::new(peer, "ann").address;
+    let network = |peer: &str| LoginSource::new(peer, "ann").address;
     assert_eq!(network("2001:db8:1:2:3:4:5:6"), network("2001:db8:1:2::1"));
     assert_ne!(network("2001:db8:1:2::1"), network("2001:db8:1:3::1"));
     assert_ne!(network("10.0.0.1"), network("10.0.0.2"));

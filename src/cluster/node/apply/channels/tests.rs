@@ -12,7 +12,7 @@ use super::*;
 
 const PATHS: [&str; 4] = ["/", "/a", "/a/b", "/c"];
 const WINDOWS_MS: [u64; 4] = [0, 0, 10, 40];
-const LINES: usize = 3;
+const CHANNELS: usize = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -38,8 +38,8 @@ fn step() -> impl Strategy<Value = Step> {
     let events = prop::collection::vec((kind, 0..PATHS.len()), 1..3);
 
     prop_oneof![
-        4 => (0..LINES, 0..PATHS.len(), mode).prop_map(|(client, path, mode)| Step::Read(client, path, mode)),
-        3 => (0..LINES).prop_map(Step::Ping),
+        4 => (0..CHANNELS, 0..PATHS.len(), mode).prop_map(|(client, path, mode)| Step::Read(client, path, mode)),
+        3 => (0..CHANNELS).prop_map(Step::Ping),
         6 => (events, window_ms).prop_map(|(events, window_ms)| Step::Apply(events, window_ms)),
         3 => (0..15u64).prop_map(Step::Wait),
     ]
@@ -64,10 +64,10 @@ fn event(kind: EventKind, path: &str) -> Event {
 #[derive(Default)]
 struct Client {
     id: Option<WatcherId>,
-    bell: Arc<Notify>,
+    waker: Arc<Notify>,
     inbox: Inbox,
-    expected: Vec<Notice>,
-    is_rung: bool,
+    expected: Vec<WatchNotification>,
+    is_woken: bool,
     /// The time of the oldest change that has not been delivered yet, in milliseconds.
     waits_since_ms: Option<u64>,
 }
@@ -91,24 +91,24 @@ impl World {
             channels.open(owner(1, 1, index as u64), Arc::from([]), waker.clone()).unwrap()
         };
 
-        let clients = (0..LINES).map(|index| {
+        let clients = (0..CHANNELS).map(|index| {
             let waker = Arc::new(Notify::new());
             let id = open(&mut paced, &waker, index);
             assert_eq!(open(&mut plain, &Arc::new(Notify::new()), index), id);
-            Client { id: Some(id), bell: waker, ..Client::default() }
+            Client { id: Some(id), waker, ..Client::default() }
         });
         let clients = clients.collect();
         World { paced, plain, clients, zxid: 0, now_ms: 0 }
     }
 
-    fn at(&self) -> Moment {
+    fn now(&self) -> Moment {
         Moment { now_ms: self.now_ms, cluster_ms: 0 }
     }
 
     fn run(&mut self, step: Step) {
         match step {
             Step::Read(index, path_index, mode) => {
-                assert!(self.look(index, true), "its notices precede the state that it reads");
+                assert!(self.poll(index, true), "its notices precede the state that it reads");
                 let client = &self.clients[index];
                 assert_eq!(Vec::from(client.inbox.notices.clone()), client.expected);
                 let id = client.id.unwrap();
@@ -117,7 +117,7 @@ impl World {
                 self.plain.watches.add(id, &path, mode).unwrap();
             }
             Step::Ping(index) => {
-                self.look(index, false);
+                self.poll(index, false);
             }
             Step::Apply(events, window_ms) => self.apply(&events, window_ms),
             Step::Wait(ms) => {
@@ -130,13 +130,13 @@ impl World {
     }
 
     /// Polls a client's channel, and returns whether the client now has all of its notifications.
-    fn look(&mut self, index: usize, reveals_state: bool) -> bool {
-        let now = self.at();
+    fn poll(&mut self, index: usize, reveals_state: bool) -> bool {
+        let now = self.now();
         let client = &mut self.clients[index];
         let id = client.id.unwrap();
-        client.is_rung = false;
-        self.paced.look(id, &mut client.inbox);
-        let has_all = self.paced.take(id, reveals_state, || now, &mut client.inbox);
+        client.is_woken = false;
+        self.paced.poll(id, &mut client.inbox);
+        let has_all = self.paced.take_notices(id, reveals_state, || now, &mut client.inbox);
 
         let received = Vec::from(client.inbox.notices.clone());
         assert_eq!(has_all, received == client.expected);
@@ -151,7 +151,7 @@ impl World {
         self.zxid += 1;
         let events: Vec<Event> =
             events.iter().map(|(kind, path_index)| event(*kind, PATHS[*path_index])).collect();
-        let timing = Timing { at: self.at(), window_ms, ..Timing::default() };
+        let timing = Timing { at: self.now(), window_ms, ..Timing::default() };
 
         let count = self.paced.fire(Zxid(self.zxid), &events, &timing, &Access::default(), |_| {
             ClientEvent::default()
@@ -167,13 +167,13 @@ impl World {
             count
         );
 
-        self.plain.take_ringing();
+        self.plain.take_wakeups();
         for client in &mut self.clients {
             let id = client.id.unwrap();
             let mut inbox = Inbox::default();
-            self.plain.look(id, &mut inbox);
+            self.plain.poll(id, &mut inbox);
             assert!(
-                self.plain.take(id, false, Moment::default, &mut inbox),
+                self.plain.take_notices(id, false, Moment::default, &mut inbox),
                 "without a window none is held"
             );
             if !inbox.notices.is_empty() {
@@ -186,17 +186,17 @@ impl World {
     /// Checks that every client with undelivered notifications has been woken, or will be before
     /// the longest window ends.
     fn check(&mut self) {
-        for waker in self.paced.take_ringing() {
-            let woken = self.clients.iter_mut().find(|client| Arc::ptr_eq(&client.bell, &waker));
+        for waker in self.paced.take_wakeups() {
+            let woken = self.clients.iter_mut().find(|client| Arc::ptr_eq(&client.waker, &waker));
             let client = woken.expect("a bell of a channel");
-            assert!(!client.is_rung, "rung although it has not looked");
-            client.is_rung = true;
+            assert!(!client.is_woken, "rung although it has not looked");
+            client.is_woken = true;
         }
 
         let waiting = self.clients.iter().filter_map(|client| {
             let since_ms = client.waits_since_ms?;
-            assert!(client.is_rung || since_ms + WINDOWS_MS[3] > self.now_ms, "held for too long");
-            Some(usize::from(!client.is_rung))
+            assert!(client.is_woken || since_ms + WINDOWS_MS[3] > self.now_ms, "held for too long");
+            Some(usize::from(!client.is_woken))
         });
         assert_eq!(waiting.sum::<usize>(), self.paced.counts().2, "held back");
     }
@@ -214,8 +214,8 @@ proptest! {
         }
 
         world.run(Step::Wait(WINDOWS_MS[3]));
-        for index in 0..LINES {
-            prop_assert!(world.look(index, false), "nobody is held back any more");
+        for index in 0..CHANNELS {
+            prop_assert!(world.poll(index, false), "nobody is held back any more");
             let id = world.clients[index].id.unwrap();
             world.paced.close(id);
         }

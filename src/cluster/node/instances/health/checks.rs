@@ -13,35 +13,35 @@ use std::time::Duration;
 
 use roost_core::identity::superuser;
 use roost_core::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
-use roost_core::policy::Rounds;
+use roost_core::policy::ContinuousProbe;
 use roost_core::registry::{
     CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, LayoutKind,
 };
 use roost_core::tree::Tree;
 use roost_core::types::{Error, Op, SessionId, Txn, ZnodePath, Zxid};
-use roost_net::probe::{HttpRequest, Probe, ProbeTarget, Secure};
+use roost_net::probe::{HttpRequest, Probe, ProbeTarget, ProbeTls};
 
-use super::programs::Reach;
-use super::rounds::{Asking, Outcome, Subject};
+use super::programs::ProbeScope;
+use super::rounds::{Outcome, ProbeConfig, Subject};
 use crate::node::writing::propose::propose_as_super;
 use crate::node::{Node, NodeInstances};
 
 /// Returns the service that a Consul client has registered at `path`. This is very cheap for other
 /// instances.
-fn record(tree: &Tree, path: &ZnodePath) -> Option<CheckedService> {
-    if !CheckedService::may_be_at(path.name()) {
+fn checked_service(tree: &Tree, path: &ZnodePath) -> Option<CheckedService> {
+    if !CheckedService::is_candidate_name(path.name()) {
         return None;
     }
-    CheckedService::in_data(tree.get(path.as_str())?.data()?).map(|(_, service)| service)
+    CheckedService::parse_data(tree.get(path.as_str())?.data()?).map(|(_, service)| service)
 }
 
 /// Yields each check that the leader must run, with its probe configuration, or `None` if its
 /// address may not be probed. Cost: O(instances in roost's native layout), and very little for the
 /// instances of other clients.
-pub(super) fn probed<'a>(
+pub(super) fn check_probes<'a>(
     tree: &'a Tree,
-    reach: &'a Reach,
-) -> impl Iterator<Item = Option<(Subject, Asking)>> + 'a {
+    reach: &'a ProbeScope,
+) -> impl Iterator<Item = Option<(Subject, ProbeConfig)>> + 'a {
     let lists = tree.services().named("", "", "").flat_map(|(_, lists)| lists.iter());
     let lists = lists.filter(move |path| {
         let list = tree.layouts().list_at(path.as_str());
@@ -51,7 +51,7 @@ pub(super) fn probed<'a>(
     let instances = lists.filter_map(move |list| tree.get(list.as_str()));
     let instances = instances.flat_map(|list| list.children());
     let instances = instances.filter_map(move |path| {
-        let service = record(tree, path)?;
+        let service = checked_service(tree, path)?;
         let znode = tree.get(path.as_str())?;
         let client = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
         Some((path, (znode.stat().czxid, client), service.checks))
@@ -61,7 +61,7 @@ pub(super) fn probed<'a>(
         let checks = checks.into_iter().filter(|check| check.probe.is_some());
         // Clients of other protocols can write arbitrary metadata, so enforce the limits here too.
         checks.take(CONSUL_CHECKS_MAX).map(move |check| {
-            let config = asking(&check, registration, reach)?;
+            let config = probe_config(&check, registration, reach)?;
             Some(((path.clone(), Some(check.id)), config))
         })
     })
@@ -69,30 +69,30 @@ pub(super) fn probed<'a>(
 
 /// Returns the probe configuration for a check of the registration with the given `czxid` and
 /// `client` address, or `None` if the check's address may not be probed.
-fn asking(
+fn probe_config(
     check: &HealthCheck,
     (czxid, client): (Zxid, Option<IpAddr>),
-    reach: &Reach,
-) -> Option<Asking> {
+    reach: &ProbeScope,
+) -> Option<ProbeConfig> {
     let probe: Probe = check.probe.as_deref()?.parse().ok()?;
-    let at = probe.address().filter(|addr| reach.may_ask(addr.ip(), client))?;
+    let at = probe.address().filter(|addr| reach.may_probe(addr.ip(), client))?;
 
-    let http = if matches!(probe, Probe::Http { .. }) { request(check) } else { None };
+    let http = if matches!(probe, Probe::Http { .. }) { http_request(check) } else { None };
     let server = check.tls_server.clone();
-    let tls = server.map(|server| Secure { server, accepts_any: check.tls_accepts_any });
+    let tls = server.map(|server| ProbeTls { server, accepts_any: check.tls_accepts_any });
     let within = Duration::from_millis(check.timeout_ms.min(PROBE_INTERVAL_MS_MAX));
 
-    let rounds = Rounds {
+    let rounds = ContinuousProbe {
         interval_ms: check.interval_ms.clamp(PROBE_INTERVAL_MS_MIN, PROBE_INTERVAL_MS_MAX),
         rise: check.more.0.saturating_add(1),
         fall: check.more.1.saturating_add(1),
     };
-    Some(Asking { czxid, targets: vec![ProbeTarget { at, probe, http, tls, within }], rounds })
+    Some(ProbeConfig { czxid, targets: vec![ProbeTarget { at, probe, http, tls, within }], rounds })
 }
 
 /// Builds the request for an HTTP check. Returns `None` if an older version stored the check
 /// without its URL.
-fn request(check: &HealthCheck) -> Option<HttpRequest> {
+fn http_request(check: &HealthCheck) -> Option<HttpRequest> {
     let CheckRequest { method, headers, body, stays } = check.request.clone();
     let values = |(name, values): (String, Vec<String>)| {
         values.into_iter().map(move |value| (name.clone(), value))
@@ -103,14 +103,14 @@ fn request(check: &HealthCheck) -> Option<HttpRequest> {
 
 /// Returns whether the instance has a TTL check. If so, its health comes from the provider's
 /// reports and not from probes.
-pub(super) fn reports(tree: &Tree, path: &ZnodePath) -> bool {
-    record(tree, path).is_some_and(|service| service.has_ttl())
+pub(super) fn has_ttl_check(tree: &Tree, path: &ZnodePath) -> bool {
+    checked_service(tree, path).is_some_and(|service| service.has_ttl())
 }
 
 /// Returns whether the instance has its own checks, in which case probe policies do not apply to
 /// it.
 pub(super) fn has_checks(tree: &Tree, path: &ZnodePath) -> bool {
-    record(tree, path).is_some_and(|service| !service.checks.is_empty())
+    checked_service(tree, path).is_some_and(|service| !service.checks.is_empty())
 }
 
 /// Returns whether the instance is recorded as failing its probes, even while its provider is dead.
@@ -120,8 +120,13 @@ pub(super) fn is_unhealthy(tree: &Tree, path: &ZnodePath, czxid: Zxid) -> bool {
 
 /// Returns the result of the check `id` as stored in the instance's data. Returns `None` if there
 /// is none, or if the instance's health contradicts it.
-pub(super) fn recorded(tree: &Tree, path: &ZnodePath, id: &str, czxid: Zxid) -> Option<Outcome> {
-    let service = record(tree, path)?;
+pub(super) fn recorded_result(
+    tree: &Tree,
+    path: &ZnodePath,
+    id: &str,
+    czxid: Zxid,
+) -> Option<Outcome> {
+    let service = checked_service(tree, path)?;
     let is_unhealthy = is_unhealthy(tree, path, czxid);
     if !service.has_ttl() && service.is_failing() != is_unhealthy {
         return None;
@@ -138,7 +143,7 @@ pub(super) fn recorded(tree: &Tree, path: &ZnodePath, id: &str, czxid: Zxid) -> 
 
 /// Proposes to store a new `result` of a check in the instance's data. If the instance's health
 /// must change as well, returns whether it is healthy now.
-pub(super) fn take_result(
+pub(super) fn record_result(
     node: &Node,
     tree: &Tree,
     (path, id, czxid): (&ZnodePath, &str, Zxid),
@@ -146,7 +151,7 @@ pub(super) fn take_result(
 ) -> Option<bool> {
     let znode = tree.get(path.as_str()).filter(|znode| znode.stat().czxid == czxid)?;
     let cluster_ms = node.cluster_ms();
-    let change = |service: &mut CheckedService| service.take_result(id, result, cluster_ms);
+    let change = |service: &mut CheckedService| service.record_probe_result(id, result, cluster_ms);
     let (service, op) = tree.change_checks(path, change)?;
     if let Some(op) = op {
         tracing::info!(instance = %path, check = id, works = result.is_ok(), "the result of a check has changed");
@@ -155,7 +160,7 @@ pub(super) fn take_result(
 
     if service.has_ttl() {
         let is_back = tree.health(path, czxid).0 < Health::Unhealthy
-            && service.reported() != CheckStatus::Critical;
+            && service.worst_status() != CheckStatus::Critical;
         if let Some(session) = znode.ephemeral_owner().filter(|_| is_back) {
             // Renew the session, because reports did not while a check was critical.
             let timeout_ms = tree.session(session).map_or(0, |record| record.timeout_ms());
@@ -174,7 +179,7 @@ pub(super) fn take_result(
 
 impl NodeInstances<'_> {
     /// Marks an instance as healthy again, because its provider has resumed reporting.
-    pub async fn note_recovery(self, path: &ZnodePath, czxid: Zxid) -> Result<(), Error> {
+    pub async fn record_recovery(self, path: &ZnodePath, czxid: Zxid) -> Result<(), Error> {
         let root = self.node.local();
         let term = self.node.leadership().term;
         let op = match root.health(path, czxid).0 {
@@ -190,5 +195,15 @@ impl NodeInstances<'_> {
         let request = Txn::new(SessionId::NONE, vec![superuser()], op);
         // Ignore a rejection by the tree, which means that the registration is gone.
         self.node.submit(request).await.map(drop)
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeInstances<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_recovery`")]
+    pub async fn note_recovery(self, path: &ZnodePath, czxid: Zxid) -> Result<(), Error> {
+        self.record_recovery(path, czxid).await
     }
 }

@@ -27,18 +27,18 @@ pub(crate) enum LivenessCheck {
 /// The checks that the leader has not handled yet.
 #[derive(Debug, Default)]
 pub(crate) struct LivenessChecks {
-    raised: Mutex<BTreeSet<LivenessCheck>>,
-    bell: Notify,
+    pending: Mutex<BTreeSet<LivenessCheck>>,
+    notify: Notify,
     /// Whether this node knows any provider that it can probe. If not, there is no point in looking
     /// for late heartbeats.
-    pub(crate) knows_programs: AtomicBool,
+    pub(crate) has_providers: AtomicBool,
 }
 
 impl LivenessChecks {
     /// Queues checks. Any beyond the limit are dropped, which leaves the decision to the session
     /// timeouts.
-    pub(crate) fn raise(&self, liveness_checks: impl IntoIterator<Item = LivenessCheck>) {
-        let mut pending = self.raised.lock();
+    pub(crate) fn request(&self, liveness_checks: impl IntoIterator<Item = LivenessCheck>) {
+        let mut pending = self.pending.lock();
         for check in liveness_checks {
             if pending.len() >= DOUBTS_MAX {
                 break;
@@ -47,17 +47,17 @@ impl LivenessChecks {
         }
 
         if !pending.is_empty() {
-            self.bell.notify_one();
+            self.notify.notify_one();
         }
     }
 
     pub(super) fn take(&self) -> BTreeSet<LivenessCheck> {
-        std::mem::take(&mut *self.raised.lock())
+        std::mem::take(&mut *self.pending.lock())
     }
 
     /// Waits until checks have been queued.
-    pub(super) async fn raised(&self) {
-        self.bell.notified().await;
+    pub(super) async fn notified(&self) {
+        self.notify.notified().await;
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn pending_checks_are_capped() {
         let liveness_checks = LivenessChecks::default();
-        liveness_checks.raise((0..).map(|id| LivenessCheck::Late(SessionId(id))));
+        liveness_checks.request((0..).map(|id| LivenessCheck::Late(SessionId(id))));
         assert_eq!(liveness_checks.take().len(), DOUBTS_MAX);
     }
 }

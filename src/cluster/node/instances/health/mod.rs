@@ -31,9 +31,9 @@ use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use tokio::task::JoinSet;
 
 use liveness_checks::LivenessCheck;
-pub(crate) use programs::is_governed;
-use programs::{Program, Programs, Proof, Reach, ask_all, program_at};
-use rounds::{Heard, Outcome, ProbeSchedule, Subject};
+pub(crate) use programs::has_probe_policy;
+use programs::{LivenessChange, ProbeScope, Provider, Providers, probe_all, provider_at};
+use rounds::{Outcome, ProbeResult, ProbeSchedule, Subject};
 use selection::ProbeSelection;
 
 use roost_core::identity::Network;
@@ -54,10 +54,10 @@ use crate::node::writing::propose::{confirmed_term, propose_as_super};
 use crate::node::{Node, NodeInstances};
 
 /// The minimum interval between scans for instances to probe, in milliseconds.
-const LOOK_INTERVAL_MS_MIN: u64 = 200;
+const SCAN_INTERVAL_MS_MIN: u64 = 200;
 /// The pause after a scan, as a multiple of the scan's duration. This limits scans to a fiftieth of
 /// a core, even in the largest cluster or while thousands of providers are registering.
-const LOOK_REST: u64 = 50;
+const SCAN_PAUSE_FACTOR: u64 = 50;
 
 /// The maximum number of changed znodes that are examined incrementally for new providers. More
 /// changes than this trigger a full scan.
@@ -65,47 +65,52 @@ const CHANGES_SEEN_MAX: usize = 5_000;
 
 /// How often the members' host names are resolved, in milliseconds. Each resolution also triggers a
 /// full scan, because a client's address can change without its instances changing.
-const MEMBERS_INTERVAL_MS: u64 = 60_000;
+const RESOLVE_INTERVAL_MS: u64 = 60_000;
 
 /// This node's state for the instances that it may probe.
 #[derive(Default)]
-struct Inspector {
+struct HealthChecker {
     /// The term in which this node is the confirmed leader, if it is.
     term: Option<u64>,
-    plan: ProbeSchedule,
-    programs: Programs,
+    schedule: ProbeSchedule,
+    programs: Providers,
     /// The tree that `programs` reflects.
-    known: Option<Arc<Tree>>,
+    synced_root: Option<Arc<Tree>>,
     /// When `programs` is next updated from the tree's changes.
-    learn_at_us: u64,
+    next_sync_us: u64,
     /// Whether `programs` may be incomplete, so that a full scan is needed.
-    misses_programs: bool,
+    needs_full_scan: bool,
     /// The zxid of the tree at the last scan.
-    seen: Option<Zxid>,
-    look_at_ms: u64,
+    scanned_zxid: Option<Zxid>,
+    next_scan_ms: u64,
     /// Whether the last scan covered all selected instances.
-    is_whole: bool,
+    is_complete: bool,
     /// The addresses that this node may probe.
-    reach: Option<Arc<Reach>>,
+    reach: Option<Arc<ProbeScope>>,
 
     /// When the members' addresses are next resolved.
     resolve_at_ms: u64,
 }
 
-impl Inspector {
-    fn new(prober: Option<Arc<dyn Prober>>) -> Inspector {
-        let reach = prober.map(|prober| Arc::new(Reach { prober, members: None }));
-        Inspector { reach, misses_programs: true, is_whole: true, ..Inspector::default() }
+impl HealthChecker {
+    fn new(prober: Option<Arc<dyn Prober>>) -> HealthChecker {
+        let reach = prober.map(|prober| Arc::new(ProbeScope { prober, members: None }));
+        HealthChecker {
+            reach,
+            needs_full_scan: true,
+            is_complete: true,
+            ..HealthChecker::default()
+        }
     }
 
     /// Handles gaining or losing leadership. Probes and scans from an earlier term become invalid.
-    fn lead(&mut self, root: &Tree, term: Option<u64>, now_ms: u64) {
+    fn on_leadership_change(&mut self, root: &Tree, term: Option<u64>, now_ms: u64) {
         self.term = term;
-        self.plan = ProbeSchedule::default();
-        self.seen = None;
-        self.look_at_ms = now_ms;
-        self.is_whole = true;
-        self.misses_programs = true;
+        self.schedule = ProbeSchedule::default();
+        self.scanned_zxid = None;
+        self.next_scan_ms = now_ms;
+        self.is_complete = true;
+        self.needs_full_scan = true;
 
         // Do not trust a refused connection from a provider that has turned out to be alive after
         // one before.
@@ -118,80 +123,87 @@ impl Inspector {
 
     /// Schedules probes for the instances that a scan selected, and marks those that are no longer
     /// selected as healthy.
-    fn follow(&mut self, node: &Node, selection: ProbeSelection, now_ms: u64) {
+    fn apply_selection(&mut self, node: &Node, selection: ProbeSelection, now_ms: u64) {
         if !selection.dropped.is_empty() {
             // Scan again: there may be more of them, and the proposals may be rejected.
-            self.seen = None;
+            self.scanned_zxid = None;
         }
         for (path, czxid) in selection.dropped {
-            self.note(node, path, czxid, true);
+            self.propose_health(node, path, czxid, true);
         }
 
-        if self.is_whole && !selection.is_whole {
+        if self.is_complete && !selection.is_complete {
             tracing::warn!(
                 asked = selection.wanted.len(),
                 "too many instances for continuous probes: the others count as healthy. Select fewer in the probe policies"
             );
-        } else if !self.is_whole && selection.is_whole {
+        } else if !self.is_complete && selection.is_complete {
             tracing::info!(
                 asked = selection.wanted.len(),
                 "all selected instances are probed again"
             );
         }
 
-        self.is_whole = selection.is_whole;
-        self.plan.follow(selection.wanted, now_ms);
+        self.is_complete = selection.is_complete;
+        self.schedule.replace_all(selection.wanted, now_ms);
     }
 
     /// Updates `programs` with the providers that have registered or left since the last call. A
     /// full scan would cost far more than the registration itself.
-    fn learn(&mut self, root: &Arc<Tree>, now_ms: u64) {
-        let (Some(reach), Some(known)) = (&self.reach, &mut self.known) else { return };
+    fn sync_providers(&mut self, root: &Arc<Tree>, now_ms: u64) {
+        let (Some(reach), Some(known)) = (&self.reach, &mut self.synced_root) else { return };
         if known.zxid() == root.zxid() {
             return;
         }
 
         let known = std::mem::replace(known, root.clone());
         let Some(mut changed) = root.changed_since(&known) else {
-            self.misses_programs = true;
+            self.needs_full_scan = true;
             return;
         };
 
         for path in changed.by_ref().take(CHANGES_SEEN_MAX) {
             // These policies determine where providers are and how to probe them.
-            self.misses_programs |=
-                matches!(policy::at(path.as_str()), Some((Kind::Layout | Kind::Probe, _)));
-            self.programs.learn(path, program_at(root, reach, path), now_ms);
+            self.needs_full_scan |=
+                matches!(policy::parse_path(path.as_str()), Some((Kind::Layout | Kind::Probe, _)));
+            self.programs.update(path, provider_at(root, reach, path), now_ms);
         }
-        self.misses_programs |= changed.next().is_some();
+        self.needs_full_scan |= changed.next().is_some();
     }
 
     /// Handles the result of a continuous probe, and proposes a change of health if one is due.
-    fn hear(&mut self, node: &Node, result: Heard, now_ms: u64) {
+    fn on_probe_result(&mut self, node: &Node, result: ProbeResult, now_ms: u64) {
         let root = node.local();
         let recorded = |(path, check): &Subject, czxid| match check {
-            Some(id) => checks::recorded(&root, path, id, czxid),
+            Some(id) => checks::recorded_result(&root, path, id, czxid),
             None if checks::is_unhealthy(&root, path, czxid) => Some(Err(String::new())),
             None => Some(Ok(None)),
         };
 
-        let Some(((path, check), czxid, outcome)) = self.plan.hear(result, recorded, now_ms) else {
+        let Some(((path, check), czxid, outcome)) =
+            self.schedule.on_result(result, recorded, now_ms)
+        else {
             return;
         };
 
         let works = match check {
-            Some(id) => checks::take_result(node, &root, (&path, &id, czxid), &outcome),
+            Some(id) => checks::record_result(node, &root, (&path, &id, czxid), &outcome),
             None => Some(outcome.is_ok()),
         };
         if let Some(works) = works {
             tracing::info!(instance = %path, works, "instance health changed");
-            self.note(node, path, czxid, works);
+            self.propose_health(node, path, czxid, works);
         }
     }
 
     /// Schedules probes of providers that may be dead, and revives those whose clients have sent a
     /// heartbeat again.
-    fn doubt(&mut self, node: &Node, liveness_checks: BTreeSet<LivenessCheck>, now_ms: u64) {
+    fn run_liveness_checks(
+        &mut self,
+        node: &Node,
+        liveness_checks: BTreeSet<LivenessCheck>,
+        now_ms: u64,
+    ) {
         let root = node.local();
         let ephemerals = |session| root.ephemerals(session).take(EPHEMERALS_SEEN_MAX);
         let mut proofs = Vec::new();
@@ -201,12 +213,12 @@ impl Inspector {
                 LivenessCheck::Host(host) => self.programs.check_host(host, now_ms),
                 LivenessCheck::Session(session) => {
                     for path in ephemerals(session) {
-                        self.programs.doubt(path, now_ms, true);
+                        self.programs.request_probe(path, now_ms, true);
                     }
                 }
                 LivenessCheck::Late(session) => {
                     for path in ephemerals(session) {
-                        self.programs.doubt(path, now_ms, false);
+                        self.programs.request_probe(path, now_ms, false);
                     }
                 }
                 LivenessCheck::Returned(session) => {
@@ -218,50 +230,55 @@ impl Inspector {
 
                         // If the proposal is lost, the next heartbeat triggers another one.
                         node.inner.applier.expiry.lock().set_gone(session, now_ms);
-                        self.programs.forget_answer(path);
-                        proofs.push(Proof { path: path.clone(), czxid, owner, dead: false });
+                        self.programs.distrust_port(path);
+                        proofs.push(LivenessChange {
+                            path: path.clone(),
+                            czxid,
+                            owner,
+                            dead: false,
+                        });
                     }
                 }
             }
         }
 
-        self.conclude(node, proofs, now_ms);
+        self.propose_liveness(node, proofs, now_ms);
     }
 
     /// Handles the results of liveness probes.
-    fn listen(&mut self, node: &Node, results: Vec<ProbeAnswers>, now_ms: u64) {
+    fn on_liveness_results(&mut self, node: &Node, results: Vec<LivenessResult>, now_ms: u64) {
         let root = node.local();
         let mut proofs = Vec::new();
         for result in results {
             let path = &result.0;
-            let governed = self.programs.governed(path);
+            let governed = self.programs.policy_session(path);
             let czxid = root.get(path.as_str()).map(|znode| znode.stat().czxid);
             let finding = czxid.and_then(|czxid| root.finding(path, czxid));
             let is_dead =
                 finding.is_some_and(|(finding, _)| finding.absence == Some(Absence::Refused));
             let is_back = |session, since_ms| {
-                node.inner.applier.expiry.lock().is_heard_since(session, since_ms)
+                node.inner.applier.expiry.lock().has_heartbeat_since(session, since_ms)
             };
-            proofs.extend(self.programs.hear(result, now_ms, is_dead, is_back));
+            proofs.extend(self.programs.on_result(result, now_ms, is_dead, is_back));
 
             if let Some(session) = governed
                 && self.term.is_some()
             {
                 // A single responding provider is enough to keep the session.
                 let mut ephemerals = root.ephemerals(session).take(EPHEMERALS_SEEN_MAX);
-                let any_responds = ephemerals.any(|path| self.programs.answers(path));
-                node.inner.applier.expiry.lock().set_answers(session, any_responds);
+                let any_responds = ephemerals.any(|path| self.programs.is_responding(path));
+                node.inner.applier.expiry.lock().set_probe_result(session, any_responds);
             }
         }
 
-        self.conclude(node, proofs, now_ms);
+        self.propose_liveness(node, proofs, now_ms);
     }
 
     /// Proposes to mark providers as dead or alive again.
-    fn conclude(&mut self, node: &Node, proofs: Vec<Proof>, now_ms: u64) {
+    fn propose_liveness(&mut self, node: &Node, proofs: Vec<LivenessChange>, now_ms: u64) {
         let root = node.local();
         let Some(term) = self.term.filter(|_| root.has(Feature::DeadPrograms)) else { return };
-        let (dead, back): (Vec<Proof>, Vec<Proof>) =
+        let (dead, back): (Vec<LivenessChange>, Vec<LivenessChange>) =
             proofs.into_iter().partition(|proof| proof.dead);
 
         // When one provider dies, others of the same service may have died with it, so probe them
@@ -270,7 +287,7 @@ impl Inspector {
             dead.iter().filter_map(|proof| proof.path.parent()).collect();
         for list in lists.iter().filter_map(|list| root.get(list.as_str())) {
             for neighbour in list.children().take(NEIGHBOURS_ASKED_MAX) {
-                self.programs.doubt(neighbour, now_ms, true);
+                self.programs.request_probe(neighbour, now_ms, true);
             }
         }
 
@@ -286,7 +303,7 @@ impl Inspector {
     }
 
     /// Proposes to mark an instance as healthy or unhealthy, if this node is the leader.
-    fn note(&self, node: &Node, path: ZnodePath, czxid: Zxid, works: bool) {
+    fn propose_health(&self, node: &Node, path: ZnodePath, czxid: Zxid, works: bool) {
         if let Some(term) = self.term {
             propose_as_super(node, Op::SetHealth { path, czxid, works, term });
         }
@@ -295,29 +312,29 @@ impl Inspector {
 
 /// Combines the probe results for all addresses of one subject. Returns `None` if they are
 /// inconclusive.
-fn outcome(probed: Vec<Probed>, is_check: bool) -> Option<Outcome> {
+fn combine_results(probed: Vec<Probed>, is_check: bool) -> Option<Outcome> {
     let has = |wanted: ProbeOutcome| probed.iter().any(|(found, _)| *found == wanted);
     if has(ProbeOutcome::Answers) {
         return Some(Ok(None));
     }
     if let Some((_, message)) = probed.iter().find(|(found, _)| *found == ProbeOutcome::Warns) {
-        return Some(Ok(is_check.then(|| HealthCheck::cut(message).to_owned())));
+        return Some(Ok(is_check.then(|| HealthCheck::truncate_output(message).to_owned())));
     }
     if has(ProbeOutcome::Unasked) {
         return None;
     }
 
     let message = probed.into_iter().next().filter(|_| is_check);
-    Some(
-        Err(message.map_or_else(String::new, |(_, message)| HealthCheck::cut(&message).to_owned())),
-    )
+    Some(Err(message.map_or_else(String::new, |(_, message)| {
+        HealthCheck::truncate_output(&message).to_owned()
+    })))
 }
 
 /// Scans the tree on a blocking thread: for the instances to probe continuously if this node is the
 /// leader, and for all providers if `needs_full_scan` is set.
-fn look(
+fn scan(
     root: Arc<Tree>,
-    reach: Option<Arc<Reach>>,
+    reach: Option<Arc<ProbeScope>>,
     clock: Clock,
     is_leader: bool,
     needs_full_scan: bool,
@@ -325,9 +342,9 @@ fn look(
     let scanning = blocking::run(move || {
         let started_us = clock.now_micros();
         let bounds = (INSTANCES_SOUGHT_MAX, INSTANCES_PROBED_MAX);
-        let selection = is_leader.then(|| ProbeSelection::of(&root, reach.as_deref(), bounds));
+        let selection = is_leader.then(|| ProbeSelection::scan(&root, reach.as_deref(), bounds));
         let reach = reach.filter(|_| needs_full_scan);
-        let programs = reach.map(|reach| map_of(programs::found(&root, &reach)));
+        let programs = reach.map(|reach| map_of(programs::find_providers(&root, &reach)));
         let took_us = clock.now_micros().saturating_sub(started_us);
         ScanResult { selection, programs, root, took_us }
     });
@@ -339,7 +356,7 @@ struct ScanResult {
     /// The instances to probe continuously, if this node is the leader.
     selection: Option<ProbeSelection>,
     /// All providers that may be probed, if this was a full scan.
-    programs: Option<BTreeMap<ZnodePath, Program>>,
+    programs: Option<BTreeMap<ZnodePath, Provider>>,
     /// The tree that was scanned.
     root: Arc<Tree>,
     took_us: u64,
@@ -347,7 +364,7 @@ struct ScanResult {
 
 /// The path and number of a liveness probe, and its results: one per address, or none if the probe
 /// could not be run.
-type ProbeAnswers = (ZnodePath, u64, Vec<Probed>);
+type LivenessResult = (ZnodePath, u64, Vec<Probed>);
 
 impl NodeInstances<'_> {
     /// Returns whether this node may probe at least one address in `networks`.
@@ -357,22 +374,21 @@ impl NodeInstances<'_> {
     }
 
     /// Determines which addresses this node may probe. Returns `None` if probing is disabled.
-    async fn reach(self) -> Option<Reach> {
+    async fn resolve_probe_scope(self) -> Option<ProbeScope> {
         let prober = self.node.inner.instances.prober.clone()?;
-        let members =
-            if prober.asks_clients() { Some(self.addresses_of_members().await) } else { None };
-        Some(Reach { prober, members })
+        let members = if prober.asks_clients() { Some(self.member_ips().await) } else { None };
+        Some(ProbeScope { prober, members })
     }
 
     /// Returns whether this node may connect to `ip`, which a client at the address `client`
     /// registers.
-    pub async fn may_ask(self, ip: IpAddr, client: IpAddr) -> bool {
+    pub async fn may_probe_address(self, ip: IpAddr, client: IpAddr) -> bool {
         // Client addresses are not recorded until this feature is active.
         let client = Some(client).filter(|_| self.node.local().has(Feature::DeadPrograms));
-        self.reach().await.is_some_and(|reach| reach.may_ask(ip, client))
+        self.resolve_probe_scope().await.is_some_and(|reach| reach.may_probe(ip, client))
     }
 
-    async fn addresses_of_members(self) -> BTreeSet<IpAddr> {
+    async fn member_ips(self) -> BTreeSet<IpAddr> {
         let mut ips = BTreeSet::new();
         for member in self.node.cluster().local_status().members {
             let member = member.member;
@@ -402,11 +418,11 @@ impl NodeInstances<'_> {
 pub(crate) async fn run(node: Node) {
     let InstancesState { prober, liveness_checks, .. } = &node.inner.instances;
     let clock = node.inner.applier.clock.clone();
-    let mut checker = Inspector::new(prober.clone());
-    let mut probes: JoinSet<Heard> = JoinSet::new();
+    let mut checker = HealthChecker::new(prober.clone());
+    let mut probes: JoinSet<ProbeResult> = JoinSet::new();
     let mut scanning: Option<BoxFuture<'static, Option<ScanResult>>> = None;
-    let mut liveness_probes: JoinSet<ProbeAnswers> = JoinSet::new();
-    let mut resolving: Option<BoxFuture<'static, Option<Reach>>> = None;
+    let mut liveness_probes: JoinSet<LivenessResult> = JoinSet::new();
+    let mut resolving: Option<BoxFuture<'static, Option<ProbeScope>>> = None;
 
     loop {
         let now_ms = clock.now_ms();
@@ -414,27 +430,27 @@ pub(crate) async fn run(node: Node) {
         let term = confirmed_term(&node);
         if term != checker.term {
             (probes, scanning, liveness_probes) = Default::default();
-            checker.lead(&root, term, now_ms);
+            checker.on_leadership_change(&root, term, now_ms);
         }
 
         // Pick up new providers incrementally, pausing in proportion to the time that this takes.
         let now_us = clock.now_micros();
-        let should_sync = checker.learn_at_us <= now_us;
+        let should_sync = checker.next_sync_us <= now_us;
         if should_sync {
-            checker.learn(&root, now_ms);
+            checker.sync_providers(&root, now_ms);
             let took_us = clock.now_micros().saturating_sub(now_us);
-            checker.learn_at_us = now_us + LOOK_REST * took_us;
+            checker.next_sync_us = now_us + SCAN_PAUSE_FACTOR * took_us;
         }
-        liveness_checks.knows_programs.store(!checker.programs.is_empty(), Relaxed);
+        liveness_checks.has_providers.store(!checker.programs.is_empty(), Relaxed);
 
         // Start a scan and a name resolution if they are due.
-        if checker.look_at_ms <= now_ms && scanning.is_none() {
-            checker.look_at_ms = now_ms + LOOK_INTERVAL_MS_MIN;
-            let has_changed = checker.seen.replace(root.zxid()) != Some(root.zxid());
+        if checker.next_scan_ms <= now_ms && scanning.is_none() {
+            checker.next_scan_ms = now_ms + SCAN_INTERVAL_MS_MIN;
+            let has_changed = checker.scanned_zxid.replace(root.zxid()) != Some(root.zxid());
             // The flag is set again if another full scan becomes necessary while this one runs.
-            let needs_full_scan = prober.is_some() && std::mem::take(&mut checker.misses_programs);
+            let needs_full_scan = prober.is_some() && std::mem::take(&mut checker.needs_full_scan);
             if has_changed && term.is_some() || needs_full_scan {
-                scanning = Some(look(
+                scanning = Some(scan(
                     root.clone(),
                     checker.reach.clone(),
                     clock.clone(),
@@ -444,49 +460,49 @@ pub(crate) async fn run(node: Node) {
             }
         }
         if checker.resolve_at_ms <= now_ms && resolving.is_none() && prober.is_some() {
-            checker.resolve_at_ms = now_ms + MEMBERS_INTERVAL_MS;
+            checker.resolve_at_ms = now_ms + RESOLVE_INTERVAL_MS;
             let node = node.clone();
-            resolving = Some(async move { node.instances().reach().await }.boxed());
+            resolving = Some(async move { node.instances().resolve_probe_scope().await }.boxed());
         }
 
         // Followers discard the checks, because a new leader probes all providers anyway. Checks
         // wait for the next sync, because they may concern providers that are not known yet.
         let checks = if should_sync { liveness_checks.take() } else { BTreeSet::new() };
         if term.is_some() {
-            checker.doubt(&node, checks, now_ms);
+            checker.run_liveness_checks(&node, checks, now_ms);
         }
 
         // Start the probes that are due, up to the concurrency limits.
         let owner = |session| root.session(session).and_then(|record| record.owner());
         while liveness_probes.len() < PROGRAMS_ASKED_AT_ONCE_MAX
             && let Some(prober) = prober.clone()
-            && let Some((path, number, targets)) = checker.programs.due(now_ms, owner)
+            && let Some((path, number, targets)) = checker.programs.start_due(now_ms, owner)
         {
             liveness_probes.spawn(async move {
-                let results = ask_all(prober.as_ref(), targets).await;
+                let results = probe_all(prober.as_ref(), targets).await;
                 (path, number, results.unwrap_or_default())
             });
         }
         while probes.len() < INSTANCES_PROBED_AT_ONCE_MAX
             && let Some(prober) = prober.clone()
-            && let Some((subject, probe_number, request)) = checker.plan.due(now_ms)
+            && let Some((subject, probe_number, request)) = checker.schedule.start_due(now_ms)
         {
             probes.spawn(async move {
-                let probed = ask_all(prober.as_ref(), request.targets).await;
+                let probed = probe_all(prober.as_ref(), request.targets).await;
                 let is_check = subject.1.is_some();
-                (subject, probe_number, probed.and_then(|probed| outcome(probed, is_check)))
+                (subject, probe_number, probed.and_then(|probed| combine_results(probed, is_check)))
             });
         }
 
         let next_ms = [
-            Some(now_ms + LOOK_INTERVAL_MS_MIN),
-            Some(checker.learn_at_us.div_ceil(1_000)).filter(|_| !should_sync),
-            Some(checker.look_at_ms).filter(|_| scanning.is_none()),
+            Some(now_ms + SCAN_INTERVAL_MS_MIN),
+            Some(checker.next_sync_us.div_ceil(1_000)).filter(|_| !should_sync),
+            Some(checker.next_scan_ms).filter(|_| scanning.is_none()),
             checker
                 .programs
                 .next_ms()
                 .filter(|_| liveness_probes.len() < PROGRAMS_ASKED_AT_ONCE_MAX),
-            checker.plan.next_ms().filter(|_| probes.len() < INSTANCES_PROBED_AT_ONCE_MAX),
+            checker.schedule.next_ms().filter(|_| probes.len() < INSTANCES_PROBED_AT_ONCE_MAX),
         ];
         let next_ms = next_ms.into_iter().flatten().min().unwrap_or(now_ms);
 
@@ -495,15 +511,15 @@ pub(crate) async fn run(node: Node) {
             Some(Ok(first)) = liveness_probes.join_next() => {
                 let others = std::iter::from_fn(|| liveness_probes.try_join_next());
                 let results = std::iter::once(first).chain(others.filter_map(Result::ok)).collect();
-                checker.listen(&node, results, clock.now_ms());
+                checker.on_liveness_results(&node, results, clock.now_ms());
             }
-            () = liveness_checks.raised(), if should_sync => {}
+            () = liveness_checks.notified(), if should_sync => {}
             Some(reach) = OptionFuture::from(resolving.as_mut()) => {
                 resolving = None;
                 let Some(reach) = reach else { continue };
                 checker.reach = Some(Arc::new(reach));
-                checker.seen = None;
-                checker.misses_programs = true;
+                checker.scanned_zxid = None;
+                checker.needs_full_scan = true;
             }
             Some(scanned) = OptionFuture::from(scanning.as_mut()) => {
                 scanning = None;
@@ -511,22 +527,32 @@ pub(crate) async fn run(node: Node) {
                     continue;
                 };
                 let now_ms = clock.now_ms();
-                let pause_ms = LOOK_REST * took_us / 1_000;
-                checker.look_at_ms = now_ms + pause_ms.max(LOOK_INTERVAL_MS_MIN);
+                let pause_ms = SCAN_PAUSE_FACTOR * took_us / 1_000;
+                checker.next_scan_ms = now_ms + pause_ms.max(SCAN_INTERVAL_MS_MIN);
                 if let Some(selection) = selection {
-                    checker.follow(&node, selection, now_ms);
+                    checker.apply_selection(&node, selection, now_ms);
                 }
                 if let Some(programs) = programs {
-                    checker.programs.follow(programs, now_ms);
+                    checker.programs.replace_all(programs, now_ms);
                     // The next sync picks up whatever has changed since the scan.
-                    checker.known = Some(root);
+                    checker.synced_root = Some(root);
                 }
             }
             Some(Ok(result)) = probes.join_next() => {
-                checker.hear(&node, result, clock.now_ms());
+                checker.on_probe_result(&node, result, clock.now_ms());
             }
             () = tokio::time::sleep(Duration::from_millis(next_ms.saturating_sub(now_ms))) => {}
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl NodeInstances<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `may_probe_address`")]
+    pub async fn may_ask(self, ip: IpAddr, client: IpAddr) -> bool {
+        self.may_probe_address(ip, client).await
     }
 }
 

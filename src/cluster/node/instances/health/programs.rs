@@ -28,7 +28,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 
 use roost_core::limits::{EPHEMERALS_SEEN_MAX, PROBED_ADDRESSES_MAX, PROGRAMS_KNOWN_MAX};
-use roost_core::policy::{Kind, Manner, Probing, Terms};
+use roost_core::policy::{Kind, PolicySpec, ProbeKind, ProbePolicy};
 use roost_core::registry::Claim;
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{Owner, SessionId, ZnodePath, Zxid};
@@ -36,9 +36,9 @@ use roost_net::probe::{Probe, ProbeOutcome, ProbeTarget, Probed, Prober};
 
 /// The delay between a connection closing and the probe of its provider, in milliseconds. If the
 /// process has died, its port is closed by then.
-const MOMENT_MS: u64 = 100;
+const PROBE_DELAY_MS: u64 = 100;
 /// How long a port may take to accept or refuse a connection.
-const PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum interval between two probes of one provider, in milliseconds.
 const PAUSE_MS_MIN: u64 = 200;
 /// The upper bound for that interval, in milliseconds. If other connections from the provider's
@@ -46,9 +46,9 @@ const PAUSE_MS_MIN: u64 = 200;
 const PAUSE_MS_MAX: u64 = 800;
 /// The target probe rate. With very many providers, the maximum interval grows to stay within this
 /// rate. A new leader's initial probes are limited to it as well.
-const ASKED_PER_S: u64 = 2_500;
+const PROBES_PER_S: u64 = 2_500;
 /// After this long without a probe, the interval returns to its minimum, in milliseconds.
-const CALM_MS: u64 = 10_000;
+const PAUSE_RESET_MS: u64 = 10_000;
 /// The initial backoff for a provider that is dead or has never responded, in milliseconds.
 const RETRY_MS_MIN: u64 = 1_000;
 /// The upper bound for that backoff, in milliseconds.
@@ -56,7 +56,7 @@ const RETRY_MS_MAX: u64 = 60_000;
 
 /// The process behind one registered instance, and how to probe it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Program {
+pub(super) struct Provider {
     pub(super) czxid: Zxid,
     pub(super) session: SessionId,
     /// The IP address of the client that owns the session.
@@ -64,24 +64,24 @@ pub(super) struct Program {
     pub(super) targets: Vec<ProbeTarget>,
     /// Whether a policy defines the probe. If so, a successful probe keeps the session alive (see
     /// [`Silence::Answers`](roost_core::types::Silence::Answers)).
-    pub(super) is_governed: bool,
+    pub(super) has_policy: bool,
 }
 
 /// Determines which addresses this node may connect to.
-pub(super) struct Reach {
+pub(super) struct ProbeScope {
     pub(super) prober: Arc<dyn Prober>,
     /// The IP addresses of the members. Until they are known, only the configured networks may be
     /// probed.
     pub(super) members: Option<BTreeSet<IpAddr>>,
 }
 
-impl Reach {
+impl ProbeScope {
     /// Returns whether this node may connect to `ip`, which was registered from the address
     /// `client`.
     ///
     /// Outside the configured networks, only the client's own address qualifies. Otherwise any
     /// client could make the node connect to an arbitrary address.
-    pub(super) fn may_ask(&self, ip: IpAddr, client: Option<IpAddr>) -> bool {
+    pub(super) fn may_probe(&self, ip: IpAddr, client: Option<IpAddr>) -> bool {
         let is_member = || self.members.as_ref().is_none_or(|members| members.contains(&ip));
         let is_own = self.prober.asks_clients() && client == Some(ip);
         self.prober.allows(ip) || is_own && !is_local(ip) && !is_member()
@@ -89,19 +89,19 @@ impl Reach {
 }
 
 /// Yields the providers that may be probed, up to `PROGRAMS_KNOWN_MAX`. Cost: O(ephemeral znodes).
-pub(super) fn found<'a>(
+pub(super) fn find_providers<'a>(
     tree: &'a Tree,
-    reach: &'a Reach,
-) -> impl Iterator<Item = (ZnodePath, Program)> + 'a {
+    reach: &'a ProbeScope,
+) -> impl Iterator<Item = (ZnodePath, Provider)> + 'a {
     let ephemerals =
         tree.sessions().flat_map(|(_, session)| session.ephemerals().take(EPHEMERALS_SEEN_MAX));
     let programs =
-        ephemerals.filter_map(|path| Some((path.clone(), program_at(tree, reach, path)?)));
+        ephemerals.filter_map(|path| Some((path.clone(), provider_at(tree, reach, path)?)));
     programs.take(PROGRAMS_KNOWN_MAX)
 }
 
 /// Returns the provider of the instance at `path`, if it has an address that may be probed.
-pub(super) fn program_at(tree: &Tree, reach: &Reach, path: &ZnodePath) -> Option<Program> {
+pub(super) fn provider_at(tree: &Tree, reach: &ProbeScope, path: &ZnodePath) -> Option<Provider> {
     let znode = tree.get(path.as_str())?;
     let session = znode.ephemeral_owner()?;
     let host = tree.session(session)?.source();
@@ -109,42 +109,42 @@ pub(super) fn program_at(tree: &Tree, reach: &Reach, path: &ZnodePath) -> Option
 
     let mut targets = Vec::new();
     if let Some(probing) = policy_for(tree, path) {
-        add_addresses(&mut targets, &claim, probing, reach.prober.as_ref());
+        add_policy_targets(&mut targets, &claim, probing, reach.prober.as_ref());
     }
     let is_governed = !targets.is_empty();
     if !is_governed {
-        targets = own_targets(&claim, host, reach);
+        targets = default_targets(&claim, host, reach);
     }
     if targets.is_empty() {
         return None;
     }
 
     let czxid = znode.stat().czxid;
-    Some(Program { czxid, session, host, targets, is_governed })
+    Some(Provider { czxid, session, host, targets, has_policy: is_governed })
 }
 
 /// Returns the addresses that a znode claims, if it is an instance or a probe policy selects its
 /// parent.
 pub(super) fn probed_claim(tree: &Tree, path: &ZnodePath, znode: &Znode) -> Option<Claim> {
-    match tree.policies().prevailing(Kind::Probe, path.parent_str()?) {
+    match tree.policies().effective(Kind::Probe, path.parent_str()?) {
         Some((_, policy)) => tree.selected_claim(path, znode, &policy.pattern),
         None => tree.instance_claim(path, znode),
     }
 }
 
-fn policy_for<'a>(tree: &'a Tree, instance: &ZnodePath) -> Option<&'a Probing> {
+fn policy_for<'a>(tree: &'a Tree, instance: &ZnodePath) -> Option<&'a ProbePolicy> {
     if tree.policies().has_none(Kind::Probe) {
         return None;
     }
     match tree.policies().enforced(Kind::Probe, instance.parent_str()?)? {
-        Terms::Probe(probing) => Some(probing),
+        PolicySpec::Probe(probing) => Some(probing),
         _ => None,
     }
 }
 
 /// Returns whether a probe policy covers any instance of `session`, in which case the probe result
 /// is considered before the session expires.
-pub(crate) fn is_governed(tree: &Tree, session: SessionId) -> bool {
+pub(crate) fn has_probe_policy(tree: &Tree, session: SessionId) -> bool {
     !tree.policies().has_none(Kind::Probe)
         && tree
             .ephemerals(session)
@@ -154,16 +154,16 @@ pub(crate) fn is_governed(tree: &Tree, session: SessionId) -> bool {
 
 /// Returns the addresses of a registration that may be probed without a policy. A host name is
 /// taken to mean the client's address.
-fn own_targets(claim: &Claim, host: Option<IpAddr>, reach: &Reach) -> Vec<ProbeTarget> {
+fn default_targets(claim: &Claim, host: Option<IpAddr>, reach: &ProbeScope) -> Vec<ProbeTarget> {
     let address = |(name, port): &(String, Option<u16>)| {
         let ip = name.parse::<IpAddr>().ok().map(|ip| ip.to_canonical()).or(host);
-        Some(SocketAddr::new(ip.filter(|ip| reach.may_ask(*ip, host))?, (*port)?))
+        Some(SocketAddr::new(ip.filter(|ip| reach.may_probe(*ip, host))?, (*port)?))
     };
     let addrs: BTreeSet<SocketAddr> = claim.addresses.iter().filter_map(address).collect();
 
     let target = |addr: SocketAddr| {
         let probe = Probe::Tcp { addr: addr.to_string() };
-        ProbeTarget { at: addr, probe, http: None, tls: None, within: PATIENCE }
+        ProbeTarget { at: addr, probe, http: None, tls: None, within: CONNECT_TIMEOUT }
     };
     addrs.into_iter().take(PROBED_ADDRESSES_MAX).map(target).collect()
 }
@@ -171,10 +171,10 @@ fn own_targets(claim: &Claim, host: Option<IpAddr>, reach: &Reach) -> Vec<ProbeT
 /// Adds those addresses of an instance that `policy` and `prober` permit to `targets`, up to the
 /// limit. Host names are skipped, because whoever controls the name could point this node at any
 /// address.
-pub(super) fn add_addresses(
+pub(super) fn add_policy_targets(
     targets: &mut Vec<ProbeTarget>,
     claimed: &Claim,
-    policy: &Probing,
+    policy: &ProbePolicy,
     prober: &dyn Prober,
 ) {
     for (host, port) in &claimed.addresses {
@@ -187,9 +187,9 @@ pub(super) fn add_addresses(
 
         let addr = SocketAddr::new(ip, port);
         let probe = match &policy.manner {
-            Manner::Tcp => Probe::Tcp { addr: addr.to_string() },
-            Manner::Http(path) => Probe::Http { url: format!("http://{addr}{path}") },
-            Manner::Grpc(service) => {
+            ProbeKind::Tcp => Probe::Tcp { addr: addr.to_string() },
+            ProbeKind::Http(path) => Probe::Http { url: format!("http://{addr}{path}") },
+            ProbeKind::Grpc(service) => {
                 Probe::Grpc { addr: addr.to_string(), service: service.clone() }
             }
         };
@@ -199,7 +199,10 @@ pub(super) fn add_addresses(
 }
 
 /// Probes all `targets` concurrently. Returns `None` if the prober panicked.
-pub(super) async fn ask_all(prober: &dyn Prober, targets: Vec<ProbeTarget>) -> Option<Vec<Probed>> {
+pub(super) async fn probe_all(
+    prober: &dyn Prober,
+    targets: Vec<ProbeTarget>,
+) -> Option<Vec<Probed>> {
     let probes = async { join_all(targets.into_iter().map(|target| prober.probe(target))).await };
     // A panic in the prober must not take down the health checker.
     let results = AssertUnwindSafe(probes).catch_unwind().await.ok();
@@ -220,30 +223,30 @@ fn is_local(ip: IpAddr) -> bool {
 }
 
 #[derive(Debug, Default)]
-struct ProgramState {
-    program: Program,
+struct ProviderState {
+    program: Provider,
     /// The number of the probe in flight, and the session's owner when it started.
-    question: Option<(u64, Option<Owner>)>,
+    in_flight: Option<(u64, Option<Owner>)>,
 
     /// When the next probe is scheduled, if one is.
     next_ms: Option<u64>,
 
     /// When the last probe started.
-    asked_ms: u64,
+    last_probe_ms: u64,
     /// The current interval between probes, or the current backoff.
     pause_ms: u64,
     /// Whether the port has ever accepted a connection, so that a refusal is meaningful.
-    has_answered: bool,
+    has_accepted: bool,
     /// Whether the last probe succeeded.
-    answers: bool,
+    is_responding: bool,
     /// Set if another check was requested during the probe in flight. `true` if it was about this
     /// provider specifically, rather than its host.
-    doubted: Option<bool>,
+    recheck: Option<bool>,
 }
 
 /// A conclusion from a probe: that a provider has died, or is alive again.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Proof {
+pub(super) struct LivenessChange {
     pub(super) path: ZnodePath,
     pub(super) czxid: Zxid,
     pub(super) owner: Option<Owner>,
@@ -253,38 +256,38 @@ pub(super) struct Proof {
 /// The providers that this node can probe, and their schedule. Times are in milliseconds on any one
 /// clock.
 #[derive(Debug, Default)]
-pub(super) struct Programs {
-    known: BTreeMap<ZnodePath, ProgramState>,
+pub(super) struct Providers {
+    known: BTreeMap<ZnodePath, ProviderState>,
     by_host: HashMap<IpAddr, BTreeSet<ZnodePath>>,
 
     /// The scheduled probes, ordered by time.
-    agenda: BTreeSet<(u64, ZnodePath)>,
+    queue: BTreeSet<(u64, ZnodePath)>,
 
     /// The number of probes started so far.
-    questions: u64,
+    probe_count: u64,
 }
 
-impl Programs {
+impl Providers {
     pub(super) fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
     /// Replaces the known providers with the result of a full scan. Unchanged providers keep their
     /// state.
-    pub(super) fn follow(&mut self, mut found: BTreeMap<ZnodePath, Program>, now_ms: u64) {
-        let is_outdated = |(path, known): &(&ZnodePath, &ProgramState)| {
+    pub(super) fn replace_all(&mut self, mut found: BTreeMap<ZnodePath, Provider>, now_ms: u64) {
+        let is_outdated = |(path, known): &(&ZnodePath, &ProviderState)| {
             found.get(*path).is_none_or(|program| *program != known.program)
         };
         let outdated = self.known.iter().filter(is_outdated).map(|(path, _)| path.clone());
         let outdated: Vec<ZnodePath> = outdated.collect();
         for path in &outdated {
-            self.forget(path);
+            self.remove(path);
         }
 
         // Stagger the first probes of the new providers.
         found.retain(|path, _| !self.known.contains_key(path));
         for (index, (path, program)) in (0..).zip(found) {
-            self.add(path, program, now_ms + index * 1_000 / ASKED_PER_S);
+            self.add(path, program, now_ms + index * 1_000 / PROBES_PER_S);
         }
     }
 
@@ -299,29 +302,29 @@ impl Programs {
         is_leader: bool,
         is_doubtful: impl Fn(&ZnodePath, Zxid) -> bool,
     ) {
-        let mut next_ms = (0..).map(|index| now_ms + index * 1_000 / ASKED_PER_S);
-        self.agenda.clear();
+        let mut next_ms = (0..).map(|index| now_ms + index * 1_000 / PROBES_PER_S);
+        self.queue.clear();
 
         for (path, state) in &mut self.known {
-            state.question = None;
-            state.doubted = None;
-            state.answers = false;
-            state.has_answered &= !is_doubtful(path, state.program.czxid);
+            state.in_flight = None;
+            state.recheck = None;
+            state.is_responding = false;
+            state.has_accepted &= !is_doubtful(path, state.program.czxid);
             state.pause_ms = RETRY_MS_MIN / 2;
-            state.next_ms = next_ms.next().filter(|_| is_leader || !state.has_answered);
+            state.next_ms = next_ms.next().filter(|_| is_leader || !state.has_accepted);
             if let Some(time_ms) = state.next_ms {
-                self.agenda.insert((time_ms, path.clone()));
+                self.queue.insert((time_ms, path.clone()));
             }
         }
     }
 
     /// Updates the provider at `path` after its znode has changed. `None` removes it.
-    pub(super) fn learn(&mut self, path: &ZnodePath, program: Option<Program>, now_ms: u64) {
+    pub(super) fn update(&mut self, path: &ZnodePath, program: Option<Provider>, now_ms: u64) {
         if self.known.get(path).map(|known| &known.program) == program.as_ref() {
             return;
         }
 
-        self.forget(path);
+        self.remove(path);
         if let Some(program) = program
             && self.known.len() < PROGRAMS_KNOWN_MAX
         {
@@ -329,22 +332,22 @@ impl Programs {
         }
     }
 
-    fn add(&mut self, path: ZnodePath, program: Program, next_ms: u64) {
+    fn add(&mut self, path: ZnodePath, program: Provider, next_ms: u64) {
         if let Some(host) = program.host {
             self.by_host.entry(host).or_default().insert(path.clone());
         }
-        self.agenda.insert((next_ms, path.clone()));
+        self.queue.insert((next_ms, path.clone()));
 
         let next_ms = Some(next_ms);
         let pause_ms = RETRY_MS_MIN / 2;
-        let state = ProgramState { program, next_ms, pause_ms, ..Default::default() };
+        let state = ProviderState { program, next_ms, pause_ms, ..Default::default() };
         self.known.insert(path, state);
     }
 
-    fn forget(&mut self, path: &ZnodePath) {
+    fn remove(&mut self, path: &ZnodePath) {
         let Some(state) = self.known.remove(path) else { return };
         if let Some(next_ms) = state.next_ms {
-            self.agenda.remove(&(next_ms, path.clone()));
+            self.queue.remove(&(next_ms, path.clone()));
         }
 
         if let Some(host) = state.program.host
@@ -359,22 +362,22 @@ impl Programs {
 
     /// Schedules a probe of a provider that may be dead. `is_targeted` says whether the suspicion
     /// concerns this provider rather than just its host.
-    pub(super) fn doubt(&mut self, path: &ZnodePath, now_ms: u64, is_targeted: bool) {
-        let Some(state) = self.known.get_mut(path).filter(|state| state.has_answered) else {
+    pub(super) fn request_probe(&mut self, path: &ZnodePath, now_ms: u64, is_targeted: bool) {
+        let Some(state) = self.known.get_mut(path).filter(|state| state.has_accepted) else {
             return;
         };
-        if state.question.is_some() {
-            state.doubted = state.doubted.max(Some(is_targeted));
+        if state.in_flight.is_some() {
+            state.recheck = state.recheck.max(Some(is_targeted));
             return;
         }
 
-        if now_ms >= state.asked_ms + CALM_MS {
+        if now_ms >= state.last_probe_ms + PAUSE_RESET_MS {
             state.pause_ms = PAUSE_MS_MIN;
         }
         let pause_ms = if is_targeted { PAUSE_MS_MIN } else { state.pause_ms };
-        let next_ms = (now_ms + MOMENT_MS).max(state.asked_ms + pause_ms);
+        let next_ms = (now_ms + PROBE_DELAY_MS).max(state.last_probe_ms + pause_ms);
         if state.next_ms.is_none_or(|scheduled_ms| next_ms < scheduled_ms) {
-            plan(&mut self.agenda, path, state, Some(next_ms));
+            reschedule(&mut self.queue, path, state, Some(next_ms));
         }
     }
 
@@ -383,17 +386,17 @@ impl Programs {
         let paths: Vec<ZnodePath> =
             self.by_host.get(&host).into_iter().flatten().cloned().collect();
         for path in &paths {
-            self.doubt(path, now_ms, false);
+            self.request_probe(path, now_ms, false);
         }
     }
 
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.agenda.first().map(|(at_ms, _)| *at_ms)
+        self.queue.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Starts the next probe that is due, and returns its path, number and targets. `owner` looks
     /// up the current owner of a session.
-    pub(super) fn due(
+    pub(super) fn start_due(
         &mut self,
         now_ms: u64,
         owner: impl Fn(SessionId) -> Option<Owner>,
@@ -401,15 +404,15 @@ impl Programs {
         if self.next_ms()? > now_ms {
             return None;
         }
-        let (_, path) = self.agenda.pop_first()?;
+        let (_, path) = self.queue.pop_first()?;
         let state = self.known.get_mut(&path)?;
 
-        self.questions += 1;
+        self.probe_count += 1;
         state.next_ms = None;
-        state.asked_ms = now_ms;
-        state.question = Some((self.questions, owner(state.program.session)));
+        state.last_probe_ms = now_ms;
+        state.in_flight = Some((self.probe_count, owner(state.program.session)));
         let targets = state.program.targets.clone();
-        Some((path, self.questions, targets))
+        Some((path, self.probe_count, targets))
     }
 
     /// Handles the results of a probe (one per address, or none if it could not be run), and
@@ -417,36 +420,36 @@ impl Programs {
     ///
     /// `is_dead` is the provider's recorded state. `is_back` tells whether its client has sent a
     /// heartbeat since the probe started.
-    pub(super) fn hear(
+    pub(super) fn on_result(
         &mut self,
         (path, number, results): (ZnodePath, u64, Vec<Probed>),
         now_ms: u64,
         is_dead: bool,
         is_back: impl Fn(SessionId, u64) -> bool,
-    ) -> Option<Proof> {
-        let pause_ms_max = PAUSE_MS_MAX.max(self.known.len() as u64 * 1_000 / ASKED_PER_S);
+    ) -> Option<LivenessChange> {
+        let pause_ms_max = PAUSE_MS_MAX.max(self.known.len() as u64 * 1_000 / PROBES_PER_S);
         let state = self.known.get_mut(&path)?;
-        let (_, owner) = state.question.take_if(|(current, _)| *current == number)?;
+        let (_, owner) = state.in_flight.take_if(|(current, _)| *current == number)?;
 
         let accepts = results.iter().any(|(outcome, _)| *outcome == ProbeOutcome::Answers);
         let refuses = !results.is_empty()
             && results.iter().all(|(outcome, _)| *outcome == ProbeOutcome::Refuses);
-        state.answers = accepts;
+        state.is_responding = accepts;
         if accepts {
-            let is_first = !std::mem::replace(&mut state.has_answered, true);
+            let is_first = !std::mem::replace(&mut state.has_accepted, true);
             let pause_ms = if is_first { 0 } else { state.pause_ms * 2 };
             state.pause_ms = pause_ms.clamp(PAUSE_MS_MIN, pause_ms_max);
         }
 
         // A heartbeat that arrived after the probe started outweighs a refusal.
-        let is_alive = refuses && !is_dead && is_back(state.program.session, state.asked_ms);
+        let is_alive = refuses && !is_dead && is_back(state.program.session, state.last_probe_ms);
         let dead = match (accepts, refuses) {
             (true, _) => is_dead.then_some(false),
-            (_, true) if state.has_answered && !is_dead && !is_alive => Some(true),
+            (_, true) if state.has_accepted && !is_dead && !is_alive => Some(true),
             _ => None,
         };
 
-        let recheck = state.doubted.take();
+        let recheck = state.recheck.take();
         let next_ms = if accepts {
             recheck
                 .map(|is_targeted| now_ms + if is_targeted { PAUSE_MS_MIN } else { state.pause_ms })
@@ -455,7 +458,7 @@ impl Programs {
         } else if dead == Some(true) {
             state.pause_ms = RETRY_MS_MIN;
             Some(now_ms + RETRY_MS_MIN)
-        } else if is_dead || !state.has_answered {
+        } else if is_dead || !state.has_accepted {
             state.pause_ms = (state.pause_ms * 2).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
             Some(now_ms + state.pause_ms)
         } else {
@@ -463,36 +466,36 @@ impl Programs {
             None
         };
 
-        plan(&mut self.agenda, &path, state, next_ms);
+        reschedule(&mut self.queue, &path, state, next_ms);
         let czxid = state.program.czxid;
-        Some(Proof { path, czxid, owner, dead: dead? })
+        Some(LivenessChange { path, czxid, owner, dead: dead? })
     }
 
     /// Returns the session of the provider at `path`, if a policy defines its probe.
-    pub(super) fn governed(&self, path: &ZnodePath) -> Option<SessionId> {
-        let known = self.known.get(path).filter(|known| known.program.is_governed);
+    pub(super) fn policy_session(&self, path: &ZnodePath) -> Option<SessionId> {
+        let known = self.known.get(path).filter(|known| known.program.has_policy);
         known.map(|known| known.program.session)
     }
 
     /// Returns whether a policy defines the provider's probe, and the last probe succeeded.
-    pub(super) fn answers(&self, path: &ZnodePath) -> bool {
-        self.known.get(path).is_some_and(|known| known.program.is_governed && known.answers)
+    pub(super) fn is_responding(&self, path: &ZnodePath) -> bool {
+        self.known.get(path).is_some_and(|known| known.program.has_policy && known.is_responding)
     }
 
     /// Handles a heartbeat from the client of a supposedly dead provider. A refusal proves nothing
     /// until its port has accepted a connection again.
-    pub(super) fn forget_answer(&mut self, path: &ZnodePath) {
+    pub(super) fn distrust_port(&mut self, path: &ZnodePath) {
         if let Some(known) = self.known.get_mut(path) {
-            known.has_answered = false;
+            known.has_accepted = false;
         }
     }
 }
 
 /// Moves the provider's next probe to `next_ms`, or cancels it.
-fn plan(
+fn reschedule(
     queue: &mut BTreeSet<(u64, ZnodePath)>,
     path: &ZnodePath,
-    state: &mut ProgramState,
+    state: &mut ProviderState,
     next_ms: Option<u64>,
 ) {
     if let Some(previous_ms) = std::mem::replace(&mut state.next_ms, next_ms) {
@@ -511,64 +514,65 @@ mod tests {
     const NOTHING: [bool; 0] = [];
     const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 7));
 
-    fn with(names: &[&str]) -> Programs {
+    fn providers_at(names: &[&str]) -> Providers {
         let program = |port| {
             let at = SocketAddr::new(HOST, port);
             let probe = Probe::Tcp { addr: at.to_string() };
-            let targets = vec![ProbeTarget { at, probe, http: None, tls: None, within: PATIENCE }];
+            let targets =
+                vec![ProbeTarget { at, probe, http: None, tls: None, within: CONNECT_TIMEOUT }];
             let czxid = Zxid(7);
             let session = SessionId(1);
             let host = Some(HOST);
-            Program { czxid, session, host, targets, is_governed: false }
+            Provider { czxid, session, host, targets, has_policy: false }
         };
 
         let found = (80..).zip(names).map(|(port, name)| (path(name), program(port)));
-        let mut programs = Programs::default();
-        programs.follow(found.collect(), 0);
+        let mut programs = Providers::default();
+        programs.replace_all(found.collect(), 0);
         programs
     }
 
     /// Runs all due probes with the same `outcome`. Returns the `dead` flag of each resulting
     /// change.
-    fn ask(
-        programs: &mut Programs,
+    fn probe_due(
+        programs: &mut Providers,
         now_ms: u64,
         outcome: ProbeOutcome,
         is_dead: bool,
     ) -> Vec<bool> {
         let mut proofs = Vec::new();
-        while let Some((path, number, targets)) = programs.due(now_ms, |_| None) {
+        while let Some((path, number, targets)) = programs.start_due(now_ms, |_| None) {
             let results = targets.iter().map(|_| (outcome, String::new())).collect();
             let result = (path, number, results);
-            proofs.extend(programs.hear(result, now_ms, is_dead, |_, _| false));
+            proofs.extend(programs.on_result(result, now_ms, is_dead, |_, _| false));
         }
         proofs.into_iter().map(|proof| proof.dead).collect()
     }
 
     #[test]
     fn only_a_port_that_has_accepted_a_connection_proves_a_death() {
-        let mut programs = with(&["/a"]);
-        assert_eq!(ask(&mut programs, 0, ProbeOutcome::Refuses, false), NOTHING);
+        let mut programs = providers_at(&["/a"]);
+        assert_eq!(probe_due(&mut programs, 0, ProbeOutcome::Refuses, false), NOTHING);
 
         // The provider starts listening some time after it registers, and is probed again
         // automatically.
         let next_ms = programs.next_ms().unwrap();
-        assert_eq!(ask(&mut programs, next_ms, ProbeOutcome::Answers, false), NOTHING);
+        assert_eq!(probe_due(&mut programs, next_ms, ProbeOutcome::Answers, false), NOTHING);
         assert_eq!(programs.next_ms(), None, "there is no doubt");
 
         for outcome in [ProbeOutcome::Silent, ProbeOutcome::Unasked, ProbeOutcome::Answers] {
             programs.check_host(HOST, 20_000);
             let now_ms = programs.next_ms().unwrap();
-            assert_eq!(ask(&mut programs, now_ms, outcome, false), NOTHING, "{outcome:?}");
+            assert_eq!(probe_due(&mut programs, now_ms, outcome, false), NOTHING, "{outcome:?}");
         }
 
         programs.check_host(HOST, 60_000);
-        assert_eq!(ask(&mut programs, 60_100, ProbeOutcome::Refuses, false), [true]);
+        assert_eq!(probe_due(&mut programs, 60_100, ProbeOutcome::Refuses, false), [true]);
         let again_ms = programs.next_ms().unwrap();
-        assert_eq!(ask(&mut programs, again_ms, ProbeOutcome::Refuses, true), NOTHING);
+        assert_eq!(probe_due(&mut programs, again_ms, ProbeOutcome::Refuses, true), NOTHING);
         let again_ms = programs.next_ms().unwrap();
         assert_eq!(
-            ask(&mut programs, again_ms, ProbeOutcome::Answers, true),
+            probe_due(&mut programs, again_ms, ProbeOutcome::Answers, true),
             [false],
             "it is back"
         );
@@ -576,16 +580,16 @@ mod tests {
 
     #[test]
     fn probes_are_rate_limited_for_a_host_that_keeps_closing_connections() {
-        let mut programs = with(&["/a"]);
-        ask(&mut programs, 0, ProbeOutcome::Answers, false);
+        let mut programs = providers_at(&["/a"]);
+        probe_due(&mut programs, 0, ProbeOutcome::Answers, false);
 
         let mut probes = 0;
         for now_ms in (0..60_000).step_by(50) {
             programs.check_host(HOST, now_ms);
-            while let Some((path, number, _)) = programs.due(now_ms, |_| None) {
+            while let Some((path, number, _)) = programs.start_due(now_ms, |_| None) {
                 probes += 1;
                 let results = vec![(ProbeOutcome::Answers, String::new())];
-                programs.hear((path, number, results), now_ms, false, |_, _| false);
+                programs.on_result((path, number, results), now_ms, false, |_, _| false);
             }
         }
 
@@ -594,35 +598,35 @@ mod tests {
 
     #[test]
     fn heartbeat_during_a_refused_probe_causes_a_retry() {
-        let mut programs = with(&["/a"]);
-        ask(&mut programs, 0, ProbeOutcome::Answers, false);
+        let mut programs = providers_at(&["/a"]);
+        probe_due(&mut programs, 0, ProbeOutcome::Answers, false);
 
-        programs.doubt(&path("/a"), 20_000, true);
-        let (path, number, _) = programs.due(20_100, |_| None).unwrap();
+        programs.request_probe(&path("/a"), 20_000, true);
+        let (path, number, _) = programs.start_due(20_100, |_| None).unwrap();
         let answer = (path, number, vec![(ProbeOutcome::Refuses, String::new())]);
-        assert_eq!(programs.hear(answer, 20_101, false, |_, _| true), None);
+        assert_eq!(programs.on_result(answer, 20_101, false, |_, _| true), None);
 
         let again_ms = programs.next_ms().unwrap();
-        assert_eq!(ask(&mut programs, again_ms, ProbeOutcome::Refuses, false), [true]);
+        assert_eq!(probe_due(&mut programs, again_ms, ProbeOutcome::Refuses, false), [true]);
     }
 
     #[test]
     fn first_probes_are_staggered() {
         let names: Vec<String> = (0..1_000).map(|index| format!("/i{index}")).collect();
-        let mut programs = with(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        let first = std::iter::from_fn(|| programs.due(99, |_| None)).count();
+        let mut programs = providers_at(&names.iter().map(String::as_str).collect::<Vec<_>>());
+        let first = std::iter::from_fn(|| programs.start_due(99, |_| None)).count();
         assert!((200..300).contains(&first), "{first}");
     }
 
     #[test]
     fn a_new_leader_knows_which_ports_have_accepted_connections() {
         for (is_doubtful, proofs) in [(false, &[true][..]), (true, &[])] {
-            let mut programs = with(&["/a"]);
-            ask(&mut programs, 0, ProbeOutcome::Answers, false);
+            let mut programs = providers_at(&["/a"]);
+            probe_due(&mut programs, 0, ProbeOutcome::Answers, false);
             programs.restart(50_000, false, |_, _| false);
             assert_eq!(programs.next_ms(), None, "only the leader asks again");
             programs.restart(60_000, true, |_, _| is_doubtful);
-            assert_eq!(ask(&mut programs, 60_000, ProbeOutcome::Refuses, false), proofs);
+            assert_eq!(probe_due(&mut programs, 60_000, ProbeOutcome::Refuses, false), proofs);
         }
     }
 }

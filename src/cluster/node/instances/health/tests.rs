@@ -4,21 +4,21 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use roost_core::limits::{PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
-use roost_core::policy::{Kind, path_of};
+use roost_core::policy::{Kind, policy_path};
 use roost_core::registry::{CheckedService, Instance};
 use roost_core::types::{CreateMode, Data, Reply, SessionId};
 use roost_net::probe::ProbeTarget;
 
-use super::selection::places;
+use super::selection::probed_roots;
 use super::*;
 use crate::node::testing::{apply, create, path, put, with_session};
 
 const BOUNDS: (usize, usize) = (1_000, 100);
 
 /// A prober that allows every address, and whose probes never complete.
-struct Idle;
+struct PendingProber;
 
-impl Prober for Idle {
+impl Prober for PendingProber {
     fn allows(&self, _: IpAddr) -> bool {
         true
     }
@@ -29,19 +29,19 @@ impl Prober for Idle {
 }
 
 /// Returns a scope that allows every address.
-fn reach() -> Reach {
-    Reach { prober: Arc::new(Idle), members: None }
+fn open_scope() -> ProbeScope {
+    ProbeScope { prober: Arc::new(PendingProber), members: None }
 }
 
 /// Sets a TCP probe policy. `extra_fields` is appended to its JSON.
-fn policy(tree: &mut Tree, name: &str, pattern: &str, extra_fields: &str) {
+fn set_policy(tree: &mut Tree, name: &str, pattern: &str, extra_fields: &str) {
     let json = format!(
         r#"{{"set_by":"a","reason":"b","pattern":"{pattern}","probe":"tcp","networks":["10.0.0.0/8"]{extra_fields}}}"#
     );
-    put(tree, SessionId::NONE, &path_of(Kind::Probe, name), &json);
+    put(tree, SessionId::NONE, &policy_path(Kind::Probe, name), &json);
 }
 
-const ALWAYS: &str = r#","on":"continuous","interval_ms":1000"#;
+const CONTINUOUS: &str = r#","on":"continuous","interval_ms":1000"#;
 
 fn instance(list: &str, last_octet: usize) -> String {
     format!("{list}/10.0.0.{last_octet}:80")
@@ -58,29 +58,29 @@ fn with_instances(lists: &[&str], count: usize) -> Tree {
     tree
 }
 
-fn note(tree: &mut Tree, instance: &str, works: bool) -> (ZnodePath, Zxid) {
+fn set_health(tree: &mut Tree, instance: &str, works: bool) -> (ZnodePath, Zxid) {
     let path = path(instance);
     let czxid = tree.get(instance).unwrap().stat().czxid;
     apply(tree, SessionId::NONE, Op::SetHealth { path: path.clone(), czxid, works, term: 1 });
     (path, czxid)
 }
 
-fn asked(selection: &ProbeSelection) -> Vec<&str> {
+fn probed_paths(selection: &ProbeSelection) -> Vec<&str> {
     selection.wanted.keys().map(|(path, _)| path.as_str()).collect()
 }
 
 #[test]
 fn only_the_prevailing_policy_selects_instances_and_a_prober_is_needed() {
     let mut tree = with_instances(&["/a/x", "/a/y", "/b/x"], 2);
-    policy(&mut tree, "all", "/a/**", ALWAYS);
-    policy(&mut tree, "y", "/a/y", "");
+    set_policy(&mut tree, "all", "/a/**", CONTINUOUS);
+    set_policy(&mut tree, "y", "/a/y", "");
 
-    let selection = ProbeSelection::of(&tree, Some(&reach()), BOUNDS);
-    assert_eq!(asked(&selection), ["/a/x/10.0.0.0:80", "/a/x/10.0.0.1:80"]);
-    assert!(selection.is_whole && selection.dropped.is_empty());
+    let selection = ProbeSelection::scan(&tree, Some(&open_scope()), BOUNDS);
+    assert_eq!(probed_paths(&selection), ["/a/x/10.0.0.0:80", "/a/x/10.0.0.1:80"]);
+    assert!(selection.is_complete && selection.dropped.is_empty());
 
-    let without_prober = ProbeSelection::of(&tree, None, BOUNDS);
-    assert!(without_prober.is_whole && without_prober.wanted.is_empty());
+    let without_prober = ProbeSelection::scan(&tree, None, BOUNDS);
+    assert!(without_prober.is_complete && without_prober.wanted.is_empty());
 }
 
 #[test]
@@ -89,41 +89,41 @@ fn overlapping_patterns_are_scanned_once() {
     for (name, pattern) in
         [("1", "/a/**"), ("2", "/a/x"), ("3", "/a/*"), ("4", "/a-b"), ("5", "/c")]
     {
-        policy(&mut tree, name, pattern, ALWAYS);
+        set_policy(&mut tree, name, pattern, CONTINUOUS);
     }
 
-    assert_eq!(places(&tree), ["/a", "/a-b", "/c"]);
+    assert_eq!(probed_roots(&tree), ["/a", "/a-b", "/c"]);
 
     // The scan visits only the one nested list and the six instances.
-    let selection = ProbeSelection::of(&tree, Some(&reach()), (7, 6));
-    assert!(selection.is_whole, "{selection:?}");
+    let selection = ProbeSelection::scan(&tree, Some(&open_scope()), (7, 6));
+    assert!(selection.is_complete, "{selection:?}");
     assert_eq!(selection.wanted.len(), 6);
 
-    policy(&mut tree, "6", "/**", ALWAYS);
-    assert_eq!(places(&tree), ["/"]);
+    set_policy(&mut tree, "6", "/**", CONTINUOUS);
+    assert_eq!(probed_roots(&tree), ["/"]);
 }
 
 #[test]
 fn new_providers_are_found_without_a_full_scan() {
     let (mut tree, session) = with_session();
-    let mut checker = Inspector::new(Some(Arc::new(Idle)));
-    checker.known = Some(Arc::new(tree.clone()));
-    checker.misses_programs = false;
+    let mut checker = HealthChecker::new(Some(Arc::new(PendingProber)));
+    checker.synced_root = Some(Arc::new(tree.clone()));
+    checker.needs_full_scan = false;
 
     put(&mut tree, session, &instance("/services/web/providers", 1), "");
-    checker.learn(&Arc::new(tree.clone()), 0);
-    assert!(!checker.programs.is_empty() && !checker.misses_programs);
+    checker.sync_providers(&Arc::new(tree.clone()), 0);
+    assert!(!checker.programs.is_empty() && !checker.needs_full_scan);
 
-    policy(&mut tree, "all", "/a", "");
-    checker.learn(&Arc::new(tree), 0);
-    assert!(checker.misses_programs, "the policy says how to ask the known ones");
+    set_policy(&mut tree, "all", "/a", "");
+    checker.sync_providers(&Arc::new(tree), 0);
+    assert!(checker.needs_full_scan, "the policy says how to ask the known ones");
 }
 
 /// Returns the path and data of a Consul instance that has one check.
 fn registration(check: HealthCheck) -> (String, String) {
     let service =
         CheckedService { id: check.id.clone(), checks: vec![check], ..Default::default() };
-    let mut instance = Instance::at("roost", "10.0.0.7", 80).unwrap();
+    let mut instance = Instance::new("roost", "10.0.0.7", 80).unwrap();
     service.store(&mut instance.metadata);
     let data = String::from_utf8(instance.to_data(Default::default())).unwrap();
     (format!("/services/web/providers/{}@10.0.0.7", service.id), data)
@@ -133,7 +133,7 @@ fn registration(check: HealthCheck) -> (String, String) {
 fn consul_instance(tree: &mut Tree, session: SessionId, check: HealthCheck) -> ZnodePath {
     let (instance, data) = registration(check);
     put(tree, session, &instance, &data);
-    note(tree, &instance, false).0
+    set_health(tree, &instance, false).0
 }
 
 #[test]
@@ -144,13 +144,13 @@ fn instance_with_a_ttl_check_is_neither_probed_nor_dropped() {
     let tcp = HealthCheck { id: "tcp".to_owned(), probe, ..HealthCheck::default() };
     consul_instance(&mut tree, session, ttl);
     let probed = consul_instance(&mut tree, session, tcp);
-    policy(&mut tree, "all", "/services/**", ALWAYS);
+    set_policy(&mut tree, "all", "/services/**", CONTINUOUS);
 
-    let selection = ProbeSelection::of(&tree, Some(&reach()), BOUNDS);
-    assert_eq!(asked(&selection), [probed.as_str()]);
-    assert!(selection.is_whole && selection.dropped.is_empty(), "{selection:?}");
+    let selection = ProbeSelection::scan(&tree, Some(&open_scope()), BOUNDS);
+    assert_eq!(probed_paths(&selection), [probed.as_str()]);
+    assert!(selection.is_complete && selection.dropped.is_empty(), "{selection:?}");
 
-    let dropped = ProbeSelection::of(&tree, None, BOUNDS).dropped;
+    let dropped = ProbeSelection::scan(&tree, None, BOUNDS).dropped;
     assert_eq!(dropped.into_iter().map(|(path, _)| path).collect::<Vec<_>>(), [probed]);
 }
 
@@ -165,7 +165,7 @@ fn checks_written_through_another_protocol_have_the_same_limits() {
         consul_instance(&mut tree, session, check);
     }
 
-    let wanted = ProbeSelection::of(&tree, Some(&reach()), BOUNDS).wanted;
+    let wanted = ProbeSelection::scan(&tree, Some(&open_scope()), BOUNDS).wanted;
     let intervals: Vec<u64> = wanted.values().map(|config| config.rounds.interval_ms).collect();
     assert_eq!(intervals, [PROBE_INTERVAL_MS_MIN, PROBE_INTERVAL_MS_MAX]);
 }
@@ -173,39 +173,40 @@ fn checks_written_through_another_protocol_have_the_same_limits() {
 #[test]
 fn checks_of_consul_clients_come_before_instances_that_policies_select() {
     let mut tree = with_instances(&["/a"], 2);
-    policy(&mut tree, "all", "/a", ALWAYS);
+    set_policy(&mut tree, "all", "/a", CONTINUOUS);
     let id = "tcp".to_owned();
     let probe = Some("tcp://10.0.0.7:80".to_owned());
     let check = HealthCheck { id, probe, ..HealthCheck::default() };
     let checked = consul_instance(&mut tree, SessionId::NONE, check);
 
-    let selection = ProbeSelection::of(&tree, Some(&reach()), (1_000, 1));
-    assert_eq!(asked(&selection), [checked.as_str()]);
+    let selection = ProbeSelection::scan(&tree, Some(&open_scope()), (1_000, 1));
+    assert_eq!(probed_paths(&selection), [checked.as_str()]);
 }
 
 #[test]
 fn instances_beyond_a_limit_are_not_probed_and_stay_healthy() {
     let mut tree = with_instances(&["/a"], 4);
-    policy(&mut tree, "all", "/a", ALWAYS);
-    let failing: Vec<_> =
-        (0..4).map(|last_octet| note(&mut tree, &instance("/a", last_octet), false)).collect();
+    set_policy(&mut tree, "all", "/a", CONTINUOUS);
+    let failing: Vec<_> = (0..4)
+        .map(|last_octet| set_health(&mut tree, &instance("/a", last_octet), false))
+        .collect();
 
-    let complete = ProbeSelection::of(&tree, Some(&reach()), (4, 4));
+    let complete = ProbeSelection::scan(&tree, Some(&open_scope()), (4, 4));
     assert!(
-        complete.is_whole && complete.wanted.len() == 4 && complete.dropped.is_empty(),
+        complete.is_complete && complete.wanted.len() == 4 && complete.dropped.is_empty(),
         "{complete:?}"
     );
 
     for bounds in [(3, 4), (4, 3)] {
-        let selection = ProbeSelection::of(&tree, Some(&reach()), bounds);
-        assert!(!selection.is_whole && selection.wanted.len() == 3, "{selection:?}");
+        let selection = ProbeSelection::scan(&tree, Some(&open_scope()), bounds);
+        assert!(!selection.is_complete && selection.wanted.len() == 3, "{selection:?}");
         assert_eq!(selection.dropped, failing[3..]);
     }
 
     let (last_path, czxid) = &failing[3];
-    note(&mut tree, last_path.as_str(), true);
+    set_health(&mut tree, last_path.as_str(), true);
     assert_eq!(tree.health(last_path, *czxid).0, Health::Healthy);
-    assert!(ProbeSelection::of(&tree, Some(&reach()), (3, 4)).dropped.is_empty());
+    assert!(ProbeSelection::scan(&tree, Some(&open_scope()), (3, 4)).dropped.is_empty());
 }
 
 #[test]
@@ -218,18 +219,23 @@ fn address_that_could_not_be_probed_is_inconclusive() {
         (&[ProbeOutcome::Refuses, ProbeOutcome::Silent], Some(Err(refused()))),
     ] {
         let probed = found.iter().map(|found| (*found, refused())).collect();
-        assert_eq!(outcome(probed, true), expected, "{found:?}");
+        assert_eq!(combine_results(probed, true), expected, "{found:?}");
     }
 
-    assert_eq!(outcome(vec![(ProbeOutcome::Silent, refused())], false), Some(Err(String::new())));
+    assert_eq!(
+        combine_results(vec![(ProbeOutcome::Silent, refused())], false),
+        Some(Err(String::new()))
+    );
 }
 
 #[tokio::test]
 async fn instance_is_removed_after_its_check_has_failed_long_enough() {
-    let node = Node::probing(Tree::new(), Some(Arc::new(Idle))).await;
-    node.pass(5_000).await;
+    let node = Node::with_prober(Tree::new(), Some(Arc::new(PendingProber))).await;
+    node.advance_time(5_000).await;
     let open = Op::OpenSession { timeout_ms: 30_000, password: [0; 16], owner: None };
-    let Reply::Session { session, .. } = node.done(SessionId::NONE, open).await else { panic!() };
+    let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
+        panic!()
+    };
 
     let check = HealthCheck {
         id: "tcp".to_owned(),
@@ -240,7 +246,7 @@ async fn instance_is_removed_after_its_check_has_failed_long_enough() {
     };
     let (at, data) = registration(check);
     for at in ["/services", "/services/web", "/services/web/providers"] {
-        node.done(SessionId::NONE, create(at, "")).await;
+        node.submit_ok(SessionId::NONE, create(at, "")).await;
     }
 
     let path = path(&at);
@@ -248,15 +254,15 @@ async fn instance_is_removed_after_its_check_has_failed_long_enough() {
     let parent = path.parent().unwrap();
     let name = path.name().to_owned();
     let mode = CreateMode::Ephemeral;
-    node.done(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
+    node.submit_ok(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
 
     let czxid = node.local().get(&at).unwrap().stat().czxid;
     let term = node.leadership().term;
-    node.done(SessionId::NONE, Op::SetHealth { path, czxid, works: false, term }).await;
+    node.submit_ok(SessionId::NONE, Op::SetHealth { path, czxid, works: false, term }).await;
 
-    node.pass(50_000).await;
+    node.advance_time(50_000).await;
     assert!(node.local().get(&at).is_some());
-    node.pass(20_000).await;
+    node.advance_time(20_000).await;
     assert!(node.local().get(&at).is_none());
     node.stop().await;
 }

@@ -17,14 +17,14 @@ use roost_core::tree::Tree;
 use roost_core::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
 
 use super::configurators::ANY;
-use super::effects::{each_once, notes};
+use super::effects::{dedup_creates, effect_records};
 
 /// The path of the config center within each namespace.
 const CONFIG_CENTER: &str = "/dubbo/config/dubbo";
 /// The suffix of the names of znodes that hold rules for providers.
-const CONFIGURATORS: &str = ".configurators";
+const CONFIGURATORS_SUFFIX: &str = ".configurators";
 /// Tells human readers who maintains a znode, and lets the registry recognize its own znodes.
-const ROOST: &str = "Written by roost for its overrides and drains: changes are lost.";
+const OWNER_MARKER: &str = "Written by roost for its overrides and drains: changes are lost.";
 /// The parameters of a configurator that describe the rule itself, rather than values to override.
 const CONDITIONS: [&str; 6] = ["category", "dynamic", "enabled", "group", "version", "roost"];
 
@@ -35,7 +35,7 @@ type ConfiguratorRules = BTreeMap<(String, BTreeMap<String, String>), BTreeSet<S
 /// valid YAML.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct File {
+struct RulesFile {
     roost: String,
     config_version: String,
     scope: String,
@@ -56,7 +56,7 @@ struct Config {
     parameters: BTreeMap<String, String>,
 }
 
-fn to_data(rules: &ConfiguratorRules) -> Vec<u8> {
+fn encode_rules(rules: &ConfiguratorRules) -> Vec<u8> {
     let config = |((service, parameters), addresses): (&(String, _), &BTreeSet<String>)| Config {
         side: "consumer".to_owned(),
         addresses: vec!["0.0.0.0".to_owned()],
@@ -65,8 +65,8 @@ fn to_data(rules: &ConfiguratorRules) -> Vec<u8> {
         parameters: BTreeMap::clone(parameters),
     };
 
-    let file = File {
-        roost: ROOST.to_owned(),
+    let file = RulesFile {
+        roost: OWNER_MARKER.to_owned(),
         config_version: "v2.7".to_owned(),
         scope: "application".to_owned(),
         key: "*".to_owned(),
@@ -77,9 +77,9 @@ fn to_data(rules: &ConfiguratorRules) -> Vec<u8> {
 }
 
 /// Decodes the rules in a znode. Returns `None` if the registry did not write it.
-fn read(data: Option<&Data>) -> Option<ConfiguratorRules> {
-    let file: File = serde_json::from_slice(data?).ok()?;
-    if file.roost != ROOST {
+fn decode_rules(data: Option<&Data>) -> Option<ConfiguratorRules> {
+    let file: RulesFile = serde_json::from_slice(data?).ok()?;
+    if file.roost != OWNER_MARKER {
         return None;
     }
 
@@ -91,21 +91,24 @@ fn read(data: Option<&Data>) -> Option<ConfiguratorRules> {
 }
 
 /// Yields the config center znodes that the registry has written, across all namespaces.
-fn written(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ConfiguratorRules)> {
+fn owned_files(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ConfiguratorRules)> {
     let namespaces = tree.get("/ns").into_iter().flat_map(|parent| parent.children());
     let centers = namespaces.map(|namespace| format!("{namespace}{CONFIG_CENTER}"));
     let centers = std::iter::once(CONFIG_CENTER.to_owned()).chain(centers);
     let files = centers.filter_map(|center| tree.get(&center)).flat_map(|center| center.children());
-    files.filter_map(|path| Some((path, read(tree.get(path.as_str())?.data())?)))
+    files.filter_map(|path| Some((path, decode_rules(tree.get(path.as_str())?.data())?)))
 }
 
 /// Returns whether the registry has written any rules to a config center.
 pub(super) fn is_used(tree: &Tree) -> bool {
-    written(tree).next().is_some()
+    owned_files(tree).next().is_some()
 }
 
 /// Returns the rules that consumers need for `configurators`, keyed by the znode that holds them.
-fn rules_of(tree: &Tree, configurators: Vec<&ZnodePath>) -> BTreeMap<ZnodePath, ConfiguratorRules> {
+fn derive_rules(
+    tree: &Tree,
+    configurators: Vec<&ZnodePath>,
+) -> BTreeMap<ZnodePath, ConfiguratorRules> {
     let (mut files, mut applications_by_interface) =
         (BTreeMap::<ZnodePath, ConfiguratorRules>::new(), BTreeMap::new());
 
@@ -146,7 +149,7 @@ fn rules_of(tree: &Tree, configurators: Vec<&ZnodePath>) -> BTreeMap<ZnodePath, 
         let key =
             if is_for_all { format!("{name}::") } else { format!("{name}:{version}:{group}") };
         for key in std::iter::once(&key).chain(&*applications) {
-            let Some(file) = file(&interface, key) else { continue };
+            let Some(file) = rules_path(&interface, key) else { continue };
             let rules = files.entry(file).or_default();
             let rule = rules.entry((service.clone(), parameters.clone())).or_default();
             rule.extend(addresses.iter().cloned());
@@ -156,11 +159,11 @@ fn rules_of(tree: &Tree, configurators: Vec<&ZnodePath>) -> BTreeMap<ZnodePath, 
 }
 
 /// Returns the path of the rules znode for `key`, in the same namespace as `interface`.
-fn file(interface: &ZnodePath, key: &str) -> Option<ZnodePath> {
+fn rules_path(interface: &ZnodePath, key: &str) -> Option<ZnodePath> {
     let rest = interface.as_str().strip_prefix("/ns/");
     let namespace = rest.and_then(|rest| rest.split('/').next()).unwrap_or_default();
     let center = namespaced(namespace, &ZnodePath::parse(CONFIG_CENTER).ok()?).ok()?;
-    center.child(&format!("{key}{CONFIGURATORS}")).ok()
+    center.child(&format!("{key}{CONFIGURATORS_SUFFIX}")).ok()
 }
 
 /// Returns the applications that provide or consume `interface`.
@@ -181,25 +184,25 @@ fn applications(tree: &Tree, interface: &ZnodePath) -> BTreeSet<String> {
 /// Returns the ops that bring the config center in line with the configurators that the registry
 /// has written.
 pub(super) fn plan(tree: &Tree) -> Vec<Op> {
-    let configurators = notes(tree).filter_map(|(_, target, effect)| {
+    let configurators = effect_records(tree).filter_map(|(_, target, effect)| {
         let exists = matches!(effect, Effect::Made { .. }) && tree.get(target.as_str()).is_some();
         exists.then_some(target)
     });
     let configurators: Vec<ZnodePath> = configurators.collect();
-    let wanted = rules_of(tree, configurators.iter().collect());
+    let wanted = derive_rules(tree, configurators.iter().collect());
 
-    let obsolete = written(tree).filter(|(path, _)| !wanted.contains_key(*path));
+    let obsolete = owned_files(tree).filter(|(path, _)| !wanted.contains_key(*path));
     let deletes =
         obsolete.map(|(path, _)| Op::Delete { path: path.clone(), version: version(tree, path) });
-    let write_op = |(path, rules)| write(tree, path, rules, version(tree, path));
+    let write_op = |(path, rules)| write_rules_op(tree, path, rules, version(tree, path));
     let ops = wanted.iter().filter_map(write_op).chain(deletes);
-    each_once(ops.take(EFFECTS_PER_LOOK_MAX).collect())
+    dedup_creates(ops.take(EFFECTS_PER_LOOK_MAX).collect())
 }
 
 /// Returns the ops that add the rules for `configurators` to the existing rules.
-pub(super) fn adding(tree: &Tree, configurators: Vec<&ZnodePath>) -> Vec<Op> {
-    let added = rules_of(tree, configurators).into_iter().filter_map(|(path, added)| {
-        let existing = tree.get(path.as_str()).and_then(|znode| read(znode.data()));
+pub(super) fn plan_additions(tree: &Tree, configurators: Vec<&ZnodePath>) -> Vec<Op> {
+    let added = derive_rules(tree, configurators).into_iter().filter_map(|(path, added)| {
+        let existing = tree.get(path.as_str()).and_then(|znode| decode_rules(znode.data()));
         let mut rules = existing.unwrap_or_default();
         for (rule, addresses) in added {
             rules.entry(rule).or_default().extend(addresses);
@@ -207,7 +210,7 @@ pub(super) fn adding(tree: &Tree, configurators: Vec<&ZnodePath>) -> Vec<Op> {
 
         // Concurrent drains may overwrite each other's rules. The leader's next run restores
         // whatever was lost.
-        write(tree, &path, &rules, None)
+        write_rules_op(tree, &path, &rules, None)
     });
     added.collect()
 }
@@ -219,15 +222,15 @@ fn version(tree: &Tree, path: &ZnodePath) -> Option<i32> {
 
 /// Returns the op that writes `rules` to `path`, conditional on `version`. Returns `None` if the
 /// znode already has these rules or belongs to another client, or if the rules are too large.
-fn write(
+fn write_rules_op(
     tree: &Tree,
     path: &ZnodePath,
     rules: &ConfiguratorRules,
     version: Option<i32>,
 ) -> Option<Op> {
-    let data = Some(Data::new(&to_data(rules))).filter(|data| data.len() <= DATA_BYTES_MAX)?;
+    let data = Some(Data::new(&encode_rules(rules))).filter(|data| data.len() <= DATA_BYTES_MAX)?;
     if let Some(existing) = tree.get(path.as_str()) {
-        if read(existing.data())? == *rules {
+        if decode_rules(existing.data())? == *rules {
             return None;
         }
         return Some(Op::SetData { path: path.clone(), data: Some(data), version });

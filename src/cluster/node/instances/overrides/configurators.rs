@@ -12,19 +12,20 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use roost_core::policy::Overrides;
 use roost_core::registry::{
-    Claim, Layouts, RULE_STATUS, addr, is_of_rule, mapped, namespaced, parameter,
+    Claim, Layouts, RULE_STATUS, addr, escape_parameter, is_reserved_parameter, namespaced,
+    parse_mapping,
 };
 use roost_core::tree::Tree;
 use roost_core::types::{ZnodePath, map_of};
 
 /// The characters that Java's `URLEncoder` escapes.
-const IN_URL: AsciiSet = NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'*').remove(b'_');
+const URL_ESCAPED: AsciiSet = NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'*').remove(b'_');
 /// The wildcard that matches any group or version.
 pub(super) const ANY: &str = "*";
 /// The priority of the rules for overrides. Dubbo's default priority is 0.
-const PRIORITY: u32 = 1_000_000;
+const OVERRIDE_PRIORITY: u32 = 1_000_000;
 const OUT_OF_SERVICE: &str = "out_of_service";
-const PRIORITY_OF_DRAIN: u32 = PRIORITY + 1;
+const DRAIN_PRIORITY: u32 = OVERRIDE_PRIORITY + 1;
 
 /// The providers that a rule selects, by rule list, address, group and version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +39,7 @@ struct RuleTarget {
 
 impl RuleTarget {
     /// Yields a target for each address in `claimed` that has a port.
-    fn of(list: &str, claimed: &Claim) -> impl Iterator<Item = RuleTarget> {
+    fn from_claim(list: &str, claimed: &Claim) -> impl Iterator<Item = RuleTarget> {
         let label = |key: &str| claimed.labels.get(key).cloned();
         let list = list.to_owned();
         let group = label("group");
@@ -64,14 +65,14 @@ struct Setting {
 
 /// The rule lists of the interfaces that each Dubbo application provides, keyed by namespace and
 /// then by application.
-pub(super) type Offered = HashMap<String, HashMap<String, Vec<String>>>;
+pub(super) type RuleListsByApplication = HashMap<String, HashMap<String, Vec<String>>>;
 
 /// Collects the overrides of Dubbo providers, and derives the configurator znodes for them.
 #[derive(Default)]
 pub(super) struct Configurators {
     /// The overrides of each provider, in increasing order of precedence.
     settings: BTreeMap<RuleTarget, Vec<Setting>>,
-    pub(super) offered: Offered,
+    pub(super) offered: RuleListsByApplication,
 }
 
 impl Configurators {
@@ -91,12 +92,12 @@ impl Configurators {
         is_drain: bool,
     ) {
         let (name, set_at) = by;
-        let (lists, is_application) = match list_of(path) {
+        let (lists, is_application) = match rule_list_path(path) {
             Some(list) => (vec![list], false),
-            None => (self.offered_with(tree, path, claimed), true),
+            None => (self.application_rule_lists(tree, path, claimed), true),
         };
 
-        for mut target in lists.iter().flat_map(|list| RuleTarget::of(list, claimed)) {
+        for mut target in lists.iter().flat_map(|list| RuleTarget::from_claim(list, claimed)) {
             if is_application {
                 // An application provides all versions and groups of the interface.
                 target.group = Some(ANY.to_owned());
@@ -107,15 +108,20 @@ impl Configurators {
             if settings.iter().any(|setting| setting.by == name) {
                 continue;
             }
-            let priority = if is_drain { PRIORITY_OF_DRAIN } else { PRIORITY };
-            let values = values(overrides);
+            let priority = if is_drain { DRAIN_PRIORITY } else { OVERRIDE_PRIORITY };
+            let values = url_parameters(overrides);
             settings.push(Setting { by: name.to_owned(), set_at, priority, values });
         }
     }
 
     /// Returns the rule lists of the interfaces that the instance at `path` provides, if it belongs
     /// to a Dubbo application.
-    fn offered_with(&mut self, tree: &Tree, path: &ZnodePath, claimed: &Claim) -> Vec<String> {
+    fn application_rule_lists(
+        &mut self,
+        tree: &Tree,
+        path: &ZnodePath,
+        claimed: &Claim,
+    ) -> Vec<String> {
         let is_application = claimed.labels.keys().any(|key| key.starts_with("dubbo."));
         let instances = path.parent_str().filter(|_| is_application);
         let Some(list) = instances.and_then(|parent| tree.layouts().list_at(parent)) else {
@@ -123,18 +129,18 @@ impl Configurators {
         };
 
         let offered = self.offered.entry(list.namespace.to_owned());
-        let offered = offered.or_insert_with(|| offered_in(tree, list.namespace));
+        let offered = offered.or_insert_with(|| rule_lists_by_application(tree, list.namespace));
         offered.get(&*list.service).cloned().unwrap_or_default()
     }
 
     /// Returns the configurator znodes that should exist, each with the name of its override and
     /// the time at which that was set.
-    pub(super) fn made(&self) -> BTreeMap<ZnodePath, (String, u64)> {
+    pub(super) fn desired_znodes(&self) -> BTreeMap<ZnodePath, (String, u64)> {
         let mut desired = BTreeMap::new();
         for (target, settings) in &self.settings {
             for (setting, values) in settings.iter().zip(effective_values(settings)) {
                 if !values.is_empty()
-                    && let Some(path) = path_of(target, setting, &values)
+                    && let Some(path) = rule_path(target, setting, &values)
                 {
                     desired.insert(path, (setting.by.clone(), setting.set_at));
                 }
@@ -145,16 +151,16 @@ impl Configurators {
 
     /// Returns whether any override applies to the provider that `configurator` selects. If not,
     /// the configurator is obsolete.
-    pub(super) fn concern(&self, configurator: &ZnodePath) -> bool {
+    pub(super) fn has_overrides_for(&self, configurator: &ZnodePath) -> bool {
         let list = configurator.parent_str().unwrap_or_default();
         let claimed = Layouts::default().read_claim(configurator.as_str(), None);
-        RuleTarget::of(list, &claimed).any(|target| self.settings.contains_key(&target))
+        RuleTarget::from_claim(list, &claimed).any(|target| self.settings.contains_key(&target))
     }
 }
 
 /// Returns the path of the rule list for the Dubbo provider at `path`, or `None` for any other
 /// instance.
-fn list_of(path: &ZnodePath) -> Option<String> {
+fn rule_list_path(path: &ZnodePath) -> Option<String> {
     let service =
         path.parent_str()?.strip_suffix("/providers").filter(|prefix| !prefix.is_empty())?;
     let is_url = percent_decode_str(path.name()).decode_utf8_lossy().contains("://");
@@ -165,14 +171,15 @@ fn list_of(path: &ZnodePath) -> Option<String> {
 
 /// Returns the rule lists of the interfaces that each application in `namespace` provides. This
 /// inverts Dubbo's mapping from interfaces to applications. Cost: O(interfaces).
-fn offered_in(tree: &Tree, namespace: &str) -> HashMap<String, Vec<String>> {
+fn rule_lists_by_application(tree: &Tree, namespace: &str) -> HashMap<String, Vec<String>> {
     let mappings = ZnodePath::parse("/dubbo/mapping");
     let mappings = mappings.and_then(|parent| namespaced(namespace, &parent));
     let mappings = mappings.ok().and_then(|parent| tree.get(parent.as_str()));
 
     let mut offered = HashMap::<String, Vec<String>>::new();
     for mapping in mappings.into_iter().flat_map(|parent| parent.children()) {
-        let applications = tree.get(mapping.as_str()).and_then(|znode| Some(mapped(znode.data()?)));
+        let applications =
+            tree.get(mapping.as_str()).and_then(|znode| Some(parse_mapping(znode.data()?)));
         let rules = format!("{}/configurators", mapping.as_str().replacen("/mapping/", "/", 1));
         for application in applications.into_iter().flatten() {
             offered.entry(application).or_default().push(rules.clone());
@@ -186,15 +193,15 @@ fn offered_in(tree: &Tree, namespace: &str) -> HashMap<String, Vec<String>> {
 pub(super) fn is_same_provider(path: &ZnodePath, other: &ZnodePath) -> bool {
     let target = |path: &ZnodePath| -> Option<Vec<RuleTarget>> {
         let claimed = Layouts::default().claim(path.as_str(), None)?;
-        Some(RuleTarget::of(&list_of(path)?, &claimed).collect())
+        Some(RuleTarget::from_claim(&rule_list_path(path)?, &claimed).collect())
     };
     path.parent_str() == other.parent_str()
         && target(path).is_some_and(|found| target(other) == Some(found))
 }
 
 /// Translates `overrides` into Dubbo URL parameters.
-fn values(overrides: &Overrides) -> BTreeMap<String, String> {
-    let labels = overrides.labels.iter().filter(|(key, _)| !is_of_rule(key));
+fn url_parameters(overrides: &Overrides) -> BTreeMap<String, String> {
+    let labels = overrides.labels.iter().filter(|(key, _)| !is_reserved_parameter(key));
     let mut values: BTreeMap<String, String> =
         map_of(labels.map(|(key, value)| (key.clone(), value.clone())));
 
@@ -244,7 +251,7 @@ fn effective_values(settings: &[Setting]) -> Vec<BTreeMap<String, String>> {
 }
 
 /// Returns the path of the znode that encodes a rule, or `None` if its name would be too long.
-fn path_of(
+fn rule_path(
     target: &RuleTarget,
     setting: &Setting,
     values: &BTreeMap<String, String>,
@@ -252,7 +259,7 @@ fn path_of(
     let mut query =
         format!("category=configurators&dynamic=false&enabled=true&priority={}", setting.priority);
     let mut append = |key: &str, value: &str| {
-        query.push_str(&format!("&{}={}", parameter(key), parameter(value)));
+        query.push_str(&format!("&{}={}", escape_parameter(key), escape_parameter(value)));
     };
     for (key, value) in values {
         append(key, value);
@@ -269,6 +276,6 @@ fn path_of(
     let interface = target.list.split('/').nth_back(1)?;
     let service = percent_decode_str(interface).decode_utf8_lossy();
     let url = format!("override://{address}/{service}?{query}");
-    let url = utf8_percent_encode(&url, &IN_URL);
+    let url = utf8_percent_encode(&url, &URL_ESCAPED);
     ZnodePath::parse(&format!("{}/{url}", target.list)).ok()
 }

@@ -30,7 +30,7 @@ use roost_core::types::{
 };
 
 use super::configurators::is_same_provider;
-use super::effects::{self, Whereabouts};
+use super::effects::{self, InstanceLocation};
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances};
 use crate::peer::CallKind;
@@ -42,11 +42,11 @@ const ATTEMPTS_MAX: usize = 6;
 /// A session can serve several runs of an application, so a later registration may be a restart.
 /// This limit does not apply to a lease, which belongs to one run.
 const REREGISTRATION_WINDOW_MS: u64 = 5_000;
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request to drain an instance.
 #[derive(Clone, Debug)]
-pub struct Leaving {
+pub struct DrainRequest {
     /// The path of the instance.
     pub path: ZnodePath,
     /// The client's session. A client may always drain its own instances.
@@ -63,7 +63,7 @@ pub struct Leaving {
 
 /// Identifies a drain in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Draining {
+pub struct ActiveDrain {
     /// The path of the instance.
     pub path: ZnodePath,
     /// The creation zxid of the instance, which distinguishes it from later registrations at the
@@ -97,7 +97,7 @@ impl NodeInstances<'_> {
     /// - `NoAuth` if the instance belongs to another session and the client may not drain it,
     /// - `Unimplemented` if consumers would have no way to see the drain before the instance is
     ///   removed.
-    pub async fn drain(self, leaving: &Leaving) -> Result<Result<Draining, Code>, Error> {
+    pub async fn drain(self, leaving: &DrainRequest) -> Result<Result<ActiveDrain, Code>, Error> {
         for _ in 0..ATTEMPTS_MAX {
             let tree = self.node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
             let (draining, op) = match plan(&tree, leaving, self.node.wall_ms()) {
@@ -110,7 +110,7 @@ impl NodeInstances<'_> {
             let request = Txn::new(leaving.session, authority, op);
             let response = self.node.submit(request).await?;
             match response.result {
-                Ok(_) => return Ok(Ok(Draining { zxid: response.zxid, ..draining })),
+                Ok(_) => return Ok(Ok(ActiveDrain { zxid: response.zxid, ..draining })),
                 // The znodes changed after planning, so plan again.
                 Err(failure)
                     if matches!(
@@ -126,18 +126,18 @@ impl NodeInstances<'_> {
     }
 
     /// Returns the drain of the instance at `path` in the local state, if there is one.
-    pub fn draining(self, path: &ZnodePath) -> Option<Draining> {
+    pub fn draining(self, path: &ZnodePath) -> Option<ActiveDrain> {
         let tree = self.node.local();
-        let (record, drain) = drain_of(&tree, path)?;
+        let (record, drain) = find_drain(&tree, path)?;
         let zxid = tree.get(record.as_str())?.stat().czxid;
-        Some(Draining { path: Drain::target_of(&record)?, czxid: Zxid(drain.czxid), zxid })
+        Some(ActiveDrain { path: Drain::target_path(&record)?, czxid: Zxid(drain.czxid), zxid })
     }
 
     /// Asks every member how many of its consumers have been notified. Costs one call per member.
-    pub async fn drain_progress(self, draining: &Draining) -> DrainProgress {
-        let local = Some(self.progress_here(draining));
+    pub async fn drain_progress(self, draining: &ActiveDrain) -> DrainProgress {
+        let local = Some(self.local_drain_progress(draining));
         let responses =
-            self.node.ask_members(CallKind::DrainProgress, draining, ASK_PATIENCE, local).await;
+            self.node.query_members(CallKind::DrainProgress, draining, QUERY_TIMEOUT, local).await;
 
         let mut total = DrainProgress::default();
         for (id, progress) in responses {
@@ -154,7 +154,7 @@ impl NodeInstances<'_> {
 
     /// Returns how many of this node's consumers have been notified of a drain and how many have
     /// not. Returns `None` if this node has not applied the drain or is not tracking it.
-    pub(crate) fn progress_here(self, draining: &Draining) -> Option<(u64, u64)> {
+    pub(crate) fn local_drain_progress(self, draining: &ActiveDrain) -> Option<(u64, u64)> {
         let mut subscribers = self.node.inner.applier.subscribers.lock();
         let subscribers = &mut *subscribers;
         let hub = &subscribers.hub;
@@ -176,13 +176,13 @@ pub fn may_drain(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
 ///
 /// A Dubbo provider may have moved to `path` after its drain started. Finding that drain costs
 /// O(drains).
-pub fn drain_of(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
+pub fn find_drain(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
     let read = |record: ZnodePath| {
         let drain = Drain::read(tree.get(record.as_str())?.data()?)?;
         Some((record, drain))
     };
 
-    if let Some((record, drain)) = Drain::note_of(path).ok().and_then(read) {
+    if let Some((record, drain)) = Drain::record_path(path).ok().and_then(read) {
         // An overdue drain is invisible unless the instance has registered again.
         if drain.is_overdue && !is_registered(tree, path, &drain) {
             return None;
@@ -197,10 +197,10 @@ pub fn drain_of(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
 
     let owner = tree.get(path.as_str())?.ephemeral_owner()?.to_string();
     let is_here = |(record, drain): &(ZnodePath, Drain)| {
-        let original_path = Drain::target_of(record).filter(|_| drain.session == owner);
-        let found =
-            original_path.map(|original_path| effects::whereabouts(tree, &original_path, drain));
-        matches!(found, Some(Whereabouts::At(current_path, _)) if current_path == *path)
+        let original_path = Drain::target_path(record).filter(|_| drain.session == owner);
+        let found = original_path
+            .map(|original_path| effects::locate_instance(tree, &original_path, drain));
+        matches!(found, Some(InstanceLocation::At(current_path, _)) if current_path == *path)
     };
     let mut records = tree.get(DRAINS)?.children().cloned().filter_map(read);
     records.find(is_here)
@@ -208,7 +208,7 @@ pub fn drain_of(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
 
 /// Validates a drain request, and returns the multi that starts the drain. The caller fills in the
 /// zxid of the returned handle.
-fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), Code> {
+fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrain, Op), Code> {
     let path = &leaving.path;
 
     // Do not reveal whether the znode exists to a client without permission.
@@ -232,7 +232,7 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     }
 
     let czxid = znode.stat().czxid;
-    let record = Drain::note_of(path).map_err(|_| Code::BadArguments)?;
+    let record = Drain::record_path(path).map_err(|_| Code::BadArguments)?;
     let drain = Drain {
         czxid: czxid.0,
         session: znode.ephemeral_owner().map_or(String::new(), |owner| owner.to_string()),
@@ -247,34 +247,35 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     let mode = CreateMode::Ttl(leaving.deadline_ms);
     // Replace an earlier drain that was recorded under another path, since its deadline no longer
     // applies.
-    let earlier = drain_of(tree, path).map(|(earlier, _)| earlier).filter(|other| *other != record);
+    let earlier =
+        find_drain(tree, path).map(|(earlier, _)| earlier).filter(|other| *other != record);
     ops.extend(earlier.map(|path| Op::Delete { path, version: None }));
     ops.extend(tree.replace_ops(&record, data, mode));
-    ops.extend(effects::of_drain(tree, path, &drain).ok_or(Code::Unimplemented)?);
+    ops.extend(effects::drain_ops(tree, path, &drain).ok_or(Code::Unimplemented)?);
 
-    let draining = Draining { path: path.clone(), czxid, zxid: Zxid(0) };
-    Ok((draining, Op::Multi(effects::each_once(ops))))
+    let draining = ActiveDrain { path: path.clone(), czxid, zxid: Zxid(0) };
+    Ok((draining, Op::Multi(effects::dedup_creates(ops))))
 }
 
 /// Returns whether the instance of a drain that started at `path` is still registered.
 fn is_registered(tree: &Tree, path: &ZnodePath, drain: &Drain) -> bool {
-    matches!(effects::whereabouts(tree, path, drain), Whereabouts::At(..))
+    matches!(effects::locate_instance(tree, path, drain), InstanceLocation::At(..))
 }
 
 /// Returns the target and the contents of a drain record.
-fn read_note(tree: &Tree, record: &ZnodePath) -> Option<(ZnodePath, Drain)> {
-    Some((Drain::target_of(record)?, Drain::read(tree.get(record.as_str())?.data()?)?))
+fn read_record(tree: &Tree, record: &ZnodePath) -> Option<(ZnodePath, Drain)> {
+    Some((Drain::target_path(record)?, Drain::read(tree.get(record.as_str())?.data()?)?))
 }
 
 /// Splits the `due` znodes into drain records and the rest. Returns the ops that handle the drains'
 /// deadlines, and the remaining paths.
-pub(crate) fn ends(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Vec<ZnodePath>) {
+pub(crate) fn split_due_drains(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Vec<ZnodePath>) {
     let mut ops = Vec::new();
     let mut others = Vec::new();
 
     for path in due {
-        match read_note(tree, &path) {
-            Some((target, drain)) => ops.push(at_deadline(tree, &path, &target, drain)),
+        match read_record(tree, &path) {
+            Some((target, drain)) => ops.push(deadline_op(tree, &path, &target, drain)),
             None => others.push(path),
         }
     }
@@ -282,13 +283,13 @@ pub(crate) fn ends(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Vec<ZnodePath>
 }
 
 /// Returns the op for a drain whose record is due.
-fn at_deadline(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain) -> Op {
+fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain) -> Op {
     // A client may set a new deadline before this op is applied. The new record would have the same
     // version, so check that it is still due instead.
     let mut ops = vec![Op::CheckDue { path: record.clone() }];
 
     let mut next_mode = None;
-    if let Whereabouts::At(path, znode) = effects::whereabouts(tree, target, &drain)
+    if let InstanceLocation::At(path, znode) = effects::locate_instance(tree, target, &drain)
         && tree.named_claim(&path, znode).is_some()
     {
         next_mode = overdue_lifetime(tree, &path, znode, &drain);
@@ -334,13 +335,13 @@ fn overdue_lifetime(
 }
 
 /// Yields the ops that delete overdue drains that are no longer needed. Their records have no TTL.
-pub(super) fn finished(tree: &Tree) -> impl Iterator<Item = Op> {
+pub(super) fn cleanup_ops(tree: &Tree) -> impl Iterator<Item = Op> {
     let records = tree.get(DRAINS).into_iter().flat_map(|parent| parent.children());
 
     records.filter_map(|record| {
         let znode =
             tree.get(record.as_str()).filter(|znode| znode.lifetime() == Lifetime::Persistent)?;
-        let (target, drain) = read_note(tree, record).filter(|(_, drain)| drain.is_overdue)?;
+        let (target, drain) = read_record(tree, record).filter(|(_, drain)| drain.is_overdue)?;
 
         let is_needed = if target.key().is_some() {
             drain.session.parse().is_ok_and(|lease| tree.session(lease).is_some())
@@ -371,8 +372,8 @@ mod tests {
     const PROVIDER: &str = "/services/web/providers/a";
     const CONNECTION: Owner = Owner { node: 1, generation: 1 };
 
-    fn leaving(deadline_ms: u64) -> Leaving {
-        Leaving {
+    fn drain_request(deadline_ms: u64) -> DrainRequest {
+        DrainRequest {
             path: path("/s/a"),
             session: SessionId::NONE,
             authority: vec![on_behalf()],
@@ -397,19 +398,19 @@ mod tests {
             apply(&mut tree, 0, create(znode, data)).unwrap();
         }
 
-        let (_, op) = plan(&tree, &leaving(1_000), 0).unwrap();
+        let (_, op) = plan(&tree, &drain_request(1_000), 0).unwrap();
         apply(&mut tree, 0, op).unwrap();
-        let (deadline_ops, others) = ends(&tree, tree.reapable(1_001, 0, 9));
+        let (deadline_ops, others) = split_due_drains(&tree, tree.reapable(1_001, 0, 9));
         assert_eq!((deadline_ops.len(), others.len()), (1, 0));
 
         // Extend the drain before the op for its first deadline is applied.
-        let (_, op) = plan(&tree, &leaving(5_000), 0).unwrap();
+        let (_, op) = plan(&tree, &drain_request(5_000), 0).unwrap();
         apply(&mut tree, 1_001, op).unwrap();
         let failure = apply(&mut tree, 1_002, deadline_ops[0].clone()).unwrap_err();
         assert_eq!((failure.code, failure.multi_index), (Code::BadVersion, Some(0)));
         assert!(tree.get("/s/a").is_some() && tree.reapable(6_001, 0, 9).is_empty());
 
-        let (deadline_ops, _) = ends(&tree, tree.reapable(6_002, 0, 9));
+        let (deadline_ops, _) = split_due_drains(&tree, tree.reapable(6_002, 0, 9));
         apply(&mut tree, 6_002, deadline_ops[0].clone()).unwrap();
         assert!(tree.get("/s/a").is_none());
         assert_eq!(tree.get(DRAINS).unwrap().num_children(), 0);
@@ -435,16 +436,17 @@ mod tests {
         register(&mut tree, session, instance, data);
 
         let (_, op) =
-            plan(&tree, &Leaving { path: instance.clone(), ..leaving(1_000) }, 0).unwrap();
+            plan(&tree, &DrainRequest { path: instance.clone(), ..drain_request(1_000) }, 0)
+                .unwrap();
         apply(&mut tree, 0, op).unwrap();
         pass_deadlines(&mut tree, 1_001);
 
-        assert!(tree.get(instance.as_str()).is_none() && drain_of(&tree, instance).is_none());
+        assert!(tree.get(instance.as_str()).is_none() && find_drain(&tree, instance).is_none());
         (tree, session)
     }
 
     fn pass_deadlines(tree: &mut Tree, cluster_ms: u64) {
-        for op in ends(tree, tree.reapable(cluster_ms, u64::MAX, 9)).0 {
+        for op in split_due_drains(tree, tree.reapable(cluster_ms, u64::MAX, 9)).0 {
             apply(tree, cluster_ms, op).unwrap();
         }
         for op in effects::plan(tree) {
@@ -467,7 +469,7 @@ mod tests {
             register(&mut tree, session, &instance, data);
             pass_deadlines(&mut tree, 3_600_000);
             assert_eq!(tree.patched(&instance).shown["/status"], "draining", "{at}");
-            assert!(drain_of(&tree, &instance).is_some());
+            assert!(find_drain(&tree, &instance).is_some());
 
             apply(&mut tree, 0, Op::CloseSession { session, unless_moved_from: None }).unwrap();
             pass_deadlines(&mut tree, 3_600_000);
@@ -479,10 +481,10 @@ mod tests {
     async fn drain_progress_is_unknown_after_a_snapshot_install() {
         let node = Node::in_memory().await;
         for (znode, data) in [("/s", ""), ("/s/a", INSTANCE)] {
-            node.done(SessionId::NONE, create(znode, data)).await;
+            node.submit_ok(SessionId::NONE, create(znode, data)).await;
         }
 
-        let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+        let draining = node.instances().drain(&drain_request(600_000)).await.unwrap().unwrap();
         assert_eq!(node.instances().drain_progress(&draining).await, DrainProgress::default());
 
         let index = node.inner.applier.progress().borrow_and_update().index;

@@ -28,15 +28,15 @@ use serde_json::Value;
 
 use roost_core::codec;
 use roost_core::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
-use roost_core::policy::{Kind, Mode, Overrides, path_of};
-use roost_core::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, put_at};
+use roost_core::policy::{Kind, Mode, Overrides, policy_path};
+use roost_core::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, set_at_pointer};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 
 use super::config_center;
-use super::configurators::{Configurators, Offered, is_same_provider};
+use super::configurators::{Configurators, RuleListsByApplication, is_same_provider};
 use super::drain;
-use super::selected::{Selected, claimed, overrides, selected, set_at};
+use super::selected::{Selected, overridable_claim, select_instances, set_at, sorted_overrides};
 
 /// Values to set, keyed by JSON pointer.
 type Patch = BTreeMap<String, Value>;
@@ -47,7 +47,7 @@ type PatchPlanner = fn(&Tree, &ZnodePath, &Patch, &BTreeMap<String, String>) -> 
 
 /// The state that the overrides and drains call for.
 #[derive(Default)]
-struct WantedValues {
+struct DesiredState {
     /// The patch for each instance, and the name of the override behind each value.
     patches: BTreeMap<ZnodePath, (Patch, BTreeMap<String, String>)>,
     configurators: Configurators,
@@ -77,27 +77,29 @@ pub fn preview(tree: &Tree) -> Vec<Op> {
 }
 
 fn plan_with(tree: &Tree, patch_op: PatchPlanner) -> Vec<Op> {
-    let wanted = wanted(tree);
-    let desired = wanted.configurators.made();
-    let creations = desired.iter().filter_map(|(path, by)| make_op(tree, path, by));
+    let wanted = desired_state(tree);
+    let desired = wanted.configurators.desired_znodes();
+    let creations = desired.iter().filter_map(|(path, by)| create_configurator_op(tree, path, by));
 
     // Remove obsolete effects last, so that clients always see either the old effect or the new
     // one.
-    let removals = notes(tree).filter_map(|(path, target, effect)| match effect {
+    let removals = effect_records(tree).filter_map(|(path, target, effect)| match effect {
         Effect::Patched(_) if wanted.patches.contains_key(&target) => None,
         Effect::Patched(_) => patch_op(tree, &target, &Patch::new(), &BTreeMap::new()),
         Effect::Made { .. } if desired.contains_key(&target) => None,
-        Effect::Made { .. } if wanted.configurators.concern(&target) => {
-            Some(gone(tree, [path, &target]))
+        Effect::Made { .. } if wanted.configurators.has_overrides_for(&target) => {
+            Some(delete_existing(tree, [path, &target]))
         }
-        Effect::Made { policy, set_at } => unmake_op(tree, path, &target, &policy, set_at),
+        Effect::Made { policy, set_at } => {
+            delete_configurator_op(tree, path, &target, &policy, set_at)
+        }
     });
 
     let ops = wanted
         .patch_ops(tree, patch_op)
         .chain(creations)
         .chain(removals)
-        .chain(drain::finished(tree));
+        .chain(drain::cleanup_ops(tree));
     ops.take(EFFECTS_PER_LOOK_MAX).collect()
 }
 
@@ -114,9 +116,9 @@ pub(crate) struct Observed {
 /// Returns the changes that each override in `observe` mode would make on its own. Costs the same
 /// as [`plan`].
 pub(crate) fn observed(tree: &Tree) -> BTreeSet<Observed> {
-    let mut offered = Offered::new();
+    let mut offered = RuleListsByApplication::new();
     let would_change = |selection: &Selected<'_>| {
-        let mut wanted = WantedValues::default();
+        let mut wanted = DesiredState::default();
         // Share the cache of application interfaces, so that they are not read again for each
         // instance.
         wanted.configurators.offered = std::mem::take(&mut offered);
@@ -125,7 +127,7 @@ pub(crate) fn observed(tree: &Tree) -> BTreeSet<Observed> {
         !wanted.patches.is_empty() || !wanted.configurators.is_empty()
     };
 
-    let observed = selected(tree, Mode::Observe).into_iter().filter(would_change);
+    let observed = select_instances(tree, Mode::Observe).into_iter().filter(would_change);
     let observed = observed.map(|Selected { by: (policy, set_at), path, znode, .. }| Observed {
         policy: policy.to_owned(),
         set_at,
@@ -136,22 +138,22 @@ pub(crate) fn observed(tree: &Tree) -> BTreeSet<Observed> {
 }
 
 /// Collects the effects of all enforced overrides, followed by those of all drains.
-fn wanted(tree: &Tree) -> WantedValues {
-    let mut wanted = WantedValues::default();
-    for selection in selected(tree, Mode::Enforce) {
+fn desired_state(tree: &Tree) -> DesiredState {
+    let mut wanted = DesiredState::default();
+    for selection in select_instances(tree, Mode::Enforce) {
         wanted.add(tree, &selection, false);
     }
 
     for record in tree.get(DRAINS).into_iter().flat_map(|parent| parent.children()) {
         let drain = tree.get(record.as_str()).and_then(|record| Drain::read(record.data()?));
-        if let Some((drain, path)) = drain.zip(Drain::target_of(record)) {
+        if let Some((drain, path)) = drain.zip(Drain::target_path(record)) {
             wanted.add_drain(tree, &path, &drain);
         }
     }
     wanted
 }
 
-impl WantedValues {
+impl DesiredState {
     /// Adds an override of one instance. It takes precedence over those added earlier.
     fn add(&mut self, tree: &Tree, selection: &Selected<'_>, is_drain: bool) {
         let Selected { path, znode, claimed, overrides, by } = selection;
@@ -176,23 +178,23 @@ impl WantedValues {
         let name = drain.name();
         let by = (name.as_str(), 0);
 
-        match whereabouts(tree, path, drain) {
-            Whereabouts::At(path, znode) => {
-                let Some(claimed) = claimed(tree, &path, znode) else { return };
+        match locate_instance(tree, path, drain) {
+            InstanceLocation::At(path, znode) => {
+                let Some(claimed) = overridable_claim(tree, &path, znode) else { return };
                 let selection = Selected { path: &path, znode, claimed, overrides: &overrides, by };
                 self.add(tree, &selection, true);
             }
-            Whereabouts::Away => {
+            InstanceLocation::Away => {
                 let Some(claimed) = tree.layouts().claim(path.as_str(), None) else { return };
                 self.configurators.add(tree, path, &claimed, &overrides, by, true);
             }
-            Whereabouts::Left => {}
+            InstanceLocation::Left => {}
         }
     }
 }
 
 /// Where the instance of a drain is now.
-pub(crate) enum Whereabouts<'a> {
+pub(crate) enum InstanceLocation<'a> {
     /// The instance is registered at this path.
     At(ZnodePath, &'a Znode),
     /// A Dubbo provider that has removed its registration, and may be about to create another one.
@@ -206,45 +208,50 @@ pub(crate) enum Whereabouts<'a> {
 ///
 /// A Dubbo provider may have a different URL by now. In that case, it is the registration with the
 /// same session, address, group and version.
-pub(crate) fn whereabouts<'a>(tree: &'a Tree, path: &ZnodePath, drain: &Drain) -> Whereabouts<'a> {
+pub(crate) fn locate_instance<'a>(
+    tree: &'a Tree,
+    path: &ZnodePath,
+    drain: &Drain,
+) -> InstanceLocation<'a> {
     let existing = tree.get(path.as_str());
     if let Some(znode) = existing
         && drain.applies_to(path, znode.stat().czxid, znode.ephemeral_owner())
     {
-        return Whereabouts::At(path.clone(), znode);
+        return InstanceLocation::At(path.clone(), znode);
     }
 
     let session = drain.session.parse::<SessionId>().ok();
     let session = session.filter(|session| tree.session(*session).is_some());
     // Only Dubbo providers change their path.
     let Some(session) = session.filter(|_| is_same_provider(path, path)) else {
-        return Whereabouts::Left;
+        return InstanceLocation::Left;
     };
 
     let mut candidates = tree.ephemerals(session).filter(|other| is_same_provider(path, other));
     match candidates.find_map(|other| Some((other.clone(), tree.get(other.as_str())?))) {
-        Some((path, znode)) => Whereabouts::At(path, znode),
+        Some((path, znode)) => InstanceLocation::At(path, znode),
         // A different process has registered at the path.
-        None if existing.is_some() => Whereabouts::Left,
-        None => Whereabouts::Away,
+        None if existing.is_some() => InstanceLocation::Left,
+        None => InstanceLocation::Away,
     }
 }
 
 /// Returns the ops that make a drain visible to consumers, or `None` if the instance offers no way
 /// to do so.
-pub(crate) fn of_drain(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<Vec<Op>> {
-    let mut wanted = WantedValues::default();
+pub(crate) fn drain_ops(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<Vec<Op>> {
+    let mut wanted = DesiredState::default();
     wanted.add_drain(tree, path, drain);
-    if wanted.patches.is_empty() && wanted.configurators.made().is_empty() {
+    if wanted.patches.is_empty() && wanted.configurators.desired_znodes().is_empty() {
         return None;
     }
 
     // Apply the drain on top of the overrides that already select the instance.
-    let mut wanted = WantedValues::default();
-    let instance =
-        tree.get(path.as_str()).and_then(|found| Some((found, claimed(tree, path, found)?)));
+    let mut wanted = DesiredState::default();
+    let instance = tree
+        .get(path.as_str())
+        .and_then(|found| Some((found, overridable_claim(tree, path, found)?)));
     if let Some((znode, claimed)) = instance {
-        for (name, policy, overrides) in overrides(tree, Mode::Enforce) {
+        for (name, policy, overrides) in sorted_overrides(tree, Mode::Enforce) {
             if policy.pattern.matches(path.as_str())
                 && overrides.target.selects(path.as_str(), &claimed)
             {
@@ -257,12 +264,12 @@ pub(crate) fn of_drain(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<V
     wanted.add_drain(tree, path, drain);
 
     // Create only the drain's own configurators. The next run corrects those of the overrides.
-    let mut desired = wanted.configurators.made();
+    let mut desired = wanted.configurators.desired_znodes();
     desired.retain(|_, (by, _)| *by == drain.name());
-    let creations = desired.iter().filter_map(|(path, by)| make_op(tree, path, by));
+    let creations = desired.iter().filter_map(|(path, by)| create_configurator_op(tree, path, by));
 
     // If the rules are too large for this transaction, the leader writes them a moment later.
-    let mut config_center_ops = config_center::adding(tree, desired.keys().collect());
+    let mut config_center_ops = config_center::plan_additions(tree, desired.keys().collect());
     if config_center_ops.iter().map(|op| codec::encode(op).len()).sum::<usize>()
         > DRAIN_RULES_BYTES_MAX
     {
@@ -281,11 +288,11 @@ pub(crate) fn of_drain(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<V
                 op => vec![op],
             },
         );
-    Some(each_once(ops.collect()))
+    Some(dedup_creates(ops.collect()))
 }
 
 /// Removes ops that would create a parent that an earlier op already creates.
-pub(crate) fn each_once(ops: Vec<Op>) -> Vec<Op> {
+pub(crate) fn dedup_creates(ops: Vec<Op>) -> Vec<Op> {
     let mut created = HashSet::new();
     let mut is_new = |op: &Op| match op {
         Op::Create { parent, name, .. } => created.insert((parent.clone(), name.clone())),
@@ -328,7 +335,7 @@ fn patch_writes(
     wanted: &Patch,
     by: &BTreeMap<String, String>,
 ) -> Option<Op> {
-    let record_path = Effect::note_of(target).ok()?;
+    let record_path = Effect::record_path(target).ok()?;
     let record = tree.get(record_path.as_str());
     let (Some(instance), Some(mut json)) = (tree.get(target.as_str()), tree.registered(target))
     else {
@@ -339,7 +346,7 @@ fn patch_writes(
     let mut before = Patch::new();
     for (pointer, value) in wanted {
         before.insert(pointer.clone(), json.pointer(pointer).cloned().unwrap_or_default());
-        put_at(&mut json, pointer, value.clone());
+        set_at_pointer(&mut json, pointer, value.clone());
     }
 
     // Update the effect record.
@@ -373,12 +380,12 @@ fn patch_writes(
 
 /// Returns the op that creates the configurator `target` along with its effect record, or `None` if
 /// it already exists.
-fn make_op(tree: &Tree, target: &ZnodePath, by: &(String, u64)) -> Option<Op> {
+fn create_configurator_op(tree: &Tree, target: &ZnodePath, by: &(String, u64)) -> Option<Op> {
     if tree.get(target.as_str()).is_some() {
         return None;
     }
 
-    let record = Effect::note_of(target).ok()?;
+    let record = Effect::record_path(target).ok()?;
     let effect = Effect::Made { policy: by.0.clone(), set_at: by.1 };
     let mut ops = tree.put_ops(&record, Data::new(&effect.to_data()));
     ops.extend(tree.create_ops(target, None, CreateMode::Persistent));
@@ -387,7 +394,7 @@ fn make_op(tree: &Tree, target: &ZnodePath, by: &(String, u64)) -> Option<Op> {
 
 /// Returns the op that deletes a configurator that no override needs any more. Returns `None` if
 /// its override is still in force and the provider is merely away.
-fn unmake_op(
+fn delete_configurator_op(
     tree: &Tree,
     record: &ZnodePath,
     target: &ZnodePath,
@@ -398,25 +405,25 @@ fn unmake_op(
         .policies()
         .get(Kind::Overrides, policy)
         .is_some_and(|current| current.mode == Mode::Enforce);
-    let znode = tree.get(&path_of(Kind::Overrides, policy));
+    let znode = tree.get(&policy_path(Kind::Overrides, policy));
     if is_enforced && znode.is_some_and(|znode| znode.stat().mzxid.0 == set_at) {
         return None;
     }
-    Some(gone(tree, [record, target]))
+    Some(delete_existing(tree, [record, target]))
 }
 
 /// Returns the op that deletes whichever of `paths` exist.
-fn gone(tree: &Tree, paths: [&ZnodePath; 2]) -> Op {
+fn delete_existing(tree: &Tree, paths: [&ZnodePath; 2]) -> Op {
     let existing = paths.into_iter().filter(|path| tree.get(path.as_str()).is_some());
     Op::Multi(existing.map(|path| Op::Delete { path: path.clone(), version: None }).collect())
 }
 
 /// Yields each effect record as its own path, the path of its target, and the effect.
-pub(crate) fn notes(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ZnodePath, Effect)> {
+pub(crate) fn effect_records(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ZnodePath, Effect)> {
     let records = tree.get(EFFECTS).into_iter().flat_map(|parent| parent.children());
     records.filter_map(|path| {
         let effect = Effect::read(tree.get(path.as_str())?.data()?)?;
-        Some((path, Effect::target_of(path)?, effect))
+        Some((path, Effect::target_path(path)?, effect))
     })
 }
 

@@ -36,7 +36,7 @@ use crate::node::writing::propose::{confirmed_term, leading_term, propose_as_sup
 const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a run, as a multiple of the run's duration. This limits planning to a tenth of a
 /// core, even in the largest cluster.
-const EFFECTS_REST: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 
 /// Chooses the pause between two runs from the time that planning takes.
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl PlanningPace {
         let typical = took.min(self.previous);
         self.previous = took;
 
-        EFFECTS_INTERVAL.max(typical * EFFECTS_REST)
+        EFFECTS_INTERVAL.max(typical * PAUSE_FACTOR)
     }
 }
 
@@ -95,7 +95,12 @@ pub(crate) async fn run(node: Node) {
         for observation in now_observed.difference(&observed) {
             let action = ("override", observation.path.as_str());
             let reason = "the override would change this instance".to_owned();
-            node.access().note_observed(SessionId::NONE, action, &observation.policy, reason);
+            node.access().record_observed_denial(
+                SessionId::NONE,
+                action,
+                &observation.policy,
+                reason,
+            );
         }
         observed = now_observed;
 
@@ -110,14 +115,14 @@ pub(crate) async fn run(node: Node) {
 #[cfg(test)]
 mod tests {
     use roost_core::identity::superuser;
-    use roost_core::policy::{Kind, path_of};
+    use roost_core::policy::{Kind, policy_path};
     use roost_core::types::{Op, Reply, ZnodePath};
 
     use super::*;
     use crate::node::Request;
     use crate::node::testing::create;
 
-    async fn done(node: &Node, op: Op) -> Reply {
+    async fn submit_as_super(node: &Node, op: Op) -> Reply {
         let request = Request::new(SessionId::NONE, vec![superuser()], op);
         node.submit(request).await.unwrap().result.unwrap()
     }
@@ -141,20 +146,20 @@ mod tests {
         let folders = ["/i", "/roost", "/roost/policies", "/roost/policies/overrides"];
         let mut ops: Vec<Op> = folders.map(|path| create(path, "")).into();
         ops.extend((0..2_000).map(|n| create(&format!("/i/{n}"), instance)));
-        let overrides = (0..40).map(|n| path_of(Kind::Overrides, &format!("o{n}")));
+        let overrides = (0..40).map(|n| policy_path(Kind::Overrides, &format!("o{n}")));
         ops.extend(overrides.map(|path| create(&path, overriding)));
         for ops in ops.chunks(500) {
-            done(&node, Op::Multi(ops.to_vec())).await;
+            submit_as_super(&node, Op::Multi(ops.to_vec())).await;
         }
 
         let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
-        let Reply::Session { session, .. } = done(&node, open).await else { panic!() };
+        let Reply::Session { session, .. } = submit_as_super(&node, open).await else { panic!() };
 
         // Each write triggers another planning run.
         let expiry = async {
             while node.local().session(session).is_some() {
                 let path = ZnodePath::parse("/i").unwrap();
-                done(&node, Op::SetData { path, data: None, version: None }).await;
+                submit_as_super(&node, Op::SetData { path, data: None, version: None }).await;
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

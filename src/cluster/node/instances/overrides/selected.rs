@@ -5,7 +5,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use roost_core::limits::OVERRIDDEN_SEEN_MAX;
-use roost_core::policy::{Kind, Mode, Overrides, Policies, Policy, Target, Terms, path_of, tops};
+use roost_core::policy::{
+    Kind, Mode, Overrides, Policies, Policy, PolicySpec, Target, covering_roots, policy_path,
+};
 use roost_core::registry::Claim;
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::ZnodePath;
@@ -38,7 +40,7 @@ struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     fn new(tree: &'a Tree, mode: Mode) -> Candidates<'a> {
-        let all = overrides(tree, mode);
+        let all = sorted_overrides(tree, mode);
         let mut index = tree.policies().clone();
         let (mut single, mut others) = (HashMap::<_, Vec<usize>>::new(), HashMap::new());
 
@@ -58,12 +60,12 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns whether any override might select the znode at `path`.
-    fn concern(&self, path: &str) -> bool {
+    fn may_match(&self, path: &str) -> bool {
         !self.single.is_empty() || self.index.matching(Kind::Overrides, path).next().is_some()
     }
 
     /// Returns the indexes of the overrides that might select the instance at `path`.
-    fn of(&self, path: &str, claimed: &Claim) -> BTreeSet<usize> {
+    fn matching(&self, path: &str, claimed: &Claim) -> BTreeSet<usize> {
         let name = path.rsplit('/').next().unwrap_or(path);
         let address =
             |(host, port): &(String, Option<u16>)| Some(format!("{host}:{}", (*port)?).into());
@@ -77,23 +79,23 @@ impl<'a> Candidates<'a> {
 
 /// Returns the instances that the overrides in `mode` select, in increasing order of precedence.
 /// Each znode is read only once.
-pub(super) fn selected(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
+pub(super) fn select_instances(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
     let candidates = Candidates::new(tree, mode);
-    let tops = tops(candidates.all.iter().map(|(_, policy, _)| &policy.pattern));
+    let tops = covering_roots(candidates.all.iter().map(|(_, policy, _)| &policy.pattern));
     let znodes = tops.into_iter().flat_map(|top| tree.subtree(top)).take(OVERRIDDEN_SEEN_MAX);
 
     let mut found = Vec::new();
     for (path, znode) in znodes {
-        if !candidates.concern(path.as_str()) {
+        if !candidates.may_match(path.as_str()) {
             continue;
         }
-        let Some(claimed) = claimed(tree, path, znode) else { continue };
+        let Some(claimed) = overridable_claim(tree, path, znode) else { continue };
         let is_confirmed = tree.is_instance(path, znode);
 
-        for rank in candidates.of(path.as_str(), &claimed) {
+        for rank in candidates.matching(path.as_str(), &claimed) {
             let (name, policy, overrides) = candidates.all[rank];
             if policy.pattern.matches(path.as_str())
-                && (is_confirmed || policy.pattern.names_folder())
+                && (is_confirmed || policy.pattern.has_literal_prefix())
                 && overrides.target.selects(path.as_str(), &claimed)
             {
                 let claimed = claimed.clone();
@@ -116,7 +118,7 @@ impl NodeInstances<'_> {
         policy: &Policy,
         is_visible: impl Fn(&Tree, &str) -> bool,
     ) -> Vec<ZnodePath> {
-        let Terms::Overrides(overrides) = &policy.terms else { return Vec::new() };
+        let PolicySpec::Overrides(overrides) = &policy.terms else { return Vec::new() };
         let tree = self.node.local();
 
         let znodes = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
@@ -131,14 +133,20 @@ impl NodeInstances<'_> {
 }
 
 /// Returns the addresses and labels of a znode that an override or a drain may change.
-pub(super) fn claimed(tree: &Tree, path: &ZnodePath, znode: &Znode) -> Option<Arc<Claim>> {
+pub(super) fn overridable_claim(
+    tree: &Tree,
+    path: &ZnodePath,
+    znode: &Znode,
+) -> Option<Arc<Claim>> {
     tree.named_claim(path, znode).map(Arc::new)
 }
 
 /// Returns the overrides in `mode`, in increasing order of precedence.
-pub(super) fn overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrides)> {
+pub(super) fn sorted_overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrides)> {
     let overrides = tree.policies().iter().filter_map(|(_, (name, policy))| match &policy.terms {
-        Terms::Overrides(overrides) if policy.mode == mode => Some((&**name, policy, overrides)),
+        PolicySpec::Overrides(overrides) if policy.mode == mode => {
+            Some((&**name, policy, overrides))
+        }
         _ => None,
     });
     let mut overrides: Vec<_> = overrides.collect();
@@ -148,7 +156,7 @@ pub(super) fn overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrid
 
 /// Returns the zxid at which the override `name` was last set.
 pub(super) fn set_at(tree: &Tree, name: &str) -> u64 {
-    tree.get(&path_of(Kind::Overrides, name)).map_or(0, |znode| znode.stat().mzxid.0)
+    tree.get(&policy_path(Kind::Overrides, name)).map_or(0, |znode| znode.stat().mzxid.0)
 }
 
 #[cfg(test)]
@@ -173,7 +181,7 @@ mod tests {
             put(
                 &mut tree,
                 SessionId::NONE,
-                &path_of(Kind::Overrides, &n.to_string()),
+                &policy_path(Kind::Overrides, &n.to_string()),
                 &policy.to_string(),
             );
         }
@@ -181,12 +189,12 @@ mod tests {
         let candidates = Candidates::new(&tree, Mode::Enforce);
         let list = tree.get("/services/web/providers").unwrap();
         let compared = list.children().map(|path| {
-            let claimed = claimed(&tree, path, tree.get(path.as_str()).unwrap()).unwrap();
-            candidates.of(path.as_str(), &claimed).len()
+            let claimed = overridable_claim(&tree, path, tree.get(path.as_str()).unwrap()).unwrap();
+            candidates.matching(path.as_str(), &claimed).len()
         });
         assert_eq!(compared.sum::<usize>(), INSTANCES);
 
-        let selected = selected(&tree, Mode::Enforce);
+        let selected = select_instances(&tree, Mode::Enforce);
         assert_eq!(selected.len(), INSTANCES);
         assert!(selected.iter().all(|selection| selection.path.name() == selection.by.0));
     }

@@ -12,14 +12,14 @@ use crate::node::testing::{create, path, put, with_session};
 use crate::peer;
 
 /// A tree that reports its transactions to journals.
-struct Bed {
+struct Fixture {
     tree: Tree,
     seq: u64,
 }
 
-impl Bed {
-    fn new() -> Bed {
-        Bed { tree: Tree::new(), seq: 0 }
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { tree: Tree::new(), seq: 0 }
     }
 
     fn apply(&mut self, audits: &[&Journal], op: Op) {
@@ -32,13 +32,13 @@ impl Bed {
 
         let change = AppliedChange::new(&self.tree, &txn, &applied);
         for audit in audits {
-            audit.note(&change, Default::default);
+            audit.record(&change, Default::default);
         }
     }
 }
 
 /// Returns a journal for node 1 of `cluster`.
-fn audit(cluster: ClusterId, file: Option<Writer>) -> Journal {
+fn new_journal(cluster: ClusterId, file: Option<Writer>) -> Journal {
     Journal::new(peer::NodeIdentity::new(1, cluster, peer::Secret::new(b"a secret of tests")), file)
 }
 
@@ -47,7 +47,7 @@ fn file(dir: &Path, bytes_max: u64) -> AuditFile {
 }
 
 /// Returns the `path` field of each line in an audit file.
-fn written(path: PathBuf) -> Vec<String> {
+fn logged_paths(path: PathBuf) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap();
     let line = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap();
     text.lines().map(|text| line(text)["path"].as_str().unwrap().to_owned()).collect()
@@ -55,8 +55,8 @@ fn written(path: PathBuf) -> Vec<String> {
 
 #[test]
 fn line_names_the_client_without_its_secrets() {
-    let audit = audit(7, None);
-    let mut fixture = Bed::new();
+    let audit = new_journal(7, None);
+    let mut fixture = Fixture::new();
     fixture.apply(
         &[&audit],
         Op::Multi(vec![create("/roost", ""), create("/roost/a", "{\"reason\":\"r\"}")]),
@@ -73,8 +73,8 @@ fn line_names_the_client_without_its_secrets() {
 
 #[test]
 fn line_for_a_user_or_grant_omits_secrets() {
-    let audit = audit(7, None);
-    let mut fixture = Bed::new();
+    let audit = new_journal(7, None);
+    let mut fixture = Fixture::new();
     let parents = ["/roost", "/roost/access", "/roost/access/users", "/roost/access/grants"];
     fixture.apply(&[], Op::Multi(parents.map(|path| create(path, "")).into()));
 
@@ -94,8 +94,8 @@ fn line_for_a_user_or_grant_omits_secrets() {
 
 #[test]
 fn denials_neither_evict_changes_nor_flood_the_file() {
-    let audit = audit(7, None);
-    let mut fixture = Bed::new();
+    let audit = new_journal(7, None);
+    let mut fixture = Fixture::new();
     fixture.apply(&[&audit], create("/roost", ""));
     fixture.apply(&[&audit], create("/roost/a", ""));
 
@@ -103,7 +103,7 @@ fn denials_neither_evict_changes_nor_flood_the_file() {
     for second in 0..100 {
         for _ in 0..AUDIT_DENIALS_PER_S_MAX + 1 {
             let at = (Zxid(1), second * 1_000);
-            audit.denied(at, (SessionId::NONE, &[]), ("write", "/p"), &denial);
+            audit.record_denial(at, (SessionId::NONE, &[]), ("write", "/p"), &denial);
         }
     }
 
@@ -119,8 +119,8 @@ fn denials_neither_evict_changes_nor_flood_the_file() {
 
 #[test]
 fn loss_records_do_not_evict_operator_actions() {
-    let audit = audit(7, None);
-    let mut fixture = Bed::new();
+    let audit = new_journal(7, None);
+    let mut fixture = Fixture::new();
     for folder in ["/roost", "/roost/drains", "/roost/losses"] {
         fixture.apply(&[&audit], create(folder, ""));
     }
@@ -137,8 +137,8 @@ fn loss_records_do_not_evict_operator_actions() {
 
 #[test]
 fn deletions_of_unowned_znodes_get_one_line_per_transaction() {
-    let audit = audit(7, None);
-    let mut fixture = Bed::new();
+    let audit = new_journal(7, None);
+    let mut fixture = Fixture::new();
     let delete = |znode: &str| Op::Delete { path: path(znode), version: None };
     for znode in ["/config", "/config/db", "/config/job-0000000001"] {
         fixture.apply(&[&audit], create(znode, ""));
@@ -163,8 +163,8 @@ fn deregistration_names_the_client_even_if_it_may_be_the_provider() {
     let (mut tree, session) = with_session();
     let instance = "/services/web/providers/a";
     put(&mut tree, session, instance, r#"{"host":"10.0.0.1","port":1}"#);
-    let audit = audit(7, None);
-    let mut fixture = Bed { tree, seq: 0 };
+    let audit = new_journal(7, None);
+    let mut fixture = Fixture { tree, seq: 0 };
 
     // This is how Eureka, Consul and Nacos clients deregister.
     fixture.apply(&[&audit], Op::CloseSession { session, unless_moved_from: None });
@@ -175,7 +175,7 @@ fn deregistration_names_the_client_even_if_it_may_be_the_provider() {
         ("leave", instance, "digest:ann")
     );
 
-    let records = audit.kept.lock();
+    let records = audit.records.lock();
     let entry = records.history.latest_first().next().unwrap();
     assert_eq!((entry.what.name(), entry.by.as_deref()), ("left", Some("digest:ann")));
 }
@@ -183,15 +183,15 @@ fn deregistration_names_the_client_even_if_it_may_be_the_provider() {
 #[test]
 fn replaying_the_log_continues_the_file_without_duplicates() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || audit(7, Some(Writer::start(file(dir.path(), 1 << 20)).unwrap()));
-    let in_memory = audit(7, None);
+    let open = || new_journal(7, Some(Writer::start(file(dir.path(), 1 << 20)).unwrap()));
+    let in_memory = new_journal(7, None);
     let mut expected = Vec::new();
 
     // Each start replays all earlier transactions, and adds a new one with two lines.
     for starts in 1..=3 {
         let audit = open();
-        let mut fixture = Bed::new();
-        audit.restored(Zxid(0), 0);
+        let mut fixture = Fixture::new();
+        audit.on_snapshot(Zxid(0), 0);
         fixture.apply(&[&audit, &in_memory], create("/roost", ""));
         for round in 0..starts {
             let a = format!("/roost/a{round}");
@@ -203,7 +203,7 @@ fn replaying_the_log_continues_the_file_without_duplicates() {
         }
 
         audit.close();
-        assert_eq!(written(dir.path().join("audit.log")), expected, "start {starts}");
+        assert_eq!(logged_paths(dir.path().join("audit.log")), expected, "start {starts}");
         if starts == 2 {
             // Simulate a power failure that loses the last line.
             let path = dir.path().join("audit.log");
@@ -219,8 +219,8 @@ fn lines_of_an_earlier_cluster_do_not_suppress_those_of_a_new_one() {
     let dir = tempfile::tempdir().unwrap();
     let run = |cluster, changes: u64| {
         let file = Writer::start(file(dir.path(), 1 << 20)).unwrap();
-        let audit = audit(cluster, Some(file));
-        let mut fixture = Bed::new();
+        let audit = new_journal(cluster, Some(file));
+        let mut fixture = Fixture::new();
         fixture.apply(&[&audit], create("/roost", ""));
         for change in 0..changes {
             fixture.apply(&[&audit], create(&format!("/roost/{cluster}-{change}"), ""));
@@ -235,14 +235,14 @@ fn lines_of_an_earlier_cluster_do_not_suppress_those_of_a_new_one() {
 
     let expected: Vec<String> = (0..5).map(|n| format!("/roost/7-{n}")).collect();
     let expected = expected.into_iter().chain((0..3).map(|n| format!("/roost/8-{n}")));
-    assert_eq!(written(dir.path().join("audit.log")), expected.collect::<Vec<_>>());
+    assert_eq!(logged_paths(dir.path().join("audit.log")), expected.collect::<Vec<_>>());
 }
 
 #[test]
 fn full_file_is_rotated_and_the_oldest_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let audit = audit(7, Some(Writer::start(file(dir.path(), 700)).unwrap()));
-    let mut fixture = Bed::new();
+    let audit = new_journal(7, Some(Writer::start(file(dir.path(), 700)).unwrap()));
+    let mut fixture = Fixture::new();
     fixture.apply(&[], create("/roost", ""));
     for number in 0..20 {
         fixture.apply(&[&audit], create(&format!("/roost/{number}"), ""));
@@ -250,7 +250,8 @@ fn full_file_is_rotated_and_the_oldest_is_deleted() {
     audit.close();
 
     let names = ["audit.log.2", "audit.log.1", "audit.log"];
-    let kept: Vec<String> = names.iter().flat_map(|name| written(dir.path().join(name))).collect();
+    let kept: Vec<String> =
+        names.iter().flat_map(|name| logged_paths(dir.path().join(name))).collect();
     let expected: Vec<String> =
         (20 - kept.len()..20).map(|number| format!("/roost/{number}")).collect();
     assert!(kept == expected && kept.len() < 20, "{kept:?}");

@@ -17,6 +17,8 @@ const KEPT_MS = 3_600_000;
 const KEPT_CHARS = 200_000;
 
 let [open, notes] = [undefined, keptNotes()];
+// Identifies the page that is being shown.
+let subject;
 
 /** Returns the notes with an undo that this tab has shown before it loaded the page. */
 function keptNotes() {
@@ -31,8 +33,14 @@ function setNotes(all) {
   notes = all;
   const kept = JSON.stringify(notes.filter(({ undo }) => undo));
   // A browser keeps only a few megabytes.
-  if (kept.length < KEPT_CHARS) sessionStorage.setItem(KEPT, kept);
+  sessionStorage.setItem(KEPT, kept.length < KEPT_CHARS ? kept : '[]');
   redraw();
+}
+
+/** Records which page is being shown, and dismisses the notification of any other page. */
+export function enterPage(shown) {
+  subject = shown;
+  if (notes.some((note) => note.subject !== subject)) setNotes([]);
 }
 
 /** Opens the window for an action. */
@@ -97,10 +105,9 @@ async function submit(event) {
   }
 }
 
-/** Shows a note until somebody closes it. */
+/** Shows a notification until the user closes it or leaves the page. It replaces the previous one. */
 function tell(message, undo) {
-  const id = Math.max(Date.now(), (notes.at(-1)?.id ?? 0) + 1);
-  setNotes([...notes.slice(-3), { id, message, undo }]);
+  setNotes([{ id: Date.now(), subject, message, undo }]);
 }
 
 const dismiss = (note) => setNotes(notes.filter((other) => other !== note));
@@ -179,10 +186,10 @@ export const toasts = () => html`
 
 /** A button for an action that needs the permission `right` for a path or pattern, or for several. If the user does not have it, the button is
  * grey and says why. */
-export const button = (label, action, { me, right = 'operate', at = '/', isOff, isPlain } = {}) => {
+export const button = (label, action, { me, right = 'operate', at = '/', isOff, isPlain, isMain } = {}) => {
   const closed = [at].flat().find((one) => !may(me, right, one));
   const title = closed ? text.actions.notAllowed(right, closed) : nothing;
-  return html`<button type="button" class=${isPlain ? 'plain' : nothing} title=${title} ?disabled=${closed || isOff} @click=${() => start(action())}>${label}</button>`;
+  return html`<button type="button" class=${isPlain ? 'plain' : isMain ? 'main' : nothing} title=${title} ?disabled=${closed || isOff} @click=${() => start(action())}>${label}</button>`;
 };
 
 export const reasonField = { label: text.actions.reason, hint: text.actions.reasonHint, required: true };

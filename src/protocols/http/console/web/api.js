@@ -90,7 +90,7 @@ async function ask(method, path, { params, body, more } = {}) {
     contact.failing ||= !(contact.at > began);
     throw new Refused(0, { message: error.name === 'TimeoutError' ? text.tooSlow : text.unreachable });
   }
-  note(answer);
+  note(answer, began);
   // Another tab may have lent its login since this was sent.
   if (answer.status === 401 && !more?.Authorization && login.get() && login.get() !== kept) {
     return ask(method, path, { params, body, more });
@@ -99,15 +99,15 @@ async function ask(method, path, { params, body, more } = {}) {
   return content;
 }
 
-function note(answer) {
+function note(answer, began) {
   contact.failing = false;
   contact.at = Date.now();
   contact.node = answer.headers.get('Roost-Node') ?? contact.node;
   const age = answer.headers.get('Roost-Age-Ms');
   if (age !== null) contact.ageMs = Number(age);
   const date = Date.parse(answer.headers.get('Date') ?? '');
-  // The header has whole seconds.
-  if (date && Math.abs(date - Date.now()) > 2_000) contact.aheadMs = date - Date.now();
+  // The header has whole seconds, and was written at some point during the request. A slow response is not clock skew.
+  if (date && (date < began - 2_000 || date > Date.now() + 2_000)) contact.aheadMs = date - Date.now();
   else if (date) contact.aheadMs = 0;
 }
 

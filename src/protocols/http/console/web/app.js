@@ -5,7 +5,7 @@
 // `local` only change the view. What only this browser knows, such as a selection, is in the module of the page.
 
 import * as api from './api.js';
-import { dialog, toasts } from './actions.js';
+import { dialog, enterPage, toasts } from './actions.js';
 import { audit } from './audit.js';
 import { changes } from './changes.js';
 import { headline } from './headline.js';
@@ -58,6 +58,7 @@ function navigate() {
   const { cluster, incidents, nodes } = state.data;
   const data = { ...(seen.get(location.href) ?? before), cluster, incidents, nodes };
   Object.assign(state, { page, params, subject, question, data });
+  enterPage(subject);
   remember(location.href, data);
   loading?.stop();
   const parts = PAGES[page]?.parts(params);
@@ -149,6 +150,9 @@ async function logIn(event) {
   api.login.keep(api.login.header(Object.fromEntries(new FormData(form))));
   try {
     state.me = await api.get('/v1/whoami');
+    // A request that was rejected just before must not bring the form back.
+    clearTimeout(borrowing);
+    borrowing = undefined;
     Object.assign(state, { mustLogIn: false, askLogin: false, question: '', loginError: undefined });
     form.reset();
     dispatchEvent(new Event('login'));

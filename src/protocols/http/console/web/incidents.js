@@ -60,9 +60,9 @@ const proposed = ({ label, about, requests }) => ({
 
 const acknowledge = ({ id }, undo) => ({
   title: undo ? words.release : words.acknowledge,
-  about: words.aboutAcknowledging,
+  about: undo ? words.aboutReleasing : words.aboutAcknowledging,
   send: undo ? words.release : words.acknowledge,
-  fields: { reason: reasonField },
+  fields: { reason: undo ? reasonField : { ...reasonField, label: words.note } },
   run: ({ reason }) => send('POST', '/v1/incidents', { incident: id, reason, undo }).then(() => ({})),
 });
 
@@ -79,6 +79,15 @@ const service = (one, isGone) => html`
 const host = ({ address, instances }) => html`
   <a href=${href('services', { q: address })}><code>${address}</code></a> <small class="quiet">${words.of(instances)}</small>`;
 
+/** Returns whether a proposed action retires a service. That silences the alert without fixing anything, so it is offered last. */
+const isRetirement = ({ requests }) => requests.some(({ path, json }) => path === '/v1/incidents' && json?.service !== undefined);
+
+const retirements = (actions, me) => html`<div class="retire">
+  <h3>${words.retiring}</h3>
+  <p class="quiet">${words.aboutRetiring}
+    ${actions.map((action) => button(`${action.label}…`, () => proposed(action), { me, right: action.right, at: action.at, isPlain: true }))}</p>
+</div>`;
+
 const remedy = (action, me) => html`<li>
   ${button(action.label, () => proposed(action), { me, right: action.right, at: action.at })} ${plain(action.about)}. <code>${action.command}</code>
 </li>`;
@@ -87,6 +96,7 @@ const incident = (one, { me, opened, callers }) => {
   const { id, down, cause, ends_at_ms, registered, acknowledged, change, actions, from_ms } = one;
   const place = Object.entries(one.shared).map((pair) => pair.join('=')).join(' ');
   const mark = down ? badge(acknowledged ? 'warn' : 'bad', words.down(down)) : cause === 'left' ? badge('off', words.notice) : badge('warn', words.affected);
+  const [fixes, retiring] = [actions.filter((action) => !isRetirement(action)), actions.filter(isRetirement)];
   // A click opens or closes it by the address.
   const toggle = (event) => {
     event.preventDefault();
@@ -96,20 +106,26 @@ const incident = (one, { me, opened, callers }) => {
     <details ?open=${id === opened}>
       <summary @click=${toggle}>${mark} <span class="what">${plain(one.message)}.
         ${acknowledged ? html`<small class="quiet">${words.acknowledged(plainName(acknowledged.by))} <q>${acknowledged.note}</q></small>` : nothing}</span> ${moment(from_ms)}</summary>
+      <p>
+        ${button(acknowledged ? words.release : words.acknowledge, () => acknowledge(one, Boolean(acknowledged)), { me, right: 'steer', at: actions[0]?.at ?? '/', isMain: !acknowledged })}
+      </p>
+      <div class="columns">
+        <div>
+          <h3>${words.hosts}</h3>${some(one.hosts, one.host_count, host)}
+          ${place ? html`<p><a href=${href('services', { q: place })}>${text.search.all(place)}</a></p>` : nothing}
+        </div>
+        <div>
+          <h3>${words.services}</h3>${some(one.services, one.service_count, (it) => service(it, !registered))}
+          ${callers?.id === id && callers.names.length ? html`<p>${words.callers(listed(callers.names, callers.names.length, 8))}</p>` : nothing}
+        </div>
+      </div>
+      <h3>${words.advice}</h3>
       ${change ? html`<p>${words.before(ago(change.at_ms), plainName(change.by), change.what)} ${change.reason ? html`<q>${change.reason}</q>` : nothing}
         <a href=${href('changes', { who: plainName(change.by) })}>${text.open('changes')}</a></p>` : nothing}
-      ${place ? html`<p><a href=${href('services', { q: place })}>${text.search.all(place)}</a></p>` : nothing}
-      ${callers?.id === id && callers.names.length ? html`<p>${words.callers(listed(callers.names, callers.names.length, 8))}</p>` : nothing}
       ${ends_at_ms ? html`<p>${words.ends(ago(ends_at_ms))}</p>` : nothing}
       <p>${linked(sentence(one.advice))}</p>
-      <ul class="remedies">
-        ${actions.map((action) => remedy(action, me))}
-        <li>${button(acknowledged ? words.release : words.acknowledge, () => acknowledge(one, Boolean(acknowledged)), { me, right: 'steer', at: actions[0]?.at ?? '/' })}</li>
-      </ul>
-      <div class="columns">
-        <div><h3>${words.services}</h3>${some(one.services, one.service_count, (it) => service(it, !registered))}</div>
-        <div><h3>${words.hosts}</h3>${some(one.hosts, one.host_count, host)}</div>
-      </div>
+      ${fixes.length ? html`<ul class="remedies">${fixes.map((action) => remedy(action, me))}</ul>` : nothing}
+      ${retiring.length ? retirements(retiring, me) : nothing}
     </details>
   </li>`;
 };
@@ -118,10 +134,12 @@ const incident = (one, { me, opened, callers }) => {
 export function incidentList({ incidents: all, totals }, isWithin, { wanted, ...rest }) {
   const opened = find(all, wanted)?.id;
   const shown = all.filter(({ id, from_ms, to_ms }) => id === opened || isWithin(from_ms) || isWithin(to_ms));
+  // The open incident stays visible, even if acknowledging it moves it to the end of a long list.
+  const first = shown.filter(({ id }, at) => at < SHOWN_MAX || id === opened);
   return html`
     ${wanted && !opened ? html`<p>${badge('good', words.over)} <a href=${here({ incident: '' })}>${words.present}</a></p>` : nothing}
     ${shown.length ? nothing : html`<p>${all.length ? words.noneThen : badge('good', words.none)}</p>`}
-    <ul class="incidents">${repeat(shown.slice(0, SHOWN_MAX), ({ id }) => id, (one) => incident(one, { opened, ...rest }))}</ul>
-    ${shown.length > SHOWN_MAX ? html`<p class="quiet">${words.more(shown.length - SHOWN_MAX)}</p>` : nothing}
+    <ul class="incidents">${repeat(first, ({ id }) => id, (one) => incident(one, { opened, ...rest }))}</ul>
+    ${shown.length > first.length ? html`<p class="quiet">${words.more(shown.length - first.length)}</p>` : nothing}
     ${totals.troubled ? html`<p><a href=${href('services', { only: 'trouble' })}>${words.all(totals.troubled)}</a></p>` : nothing}`;
 }

@@ -49,7 +49,7 @@ export function nodesTable(cluster, nodes, { isBrief = false } = {}) {
     [words.version, (row) => row.version ?? words.unknown],
     [words.lag, (row) => (row.lag === null ? words.unknown : number(row.lag)), 'number'],
     [words.clock, (row) => (row.clock_ahead_ms === null ? words.unknown : words.clockAhead(row.clock_ahead_ms))],
-    [words.stalled, (row) => (row.facts?.stalled_percent == null ? words.unknown : `${row.facts.stalled_percent} %`), 'number'],
+    [words.stalled, (row) => (row.facts?.stalled_percent == null ? words.unknown : `${row.facts.stalled_percent}%`), 'number'],
     [words.memory, metric('process_resident_memory_bytes', bytes), 'number'],
     [words.disk, metric('roost_disk_free_bytes', (free, { roost_disk_size_bytes: size }) => html`<span class="level ${level(1 - free / size)}">${bytes(free)}</span>`), 'number'],
     [words.files, metric('process_open_fds', (open, { process_max_fds: all }) => html`<span class="level ${level(open / all)}">${share(open, all)}</span>`), 'number'],

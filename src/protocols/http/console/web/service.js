@@ -65,7 +65,7 @@ function versionsView(providers) {
   return html`<dl class="shares" aria-label=${text.shares.versions}>
     ${all.map(
       ({ name, instances, percent }) => html`
-        <dt>${name} <small class="quiet">× ${instances}</small></dt>
+        <dt>${name} <small class="quiet">${text.shares.size(instances)}</small></dt>
         <dd><svg viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true"><rect width=${percent} height="8"></rect></svg> ${text.shares.traffic(percent)}</dd>`,
     )}
   </dl>`;

@@ -1,7 +1,7 @@
 // What a service consists of at a glance: its instances by state, and its versions with their shares of the traffic.
 
 import { html, nothing, svg } from './lib/lit-html.js';
-import { number, text } from './text.js';
+import { text } from './text.js';
 
 const KINDS = ['up', 'suspect', 'unhealthy', 'moving', 'out', 'lost'];
 
@@ -38,7 +38,7 @@ export function versionLine(versions) {
   if (!all.length) return '';
   const shown = all.slice(0, MAJOR);
   return html`<span class="versions">
-    ${shown.map(({ name, instances, percent }) => html`<span title=${text.shares.traffic(percent)}><b>${name}</b> × ${number(instances)}${all.length > 1 ? html` <small class="quiet">${text.shares.percent(percent)}</small>` : ''}</span>`)}
+    ${shown.map(({ name, instances, percent }) => html`<span><b>${name}</b> <small class="quiet">${text.shares.size(instances, all.length > 1 ? percent : undefined)}</small></span>`)}
     ${all.length > MAJOR ? html`<span class="quiet">${text.shares.more(all.length - MAJOR)}</span>` : ''}
   </span>`;
 }

@@ -2,7 +2,7 @@
 
 import { now } from './api.js';
 import { html, nothing, svg } from './lib/lit-html.js';
-import { go, here, minuteOf } from './parts.js';
+import { clock, go, here, minuteOf } from './parts.js';
 import { text } from './text.js';
 
 const MINUTE_MS = 60_000;
@@ -86,6 +86,29 @@ function barAt(event) {
 
 const marked = () => [Math.min(...marking), Math.max(...marking)];
 
+// The possible intervals between the labels of the time axis, in minutes.
+const TICK_MINUTES = [10, 15, 30, 60, 120, 180, 360, 720, DAY_MINUTES, 2 * DAY_MINUTES];
+
+/** The time axis of a chart that starts at `begin` and covers `minutes`. Its labels are round times in the chosen time zone. */
+function axis(begin, minutes) {
+  // Labels that include a date need more room. `margin` is the percentage at each end where a label would be cut off.
+  const [most, margin] = minuteOf(begin).includes(' ') ? [4, 11] : [6, 5];
+  const step = (TICK_MINUTES.find((it) => minutes / it <= most) ?? Math.ceil(minutes / most)) * MINUTE_MS;
+  const offset = clock.zone() === 'utc' ? 0 : new Date(begin).getTimezoneOffset() * MINUTE_MS;
+  const first = Math.ceil((begin - offset) / step) * step + offset;
+  const ticks = Array.from({ length: most }, (_, at) => first + at * step)
+    .map((ms) => [ms, ((ms - begin) / (minutes * MINUTE_MS)) * 100])
+    .filter(([, x]) => x >= margin && x <= 100 - margin);
+  return html`<svg class="axis" aria-hidden="true">
+    <line x1="0" x2="100%" y1="0.5" y2="0.5"></line>
+    ${ticks.map(([ms, x]) => svg`<line x1="${x}%" x2="${x}%" y1="0" y2="4"></line><text x="${x}%" y="16">${minuteOf(ms)}</text>`)}
+  </svg>`;
+}
+
+const legend = () => html`<ul class="legend">
+  ${Object.entries(text.span.legend).map(([kind, name]) => html`<li><svg viewBox="0 0 1 1" aria-hidden="true"><rect class=${kind} width="1" height="1"></rect></svg>${name}</li>`)}
+</ul>`;
+
 /** Bars for the minutes of a history: arrivals above the line, departures below it. Failures are next to the line. Part of them can be marked. */
 export function bars(known, params, { from: begin, each } = lastHour()) {
   const timeAt = (bar) => begin + bar * each * MINUTE_MS;
@@ -129,5 +152,6 @@ export function bars(known, params, { from: begin, each } = lastHour()) {
         <rect class="left" x=${at * 6 + 1} width="4" y=${24.5 + height(lost)} height=${height(left)}></rect>`,
     )}
   </svg>
-  ${known.length ? html`<p class="quiet last">${text.span.legend(most, each)}</p>` : nothing}`;
+  ${axis(begin, BARS * each)} ${legend()}
+  ${known.length ? html`<p class="quiet last">${text.span.scale(most, each)}</p>` : nothing}`;
 }

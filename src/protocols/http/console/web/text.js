@@ -66,7 +66,7 @@ export const concerned = ({ op, path }) =>
 /** Names instances by their paths, in a sentence. */
 function several(paths) {
   const all = paths.map((path) => /^\/services\/([^/]+)\/providers\/([^/]+)$/.exec(path) ?? [path, path, '']);
-  if (all.length === 1) return all[0][2] ? `${own(all[0][2])} of ${own(all[0][1])}` : own(all[0][0]);
+  if (all.length === 1) return all[0][2] ? `${own(all[0][1])} instance ${own(all[0][2])}` : own(all[0][0]);
   const hosts = new Set(all.map(([, , id]) => id.replace(/:\d+$/, '')));
   return `${instances(all.length)} ${hosts.size === 1 && !hosts.has('') ? `on ${[...hosts][0]}` : `of ${listed([...new Set(all.map(([, service]) => service))])}`}`;
 }
@@ -76,11 +76,11 @@ function aimOf({ pattern, ip, instance, selector }) {
   const place = /^\/services\/([^/]+)\/providers\/(.+)$/.exec(pattern ?? '');
   const [, service, id] = place ?? [];
   const inService = service ? ` of ${own(service)}` : pattern && pattern !== '/**' ? ` in ${pattern}` : '';
-  if (ip) return `everything on ${ip}${inService}`;
-  if (instance) return `${instance}${inService}`;
-  if (selector) return `instances with ${Object.entries(selector).map((pair) => pair.join('=')).join(', ')}${inService}`;
-  if (id && !/[*?]/.test(id)) return `${decoded(id)}${inService}`;
-  return service ? `all instances${inService}` : `what matches ${pattern}`;
+  if (ip) return `all instances${inService} on ${ip}`;
+  if (instance) return service ? `${own(service)} instance ${instance}` : `${instance}${inService}`;
+  if (selector) return `instances${inService} with ${Object.entries(selector).map((pair) => pair.join('=')).join(', ')}`;
+  if (id && !/[*?]/.test(id)) return `${own(service)} instance ${decoded(id)}`;
+  return service ? `all instances${inService}` : `instances matching ${pattern}`;
 }
 
 /** Says what an override does, in a sentence. */
@@ -90,26 +90,26 @@ function overrode(policy) {
   const deeds = [];
   if (status === 'out_of_service') deeds.push(`took ${aim} out of service`);
   else if (status) deeds.push(`set the status of ${aim} to ${status}`);
-  if (weight !== undefined) deeds.push(`set the weight of ${deeds.length ? 'it' : aim} to ${weight}`);
-  if (labels) deeds.push(`set metadata of ${deeds.length ? 'it' : aim}`);
+  if (weight !== undefined) deeds.push(`set the weight${deeds.length ? '' : ` of ${aim}`} to ${weight}`);
+  if (labels) deeds.push(`changed the metadata${deeds.length ? '' : ` of ${aim}`}`);
   return deeds.join(' and ');
 }
 
-const BEARERS = { user: 'the user', group: 'the group', x509: 'the certificate' };
-const bearer = (who) => who.replace(/^(user|group|x509):(.*)$/, (_, kind, name) => `${BEARERS[kind]} ${own(name)}`).replace(/^anyone$/, 'everybody');
+const BEARERS = { user: 'user', group: 'group', x509: 'certificate' };
+const bearer = (who) => who.replace(/^(user|group|x509):(.*)$/, (_, kind, name) => `${BEARERS[kind]} ${own(name)}`).replace(/^anyone$/, 'everyone');
 
 /** Says how somebody changed logins, users, tokens and permissions, in a sentence. */
 function changedAccess(op, place, name, { may, pattern, to = [], groups = [], user, required }) {
   const isEnd = op === 'delete' || op === 'expire';
   const bearers = listed(to.map(bearer), to.length, 8);
   const sentences = {
-    logins: () => (required && !isEnd ? 'required logins' : 'opened the cluster to clients without a login'),
-    users: () => `${isEnd ? 'removed' : op === 'set' ? 'changed' : 'created'} the user ${own(name)}${groups.length && !isEnd ? `, in ${listed(groups.map((group) => bearer(`group:${group}`)))}` : ''}`,
-    tokens: () => `${isEnd ? 'ended' : 'created'} a token of the user ${own(user ?? name)}`,
+    logins: () => (required && !isEnd ? 'made authentication mandatory' : 'allowed anonymous access'),
+    users: () => `${isEnd ? 'deleted' : op === 'set' ? 'updated' : 'created'} user ${own(name)}${groups.length && !isEnd ? ` in ${listed(groups.map((group) => bearer(`group:${group}`)))}` : ''}`,
+    tokens: () => `${op === 'expire' ? 'expired' : isEnd ? 'revoked' : 'created'} a token for user ${own(user ?? name)}`,
     grants() {
-      if (!may) return `changed the permission ${own(name)}`;
-      if (op === 'set') return `changed who has “${may}” for ${pattern}: ${bearers}`;
-      return isEnd ? `took “${may}” for ${pattern} from ${bearers}` : `gave ${bearers} “${may}” for ${pattern}`;
+      if (!may) return `changed grant ${own(name)}`;
+      if (op === 'set') return `changed the “${may}” grant on ${pattern} to ${bearers}`;
+      return isEnd ? `revoked “${may}” on ${pattern} from ${bearers}` : `granted “${may}” on ${pattern} to ${bearers}`;
     },
   };
   return sentences[place]?.();
@@ -127,41 +127,41 @@ export const text = {
     audit: 'Audit',
   },
   open: (page) => `open ${text.pages[page]}`,
-  skip: 'Skip to the content',
+  skip: 'Skip to content',
   // Names of groups of links, for screen readers.
-  navigation: { console: 'Pages of the console', list: 'Pages of the list', tabs: 'Views', choice: 'Show' },
+  navigation: { console: 'Main navigation', list: 'Pagination', tabs: 'Views', choice: 'Show' },
   // What is left of a time is rounded: of 3 hours, 2 h 59 min are left after a moment.
   ago: (ms) => (ms < -1_000 ? `in ${duration(-ms, Math.round)}` : `${duration(ms)} ago`),
   loading: 'Loading…',
-  noAnswer: 'No answer.',
+  noAnswer: 'Request failed.',
   manual: 'Manual',
-  notPermitted: 'You may not see this.',
-  partly: 'You see only what you may read.',
+  notPermitted: 'Permission denied.',
+  partly: 'Only data that you have permission to read is shown.',
   unreachable: 'the node cannot be reached',
-  tooSlow: 'the node has not answered for 10 s',
-  noPage: 'There is no such page.',
+  tooSlow: 'the node did not respond within 10 s',
+  noPage: 'Page not found',
   older: 'Older',
   first: 'First page',
-  pageOf: (from, to, all) => `${number(from)} to ${number(to)} of ${number(all)}`,
+  pageOf: (from, to, all) => `${number(from)}–${number(to)} of ${number(all)}`,
   previous: 'Previous',
   next: 'Next',
   close: 'Close',
   cancel: 'Cancel',
 
   status: {
-    fresh: (node, age) => `node ${node}, ${age} old`,
-    silent: (age) => `No answer for ${age}`,
-    lost: 'The page shows what was last known, and asks again.',
-    noContact: 'The node does not answer',
-    elsewhere: 'Other nodes:',
-    outdated: 'What this node shows may be outdated.',
+    fresh: (node, age) => `Node ${node}, updated ${age} ago`,
+    silent: (age) => `No response for ${age}`,
+    lost: 'Showing the last known state. Retrying…',
+    noContact: 'This node is not responding',
+    elsewhere: 'Try another node:',
+    outdated: 'The data on this node may be stale.',
     zone: 'Time zone',
     zones: { local: 'Local time', utc: 'UTC' },
   },
 
   search: {
     label: 'Search services, addresses, metadata',
-    nothing: 'Nothing found.',
+    nothing: 'No results.',
     service: 'service',
     instance: 'instance',
     page: 'page',
@@ -169,33 +169,33 @@ export const text = {
     path: 'znode',
     instances: 'instances',
     action: 'action',
-    onHost: (host) => `Everything on ${host}`,
-    all: (words) => `All instances with ${own(words)}`,
+    onHost: (host) => `All instances on ${host}`,
+    all: (words) => `All instances matching ${own(words)}`,
   },
 
   keys: {
-    title: 'Keys',
+    title: 'Keyboard shortcuts',
     list: [
-      ['/ or Ctrl+K', 'search'],
-      ['j, k', 'next or previous row'],
-      ['Enter', 'open the row'],
-      ['x', 'select the row'],
-      ['g, then o s c n t p a', 'go to a page: overview, services, changes, nodes, tree, policies, audit'],
-      ['?', 'show this list'],
+      ['/ or Ctrl+K', 'Search'],
+      ['j, k', 'Move to the next or previous row'],
+      ['Enter', 'Open the row'],
+      ['x', 'Select the row'],
+      ['g, then o s c n t p a', 'Go to Overview, Services, Changes, Nodes, Tree, Policies or Audit'],
+      ['?', 'Show this list'],
     ],
-    on: 'Use these keys',
+    on: 'Enable keyboard shortcuts',
   },
 
   login: {
     title: 'Log in',
-    why: 'This cluster requires a login.',
-    name: 'Name',
+    why: 'This cluster requires authentication.',
+    name: 'Username',
     password: 'Password',
-    token: 'or a token',
+    token: 'Or use a token',
     send: 'Log in',
     out: 'Log out',
-    failed: (why) => `That did not work: ${why}`,
-    kept: 'You stay logged in until you close the last tab of the console.',
+    failed: (why) => `Login failed: ${why}`,
+    kept: 'You stay logged in until you close the last console tab.',
   },
 
   condition: {
@@ -206,43 +206,43 @@ export const text = {
   },
   trouble({ providers, lost, suspect, unhealthy, failed, removed, condition }, ago) {
     const parts = [];
-    if (lost) parts.push(`${number(lost)} lost${ago ? `, the last ${ago}` : ''}`);
-    if (removed && !providers) parts.push(`${number(removed)} removed by operators`);
-    if (condition === 'down' && providers && !unhealthy && !suspect && !failed) parts.push('no instance takes traffic');
-    if (suspect) parts.push(`${number(suspect)} silent, kept by removal protection`);
-    if (unhealthy) parts.push(`${number(unhealthy)} ${unhealthy === 1 ? 'fails its probe' : 'fail their probes'}`);
-    if (failed) parts.push(`${number(failed)} ${failed === 1 ? 'reports' : 'report'} to be out of service`);
+    if (lost) parts.push(`${instances(lost)} lost${ago ? `${lost === 1 ? '' : ', most recently'} ${ago}` : ''}`);
+    if (removed && !providers) parts.push(`${number(removed)} removed by an operator`);
+    if (condition === 'down' && providers && !unhealthy && !suspect && !failed) parts.push('no instance is receiving traffic');
+    if (suspect) parts.push(`${number(suspect)} suspect (no heartbeats, kept by removal protection)`);
+    if (unhealthy) parts.push(`${number(unhealthy)} failing health probes`);
+    if (failed) parts.push(`${number(failed)} self-reported as out of service`);
     return parts.join('; ') || (providers ? '' : 'no instances');
   },
 
   overview: {
-    asking: 'Looking at the services…',
-    unknown: 'The state of the services is unknown',
-    noWrites: 'The cluster accepts no writes',
-    alone: 'This node has no contact to a majority',
+    asking: 'Checking services…',
+    unknown: 'Service health is unknown',
+    noWrites: 'The cluster is not accepting writes',
+    alone: 'This node cannot reach a quorum',
     down: (value) => `${services(value)} ${value === 1 ? 'is' : 'are'} down`,
     degraded: (value) => `${services(value)} ${value === 1 ? 'is' : 'are'} degraded`,
     alsoDegraded: (value) => `, ${number(value)} degraded`,
     since: (time) => `since ${time}`,
-    silent: (nodes, isFirst) => `${isFirst ? 'N' : 'n'}ode${nodes.length > 1 ? 's' : ''} ${listed(nodes.map(String))} ${nodes.length > 1 ? 'do' : 'does'} not answer`,
-    fine: (value) => (value === 1 ? 'The service is well' : `All ${services(value)} are well`),
-    none: 'No service is registered yet',
-    noneSeen: 'There is no service that you may see',
-    firstService: 'To register one for as long as this command runs:',
-    lastKnown: 'Last known:',
-    writes: 'The cluster accepts writes.',
-    leader: (leader) => (leader ? `Node ${leader} leads.` : 'No leader is known.'),
-    answering: (answering, all) => (answering === all ? (all === 1 ? 'It is the only node.' : `All ${all} nodes answer.`) : `${answering} of ${all} nodes answer.`),
-    problems: 'The registry itself',
+    silent: (nodes, isFirst) => `${isFirst ? 'N' : 'n'}ode${nodes.length > 1 ? 's' : ''} ${listed(nodes.map(String))} ${nodes.length > 1 ? 'are' : 'is'} not responding`,
+    fine: (value) => (value === 1 ? '1 service is healthy' : `All ${services(value)} are healthy`),
+    none: 'No services are registered yet',
+    noneSeen: 'No services are visible with your permissions',
+    firstService: 'Run this command to register an instance. The instance stays registered until you stop the command.',
+    lastKnown: 'Last known state:',
+    writes: 'The cluster is accepting writes.',
+    leader: (leader) => (leader ? `Node ${leader} is the leader.` : 'There is no known leader.'),
+    answering: (answering, all) => (answering === all ? (all === 1 ? 'It is the only node.' : `All ${all} nodes are reachable.`) : `${answering} of ${all} nodes ${answering === 1 ? 'is' : 'are'} reachable.`),
+    problems: 'Cluster health',
     noProblems: 'No problems found.',
     checkedAgo: (ago) => `Checked ${ago}.`,
-    checking: 'Asking all nodes…',
+    checking: 'Checking all nodes…',
     check: 'Check again',
-    hour: 'Last hour',
-    then: 'What happened',
-    quietHour: 'Nothing came or went.',
-    quietSpan: 'Nothing came or went in this time.',
-    knownSince: (time) => `This node remembers the time since ${time}.`,
+    hour: 'Activity in the last hour',
+    then: 'Activity in the selected time range',
+    quietHour: 'No activity.',
+    quietSpan: 'No activity in this time range.',
+    knownSince: (time) => `This node’s history starts at ${time}.`,
     nodes: 'Nodes',
     tiles: {
       services: 'Services',
@@ -250,27 +250,27 @@ export const text = {
       sessions: 'Sessions',
       writes: 'Writes per second',
     },
-    allServices: 'All services',
-    allChanges: 'Changes by people',
-    allNodes: 'More about the nodes',
+    allServices: 'View all',
+    allChanges: 'View changes',
+    allNodes: 'View details',
     urgency: { critical: 'critical', warning: 'warning', notice: 'notice' },
   },
 
   span: {
-    chart: 'Instances that came and went. Drag to see only a part.',
-    only: (from, to) => `Only from ${from} to ${to}.`,
-    all: 'Show the last hour',
-    last: 'Only the last',
+    chart: 'Instance activity over time. Drag to select a time range.',
+    only: (from, to) => `Showing ${from} to ${to}.`,
+    all: 'Clear time range',
+    last: 'Show the last:',
     minutes: (value) => duration(value * 60_000),
-    legend: (most, minutes) =>
-      `Above the line: registered. Below it: lost (red) and left (grey). The highest bar has ${instances(most)} in ${duration(minutes * 60_000)}.`,
+    legend: { came: 'Registered or recovered', lost: 'Expired, dead, suspect or unhealthy', left: 'Deregistered or removed' },
+    scale: (most, minutes) => `Each bar covers ${duration(minutes * 60_000)}. Tallest bar: ${instances(most)}.`,
   },
 
   shares: {
     states({ up, suspect, unhealthy, moving, out, lost }) {
       const parts = [
         [up, 'up'],
-        [suspect, 'silent'],
+        [suspect, 'suspect'],
         [unhealthy, 'unhealthy'],
         [moving, 'starting or draining'],
         [out, 'out of service'],
@@ -278,39 +278,44 @@ export const text = {
       ];
       return parts.filter(([value]) => value).map(([value, word]) => `${number(value)} ${word}`).join(', ');
     },
-    percent: (value) => (value > 0 && value < 1 ? '< 1 %' : `${Math.round(value)} %`),
-    traffic: (value) => `${value > 0 && value < 1 ? 'less than 1' : Math.round(value)} % of the traffic`,
+    size: (value, percent) => `(${instances(value)}${percent === undefined ? '' : `, ${text.shares.traffic(percent)}`})`,
+    traffic: (value) => `${value > 0 && value < 1 ? '<1' : Math.round(value)}% of traffic`,
     more: (value) => `and ${count(value, 'other version')}`,
     versions: 'Versions',
   },
 
   incidents: {
-    title: 'What is wrong',
-    none: 'Nothing is wrong with the services.',
-    noneThen: 'None of the present incidents began in this time.',
-    all: (value) => (value === 1 ? 'The service with problems' : `All ${services(value)} with problems`),
+    title: 'Incidents',
+    none: 'No open incidents.',
+    noneThen: 'None of the open incidents started in this time range.',
+    all: (value) => `View ${services(value)} with problems`,
     down: (value) => `${number(value)} down`,
     affected: 'affected',
     notice: 'notice',
-    gone: (value, left) => `${number(value)} gone, ${left ? number(left) : 'none'} left`,
+    gone: (value, left) => `${number(value)} gone, ${left ? number(left) : 'none'} remaining`,
     of: instances,
-    services: 'Services',
-    hosts: 'Hosts',
+    services: 'Affected services',
+    hosts: 'Affected hosts',
+    advice: 'What to do',
+    retiring: 'Decommissioned services',
+    aboutRetiring: 'Retire a service only if it was shut down on purpose. Retiring stops the alert, but does not bring the service back.',
     more: (value) => `and ${number(value)} more`,
-    acknowledged: (who) => `${own(who)} takes care of it:`,
+    acknowledged: (who) => `Acknowledged by ${own(who)}:`,
     before: (time, who, what) => `${time}, ${own(who)} ${what}`,
     callers: (names) => `Called by ${names}.`,
-    acknowledge: 'I take care of it',
-    release: 'Nobody takes care of it',
-    aboutAcknowledging: 'Others see your name and this note.',
-    over: 'This incident is over.',
-    present: 'Show the present ones',
-    ends: (time) => `This ends ${time}.`,
+    acknowledge: 'Acknowledge',
+    release: 'Remove acknowledgement',
+    aboutAcknowledging: 'Let others know that you are working on this incident. They will see your name and your note.',
+    aboutReleasing: 'The incident will be shown as unacknowledged again.',
+    note: 'Note',
+    over: 'This incident is resolved.',
+    present: 'Show open incidents',
+    ends: (time) => `Expires ${time}.`,
   },
 
   services: {
     title: 'Services',
-    filter: 'Name, address, id, zone=b …',
+    filter: 'Search by name, address, ID or zone=b',
     all: 'All',
     troubled: 'With problems',
     name: 'Service',
@@ -318,19 +323,19 @@ export const text = {
     instances: 'Instances',
     consumers: 'Consumers',
     problems: 'Problems',
-    versions: 'Versions (instances, traffic)',
-    grid: 'Healthy instances, also those without traffic. “2 of 5”: the others are lost, silent or unhealthy.',
+    versions: 'Versions',
+    grid: 'Each cell counts healthy instances, including those that receive no traffic. “2 of 5” means that the other three are lost, suspect or unhealthy.',
     by: { '': 'List', zone: 'By zone', version: 'By version' },
-    noLabel: 'not known',
-    none: 'No service is registered. How programs register:',
+    noLabel: 'not set',
+    none: 'No services are registered. To register your applications, see',
     left: (left, had) => `${number(left)} of ${number(had)}`,
-    noneFound: 'No service has this name, and no instance matches.',
-    noneTroubled: 'No service has a problem.',
-    matching: (value, lost) => `${instances(value)} ${value === 1 ? 'matches' : 'match'}${lost ? `, and ${number(lost)} ${lost === 1 ? 'is' : 'are'} gone` : ''}`,
-    atLeast: 'There are more: add a word.',
-    further: (value) => `${instances(value)} more`,
-    group: (name) => `Everything ${name.includes('=') ? 'with' : 'on'} ${own(name)}:`,
-    wholeValue: 'To change all of them at once, write the whole value:',
+    noneFound: 'No services or instances match your search.',
+    noneTroubled: 'No services have problems.',
+    matching: (value, lost) => `${count(value, 'matching instance')}${lost ? `, plus ${number(lost)} no longer registered` : ''}`,
+    atLeast: 'There are more results. Refine your search to see them.',
+    further: (value) => count(value, 'more instance'),
+    group: (name) => `All instances ${name.includes('=') ? 'with' : 'on'} ${own(name)}:`,
+    wholeValue: 'Bulk actions require an exact value, such as',
   },
 
   service: {
@@ -342,29 +347,29 @@ export const text = {
         [draining, 'draining'],
         [out, 'out of service'],
       ].filter(([value]) => value);
-      const tail = rest.map(([value, word]) => `, ${number(value)} ${word}`).join('');
-      return all ? `${number(up)} of ${instances(all)} ${all === 1 ? 'takes' : 'take'} traffic${tail}.` : 'No instances.';
+      const tail = rest.map(([value, word]) => `${number(value)} ${word}`).join(', ');
+      return all ? `${number(up)} of ${instances(all)} ${up === 1 || all === 1 ? 'is' : 'are'} receiving traffic${tail && ` (${tail})`}.` : 'No instances.';
     },
     subscribers(told, all) {
-      if (!all) return 'Nobody subscribes.';
-      if (all === 1) return told ? 'Its subscriber knows the last change.' : 'Its subscriber does not know the last change.';
+      if (!all) return 'No subscribers.';
+      if (all === 1) return told ? 'The only subscriber is up to date.' : 'The only subscriber has a stale instance list.';
       return told === all
-        ? `All ${count(all, 'subscriber')} know the last change.`
-        : `${number(told)} of ${count(all, 'subscriber')} know the last change.`;
+        ? `All ${count(all, 'subscriber')} are up to date.`
+        : `${number(told)} of ${count(all, 'subscriber')} ${told === 1 ? 'is' : 'are'} up to date.`;
     },
-    gone: 'This service does not exist, or no longer exists.',
-    noInstances: 'No instance is registered. Each registers when its program starts.',
+    gone: 'This service does not exist.',
+    noInstances: 'No instances are registered. Instances appear here when the application starts and registers them.',
     ended: {
-      expired: 'fell silent and expired',
-      died: 'its program is gone',
+      expired: 'stopped sending heartbeats',
+      died: 'its port refused connections',
       left: 'deregistered itself',
       removed: 'removed',
     },
     endNow: 'End now',
     ends: (time) => `ends ${time}`,
-    silent: (since, left) => `silent for ${duration(since)}, ends in ${duration(left)} at the latest`,
+    silent: (since, left) => `no heartbeat for ${duration(since)}, expires within ${duration(left)}`,
     tabs: { instances: 'Instances', subscribers: 'Subscribers', history: 'History', json: 'JSON' },
-    filter: 'Filter: address, id, zone=b …',
+    filter: 'Filter by address, ID or zone=b',
     state: 'State',
     address: 'Address',
     weight: 'Weight',
@@ -373,29 +378,29 @@ export const text = {
     session: 'Session',
     was: (value) => `(was ${value})`,
     conflicts: 'Address conflicts',
-    conflict: (address) => `${address} is registered twice. Consumers see the later registration:`,
-    unparsable: 'Entries that cannot be read',
-    list: 'List',
+    conflict: (address) => `${address} is registered twice. Consumers see the newer registration:`,
+    unparsable: 'Invalid registrations',
+    list: 'Subscribed path',
     consumer: 'Consumer',
     client: 'Client',
-    runs: 'Runs',
+    runs: 'Application',
     probably: 'probably',
-    upto: 'Its list',
-    yes: 'current',
-    no: 'old',
-    oldSince: (time) => `from ${time}`,
-    stillHas: (ids) => `still has ${listed(ids)}`,
-    stream: 'stream or poll',
+    upto: 'Instance list',
+    yes: 'up to date',
+    no: 'stale',
+    oldSince: (time) => `as of ${time}`,
+    stillHas: (ids) => `still includes ${listed(ids)}`,
+    stream: 'stream or long poll',
     consumers: 'Registered consumers',
-    noSubscribers: 'No client follows this service at the moment.',
-    unknownNodes: (nodes) => `These nodes did not answer: ${nodes}.`,
-    noHistory: 'Nothing happened within the last hour.',
-    noneFiltered: 'No instance matches the filter.',
+    noSubscribers: 'No clients are subscribed to this service.',
+    unknownNodes: (nodes) => `This list may be incomplete. Nodes that did not respond: ${nodes}.`,
+    noHistory: 'No activity in this time range.',
+    noneFiltered: 'No instances match the filter.',
     selected: (value) => `${number(value)} selected`,
-    selectFirst: 'Select instances to change them.',
+    selectFirst: 'Select instances to see the available actions.',
     select: (id) => `Select ${id}`,
     selectAll: 'Select all',
-    permanent: 'permanent',
+    permanent: 'none (persistent)',
   },
 
   states: {
@@ -407,28 +412,29 @@ export const text = {
     unhealthy: 'unhealthy',
     idle: 'weight 0',
     gone: 'gone',
-    expired: 'lost',
-    died: 'lost',
+    expired: 'expired',
+    died: 'dead',
     removed: 'removed',
-    left: 'left',
+    left: 'deregistered',
   },
 
-  /** Says what happened to instances of a service, or of several with these names. */
-  happened({ what, count, left, by, names }) {
+  /** Says what happened to instances of a service, or of several with these names. `ago` optionally says when. */
+  happened({ what, count, left, by, names }, ago) {
+    const were = count === 1 ? 'was' : 'were';
     const deeds = {
       registered: 'registered',
       left: 'deregistered',
       expired: 'expired',
-      removed: 'removed',
-      suspect: 'silent, kept by removal protection',
-      unhealthy: `${count === 1 ? 'fails' : 'fail'} health probes`,
-      died: 'died',
+      removed: `${were} removed`,
+      suspect: 'became suspect',
+      unhealthy: 'became unhealthy',
+      died: `${were} found dead`,
       recovered: 'recovered',
     };
     if (names) return `${instances(count)} of ${listed(names)} ${deeds[what]}${what === 'removed' ? ' by an operator' : ''}`;
     const who = by ? ` by ${plainName(by)}` : what === 'removed' ? ' by an operator' : '';
-    const rest = ['suspect', 'unhealthy', 'recovered'].includes(what) ? '' : `, ${number(left)} ${what === 'registered' ? 'now' : 'left'}`;
-    return `${instances(count)} ${deeds[what]}${who}${rest}`;
+    const rest = ['suspect', 'unhealthy', 'recovered'].includes(what) ? '' : `; ${number(left)} ${what === 'registered' ? 'in total' : left === 1 ? 'remains' : 'remain'}`;
+    return `${instances(count)} ${deeds[what]}${who}${ago ? ` ${ago}` : ''}${rest}`;
   },
 
   /** Says what somebody did, from a line of the audit; undefined for what only prepares something. Several lines say the same of several
@@ -437,43 +443,43 @@ export const text = {
     const { op, path, policy } = line;
     const target = () => several([line, ...others].map(concerned));
     if (op === 'deregister') return `removed ${target()}`;
-    const verb = { create: 'set', set: 'changed', delete: 'removed', expire: 'ended' }[op];
+    const verb = { create: 'created', set: 'updated', delete: 'removed', expire: 'expired' }[op];
     const [, record, whose] = /^\/roost\/access\/(\w+)(?:\/(.+))?$/.exec(path) ?? [];
     if (verb && record) return policy && changedAccess(op, record, whose, policy);
     const [, place, name] = /^\/roost\/(policies\/[^/]+|drains|tombstones|acknowledged|retired)\/(.+)$/.exec(path) ?? [];
     if (!verb || !name) return undefined;
     const isStart = op === 'create' || op === 'set';
-    if (place === 'acknowledged') return isStart ? 'takes care of an incident' : 'no longer takes care of an incident';
-    if (place === 'retired') return `${isStart ? 'retired' : 'no longer retires'} ${own(decoded(name).replace(/^\//, ''))}`;
+    if (place === 'acknowledged') return isStart ? 'acknowledged an incident' : 'removed an incident’s acknowledgement';
+    if (place === 'retired') return `${isStart ? 'retired' : 'ended the retirement of'} ${own(decoded(name).replace(/^\//, ''))}`;
     if (place === 'drains') return `${isStart ? 'drained' : 'ended the drain of'} ${target()}`;
-    if (place === 'tombstones') return `${isStart ? 'blocked' : 'no longer blocks'} ${target()}`;
-    if (place === 'policies/overrides' && policy) return isStart ? overrode(policy) : `ended “${overrode(policy)}”`;
-    if (place === 'policies/overrides') return `${verb} the override ${own(name)}`;
-    return `${verb} the ${place.split('/')[1]} policy ${own(name)}`;
+    if (place === 'tombstones') return `${isStart ? 'blocked' : 'unblocked'} ${target()}`;
+    if (place === 'policies/overrides' && policy) return isStart ? overrode(policy) : `ended the override that ${overrode(policy)}`;
+    if (place === 'policies/overrides') return `${verb} override ${own(name)}`;
+    return `${verb} ${place.split('/')[1]} policy ${own(name)}`;
   },
 
   changes: {
     title: 'Changes',
-    about: 'What people and programs changed, latest first.',
-    filter: 'Search: name, service, address, reason …',
-    who: 'By',
-    everyone: 'everyone',
-    none: 'Nobody changed anything.',
-    hiddenPolicies: 'You do not see changes of policies and drains: they need the permission “read” for /roost/**.',
-    hiddenAccess: 'Only administrators see changes of users, permissions and logins.',
-    noneFound: 'No change matches.',
+    about: 'Changes made by operators and applications, newest first.',
+    filter: 'Search by user, service, address or reason',
+    who: 'Changed by',
+    everyone: 'anyone',
+    none: 'No changes yet.',
+    hiddenPolicies: 'Changes to policies and drains are hidden. To see them, you need the “read” permission on /roost/**.',
+    hiddenAccess: 'Only administrators can see changes to users, permissions and authentication settings.',
+    noneFound: 'No changes match the filter.',
     because: (reason) => `“${own(reason)}”`,
     noReason: 'no reason given',
-    lasts: (time) => `(ends ${time})`,
+    lasts: (time) => `(expires ${time})`,
     revert: 'Revert…',
-    reverted: 'Reverted.',
-    changedSince: (who) => `This cannot be reverted: ${who ? `${who} has changed it since` : 'the node no longer remembers this change'}.`,
-    isOver: 'This cannot be reverted: what was set before has ended, or the node no longer remembers it.',
+    reverted: 'Change reverted.',
+    changedSince: (who) => `Cannot revert this change: ${who ? `${who} has made a newer change to the same item` : 'it is no longer in this node’s audit log'}.`,
+    isOver: 'Cannot revert this change: the previous setting has expired or is no longer in this node’s audit log.',
     revertTitle: (what) => `Revert: ${what}`,
     revertSend: 'Revert',
-    deleted: (path, znodes, some) => `deleted ${own(path)}${znodes > 1 ? ` with ${count(znodes - 1, 'znode')} below it` : ''}${some ? ` (${instances(some)})` : ''}`,
-    restores: (value) => `This restores ${count(value, 'znode')}:`,
-    allLines: 'The audit, with refused requests',
+    deleted: (path, znodes, some) => `deleted ${own(path)}${znodes > 1 ? ` and ${count(znodes - 1, 'znode')} under it` : ''}${some ? ` (${instances(some)})` : ''}`,
+    restores: (value) => `This will restore ${count(value, 'znode')}:`,
+    allLines: 'View the audit log, including denied requests',
   },
 
   nodes: {
@@ -485,84 +491,84 @@ export const text = {
     learner: 'learner',
     address: 'HTTP address',
     version: 'Version',
-    lag: 'Log entries behind',
+    lag: 'Lag (entries)',
     clock: 'Clock',
-    clockAhead: (ms) => (Math.abs(ms) < 500 ? 'in step' : `${duration(Math.abs(ms))} ${ms > 0 ? 'ahead' : 'behind'}`),
-    stalled: 'Stood still, last min',
+    clockAhead: (ms) => (Math.abs(ms) < 500 ? 'in sync' : `${duration(Math.abs(ms))} ${ms > 0 ? 'ahead' : 'behind'}`),
+    stalled: 'Stalled (last min)',
     memory: 'Memory',
-    disk: 'Disk free',
+    disk: 'Free disk',
     files: 'Open files',
-    silent: 'no answer',
+    silent: 'unreachable',
     unknown: 'unknown',
     restart: 'Safe to restart?',
     safe: 'Yes',
     unsafe: 'No',
-    reconnect: (value) => `${count(value, 'client')} ${value === 1 ? 'reconnects' : 'reconnect'}`,
-    steps: 'How to restart nodes',
+    reconnect: (value) => `${count(value, 'client')} will reconnect`,
+    steps: 'How to do a rolling restart',
     stepList: [
-      'Choose a node that is safe to restart. Begin with the ones that do not lead.',
-      'On its machine, run:',
-      'Wait until this page says “Yes” for the next node. Then restart that one.',
+      'Choose a node that is safe to restart. Restart the leader last.',
+      'On that node’s machine, run:',
+      'Wait until this page shows that the next node is safe to restart, then repeat.',
     ],
     command: 'systemctl restart roost',
-    charts: (node) => `Node ${node}, last hour`,
+    charts: (node) => `Node ${node} in the last hour`,
     chart: {
       writes: 'Writes per second',
       roost_ephemerals: 'Ephemeral znodes',
       roost_sessions: 'Sessions',
       process_resident_memory_bytes: 'Memory',
       process_open_fds: 'Open files',
-      roost_log_commit_recent_seconds: 'Time of a durable commit',
+      roost_log_commit_recent_seconds: 'Disk commit latency',
     },
-    collecting: 'The chart begins after a few samples.',
+    collecting: 'The charts appear once the node has collected a few samples.',
   },
 
   session: {
     title: (id) => `Session ${id}`,
-    timeout: (ms) => `It ends after ${duration(ms)} of silence.`,
-    holds: (value) => `It holds ${count(value, 'ephemeral znode')}:`,
-    holdsNone: 'It holds no ephemeral znodes that you may see.',
-    ended: 'This session has ended.',
+    timeout: (ms) => `This session expires after ${duration(ms)} without a heartbeat.`,
+    holds: (value) => `It owns ${count(value, 'ephemeral znode')}:`,
+    holdsNone: 'It owns no ephemeral znodes that are visible to you.',
+    ended: 'This session has expired or was closed.',
   },
 
   tree: {
-    path: 'Path of a znode',
+    path: 'Znode path',
     go: 'Go',
-    search: 'Search below: path or data',
-    found: 'Found',
+    search: 'Search this subtree by path or data',
+    found: 'Search results',
     children: (value) => count(value, 'child', 'children'),
     ephemeral: 'ephemeral',
-    from: 'Names after …',
+    from: 'Start after name…',
     data: 'Data',
     noData: 'No data.',
-    emptyData: 'Empty data (0 bytes).',
-    cut: (shown, all) => `The first ${bytes(shown)} of ${bytes(all)}.`,
+    emptyData: 'Empty (0 bytes).',
+    cut: (shown, all) => `Showing the first ${bytes(shown)} of ${bytes(all)}.`,
     download: 'Download',
     as: { text: 'Text', json: 'JSON', hex: 'Hex' },
     stat: 'Stat',
-    acl: 'Access control list',
+    acl: 'Access control list (ACL)',
     perms: { c: 'create children', d: 'delete children', r: 'read', w: 'write', a: 'administer' },
     watchers: 'Watches',
-    noWatchers: 'No client watches this znode.',
-    watchData: (value) => `${count(value, 'client')} ${value === 1 ? 'follows' : 'follow'} its data`,
-    watchChildren: (value) => `${count(value, 'client')} ${value === 1 ? 'follows' : 'follow'} its children`,
+    noWatchers: 'No clients are watching this znode.',
+    watchData: (value) => `${count(value, 'client')} watching its data`,
+    watchChildren: (value) => `${count(value, 'client')} watching its children`,
     edit: 'Edit…',
-    create: 'Create a child…',
+    create: 'Create child…',
     delete: 'Delete…',
     name: 'Name',
-    binary: 'These data are no text, so they cannot be edited here.',
+    binary: 'This znode contains binary data, which cannot be edited in the console.',
     stats: {
-      version: 'Version',
+      version: 'Data version',
       ctime_ms: 'Created',
-      mtime_ms: 'Changed',
+      mtime_ms: 'Modified',
       ephemeral_owner: 'Session',
       data_length: 'Size',
       num_children: 'Children',
-      czxid: 'Created by zxid',
-      mzxid: 'Changed by zxid',
-      pzxid: 'Children changed by zxid',
-      cversion: 'Version of children',
-      aversion: 'Version of the list below',
+      czxid: 'Created at zxid',
+      mzxid: 'Modified at zxid',
+      pzxid: 'Children modified at zxid',
+      cversion: 'Children version',
+      aversion: 'ACL version',
     },
   },
 
@@ -573,44 +579,44 @@ export const text = {
     pattern: 'Applies to',
     effect: 'Effect',
     reason: 'Reason',
-    ends: 'Ends',
+    ends: 'Expires',
     never: 'never',
     builtIn: (value) => count(value, 'built-in policy', 'built-in policies'),
     off: 'off',
-    observe: 'observes only',
-    add: 'Set a policy…',
-    none: 'No policy is set. The built-in ones apply.',
-    hidden: (value) => `There ${value === 1 ? 'is' : 'are'} ${count(value, 'policy', 'policies')} that you may not read.`,
-    json: 'Fields, as JSON',
-    fields: 'The manual explains the fields of overrides and of the other kinds:',
+    observe: 'observe only',
+    add: 'Set policy…',
+    none: 'No custom policies are set. The built-in policies apply.',
+    hidden: (value) => `${count(value, 'policy is', 'policies are')} hidden by your permissions.`,
+    json: 'Fields (JSON)',
+    fields: 'The manual describes the fields for each kind of policy:',
   },
 
   audit: {
-    title: 'Audit',
-    about: (node) => `Administrative changes and denied requests, as node ${node} remembers them.`,
-    filter: 'Search: path, name, reason …',
+    title: 'Audit log',
+    about: (node) => `Administrative changes and denied requests, as recorded by node ${node}.`,
+    filter: 'Search by path, user or reason',
     time: 'Time',
-    who: 'Who',
-    what: 'What',
+    who: 'User',
+    what: 'Operation',
     path: 'Path',
     result: 'Result',
     why: 'Reason',
-    people: 'By people and programs',
-    all: 'Everything',
-    none: 'Nobody has changed anything, and no request was denied.',
-    noneFound: 'No line contains these words.',
-    registry: 'the registry',
+    people: 'Operators and applications',
+    all: 'All entries',
+    none: 'No changes or denied requests have been recorded.',
+    noneFound: 'No entries match your search.',
+    registry: 'roost',
   },
 
   actions: {
-    notAllowed: (right, path) => `You need the permission “${right}” for ${path === '/' ? 'the whole cluster (/)' : path}.`,
+    notAllowed: (right, path) => `Requires the “${right}” permission on ${path === '/' ? 'the whole cluster (/)' : path}.`,
     reason: 'Reason',
-    reasonHint: 'The audit shows it.',
-    lasts: 'Ends by itself after',
-    deadline: 'Remove it after',
-    block: 'Keep it from coming back for',
+    reasonHint: 'Recorded in the audit log',
+    lasts: 'Expires after',
+    deadline: 'Deregister after',
+    block: 'Block re-registration for',
     durations: [
-      [0, 'not at all'],
+      [0, 'not set'],
       [60, '1 minute'],
       [600, '10 minutes'],
       [3_600, '1 hour'],
@@ -618,96 +624,96 @@ export const text = {
       [86_400, '1 day'],
       [604_800, '7 days'],
     ],
-    checking: 'Checking what this would do…',
+    checking: 'Previewing the change…',
     undo: 'Undo',
-    undone: 'Undone.',
+    undone: 'Change undone.',
     done: 'Done.',
     failed: (why) => `Failed: ${why}`,
-    partly: (done, all, why) => `${done} of ${all} done, then: ${why}`,
-    typeName: (name) => `To go on, type the name of the service: ${name}`,
-    unserved: (names) => `No other instance of ${listed(names, names.length, 8)} gets traffic.`,
+    partly: (done, all, why) => `Only ${done} of ${all} succeeded: ${why}`,
+    typeName: (name) => `To confirm, type the service name: ${name}`,
+    unserved: (names) => `This will leave ${listed(names, names.length, 8)} with no instances that receive traffic.`,
     out: {
-      button: 'Take out…',
+      button: 'Take out of service…',
       title: (target) => `Take ${target} out of service`,
-      about: 'Consumers stop calling it. It stays registered, and returns by itself.',
-      send: 'Take out',
+      about: 'Consumers stop sending requests to an instance that is out of service. The instance stays registered, and returns to service when this override expires.',
+      send: 'Take out of service',
       done: (target) => `${are(target)} out of service.`,
     },
     weight: {
-      button: 'Weight…',
-      title: (target) => `Change the weight of ${target}`,
-      about: 'The share of traffic; 100 is usual, 0 means none. The instance gets its own weight back by itself.',
+      button: 'Set weight…',
+      title: (target) => `Set the weight of ${target}`,
+      about: 'The weight determines an instance’s share of traffic. The default is 100, and 0 means no traffic. The original weight is restored when this override expires.',
       value: 'Weight',
-      send: 'Change',
-      done: (target, weight) => `${are(target, ['has', 'have'])} weight ${weight}.`,
+      send: 'Set weight',
+      done: (target, weight) => `${are(target, ['now has', 'now have'])} weight ${weight}.`,
     },
     drain: {
       button: 'Drain…',
       title: (target) => `Drain ${target}`,
       about:
-        'Consumers stop calling, because they learn that the instance leaves. At the deadline its registration is removed. Until then you can undo this.',
+        'Consumers stop sending requests to a draining instance, and roost deregisters it at the deadline. You can cancel the drain until then.',
       send: 'Drain',
       done: (target) => `${are(target)} draining.`,
     },
     endDrain: {
-      button: 'End the drain…',
-      title: (target) => `End the drain of ${target}`,
-      about: 'Consumers call the instance again within a second.',
-      send: 'End the drain',
+      button: 'Cancel drain…',
+      title: (target) => `Cancel the drain of ${target}`,
+      about: 'Traffic resumes within a second.',
+      send: 'Stop draining',
       done: (target) => `${are(target)} no longer draining.`,
     },
     deregister: {
       button: 'Deregister…',
       title: (target) => `Deregister ${target}`,
-      about: 'The registration is removed at once. Most programs register again, unless you block that for a while.',
+      about: 'Deregistration takes effect immediately. Most applications will register again unless you block re-registration.',
       send: 'Deregister',
-      done: (target) => `${are(target)} deregistered.`,
+      done: (target) => `${are(target, ['was', 'were'])} deregistered.`,
     },
     confirm: {
       button: 'Confirm as dead…',
       title: (target) => `Confirm ${target} as dead`,
-      about: 'Removal protection keeps silent instances registered because they may still run. If you know that they are gone, end their sessions. This has no undo: programs that still run have to register again.',
-      tied: (nodes) => `${text.overview.silent(nodes, true)}. Programs that know no other node look silent, although they run: first bring it back.`,
+      about: 'Removal protection keeps suspect instances registered because they may still be running. If you know that they have stopped, confirm this to expire their sessions. This cannot be undone: any application that is still running will have to register again.',
+      tied: (nodes) => `${text.overview.silent(nodes, true)}. Applications that cannot fail over to another node may still be running, even though their heartbeats have stopped. Bring the ${nodes.length > 1 ? 'nodes' : 'node'} back first.`,
       send: 'Confirm',
-      done: (ended, all) => `${number(ended)} of ${count(all, 'silent session')} ended.${ended < all ? ' The others were heard from again.' : ''}`,
+      done: (ended, all) => `Expired ${number(ended)} of ${count(all, 'suspect session')}.${ended < all ? ' The rest have resumed sending heartbeats.' : ''}`,
     },
     policy: {
       title: 'Set a policy',
-      send: 'Set',
-      done: (name) => `Policy ${name} is set.`,
+      send: 'Set policy',
+      done: (name) => `Policy ${name} was saved.`,
     },
     endOverride: {
-      title: (name) => `End the override ${own(name)}`,
-      about: 'Consumers see the own values of the instances again within a second.',
-      send: 'End it',
-      done: (name) => `The override ${own(name)} has ended.`,
-      affects: (value) => `It applies to ${instances(value)}.`,
+      title: (name) => `Remove override ${own(name)}`,
+      about: 'Consumers will see the original values again within a second.',
+      send: 'Remove override',
+      done: (name) => `Override ${own(name)} was removed.`,
+      affects: (value) => `This override applies to ${instances(value)}.`,
     },
     removePolicy: {
       button: 'Remove…',
       title: (name) => `Remove policy ${name}`,
       send: 'Remove',
-      done: (name) => `Policy ${name} is removed.`,
+      done: (name) => `Policy ${name} was removed.`,
     },
     znode: {
-      edit: (path) => `Change ${path}`,
+      edit: (path) => `Edit ${path}`,
       create: (path) => `Create a child of ${path}`,
       delete: (path) => `Delete ${path}`,
-      deleteAbout: 'Clients that need this znode may fail.',
-      changed: 'The znode has changed since you opened it. Close this window and look again.',
+      deleteAbout: 'Clients that depend on this znode may fail.',
+      changed: 'The znode was modified after you opened this dialog. Close the dialog, review the current data and try again.',
       save: 'Save',
       createSend: 'Create',
       deleteSend: 'Delete',
-      saved: (path) => `${path} is saved.`,
-      created: (path) => `${path} is created.`,
-      deleted: (path) => `${path} is deleted.`,
-      loses: (service, ids) => `Consumers of ${service} lose ${ids.join(', ')}.`,
+      saved: (path) => `${path} was saved.`,
+      created: (path) => `${path} was created.`,
+      deleted: (path) => `${path} was deleted.`,
+      loses: (service, ids) => `This will remove ${ids.join(', ')} from ${service}.`,
     },
-    affects: (value, all) => `This affects ${number(value)} of ${instances(all)}.`,
-    remain: (value) => `${number(Math.max(value, 0))} ${value === 1 ? 'remains' : 'remain'}.`,
-    changes: (value) => `This changes ${instances(value)}:`,
-    noEffect: 'This would change nothing at the moment.',
-    refused: (value, why) => `${instances(value)} ${value === 1 ? 'is' : 'are'} left out: ${why}`,
+    affects: (value, all) => `This will affect ${number(value)} of ${instances(all)}.`,
+    remain: (value) => `${instances(Math.max(value, 0))} will remain.`,
+    changes: (value) => `This will affect ${instances(value)}:`,
+    noEffect: 'This currently has no effect on any instance.',
+    refused: (value, why) => `${instances(value)} will be skipped: ${why}`,
     matches: (value) => `The pattern matches ${count(value, 'znode')}.`,
     targets: instances,
   },

@@ -77,12 +77,12 @@ const event = (change, isOfOne) => {
     ${badge(KINDS[what], '')}
     <span>
       ${isOfOne ? '' : html`<a href=${serviceHref(service, namespace)}>${nameOf(change)}</a>: `}${text.happened(change)}
-      <small class="quiet">${!reason ? '' : by ? text.changes.because(reason) : `${reason};`} ${ids.map(shortId).join(', ')}${ids.length && count > ids.length ? ' …' : ''}</small>
+      <small class="quiet">${!reason ? '' : by ? text.changes.because(reason) : `(${reason})`} ${ids.map(shortId).join(', ')}${ids.length && count > ids.length ? ' …' : ''}</small>
     </span>`;
 };
 
 /** The latest change of a service, in one sentence. */
-export const latest = (changes) => byService(changes).slice(0, 1).map((change) => html`${text.happened(change)}, ${ago(change.at_ms)}.`);
+export const latest = (changes) => byService(changes).slice(0, 1).map((change) => html`${text.happened(change, ago(change.at_ms))}.`);
 
 const deed = ({ who, what, reason }) => html`
   ${badge('moving', '')}

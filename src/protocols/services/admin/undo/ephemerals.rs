@@ -36,7 +36,11 @@ const UNKNOWN: &str =
     "it may be a lock, and this node cannot tell whether it has been released since";
 
 /// Returns the role that a znode had in a deletion, or in a backup if `deletion` is `None`.
-pub(crate) fn role_of(tree: &Tree, znode: &DeletedZnode, deletion: Option<&Deletion>) -> EntryRole {
+pub(crate) fn deleted_znode_role(
+    tree: &Tree,
+    znode: &DeletedZnode,
+    deletion: Option<&Deletion>,
+) -> EntryRole {
     tree.role(&StoredEntry {
         path: znode.path.as_str(),
         data: znode.data.as_deref(),
@@ -79,7 +83,7 @@ impl<'a> EphemeralRules<'a> {
             return None;
         }
 
-        let reason = match (role_of(tree, znode, self.deletion), self.deletion) {
+        let reason = match (deleted_znode_role(tree, znode, self.deletion), self.deletion) {
             (EntryRole::Instance, _) | (EntryRole::Consumer, Some(_)) => None,
             (_, None) => Some(NOT_FROM_BACKUP),
             (_, Some(deletion)) => self.reason_to_skip_lock(tree, znode, deletion),
@@ -89,8 +93,8 @@ impl<'a> EphemeralRules<'a> {
         }
 
         let has_ended = tree.session(znode.session).is_none();
-        if has_ended && stay_ms(tree, znode).is_none() {
-            return Some(session_ended(znode.session));
+        if has_ended && new_session_timeout_ms(tree, znode).is_none() {
+            return Some(session_ended_message(znode.session));
         }
         None
     }
@@ -148,12 +152,12 @@ fn load_missed_writes(node: &Node, deletion: &Deletion, end: Zxid) -> Option<Mis
 
 /// Returns the session timeout for an instance whose client has no session of its own and registers
 /// only once, in ms. Such an instance can be restored into a new session.
-fn stay_ms(tree: &Tree, znode: &DeletedZnode) -> Option<u32> {
-    let (_, checked) = CheckedService::in_data(znode.data.as_deref()?)?;
+fn new_session_timeout_ms(tree: &Tree, znode: &DeletedZnode) -> Option<u32> {
+    let (_, checked) = CheckedService::parse_data(znode.data.as_deref()?)?;
     tree.has(Feature::SessionInMulti).then(|| checked.timeout_ms())
 }
 
-fn session_ended(session: SessionId) -> String {
+fn session_ended_message(session: SessionId) -> String {
     format!("its session {session} has ended: its program has to register again")
 }
 
@@ -226,7 +230,7 @@ impl Restorer<'_> {
 
         for znode in znodes {
             match rejection {
-                Code::SessionExpired => self.skip(&znode.path, &session_ended(session)),
+                Code::SessionExpired => self.skip(&znode.path, &session_ended_message(session)),
                 code => self.fail(&znode.path, &code.to_string()),
             }
         }
@@ -251,7 +255,7 @@ impl Restorer<'_> {
 
         let [instance] = znodes else { return None };
         let sessions = self.node.sessions();
-        let timeout_ms = sessions.negotiate_timeout_ms(stay_ms(&tree, instance)?);
+        let timeout_ms = sessions.negotiate_timeout_ms(new_session_timeout_ms(&tree, instance)?);
         ops.insert(
             0,
             Op::OpenSession { timeout_ms, password: sessions.new_password(), owner: None },
@@ -271,7 +275,7 @@ impl Restorer<'_> {
         let mut locks: Vec<&DeletedZnode> = znodes.iter().collect();
         locks.retain(|znode| {
             matches!(
-                role_of(&tree, znode, self.deletion),
+                deleted_znode_role(&tree, znode, self.deletion),
                 EntryRole::Unconfirmed | EntryRole::Other
             )
         });
@@ -284,7 +288,7 @@ impl Restorer<'_> {
         for DeletedZnode { path, session, .. } in locks {
             if missed.as_ref().is_none_or(|missed| missed.has_noticed_deletion(path, *session)) {
                 released.push((path.clone(), created));
-                self.done.restored.retain(|restored| restored != path.as_str());
+                self.response.restored.retain(|restored| restored != path.as_str());
                 self.skip(path, RELEASED);
             }
         }

@@ -20,7 +20,7 @@ use roost_core::types::{CreateMode, Feature, Op, Perms, SessionId, ZnodePath, Zx
 
 use crate::services::{Caller, ServiceError, write};
 use counters::Counters;
-pub(crate) use ephemerals::role_of;
+pub(crate) use ephemerals::deleted_znode_role;
 use ephemerals::{EphemeralRules, reason_to_deny};
 
 const COUNTER_NEEDS_UPGRADE: &str = "its sequence counter cannot be restored until every member runs \
@@ -42,7 +42,7 @@ pub(crate) struct RestoreRequest {
 /// any other znode, whether it does not exist.
 fn is_missing(tree: &Tree, znode: &DeletedZnode) -> bool {
     let current = tree.get(znode.path.as_str());
-    match policy::at(znode.path.as_str()) {
+    match policy::parse_path(znode.path.as_str()) {
         Some(_) => current.and_then(|current| current.data()) != znode.data.as_ref(),
         None => current.is_none(),
     }
@@ -91,10 +91,10 @@ pub(crate) async fn restore(
     let (history, _) = node.monitoring().deletions();
     let mut restorer = Restorer {
         node,
-        caller: caller.again(),
+        caller: caller.for_next_request(),
         deletion: deletion.as_ref(),
         counters: Counters::new(counters, &znodes, &history),
-        done: Undone {
+        response: Undone {
             restored: Vec::new(),
             refused: Vec::new(),
             counters: Vec::new(),
@@ -107,14 +107,14 @@ pub(crate) async fn restore(
     let folders = restorer.select_counters(&tree, &mut znodes);
     if dry_run {
         restorer.record_restored(&znodes, tree.zxid());
-        restorer.done.counters = folders.iter().map(ZnodePath::to_string).collect();
+        restorer.response.counters = folders.iter().map(ZnodePath::to_string).collect();
     } else {
         restorer.raise_counters(&folders).await?;
         restorer.create_all(znodes).await?;
     }
 
-    restorer.done.restored.sort();
-    Ok(restorer.done)
+    restorer.response.restored.sort();
+    Ok(restorer.response)
 }
 
 /// One restore in progress.
@@ -123,7 +123,7 @@ struct Restorer<'a> {
     caller: Caller,
     deletion: Option<&'a Deletion>,
     counters: Counters,
-    done: Undone,
+    response: Undone,
 }
 
 impl Restorer<'_> {
@@ -135,7 +135,8 @@ impl Restorer<'_> {
         let mut selected = Vec::new();
         for znode in znodes {
             // A policy is replaced only by its predecessor, never by what a client sends.
-            let may_replace = self.deletion.is_some() && policy::at(znode.path.as_str()).is_some();
+            let may_replace =
+                self.deletion.is_some() && policy::parse_path(znode.path.as_str()).is_some();
             if let Some(current) = tree.get(znode.path.as_str()).filter(|_| !may_replace) {
                 // Only compare for an undo. Comparing with data from a client would let it guess
                 // data that it may not read.
@@ -213,8 +214,8 @@ impl Restorer<'_> {
                 Ok(existing.filter_map(|path| self.counters.raise_op(tree, path)).collect())
             };
 
-            self.done.zxid = write::change(self.node, &self.caller, plan).await?.0;
-            self.done.counters.extend(batch.iter().map(ZnodePath::to_string));
+            self.response.zxid = write::change(self.node, &self.caller, plan).await?.0;
+            self.response.counters.extend(batch.iter().map(ZnodePath::to_string));
         }
         Ok(())
     }
@@ -239,11 +240,11 @@ impl Restorer<'_> {
                 }
 
                 let Some(error) = &error else { continue };
-                if self.done.restored.is_empty() && self.done.counters.is_empty() {
+                if self.response.restored.is_empty() && self.response.counters.is_empty() {
                     return Err(error.clone());
                 }
                 for znode in batch {
-                    self.fail(&znode.path, &error.reason().message);
+                    self.fail(&znode.path, &error.details().message);
                 }
             }
         }
@@ -260,20 +261,20 @@ impl Restorer<'_> {
     }
 
     fn record_restored(&mut self, znodes: &[DeletedZnode], zxid: Zxid) {
-        self.done.zxid = self.done.zxid.max(zxid.0);
-        self.done.restored.extend(znodes.iter().map(|znode| znode.path.to_string()));
+        self.response.zxid = self.response.zxid.max(zxid.0);
+        self.response.restored.extend(znodes.iter().map(|znode| znode.path.to_string()));
     }
 
     /// Reports a znode that is skipped on purpose.
     fn skip(&mut self, path: &ZnodePath, reason: &str) {
         let message = reason.to_owned();
-        self.done.refused.push(NotRestored { path: path.to_string(), message, failed: false });
+        self.response.refused.push(NotRestored { path: path.to_string(), message, failed: false });
     }
 
     /// Reports a znode that should have been restored but was not.
     fn fail(&mut self, path: &ZnodePath, reason: &str) {
         let message = reason.to_owned();
-        self.done.refused.push(NotRestored { path: path.to_string(), message, failed: true });
+        self.response.refused.push(NotRestored { path: path.to_string(), message, failed: true });
     }
 }
 
@@ -311,7 +312,7 @@ fn create_ops(tree: &Tree, znodes: &[DeletedZnode], counters: &Counters) -> Vec<
         }
 
         // A policy without data did not exist before, so deleting it is enough.
-        if znode.data.is_none() && policy::at(znode.path.as_str()).is_some() {
+        if znode.data.is_none() && policy::parse_path(znode.path.as_str()).is_some() {
             continue;
         }
 

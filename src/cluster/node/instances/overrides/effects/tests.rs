@@ -20,7 +20,7 @@ fn delete(tree: &mut Tree, znode: &str) {
 
 fn set_override(tree: &mut Tree, name: &str, pattern: &str, terms: &str) {
     let json = format!(r#"{{"set_by":"a","reason":"b","pattern":"{pattern}",{terms}}}"#);
-    put(tree, SessionId::NONE, &path_of(Kind::Overrides, name), &json);
+    put(tree, SessionId::NONE, &policy_path(Kind::Overrides, name), &json);
 }
 
 /// Applies all planned ops, and checks that a second run finds nothing to do.
@@ -36,7 +36,7 @@ fn settle(tree: &mut Tree) {
 }
 
 /// Returns the decoded URLs of the configurators.
-fn configured(tree: &Tree) -> Vec<String> {
+fn configurator_urls(tree: &Tree) -> Vec<String> {
     let children = tree.get(CONFIGURATORS).into_iter().flat_map(|list| list.children());
     children
         .map(|path| percent_decode_str(path.name()).decode_utf8().unwrap().into_owned())
@@ -66,14 +66,14 @@ fn dubbo_override_has_a_configurator_until_it_is_removed() {
 
     let url = "override://10.0.0.5:20880/com.a.Demo?category=configurators&dynamic=false&enabled=true&priority=1000000\
         &weight=0&group=g&version=1.0&roost=o";
-    assert_eq!(configured(&tree), [url]);
+    assert_eq!(configurator_urls(&tree), [url]);
     let configurator = tree.get(CONFIGURATORS).unwrap().children().next().unwrap().clone();
     assert_eq!(tree.get(configurator.as_str()).unwrap().ephemeral_owner(), None);
 
     // The configurator survives a restart of the provider.
     delete(&mut tree, &provider);
     settle(&mut tree);
-    assert_eq!(configured(&tree), [url]);
+    assert_eq!(configurator_urls(&tree), [url]);
     put(&mut tree, session, &provider, "10.0.0.5");
     settle(&mut tree);
     assert_eq!(
@@ -83,7 +83,7 @@ fn dubbo_override_has_a_configurator_until_it_is_removed() {
     );
 
     // The override is replaced by another one, and then removed.
-    delete(&mut tree, &path_of(Kind::Overrides, "o"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "o"));
     set_override(
         &mut tree,
         "o",
@@ -93,11 +93,11 @@ fn dubbo_override_has_a_configurator_until_it_is_removed() {
     settle(&mut tree);
     // The rule avoids `disabled=true`, because some consumers would never call the provider again.
     let out_of_service = "roost.status=out_of_service&weight=0";
-    assert_eq!(configured(&tree), [url.replace("weight=0", out_of_service)]);
+    assert_eq!(configurator_urls(&tree), [url.replace("weight=0", out_of_service)]);
 
-    delete(&mut tree, &path_of(Kind::Overrides, "o"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "o"));
     settle(&mut tree);
-    assert_eq!(configured(&tree), Vec::<String>::new());
+    assert_eq!(configurator_urls(&tree), Vec::<String>::new());
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
 }
 
@@ -117,9 +117,9 @@ fn drain(tree: &mut Tree, session: SessionId, instance: &str) -> ZnodePath {
         is_overdue: false,
     };
 
-    let ops = of_drain(tree, &instance, &drain).unwrap();
+    let ops = drain_ops(tree, &instance, &drain).unwrap();
     apply(tree, SessionId::NONE, Op::Multi(ops));
-    let record = Drain::note_of(&instance).unwrap();
+    let record = Drain::record_path(&instance).unwrap();
     put(tree, SessionId::NONE, record.as_str(), std::str::from_utf8(&drain.to_data()).unwrap());
     record
 }
@@ -146,7 +146,7 @@ fn override_of_an_etcd_instance_leaves_its_stored_value_unchanged() {
         };
         assert_eq!(shown(&tree), (0, Some("b".to_owned())));
 
-        delete(&mut tree, &path_of(Kind::Overrides, "o"));
+        delete(&mut tree, &policy_path(Kind::Overrides, "o"));
         settle(&mut tree);
         assert_eq!(shown(&tree), (100, None));
         assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
@@ -169,21 +169,21 @@ fn a_dubbo_provider_that_registers_a_changed_url_is_still_draining() {
     put(&mut tree, session, &old, "");
     drain(&mut tree, session, &old);
     settle(&mut tree);
-    let rule = configured(&tree);
+    let rule = configurator_urls(&tree);
     assert!(rule.len() == 1 && rule[0].contains("weight=0"), "{rule:?}");
 
     delete(&mut tree, &old);
     settle(&mut tree);
-    assert_eq!(configured(&tree), rule, "between the two registrations");
+    assert_eq!(configurator_urls(&tree), rule, "between the two registrations");
 
     put(&mut tree, session, &new, "");
     settle(&mut tree);
-    assert_eq!(configured(&tree), rule);
+    assert_eq!(configurator_urls(&tree), rule);
 
-    let record = Drain::note_of(&path(&old)).unwrap();
+    let record = Drain::record_path(&path(&old)).unwrap();
     let recorded = Drain::read(tree.get(record.as_str()).unwrap().data().unwrap()).unwrap();
-    let location = match whereabouts(&tree, &path(&old), &recorded) {
-        Whereabouts::At(path, _) => path.to_string(),
+    let location = match locate_instance(&tree, &path(&old), &recorded) {
+        InstanceLocation::At(path, _) => path.to_string(),
         _ => "gone".to_owned(),
     };
     assert_eq!(location, new, "this one is removed at the deadline");
@@ -191,7 +191,7 @@ fn a_dubbo_provider_that_registers_a_changed_url_is_still_draining() {
     // A restarted provider has a new session, so it receives traffic again.
     apply(&mut tree, SessionId::NONE, Op::CloseSession { session, unless_moved_from: None });
     settle(&mut tree);
-    assert_eq!(configured(&tree), Vec::<String>::new());
+    assert_eq!(configurator_urls(&tree), Vec::<String>::new());
 
     let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
     let Reply::Session { session: next, .. } = apply(&mut tree, SessionId::NONE, open) else {
@@ -199,15 +199,15 @@ fn a_dubbo_provider_that_registers_a_changed_url_is_still_draining() {
     };
     put(&mut tree, next, &other, "");
     settle(&mut tree);
-    assert_eq!(configured(&tree), Vec::<String>::new());
+    assert_eq!(configurator_urls(&tree), Vec::<String>::new());
 }
 
-const CENTER: &str = "/dubbo/config/dubbo";
+const CONFIG_CENTER: &str = "/dubbo/config/dubbo";
 
 /// Returns the addresses, services and weight of each rule, for each znode in Dubbo's config
 /// center.
-fn center(tree: &Tree) -> BTreeMap<String, Vec<String>> {
-    let files = tree.get(CENTER).into_iter().flat_map(|parent| parent.children());
+fn config_center_rules(tree: &Tree) -> BTreeMap<String, Vec<String>> {
+    let files = tree.get(CONFIG_CENTER).into_iter().flat_map(|parent| parent.children());
     let rules = |path: &ZnodePath| {
         let rules = json_of(tree.get(path.as_str()).unwrap()).unwrap();
         let rule = |rule: &Value| {
@@ -231,7 +231,7 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_config_center() 
     put(&mut tree, session, &provider, "");
     let consumer = "consumer%3A%2F%2F10.0.0.9%2Fcom.a.Demo%3Fapplication%3Dshop";
     put(&mut tree, session, &format!("/dubbo/com.a.Demo/consumers/{consumer}"), "");
-    let handwritten = format!("{CENTER}/pay.configurators");
+    let handwritten = format!("{CONFIG_CENTER}/pay.configurators");
     put(&mut tree, SessionId::NONE, &handwritten, "configVersion: v2.7\nconfigs: []\n");
     let consumer = consumer.replace("shop", "pay");
     put(&mut tree, session, &format!("/dubbo/com.a.Demo/consumers/{consumer}"), "");
@@ -239,7 +239,7 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_config_center() 
     set_override(&mut tree, "o", "/dubbo/**", r#""weight":5"#);
     settle(&mut tree);
     assert_eq!(
-        tree.get(CENTER).unwrap().num_children(),
+        tree.get(CONFIG_CENTER).unwrap().num_children(),
         1,
         "older nodes would not delete the rules"
     );
@@ -257,22 +257,26 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_config_center() 
         let names = ["com.a.Demo:1.0:g", "pay", "shop"];
         names.map(|name| (name.to_owned(), rules.to_vec())).into()
     };
-    assert_eq!(center(&tree), files(&[rule(5)]));
+    assert_eq!(config_center_rules(&tree), files(&[rule(5)]));
 
     // A drain adds its rule in its own transaction, so that consumers that read the rule count as
     // notified.
     let record = drain(&mut tree, session, &provider);
-    assert_eq!(center(&tree), files(&[rule(0), rule(5)]));
+    assert_eq!(config_center_rules(&tree), files(&[rule(0), rule(5)]));
     settle(&mut tree);
-    assert_eq!(center(&tree), files(&[rule(0)]), "the override has nothing left to say");
+    assert_eq!(
+        config_center_rules(&tree),
+        files(&[rule(0)]),
+        "the override has nothing left to say"
+    );
 
     delete(&mut tree, record.as_str());
     settle(&mut tree);
-    assert_eq!(center(&tree), files(&[rule(5)]));
+    assert_eq!(config_center_rules(&tree), files(&[rule(5)]));
 
-    delete(&mut tree, &path_of(Kind::Overrides, "o"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "o"));
     settle(&mut tree);
-    assert_eq!(center(&tree), BTreeMap::new());
+    assert_eq!(config_center_rules(&tree), BTreeMap::new());
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
 }
 
@@ -292,21 +296,21 @@ fn an_instance_of_a_dubbo_application_is_drained_for_all_interfaces_that_it_prov
 
     drain(&mut tree, session, instance);
     settle(&mut tree);
-    assert_eq!(configured(&tree).len(), 1);
+    assert_eq!(configurator_urls(&tree).len(), 1);
     assert!(tree.get("/dubbo/com.a.Other").is_none());
     let rule = r#"["10.0.0.5:20880"] ["*"] "0""#.to_owned();
     let files = ["com.a.Demo::", "till"].map(|name| (name.to_owned(), vec![rule.clone()]));
-    assert_eq!(center(&tree), files.into());
+    assert_eq!(config_center_rules(&tree), files.into());
     assert_eq!(value(&tree, instance, "/payload/metadata/instance_status"), "OUT_OF_SERVICE");
 }
 
 /// Returns the parameters of each configurator, without its target.
-fn words(tree: &Tree) -> Vec<String> {
+fn rule_parameters(tree: &Tree) -> Vec<String> {
     let parameters = |url: String| {
         let (_, rest) = url.split_once("&priority=").unwrap();
         rest.replace("&group=g&version=1.0&roost=", " by ")
     };
-    configured(tree).into_iter().map(parameters).collect()
+    configurator_urls(tree).into_iter().map(parameters).collect()
 }
 
 #[test]
@@ -317,27 +321,27 @@ fn only_the_override_with_precedence_sets_a_dubbo_parameter() {
     let all = r#""weight":5,"labels":{"zone":"b","group":"x"}"#;
     set_override(&mut tree, "all", "/dubbo/**", all);
     settle(&mut tree);
-    assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all"]);
+    assert_eq!(rule_parameters(&tree), ["1000000&weight=5&zone=b by all"]);
 
     set_override(&mut tree, "one", "/dubbo/com.a.Demo/providers/*", r#""status":"draining""#);
     settle(&mut tree);
     let draining_rule = "disabled=false&roost.status=draining&weight=0 by one".to_owned();
     assert_eq!(
-        words(&tree),
+        rule_parameters(&tree),
         [format!("1000000&{draining_rule}"), "1000000&zone=b by all".to_owned()]
     );
 
-    delete(&mut tree, &path_of(Kind::Overrides, "one"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "one"));
     settle(&mut tree);
-    assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all"]);
+    assert_eq!(rule_parameters(&tree), ["1000000&weight=5&zone=b by all"]);
 
     // An instance that is out of service receives no traffic, regardless of its weight.
     let out_of_service = r#""status":"out_of_service","weight":7"#;
     set_override(&mut tree, "one", "/dubbo/com.a.Demo/providers/*", out_of_service);
     settle(&mut tree);
     let out_of_service = "1000000&roost.status=out_of_service&weight=0 by one".to_owned();
-    assert_eq!(words(&tree), [out_of_service, "1000000&zone=b by all".to_owned()]);
-    delete(&mut tree, &path_of(Kind::Overrides, "one"));
+    assert_eq!(rule_parameters(&tree), [out_of_service, "1000000&zone=b by all".to_owned()]);
+    delete(&mut tree, &policy_path(Kind::Overrides, "one"));
     settle(&mut tree);
 
     // A drain takes precedence over all overrides from the start.
@@ -353,12 +357,15 @@ fn only_the_override_with_precedence_sets_a_dubbo_parameter() {
         is_overdue: false,
     };
 
-    let ops = of_drain(&tree, &path(&provider), &drain).unwrap();
+    let ops = drain_ops(&tree, &path(&provider), &drain).unwrap();
     apply(&mut tree, SessionId::NONE, Op::Multi(ops));
     let drain_rule = format!("1000001&{}drain/{czxid}", draining_rule.strip_suffix("one").unwrap());
-    assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all".to_owned(), drain_rule.clone()]);
+    assert_eq!(
+        rule_parameters(&tree),
+        ["1000000&weight=5&zone=b by all".to_owned(), drain_rule.clone()]
+    );
 
-    let record = Drain::note_of(&path(&provider)).unwrap();
+    let record = Drain::record_path(&path(&provider)).unwrap();
     put(
         &mut tree,
         SessionId::NONE,
@@ -366,7 +373,7 @@ fn only_the_override_with_precedence_sets_a_dubbo_parameter() {
         std::str::from_utf8(&drain.to_data()).unwrap(),
     );
     settle(&mut tree);
-    assert_eq!(words(&tree), ["1000000&zone=b by all".to_owned(), drain_rule]);
+    assert_eq!(rule_parameters(&tree), ["1000000&zone=b by all".to_owned(), drain_rule]);
 }
 
 #[test]
@@ -383,7 +390,7 @@ fn configurators_are_written_under_the_providers_own_root() {
         let url = percent_decode_str(&name).decode_utf8().unwrap();
         assert!(url.starts_with("override://10.0.0.5:20880/com.a.Demo?"), "{url}");
 
-        delete(&mut tree, &path_of(Kind::Overrides, "o"));
+        delete(&mut tree, &policy_path(Kind::Overrides, "o"));
         settle(&mut tree);
         assert!(tree.get(&format!("{root}/com.a.Demo/configurators/{name}")).is_none());
     }
@@ -399,11 +406,11 @@ fn handwritten_configurators_are_left_alone() {
 
     set_override(&mut tree, "o", "/dubbo/**", r#""weight":5"#);
     settle(&mut tree);
-    assert_eq!(configured(&tree).len(), 2);
+    assert_eq!(configurator_urls(&tree).len(), 2);
 
-    delete(&mut tree, &path_of(Kind::Overrides, "o"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "o"));
     settle(&mut tree);
-    assert_eq!(configured(&tree), ["override://0.0.0.0/com.a.Demo?timeout=5"]);
+    assert_eq!(configurator_urls(&tree), ["override://0.0.0.0/com.a.Demo?timeout=5"]);
 }
 
 fn value(tree: &Tree, instance: &str, pointer: &str) -> Value {
@@ -435,7 +442,7 @@ fn spring_cloud_instance_keeps_its_owner_and_regains_its_own_status() {
     settle(&mut tree);
     assert_eq!(value(&tree, instance, status), "OUT_OF_SERVICE");
 
-    delete(&mut tree, &path_of(Kind::Overrides, "o"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "o"));
     settle(&mut tree);
     assert_eq!(value(&tree, instance, status), "UP", "what it said itself");
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
@@ -461,7 +468,7 @@ fn native_provider_follows_the_most_specific_override_and_then_its_own_values() 
     assert_eq!(shown(&tree), [json!(30), json!("draining"), json!("c")]);
     assert_eq!(tree.get(instance).unwrap().ephemeral_owner(), Some(session));
 
-    delete(&mut tree, &path_of(Kind::Overrides, "web"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "web"));
     settle(&mut tree);
     assert_eq!(shown(&tree), [json!(0), Value::Null, json!("c")]);
 
@@ -471,7 +478,7 @@ fn native_provider_follows_the_most_specific_override_and_then_its_own_values() 
     settle(&mut tree);
     assert_eq!(value(&tree, instance, "/weight"), 0);
 
-    delete(&mut tree, &path_of(Kind::Overrides, "all"));
+    delete(&mut tree, &policy_path(Kind::Overrides, "all"));
     settle(&mut tree);
     assert_eq!(shown(&tree), [json!(55), Value::Null, Value::Null]);
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
