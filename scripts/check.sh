@@ -138,6 +138,7 @@ documents() {
     # What takes longest begins first. Cargo runs one of its steps at a time. Compilers leave the processors to the tests beside them.
     today 1 2 && beside nice cargo doc --workspace --no-deps --lib --examples
     beside nice scripts/lint.sh
+    beside nice scripts/deny.sh
     # A cluster from the Debian package.
     beside scripts/package-test.sh
     # What a reader of README.md pastes, and the examples of the SDK, with the programs that the tests have built.
