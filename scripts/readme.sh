@@ -57,14 +57,25 @@ blocks=$(grep -c '^echo; echo "## block' "$dir/tour.sh")
 [ "$blocks" -ge 7 ] || failed "only $blocks blocks of shell are found in $readme"
 
 : >"$dir/out"
-(cd "$dir" && exec setsid "$roost" dev) >"$dir/dev.log" 2>&1 </dev/null &
-dev=$!
-for ((tries = 0; ; tries++)); do
-    grep -q 'nodes are ready' "$dir/dev.log" && break
-    kill -0 "$dev" 2>/dev/null || failed "roost dev has ended"
-    [ "$tries" -lt 600 ] || failed "roost dev is not ready after a minute"
-    sleep 0.1
-done
+start_dev() {
+    : >"$dir/dev.log"
+    (cd "$dir" && exec setsid "$roost" dev) >"$dir/dev.log" 2>&1 </dev/null &
+    dev=$!
+    for ((tries = 0; ; tries++)); do
+        grep -q 'nodes are ready' "$dir/dev.log" && break
+        kill -0 "$dev" 2>/dev/null || failed "roost dev has ended"
+        [ "$tries" -lt 600 ] || failed "roost dev is not ready after a minute"
+        sleep 0.1
+    done
+}
+stop_dev() {
+    kill -INT "$dev"
+    wait "$dev"
+    ended=$?
+    dev=""
+    [ "$ended" = 0 ] || failed "roost dev has ended with $ended"
+}
+start_dev
 (cd "$dir" && unset ROOST_ENDPOINTS && exec setsid timeout 120 bash tour.sh) >"$dir/out" 2>&1 </dev/null &
 tour=$!
 wait "$tour"
@@ -105,11 +116,24 @@ says 7 "dataVersion = 1"
 says 8 '"port":9003'
 ! grep -qE 'command not found|syntax error|panicked|^error: ' "$dir/out" || failed "something in it has failed"
 
-# Of the other pages each command has to succeed. docs/INSTALL.md belongs to scripts/package-test.sh, docs/INTEGRATION.md to the suite
-# `manual` of scripts/clients.sh.
-pages=(TRAFFIC EUREKA CONSUL HTTP TESTING)
-command -v dig >/dev/null && pages+=(DNS)
+stop_dev
+
+# On every other page, each command has to succeed against a fresh cluster. scripts/package-test.sh runs docs/INSTALL.md.
+pages=()
+for file in $(grep -l '^```sh$' docs/*.md); do
+    page=$(basename "$file" .md)
+    [ "$page" != INSTALL ] || continue
+    for tool in dig etcdctl jq; do
+        if ! command -v "$tool" >/dev/null && grep -qw "$tool" "$file"; then
+            echo "readme: $tool is not installed: $file is skipped"
+            continue 2
+        fi
+    done
+    pages+=("$page")
+done
 for page in "${pages[@]}"; do
+    rm -rf "$dir/data"
+    start_dev
     {
         echo 'set -e -o pipefail; export PATH="$PWD/target/release:$PATH"'
         awk '/^```sh$/ { block = 1; next } /^```/ { block = 0 } block' "$(dirname "$readme")/docs/$page.md"
@@ -119,11 +143,7 @@ for page in "${pages[@]}"; do
     tour=$!
     wait "$tour" || failed "a command of docs/$page.md fails"
     kill -9 -- "-$tour" 2>/dev/null
+    stop_dev
 done
 
-kill -INT "$dev"
-wait "$dev"
-ended=$?
-dev=""
-[ "$ended" = 0 ] || failed "roost dev has ended with $ended"
 echo "readme: the tour of README.md does what it says ($blocks blocks), and so do the commands of ${pages[*]}"

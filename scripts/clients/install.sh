@@ -13,7 +13,7 @@ cd "$(dirname "$0")"
 packages=(
     zookeeper libzookeeper-java libzookeeper-mt-dev libcurator-client-java libcurator-framework-java
     libcurator-recipes-java libcurator-discovery-java libguava-java libslf4j-java libjackson2-databind-java
-    python3-venv gcc libc6-dev libssl-dev pkg-config curl bind9-dnsutils dnsmasq-base python3-grpcio etcd-client shellcheck
+    python3-venv gcc libc6-dev libssl-dev pkg-config curl bind9-dnsutils dnsmasq-base python3-grpcio etcd-client jq shellcheck
 )
 have() {
     command -v "$1" >/dev/null
