@@ -21,9 +21,9 @@ M04 simulation no_seed a leader that restarts goes on leading
 M05 simulation no_seed a linearizable read of the local state
 M05 process roost:register:stale a linearizable read of the local state
 M06 simulation stood_still a linearizable read under a lease
-M07 zookeeper behind_a_sync sync does not ask a majority
+M07 zookeeper after_a_sync sync does not ask a majority
 M07 process roost-zk:register:stale sync does not ask a majority
-M09 cluster who_came_by_a_snapshot who installs a snapshot keeps the members that it knew
+M09 cluster membership_received who installs a snapshot keeps the members that it knew
 M11 simulation no_seed snapshots leave out sessions
 M13 roost-cluster storage:: checksums of the log are not checked
 M14 roost-cluster storage:: after a failed commit the log goes on
@@ -33,7 +33,7 @@ M17 simulation no_seed a node that does not lead expires sessions
 M17 process roost:lock:lead a node that does not lead expires sessions
 M19 simulation no_seed a new leader trusts the deadlines it has
 M20 simulation outlives what a deposed leader decided about sessions counts
-M21 zookeeper heard_of requests do not keep a session alive
+M21 zookeeper keep_a_session_alive requests do not keep a session alive
 M22 simulation no_seed an ephemeral survives its session
 M23 zookeeper sessions:: who comes back gets another session
 M24 simulation wall_clock the wall clock decides
@@ -48,7 +48,7 @@ M32 simulation no_seed half of a multi that fails stays
 M33 model - sequence numbers are counts of children
 M34 model - the version is not checked when it counts
 M35 simulation no_seed what is sent again is done again
-M36 zookeeper has_seen_more a client that has seen more than the node is let in
+M36 zookeeper with_a_newer_zxid a client that has seen more than the node is let in
 M38 simulation unseat no vote before the vote
 M39 roost-jepsen ap::careful newer than what anybody has said, not than this instance
 M40 roost-jepsen ap::careful removals are forgotten
