@@ -1,15 +1,15 @@
 # Alerts for roost. Scrape /metrics of every node in a job whose name begins with "roost", and load this file with `rule_files`.
-# docs/MONITORING.md explains how to use them. The job may have several clusters: `roost_cluster_info` says to which one a node belongs.
+# docs/MONITORING.md explains how to use them. One job may scrape several clusters: `roost_cluster_info` identifies each node's cluster.
 groups:
   - name: roost
     rules:
-      # The cluster of each target, also while the target does not answer.
+      # Remembers each target's cluster, even while the target is down.
       - record: roost_cluster_info:last
         expr: roost_cluster_info or (roost_cluster_info:last and on (job, instance) up == 0)
       - alert: RoostNodeDown
-        # The second part is for members that are not among the targets, for example because service discovery has lost them. It waits while
-        # a target of an unknown cluster does not answer. The third part is for clusters without any target, unless
-        # another cluster has appeared since: after a restore, the same targets or new ones belong to another cluster.
+        # The second clause covers members that are not scraped at all, for example because service discovery dropped them. It is suppressed
+        # while a target whose cluster is unknown is down. The third clause covers clusters that have no targets left, unless a new cluster
+        # has appeared in the meantime: a restore gives the same targets, or their replacements, a new cluster id.
         expr: |
           up{job=~"roost.*"} == 0
             or (
@@ -29,9 +29,9 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ with $labels.instance }}{{ . }} does not answer{{ else }}Prometheus does not see {{ $value }} of the members of the cluster{{ end }}"
+          summary: "{{ with $labels.instance }}{{ . }} is down{{ else }}Prometheus cannot see {{ $value }} of the cluster's members{{ end }}"
           description: "Run `roost status`. If the machine is lost, remove the node with `roost leave` and add a new one with `roost join`."
-          # A page of the console at any node of the cluster that Prometheus reaches: the incident of the service, the nodes, or the first page.
+          # Links to the console on a node that Prometheus can reach: to the service's incident, the Nodes page or the overview.
           console: &console >-
             {{ $nodes := printf "roost_cluster_info{job=%q}" $labels.job -}}
             {{ with $labels.instance }}{{ $nodes = printf "roost_cluster_info and on (job, cluster_id) roost_cluster_info:last{instance=%q}" . }}{{ end -}}
@@ -42,7 +42,7 @@ groups:
             {{- if $labels.service }}overview?incident={{ $labels.service | urlquery }}{{ else if $labels.instance }}nodes{{ end }}
             {{- end }}
       - alert: RoostNoQuorum
-        # The second part is for a cluster of which no node answers, the third for a job of which none has ever answered.
+        # The second clause covers a cluster whose nodes are all down. The third covers a job whose targets have never been up.
         expr: |
           count by (job, cluster_id) (roost_cluster_info{role="voter"})
             <= max by (job, cluster_id) (roost_voters * on (job, instance) group_left (cluster_id) roost_cluster_info) / 2
@@ -53,19 +53,19 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "Half of the nodes or more are down, so the cluster accepts no writes"
-          description: "Start the nodes that are down. If `roost status` shows none, Prometheus is refused: copy `metrics-credential` again."
+          summary: "The cluster has lost its quorum and cannot accept writes"
+          description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
           console: *console
       - alert: RoostWritesStuck
         expr: min_over_time(roost_writes_waiting[1m]) > 0 and changes(roost_zxid[1m]) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has applied no write for a minute, and {{ $value }} wait"
-          description: "There is no leader, or this node is cut off. `roost status` says whether the cluster accepts writes."
+          summary: "{{ $labels.instance }} has not applied a write for a minute ({{ $value }} pending)"
+          description: "There is no leader, or this node is partitioned from the others. `roost status` shows whether the cluster accepts writes."
           console: *console
       - alert: RoostNoLeader
-        # The nodes run, but none of them hears from a leader.
+        # The nodes are running, but none of them is in contact with a leader.
         expr: |
           count by (job, cluster_id) (roost_cluster_info)
             unless on (job, cluster_id)
@@ -73,11 +73,11 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The cluster has no leader, so it accepts no writes"
-          description: "Look at the network between the nodes, and at their logs. `roost status` says what is missing."
+          summary: "The cluster has no leader and cannot accept writes"
+          description: "Check the network between the nodes, and check their logs. `roost status` shows what is blocking writes."
           console: *console
       - alert: RoostNodeCutOff
-        # The age of its state is NaN until a node has heard from a leader.
+        # `roost_state_age_seconds` is NaN until the node first hears from a leader.
         expr: |
           (roost_cluster_info unless on (job, instance) roost_state_age_seconds <= 60)
             and on (job, cluster_id)
@@ -85,22 +85,22 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs, but hears nothing from the leader"
-          description: "Run `roost doctor`. It says why, for example that the node has another `cluster.secret` or a wrong certificate."
+          summary: "{{ $labels.instance }} is running but has lost contact with the leader"
+          description: "Run `roost doctor` to find the cause, such as a mismatched `cluster.secret` or an invalid certificate."
           console: *console
       - alert: RoostNodeRestartsOften
         expr: resets(roost_log_commits[30m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has restarted {{ $value }} times within 30 minutes"
-          description: "Look at its log: `journalctl -u roost`."
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in the last 30 minutes"
+          description: "Check the node's log: `journalctl -u roost`."
           console: *console
       - alert: RoostNodeCopied
         expr: max by (job, cluster_id) (increase(roost_copies_refused[1h]) * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Somebody has started a copy of a running node, and the cluster has refused it"
-          description: "`roost doctor` names the node and the address of the copy. Delete the copy."
+          summary: "The cluster rejected a process that was started from a copy of a node's data directory"
+          description: "`roost doctor` shows the node and the address of the copy. Delete the copy."
           console: *console
       - alert: RoostLeaderChangesOften
         # A planned restart of a node changes the leader up to twice.
@@ -109,8 +109,8 @@ groups:
             > 3 + 2 * sum by (job, cluster_id) (resets(roost_log_commits[15m]) * on (job, instance) group_left (cluster_id) roost_cluster_info)
         labels: {severity: warning}
         annotations:
-          summary: "The cluster has elected {{ $value }} leaders within 15 minutes"
-          description: "Look for a slow disk, a busy machine or an unreliable network."
+          summary: "The cluster has elected {{ $value }} leaders in the last 15 minutes"
+          description: "Check for a slow disk, an overloaded machine or an unreliable network."
           console: *console
       - alert: RoostNodeLags
         expr: |
@@ -121,15 +121,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} log entries behind"
-          description: "Its clients see old data. Check its disk, CPU and network."
+          description: "Clients of this node are reading stale data. Check the node's disk, CPU and network."
           console: *console
       - alert: RoostNodeStalls
         expr: rate(roost_stalled_seconds[5m]) > 0.1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stands still for {{ $value | humanizePercentage }} of the time"
-          description: "It is frozen, swapped out or without CPU."
+          summary: "{{ $labels.instance }} is stalled {{ $value | humanizePercentage }} of the time"
+          description: "The process is being suspended, swapped out or starved of CPU time. Check the load on its machine."
           console: *console
       - alert: RoostSlowDisk
         expr: rate(roost_log_commit_seconds[5m]) / (rate(roost_log_commits[5m]) > 0) > 0.05
@@ -137,38 +137,38 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A durable commit takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
-          description: "Every write waits for the disks of a majority. Give the data directory a disk of its own."
+          description: "Every write must reach the disks of a quorum. Move the data directory to a dedicated disk."
           console: *console
       - alert: RoostDiskAlmostFull
         expr: roost_disk_free_bytes / roost_disk_size_bytes < 0.1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left"
-          description: "A node stops when it cannot write its log."
+          summary: "The data disk of {{ $labels.instance }} has only {{ $value | humanizePercentage }} free"
+          description: "Free up disk space. A node stops when it cannot write its log."
           console: *console
       - alert: RoostSnapshotFails
         expr: roost_snapshot_failed == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot write a snapshot, so its log grows"
-          description: "Free space on the disk of its data directory. `roost doctor` says how much it needs."
+          summary: "{{ $labels.instance }} cannot write a snapshot, so its log keeps growing"
+          description: "Free up space on the data directory's disk. `roost doctor` shows how much the node needs."
           console: *console
       - alert: RoostDataMissing
         expr: roost_data_missing == 1
         labels: {severity: critical}
         annotations:
-          summary: "The data directory of {{ $labels.instance }} has disappeared, so the node takes no part"
-          description: "If its volume was unmounted, mount it again. If the data are lost, replace the node with `roost leave` and `roost join`."
+          summary: "The data directory of {{ $labels.instance }} has disappeared, so the node has stopped participating"
+          description: "If the volume was unmounted, remount it. If the data is lost, replace the node with `roost leave` and `roost join`."
           console: *console
       - alert: RoostFewFileDescriptors
         expr: process_open_fds / roost_client_fds_max > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the file descriptors for clients"
-          description: "Beyond that it turns clients away. Raise the hard limit of open files, or add nodes."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of the file descriptors available for clients"
+          description: "At the limit, the node rejects new clients. Raise the hard limit on open files, or add nodes."
           console: *console
       - alert: RoostNearLimit
         expr: |
@@ -182,22 +182,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of the limit for {{ $labels.limit }}"
-          description: "Requests beyond the limit are refused. docs/LIMITS.md lists the limits."
+          description: "Requests beyond the limit are rejected. docs/LIMITS.md lists the limits."
           console: *console
       - alert: RoostProvidersSilent
         expr: max by (job, cluster_id) (roost_suspect_sessions * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Removal protection keeps {{ $value }} silent sessions, because their services would lose too many providers"
-          description: "Run `roost protection ls`. It names the services and how to confirm that the providers are gone."
+          summary: "Removal protection is holding {{ $value }} unresponsive sessions because their services would lose too many instances"
+          description: "Run `roost protection ls` to see the affected services and how to confirm that the instances are gone."
           console: *console
       - alert: RoostInstancesUnhealthy
         expr: max by (job, cluster_id) (roost_unhealthy_instances * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The health probes of {{ $value }} instances fail"
+          summary: "{{ $value }} instances are failing their health probes"
           description: "Run `roost services` to find them."
           console: *console
       - alert: RoostQuotaExceeded
@@ -206,7 +206,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} paths exceed their quota"
-          description: "Raise the quota or delete znodes below the path."
+          description: "Raise the quota or delete znodes under the path."
           console: *console
       - alert: RoostServiceWithoutProviders
         expr: |
@@ -215,8 +215,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.service }} has no provider: the last {{ $value }} expired"
-          description: "Look for the cause on the hosts of its providers. `roost doctor` says when they expired."
+          summary: "{{ $labels.service }} has no instances: the last {{ $value }} expired"
+          description: "Check the service's hosts for the cause. `roost doctor` shows when the instances expired."
           console: *console
       - alert: RoostServiceWithoutTraffic
         expr: |
@@ -224,8 +224,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No instance of {{ $labels.service }} gets traffic{{ with $labels.set_by }}, because of {{ . }}{{ end }}"
-          description: "`roost doctor` says what has happened to them, and how to bring them back."
+          summary: "No instance of {{ $labels.service }} is receiving traffic{{ with $labels.set_by }}, because of a change by {{ . }}{{ end }}"
+          description: "`roost doctor` shows what happened to the instances and how to restore their traffic."
           console: *console
       - alert: RoostServiceLostProviders
         expr: |
@@ -234,8 +234,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} providers of {{ $labels.service }} expired and have not returned"
-          description: "Look for the cause on the hosts of these providers. The alert ends an hour after the last one expired."
+          summary: "{{ $value }} instances of {{ $labels.service }} expired and have not returned"
+          description: "Check the hosts of these instances for the cause. The alert resolves an hour after the last instance expired."
           console: *console
       - alert: RoostCertificateExpires
         expr: roost_tls_certificate_expires_seconds - time() < 30 * 86400
@@ -243,24 +243,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace its files; the node loads them without a restart (docs/SECURITY.md)."
+          description: "Replace the certificate files; the node reloads them without a restart (docs/SECURITY.md)."
           console: *console
       - alert: RoostCertificateFilesUnusable
         expr: roost_tls_files_unusable == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot use its present TLS files"
-          description: "It keeps the earlier ones until it restarts. Correct the files before that: `roost doctor` says what is wrong."
+          summary: "{{ $labels.instance }} cannot use its current TLS files"
+          description: "The node keeps using the previous files until it restarts. Fix the files before then: `roost doctor` shows what is wrong."
           console: *console
       - alert: RoostProblem
-        # Everything else that `roost doctor` finds and somebody has to do something about.
+        # Covers every other `roost doctor` finding that requires action.
         expr: max by (job, cluster_id, problem) (roost_problems * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "`roost doctor` finds a problem: {{ $labels.problem }}"
-          description: "Run `roost doctor`. It names the nodes, services or clients, and what to do."
+          summary: "`roost doctor` found a problem: {{ $labels.problem }}"
+          description: "Run `roost doctor` to see the affected nodes, services or clients, and how to fix the problem."
           console: *console
       - alert: RoostBackupOld
         expr: |
@@ -269,13 +269,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup is {{ $value | humanizeDuration }} old"
-          description: "Look at the job that runs `roost backup`."
+          description: "Check the job that runs `roost backup`."
           console: *console
       - alert: RoostMemoryAlmostFull
         expr: process_resident_memory_bytes / roost_memory_max_bytes > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory of its machine or container"
-          description: "The kernel would kill it. Give it more memory, or delete znodes that nobody needs."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its machine's or container's memory"
+          description: "The node is at risk of being OOM-killed. Give it more memory, or delete unused znodes."
           console: *console

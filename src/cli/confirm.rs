@@ -56,7 +56,7 @@ pub(super) async fn confirm_impact(
     {
         None => Ok(()),
         Some(warning) if is_script => {
-            Err(local(format!("{warning}: nothing was changed, and --force goes on nevertheless")))
+            Err(local(format!("{warning}; nothing was changed. Rerun with --force to proceed")))
         }
         Some(warning) => confirm(&warning, question, force),
     }
@@ -75,7 +75,7 @@ fn format_warning(harmed: &[HarmedService]) -> Option<String> {
         0 => None,
         1..=LISTED_SERVICES_MAX => Some(listed),
         total => {
-            Some(format!("{listed}; and {} more services lose some", total - LISTED_SERVICES_MAX))
+            Some(format!("{listed}; and {} more would lose instances", total - LISTED_SERVICES_MAX))
         }
     }
 }
@@ -96,10 +96,10 @@ mod tests {
         let warning = |count| format_warning(&(1..=count).map(harmed).collect::<Vec<_>>());
 
         assert_eq!(warning(0), None);
-        let first = "s1 loses a, and has no other instance with traffic";
+        let first = "s1 would lose a, leaving no instance to receive traffic";
         assert_eq!(warning(1).as_deref(), Some(first));
-        let two = format!("{first}; red/s2 loses a and 1 more, and keeps 1");
+        let two = format!("{first}; red/s2 would lose a and 1 more, leaving 1");
         assert_eq!(warning(2), Some(two));
-        assert!(warning(7).unwrap().ends_with("; and 2 more services lose some"));
+        assert!(warning(7).unwrap().ends_with("; and 2 more would lose instances"));
     }
 }

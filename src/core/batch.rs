@@ -23,11 +23,11 @@ const SEQ_OFFSET: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// The batch was written in this format, by a newer version of roost.
-    #[error("the batch has format {0}, but this program reads only format {FORMAT}")]
+    #[error("the batch has format {0}, but this binary only reads format {FORMAT}")]
     UnknownFormat(u8),
 
     /// The batch ends after this many bytes, in the middle of a header or a transaction.
-    #[error("the batch is cut off at byte {0}")]
+    #[error("the batch is truncated at byte {0}")]
     Truncated(usize),
 
     /// This many bytes follow the last transaction.

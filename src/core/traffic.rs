@@ -290,9 +290,9 @@ impl Suspect {
     /// responds to probes.
     pub fn reason(answers: bool) -> &'static str {
         if answers {
-            "it is silent, but its port answers"
+            "it stopped sending heartbeats, but its port still responds"
         } else {
-            "too many instances of the service are silent at once"
+            "too many instances of the service stopped sending heartbeats at once"
         }
     }
 }

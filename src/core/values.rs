@@ -80,8 +80,9 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
         port => {
             let port = port.map_or(8081, |(_, port)| port);
             Err(format!(
-                "{text:?} is not an address to listen on: write the IP address of this machine and the port, such as \"10.0.0.1:{port}\", \
-                 or \"0.0.0.0:{port}\" for all addresses"
+                "{text:?} is not a valid listen address: specify an IP address of this \
+                     machine and a port, such as \"10.0.0.1:{port}\", or \"0.0.0.0:{port}\" for \
+                     all addresses"
             ))
         }
     }
@@ -91,7 +92,7 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
 pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Network>, D::Error> {
     from_strings(deserializer, |text| {
         Network::parse(text).ok_or_else(|| {
-            format!("{text:?} is not a network: write it as ADDRESS/BITS, e.g. 10.0.0.0/8")
+            format!("{text:?} is not a network: expected ADDRESS/BITS, e.g. 10.0.0.0/8")
         })
     })
 }
@@ -118,7 +119,8 @@ fn parse_path(text: &str, exists: impl Fn(&Path) -> bool) -> Result<PathBuf, Str
         Some(rest) if !exists(path) => {
             let home = std::env::var("HOME").unwrap_or_else(|_| "/home/NAME".to_owned());
             Err(format!(
-                "{text:?} begins with ~, which only a shell replaces: write the whole path, such as \"{home}{rest}\""
+                "{text:?} begins with ~, which only a shell expands: specify the full path, \
+                     such as \"{home}{rest}\""
             ))
         }
         _ => Ok(path.to_owned()),
@@ -205,7 +207,7 @@ mod tests {
     #[test]
     fn existing_directory_named_tilde_is_accepted() {
         assert_eq!(parse_path("~/data", |_| true), Ok(PathBuf::from("~/data")));
-        assert!(parse_path("~/data", |_| false).unwrap_err().contains("write the whole path"));
+        assert!(parse_path("~/data", |_| false).unwrap_err().contains("specify the full path"));
         assert_eq!(parse_path("data", |_| false), Ok(PathBuf::from("data")));
     }
 

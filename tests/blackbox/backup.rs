@@ -74,7 +74,9 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
     assert_eq!(save("one").await.code, 0);
     assert_eq!(read_backup(&dir.join("one")).0.zxid, state.zxid);
     fs::write(path_of("letter"), "Dear Ann").unwrap();
-    save("letter").await.assert_one_line_error(1, &["letter exists and is not a backup"]);
+    save("letter")
+        .await
+        .assert_one_line_error(1, &["refusing to overwrite", "letter: the file is not a backup"]);
     save("none/one").await.assert_one_line_error(1, &["none", "No such file or directory"]);
 
     // A failed backup leaves the old file unchanged.
@@ -83,7 +85,7 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
     let whole = fs::read(path_of("one")).unwrap();
     let broken = broken_node(whole[..whole.len() / 2].to_vec());
     let broken = roost(&broken, &["--auth=super:test", "backup", &path_of("one")]).await;
-    broken.assert_one_line_error(1, &["broke the backup off", "nothing was written"]);
+    broken.assert_one_line_error(1, &["aborted the backup", "nothing was written"]);
 
     // The same holds if the file cannot be written completely.
     client.set("/a", (0..100_000).map(|_| rand::random()).collect(), None).await.unwrap();
@@ -105,7 +107,7 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
     fs::write(path_of("part"), &whole[..whole.len() / 2]).unwrap();
     for (name, texts) in [
         ("part", ["part", "incomplete"]),
-        ("letter", ["letter", "not a backup of roost"]),
+        ("letter", ["letter", "not a roost backup"]),
         ("none", ["cannot read", "No such file"]),
     ] {
         let result = roost("", &["backup", "verify", &path_of(name)]).await;
@@ -226,7 +228,7 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
     let value: Value = serde_json::from_str(&verified.out).unwrap();
     assert_eq!((verified.code, &value["zxid"]), (0, &(state.zxid - 1).into()), "{verified:?}");
     verify("other").await.assert_one_line_error(1, &["encrypted for other keys"]);
-    verify("recipients").await.assert_one_line_error(1, &["line 2", "which only encrypts"]);
+    verify("recipients").await.assert_one_line_error(1, &["line 2", "which can only encrypt"]);
     let keyless = roost("", &["backup", "verify", &path_of("one")]).await;
     keyless.assert_one_line_error(1, &["is encrypted", "--identity"]);
 
@@ -242,7 +244,8 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
             fs::write(&file, encrypted).unwrap();
             let args = ["--auth=super:test", "backup", &file, "--encrypt-to", &recipients[0]];
             let rejected = roost(&endpoint, &args).await;
-            rejected.assert_one_line_error(1, &["of-age exists", "another program"]);
+            rejected
+                .assert_one_line_error(1, &["refusing to overwrite", "of-age: ", "another tool"]);
         }
         None => eprintln!("skipped: age is not installed, so only roost reads the file"),
     }

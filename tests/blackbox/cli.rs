@@ -99,7 +99,7 @@ async fn check_znodes(shell: &Shell) {
 
     shell.fails(1, "create /app again", &["node_exists"]).await;
     shell.fails(1, "rm /app", &["not_empty", "/app has children", "rm -r"]).await;
-    shell.fails(1, "rm /zookeeper", &["bad_arguments", "/zookeeper belongs to the system"]).await;
+    shell.fails(1, "rm /zookeeper", &["bad_arguments", "/zookeeper is a system znode"]).await;
     shell.fails(4, "get /nothing", &["no_node"]).await;
     shell.fails(4, "create /nothing/below x", &["no_node", "the parent /nothing", "-p"]).await;
     shell.fails(5, "set -v 9 /app x", &["bad_version"]).await;
@@ -108,10 +108,10 @@ async fn check_znodes(shell: &Shell) {
     shell.fails(2, "get relative", &["did you mean `roost get /relative`?"]).await;
 
     // In a URL, this path would resolve to `/app/a`.
-    shell.fails(2, "rm -r /app/b/../a", &["\"..\" is not a name"]).await;
+    shell.fails(2, "rm -r /app/b/../a", &["\"..\" is not a valid name"]).await;
     assert_eq!(shell.ok("ls /app/a/").await, "[b]\n");
     shell.fails(1, "rm /app//a", &["/app//a", "empty element"]).await;
-    shell.fails(1, "rm -r /zookeeper/quota", &["belongs to the system"]).await;
+    shell.fails(1, "rm -r /zookeeper/quota", &["is a system znode"]).await;
     shell.fails(4, "--json get /nothing", &["{\"code\":\"no_node\""]).await;
 
     for usage in ["frobnicate", "get", "create -e -c /x", "create --acl x /x", "--auth x ls"] {
@@ -138,7 +138,7 @@ async fn check_sessions(shell: &Shell) {
     assert!(shell.ok(&format!("session show {session}")).await.ends_with("/mine\n"));
 
     shell.fails(1, "create -e --session 0x1.forged /other x", &["auth_failed"]).await;
-    shell.fails(1, "session close 0x1.forged", &["not the token of session 0x1"]).await;
+    shell.fails(1, "session close 0x1.forged", &["invalid token for session 0x1"]).await;
     shell.fails(1, "session show 0x99", &["session 0x99 does not exist", "session ls"]).await;
 
     assert_eq!(
@@ -256,7 +256,7 @@ async fn check_shell(cluster: &Cluster) {
     for expected in ["Created /typed\n", "two words\n", "\"data\":\"two words\""] {
         assert!(out.contains(expected), "{expected:?} is not in: {out}");
     }
-    for expected in ["roost: no_node", "fly", "a quote is not closed"] {
+    for expected in ["roost: no_node", "fly", "unterminated quote"] {
         assert!(err.contains(expected), "{expected:?} is not in: {err}");
     }
     assert!(!out.contains("[typed"), "what is behind quit is not done: {out}");
@@ -326,9 +326,12 @@ async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
         (join(&unused_addr, ""), "refused"),
         (join(&peer, ""), "node 2 already uses"),
         (join("0.0.0.0:1", ""), "other machines cannot reach"),
-        (join(&first, ""), "node 1 answers there"),
+        (join(&first, ""), "that address belongs to node 1"),
         (join(&http, &format!("--zk {unused_addr}")), "zk_addr"),
-        (join(&http, &format!("--zk localhost:{}", second.http)), "another program answers"),
+        (
+            join(&http, &format!("--zk localhost:{}", second.http)),
+            "another application is listening",
+        ),
     ] {
         shell.fails(1, &line, &["node 2: ", reason]).await;
     }
@@ -346,7 +349,7 @@ async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
     second.wait_until_up().await;
     let http = second.endpoint();
     let line = format!("address --node 2 --peer 127.0.0.1:{new_peer} --http {http}");
-    assert_eq!(shell.ok(&line).await, "node 2 has new addresses\n");
+    assert_eq!(shell.ok(&line).await, "updated the addresses of node 2\n");
 
     cluster.nodes.push(second);
     cluster.wait_until_all_ready().await;

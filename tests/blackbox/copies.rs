@@ -97,7 +97,7 @@ async fn a_copy_of_a_running_node_exits_and_the_cluster_survives_its_leader() {
 
     clone.spawn();
     cluster.nodes[leader].kill9();
-    let already_runs = format!("node {id} already runs at 127.0.0.1:{peer}");
+    let already_runs = format!("node {id} is already running at 127.0.0.1:{peer}");
     let reason = wait_for_failure(&mut clone).await;
     assert!(reason.contains(&already_runs), "{reason}");
     write(&cluster, "/after").await;
@@ -164,7 +164,7 @@ async fn during_an_upgrade_a_copy_finds_its_original_although_older_nodes_do_not
         clone.spawn();
         let reason = wait_for_failure(&mut clone).await;
         let peer = cluster.nodes[index].peer;
-        assert!(reason.contains(&format!("already runs at 127.0.0.1:{peer}")), "{reason}");
+        assert!(reason.contains(&format!("is already running at 127.0.0.1:{peer}")), "{reason}");
     }
     write(&cluster, "/after").await;
 }

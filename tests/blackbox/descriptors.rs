@@ -158,7 +158,7 @@ async fn invalid_input_on_the_zookeeper_port_is_logged() {
 
     let mut browser = TcpStream::connect(server).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    cluster.nodes[0].process().wait_for_output("uses another protocol").await;
+    cluster.nodes[0].process().wait_for_output("sent another protocol").await;
 
     let mut large = try_connect(server, &ConnectRequest::new(SESSION_MS)).await.unwrap();
     large.push_raw(&9_000_000_i32.to_be_bytes());
@@ -189,5 +189,5 @@ async fn a_node_reports_that_it_has_stalled() {
         (status.stalled_percent? > 0).then_some(())
     })
     .await;
-    node.process().wait_for_output("this process stood still").await;
+    node.process().wait_for_output("this process stalled").await;
 }

@@ -62,6 +62,6 @@ async fn problems_are_reported_with_their_nodes_and_services() {
 
     let result = roost(&endpoints, &["doctor"]).await;
     let first = result.out.lines().next().unwrap_or_default();
-    assert!(first.starts_with("CRITICAL  node 2 does not answer"), "{result:?}");
+    assert!(first.starts_with("CRITICAL  node 2 is not responding"), "{result:?}");
     assert!(result.err.contains("critical problems"), "{result:?}");
 }

@@ -160,7 +160,7 @@ impl Drill {
     async fn ok(&self, line: &str) {
         let output = eventually("every node answers", async || {
             let output = self.shell.run(line).await;
-            let is_rejected = output.code == 1 && output.err.contains("does not answer");
+            let is_rejected = output.code == 1 && output.err.contains("is not responding");
             (!is_rejected).then_some(output)
         });
         let output = output.await;
@@ -234,7 +234,7 @@ impl Drill {
         let not_running = configure_node(201, self.free[0], &self.cluster);
         self.rejected(&join_command(&not_running), &["node 201"]).await;
         let moved = Node { id: next, ..not_running };
-        self.rejected(&join_command(&moved), &["member already"]).await;
+        self.rejected(&join_command(&moved), &["already a member"]).await;
 
         // Commands that change nothing succeed.
         self.ok(&format!("transfer --to {leader}")).await;
@@ -278,11 +278,13 @@ impl Drill {
         let leader = self.id(leader);
         let other = self.id(other);
         let gone = self.id(away);
-        let not_answering = format!("node {gone} does not answer");
+        let not_answering = format!("node {gone} is not responding");
         for node in [leader, other] {
-            self.rejected(&format!("leave --node {node}"), &["would stop", &not_answering]).await;
+            self.rejected(&format!("leave --node {node}"), &["without a quorum", &not_answering])
+                .await;
         }
-        self.rejected(&format!("transfer --to {gone}"), &[&not_answering, "still leads"]).await;
+        self.rejected(&format!("transfer --to {gone}"), &[&not_answering, "is still the leader"])
+            .await;
 
         let status = self.shell.ok("status").await;
         assert!(status.starts_with("accepts writes"), "{status}");

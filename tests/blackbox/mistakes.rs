@@ -245,7 +245,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let renewed = admin.ok("access user apps --new-password --force").await;
     assert_mentions(
         &owner.wait_for_finding("refused_clients").await,
-        &["127.0.0.1", "the password of", "apps"],
+        &["127.0.0.1", "wrong password for", "apps"],
     );
     fs::write(&apps_file, renewed).unwrap();
 
@@ -276,11 +276,11 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     install_certificate(&cluster.nodes[0].dir, &certs, "elsewhere.example");
     assert_mentions(
         &owner.wait_for_finding("certificate_files").await,
-        &["node 1", "lacks the name 127.0.0.1"],
+        &["node 1", "is not valid for 127.0.0.1"],
     );
     let config = cluster.nodes[0].dir.join("node.toml").display().to_string();
     let result = roost("", &["serve", "--check", "--config", &config]).await;
-    result.assert_one_line_error(1, &["tls.certificate", "lacks 127.0.0.1"]);
+    result.assert_one_line_error(1, &["tls.certificate", "is not valid for 127.0.0.1"]);
 
     let secure = format!("https://{}", cluster.nodes[0].endpoint());
     let ca = format!("{certs}/ca.crt");
@@ -301,15 +301,12 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let other_ca = format!("{other}/ca.crt");
     let read = ["--ca", &other_ca, "--auth-file", &admin_file, "ls", "/"];
     assert_eq!(roost(&secure, &read).await.code, 3, "its client does not know the node's");
-    assert_mentions(
-        &owner.wait_for_finding("refused_clients").await,
-        &["does not know the authority"],
-    );
+    assert_mentions(&owner.wait_for_finding("refused_clients").await, &["does not trust the CA"]);
 
     install_certificate(&cluster.nodes[0].dir, &other, "127.0.0.1");
     assert_mentions(
         &owner.wait_for_finding("certificate_files").await,
-        &["another authority", "SIGHUP"],
+        &["a different CA", "SIGHUP"],
     );
     cluster.nodes[0].process().signal(Signal::SIGHUP);
     eventually("the new authority", async || (roost(&secure, &read).await.code == 0).then_some(()))
@@ -321,7 +318,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let file = cluster.dir.path().join("wrong.toml").display().to_string();
     fs::write(&file, wrong).unwrap();
     let check = async |file: &str| roost("", &["serve", "--check", "--config", file]).await;
-    check(&file).await.assert_one_line_error(1, &["http.listen", "is not an address to listen on"]);
+    check(&file).await.assert_one_line_error(1, &["http.listen", "is not a valid listen address"]);
     fs::write(&file, node.config()).unwrap();
     let result = check(&file).await;
     assert!(result.code == 0 && result.out.contains("node 1 can restart with this"), "{result:?}");

@@ -177,7 +177,7 @@ async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     replace_nodes(&mut cluster).await;
     let output = roost(&cluster.endpoints(), &["restore", &file]).await;
     assert!(output.code == 0 && output.out.contains("accepts writes"), "{output:?}");
-    assert!(output.err.contains("Later writes are lost"), "{output:?}");
+    assert!(output.err.contains("Writes made after the backup are lost"), "{output:?}");
 
     wait_for_ports(&[1, 2]).await;
     cluster.wait_until_all_ready().await;
@@ -255,10 +255,13 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     let path_of = |name: &str| cluster.dir.path().join(name).display().to_string();
     let file = path_of("backup");
     let saved = roost(&endpoint, &["--auth=super:test", "backup", "--plain", &file]).await;
-    assert!(saved.code == 0 && saved.out.contains("without secrets"), "{saved:?}");
+    assert!(saved.code == 0 && saved.out.contains("secrets omitted"), "{saved:?}");
 
     let rejected = roost(&endpoint, &["restore", &file]).await;
-    rejected.assert_one_line_error(1, &["which has data", "new nodes with empty data directories"]);
+    rejected.assert_one_line_error(
+        1,
+        &["already belongs to a cluster and has data", "new nodes with empty data directories"],
+    );
 
     let intact = fs::read(&file).unwrap();
     let mut damaged = intact.clone();
@@ -277,7 +280,7 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
 
     replace_nodes(&mut cluster).await;
     let expected =
-        ["breaks off", "damaged behind", "later version", "not a backup", "No such file"];
+        ["is truncated", "damaged after", "later version", "not a roost backup", "No such file"];
     for (path, expected) in paths.iter().zip(expected) {
         let output = roost(&endpoint, &["restore", path]).await;
         let last = output.err.lines().last().unwrap_or_default();
@@ -293,7 +296,7 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     assert_eq!(client.cluster().await.unwrap().last_log, None, "{dir}: the node has begun nothing");
 
     let output = roost(&endpoint, &["restore", &file]).await;
-    assert!(output.code == 0 && output.err.contains("without secrets"), "{output:?}");
+    assert!(output.code == 0 && output.err.contains("secrets omitted"), "{output:?}");
     assert_eq!(client.get("/a", Default::default()).await.unwrap().stat.data_length, 200_000);
 
     // The backup has no secrets, so no client knows that session's password any more.

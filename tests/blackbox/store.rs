@@ -153,7 +153,7 @@ async fn node_reports_missing_data_and_recovers_when_it_is_back() {
     // Simulate unmounting the volume.
     fs::rename(node.data_dir(), &aside).unwrap();
     let expected =
-        format!("node {id} is not ready: this node cannot go on: its data have disappeared");
+        format!("node {id} is not ready: this node has failed: its data has disappeared");
     eventually("the reason in the status", async || {
         let outcome = roost(&endpoints, &["status"]).await;
         outcome.out.contains(&expected).then_some(())
@@ -163,12 +163,12 @@ async fn node_reports_missing_data_and_recovers_when_it_is_back() {
     let outcome = roost(&endpoints, &["doctor"]).await;
     let first_line = outcome.out.lines().next().unwrap_or_default();
     assert!(
-        first_line.starts_with(&format!("CRITICAL  node {id} cannot go on: its data have")),
+        first_line.starts_with(&format!("CRITICAL  node {id} has failed: its data has")),
         "{outcome:?}"
     );
     let metrics = reqwest::get(node.url("/metrics")).await.unwrap().text().await.unwrap();
     assert!(metrics.contains("\nroost_data_missing 1"), "{metrics}");
-    assert!(node.process().output().contains("so it acknowledges nothing more"));
+    assert!(node.process().output().contains("has stopped acknowledging writes"));
 
     // The other nodes keep working, and this node recovers once its data is back.
     let create = Create { path: "/later".to_owned(), ..Create::default() };

@@ -26,13 +26,14 @@ async fn undo_restores_deleted_data_and_the_instances_whose_sessions_are_alive()
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
     // A script needs `--force` to delete live instances, but not for other data.
-    let expected = ["web loses 127.0.0.1:9001, and has no other instance", "--force"];
+    let expected = ["web would lose 127.0.0.1:9001, leaving no instance", "--force"];
     shell.fails(1, "rm -r /services/web", &expected).await;
     assert!(has_provider().await);
     assert_eq!(shell.ok("rm -r --force /services/web").await, "");
     assert!(!has_provider().await);
     let history = shell.ok("history web").await;
     assert!(history.contains("removed") && history.contains("ip:127.0.0.1"), "{history}");
+    assert!(shell.ok("history web --last 3d").await.contains("removed"));
 
     assert!(shell.ok("undo").await.contains("/services/web"));
     let undone = shell.ok("undo /services/web --reason 'a typing mistake'").await;
@@ -49,7 +50,9 @@ async fn undo_restores_deleted_data_and_the_instances_whose_sessions_are_alive()
     let restore = format!("restore {file} --path /config");
     let outcome = shell.run(&restore).await;
     assert_eq!(outcome.code, 1, "{outcome:?}");
-    for text in ["+ /config/db/url\n", "~ /config/other has changed", "newer", "--force"] {
+    for text in
+        ["+ /config/db/url\n", "~ /config/other has changed", "created after the backup", "--force"]
+    {
         assert!(outcome.err.contains(text), "{text:?} is missing: {outcome:?}");
     }
     shell.fails(4, "get /config/db/url", &["no_node"]).await;
@@ -68,5 +71,5 @@ async fn undo_restores_deleted_data_and_the_instances_whose_sessions_are_alive()
     shell.ok(&format!("rm --force {instance}")).await;
     shell.ok(&format!("session close {}", token.trim())).await;
     let rejection = format!("cannot restore {instance}");
-    shell.fails(1, &format!("undo {instance}"), &[&rejection, "has to register again"]).await;
+    shell.fails(1, &format!("undo {instance}"), &[&rejection, "must register again"]).await;
 }

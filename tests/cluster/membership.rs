@@ -62,7 +62,7 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
 
     let elsewhere =
         cluster.node(1).cluster().add_learner(Member { node: 4, ..cluster.member(5) }).await;
-    assert!(rejection_reason(elsewhere).contains("node 4 is a member already"));
+    assert!(rejection_reason(elsewhere).contains("node 4 is already a member"));
     must_succeed(&fourth, request(create("/through-the-learner", b""))).await;
 
     change(&cluster, async |node| node.cluster().promote(4).await).await;
@@ -103,7 +103,7 @@ async fn cluster_is_initialized_once_and_rejects_members_of_another() {
     assert!(rejection_reason(without_itself).contains("must be one of the members"));
     let id = one.init([1]).await.unwrap();
     one.leader().await;
-    assert!(rejection_reason(one.init([1]).await).contains("belongs to a running cluster already"));
+    assert!(rejection_reason(one.init([1]).await).contains("already belongs to a running cluster"));
 
     let foreign = vec![two.member(2), one.member(1)];
     let message =
@@ -150,11 +150,14 @@ async fn isolate_one_follower(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
 async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
     let cluster = Cluster::start(3, setup(84)).await;
     let (leader, other, isolated) = isolate_one_follower(&cluster).await;
-    let unresponsive = format!("node {isolated} does not answer");
+    let unresponsive = format!("node {isolated} is not responding");
 
     for live in [leader, other] {
         let message = rejection_reason(cluster.node(other).cluster().remove(live).await);
-        assert!(message.contains("would stop") && message.contains(&unresponsive), "{message}");
+        assert!(
+            message.contains("without a quorum") && message.contains(&unresponsive),
+            "{message}"
+        );
         must_succeed(&cluster.node(other), request(create(&format!("/without-{live}"), b""))).await;
     }
 
@@ -182,10 +185,11 @@ async fn a_transfer_that_cannot_succeed_changes_nothing_and_names_the_leader() {
 
     cluster.node(leader).cluster().transfer(leader).await.expect("it leads already");
     cluster.node(other).cluster().transfer(leader).await.expect("it leads already");
-    for (target, text) in [(isolated, "does not answer"), (9, "not a voter")] {
+    for (target, text) in [(isolated, "is not responding"), (9, "not a voter")] {
         let message = rejection_reason(cluster.node(other).cluster().transfer(target).await);
         assert!(
-            message.contains(text) && message.contains(&format!("node {leader} still leads")),
+            message.contains(text)
+                && message.contains(&format!("node {leader} is still the leader")),
             "{message}"
         );
     }

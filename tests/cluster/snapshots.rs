@@ -63,7 +63,7 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
     let Err(Error::Refused(reason)) = cluster.init([3, 1, 2]).await else {
         panic!("a second cluster")
     };
-    assert!(reason.contains("still have the data of cluster"), "{reason}");
+    assert!(reason.contains("still have the data of its former cluster"), "{reason}");
 
     // The members still send messages over their old connections. None may reach the node's Raft
     // instance, which has forgotten its votes.
@@ -149,7 +149,7 @@ async fn change_membership(
             Ok(()) => Some(()),
             Err(Error::NoLeader) => None,
             // An earlier attempt succeeded, but its response was lost.
-            Err(Error::Refused(reason)) if reason.contains("member already") => Some(()),
+            Err(Error::Refused(reason)) if reason.contains("already a member") => Some(()),
             Err(err) => panic!("{err}"),
         }
     })

@@ -153,7 +153,7 @@ async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
         (Some("0.0.0.0:1"), None, "other machines cannot reach"),
         (None, Some("node-3:1"), "node 3 already uses"),
         (Some("node-3:9"), None, "node 3 at node-3:9"),
-        (Some("elsewhere:9"), None, "has not connected from there"),
+        (Some("elsewhere:9"), None, "has not connected from that address"),
     ] {
         let [peer_addr, http_addr] = [peer, http].map(|addr| addr.map(str::to_owned));
         let invalid = Addresses { node: 3, peer_addr, http_addr, zk_addr: None };

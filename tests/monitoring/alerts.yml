@@ -14,7 +14,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, instance: c}
             exp_annotations:
-              summary: c does not answer
+              summary: c is down
               description: Run `roost status`. If the machine is lost, remove the node with `roost leave` and add a new one with `roost join`.
               console: ""
       - {eval_time: 3m, alertname: RoostNoQuorum}
@@ -35,16 +35,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: one}
             exp_annotations:
-              summary: Half of the nodes or more are down, so the cluster accepts no writes
-              description: "Start the nodes that are down. If `roost status` shows none, Prometheus is refused: copy `metrics-credential` again."
+              summary: The cluster has lost its quorum and cannot accept writes
+              description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
               console: http://a/ui/
       - eval_time: 3m
         alertname: RoostWritesStuck
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, instance: a}
             exp_annotations:
-              summary: a has applied no write for a minute, and 3 wait
-              description: There is no leader, or this node is cut off. `roost status` says whether the cluster accepts writes.
+              summary: a has not applied a write for a minute (3 pending)
+              description: There is no leader, or this node is partitioned from the others. `roost status` shows whether the cluster accepts writes.
               console: http://a/ui/nodes
   - name: service discovery has lost two of three nodes
     interval: 15s
@@ -64,7 +64,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, cluster_id: one}
             exp_annotations:
-              summary: Prometheus does not see 2 of the members of the cluster
+              summary: Prometheus cannot see 2 of the cluster's members
               description: Run `roost status`. If the machine is lost, remove the node with `roost leave` and add a new one with `roost join`.
               console: http://a/ui/
       - eval_time: 3m
@@ -72,8 +72,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: one}
             exp_annotations:
-              summary: Half of the nodes or more are down, so the cluster accepts no writes
-              description: "Start the nodes that are down. If `roost status` shows none, Prometheus is refused: copy `metrics-credential` again."
+              summary: The cluster has lost its quorum and cannot accept writes
+              description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
               console: http://a/ui/
   - name: two clusters do not disturb each other, and only one has lost its majority
     interval: 15s
@@ -115,16 +115,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: two}
             exp_annotations:
-              summary: Half of the nodes or more are down, so the cluster accepts no writes
-              description: "Start the nodes that are down. If `roost status` shows none, Prometheus is refused: copy `metrics-credential` again."
+              summary: The cluster has lost its quorum and cannot accept writes
+              description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
               console: http://x/ui/
       - eval_time: 8m
         alertname: RoostServiceWithoutProviders
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: two, service: web}
             exp_annotations:
-              summary: "web has no provider: the last 2 expired"
-              description: Look for the cause on the hosts of its providers. `roost doctor` says when they expired.
+              summary: "web has no instances: the last 2 expired"
+              description: Check the service's hosts for the cause. `roost doctor` shows when the instances expired.
               console: http://x/ui/overview?incident=web
   - name: one cluster has lost a target, another a node, a third all nodes, and a fourth all targets
     interval: 15s
@@ -150,22 +150,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, cluster_id: one}
             exp_annotations:
-              summary: Prometheus does not see 1 of the members of the cluster
+              summary: Prometheus cannot see 1 of the cluster's members
               description: &down Run `roost status`. If the machine is lost, remove the node with `roost leave` and add a new one with `roost join`.
               console: http://a/ui/
           - exp_labels: {severity: warning, job: roost, instance: l}
-            exp_annotations: {summary: l does not answer, description: *down, console: http://k/ui/nodes}
+            exp_annotations: {summary: l is down, description: *down, console: http://k/ui/nodes}
           - exp_labels: {severity: warning, job: roost, instance: x}
-            exp_annotations: {summary: x does not answer, description: *down, console: ""}
+            exp_annotations: {summary: x is down, description: *down, console: ""}
           - exp_labels: {severity: warning, job: roost-test, cluster_id: four}
-            exp_annotations: {summary: Prometheus does not see 1 of the members of the cluster, description: *down, console: ""}
+            exp_annotations: {summary: Prometheus cannot see 1 of the cluster's members, description: *down, console: ""}
       - eval_time: 8m
         alertname: RoostNoQuorum
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: three}
             exp_annotations:
-              summary: Half of the nodes or more are down, so the cluster accepts no writes
-              description: "Start the nodes that are down. If `roost status` shows none, Prometheus is refused: copy `metrics-credential` again."
+              summary: The cluster has lost its quorum and cannot accept writes
+              description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
               console: ""
   - name: a cluster that changes its leader often is one alert
     interval: 15s
@@ -182,8 +182,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, cluster_id: one}
             exp_annotations:
-              summary: The cluster has elected 5 leaders within 15 minutes
-              description: Look for a slow disk, a busy machine or an unreliable network.
+              summary: The cluster has elected 5 leaders in the last 15 minutes
+              description: Check for a slow disk, an overloaded machine or an unreliable network.
               console: http://a/ui/
   - name: a copy of a node that two others refuse is one alert, which ends after an hour
     interval: 1m
@@ -199,8 +199,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, cluster_id: one}
             exp_annotations:
-              summary: Somebody has started a copy of a running node, and the cluster has refused it
-              description: "`roost doctor` names the node and the address of the copy. Delete the copy."
+              summary: The cluster rejected a process that was started from a copy of a node's data directory
+              description: "`roost doctor` shows the node and the address of the copy. Delete the copy."
               console: http://a/ui/
       - {eval_time: 70m, alertname: RoostNodeCopied}
   - name: all nodes are down
@@ -215,8 +215,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost}
             exp_annotations:
-              summary: Half of the nodes or more are down, so the cluster accepts no writes
-              description: "Start the nodes that are down. If `roost status` shows none, Prometheus is refused: copy `metrics-credential` again."
+              summary: The cluster has lost its quorum and cannot accept writes
+              description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
               console: ""
   - name: a busy cluster is no problem
     interval: 15s
@@ -250,7 +250,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: b, cluster_id: one}
             exp_annotations:
               summary: b is 80000 log entries behind
-              description: Its clients see old data. Check its disk, CPU and network.
+              description: Clients of this node are reading stale data. Check the node's disk, CPU and network.
               console: http://a/ui/nodes
       - eval_time: 8m
         alertname: RoostSlowDisk
@@ -258,7 +258,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: b}
             exp_annotations:
               summary: A durable commit takes 500ms on b
-              description: Every write waits for the disks of a majority. Give the data directory a disk of its own.
+              description: Every write must reach the disks of a quorum. Move the data directory to a dedicated disk.
               console: http://a/ui/nodes
   - name: a node has no room for a snapshot, and another one no data
     interval: 15s
@@ -273,16 +273,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, instance: a}
             exp_annotations:
-              summary: a cannot write a snapshot, so its log grows
-              description: Free space on the disk of its data directory. `roost doctor` says how much it needs.
+              summary: a cannot write a snapshot, so its log keeps growing
+              description: Free up space on the data directory's disk. `roost doctor` shows how much the node needs.
               console: ""
       - eval_time: 15s
         alertname: RoostDataMissing
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, instance: b}
             exp_annotations:
-              summary: The data directory of b has disappeared, so the node takes no part
-              description: If its volume was unmounted, mount it again. If the data are lost, replace the node with `roost leave` and `roost join`.
+              summary: The data directory of b has disappeared, so the node has stopped participating
+              description: If the volume was unmounted, remount it. If the data is lost, replace the node with `roost leave` and `roost join`.
               console: ""
   - name: a limit is near
     interval: 15s
@@ -296,7 +296,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: a, limit: sessions}
             exp_annotations:
               summary: a has reached 90% of the limit for sessions
-              description: Requests beyond the limit are refused. docs/LIMITS.md lists the limits.
+              description: Requests beyond the limit are rejected. docs/LIMITS.md lists the limits.
               console: ""
   - name: a service lost some providers, and another one all
     interval: 15s
@@ -312,16 +312,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: one, service: shop}
             exp_annotations:
-              summary: "shop has no provider: the last 1 expired"
-              description: Look for the cause on the hosts of its providers. `roost doctor` says when they expired.
+              summary: "shop has no instances: the last 1 expired"
+              description: Check the service's hosts for the cause. `roost doctor` shows when the instances expired.
               console: http://a/ui/overview?incident=shop
       - eval_time: 8m
         alertname: RoostServiceLostProviders
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, cluster_id: one, service: web}
             exp_annotations:
-              summary: 2 providers of web expired and have not returned
-              description: Look for the cause on the hosts of these providers. The alert ends an hour after the last one expired.
+              summary: 2 instances of web expired and have not returned
+              description: Check the hosts of these instances for the cause. The alert resolves an hour after the last instance expired.
               console: http://a/ui/overview?incident=web
   - name: somebody has taken a service out of traffic, and the probes of another one fail
     interval: 15s
@@ -336,13 +336,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: one, service: web, set_by: ann}
             exp_annotations:
-              summary: No instance of web gets traffic, because of ann
-              description: "`roost doctor` says what has happened to them, and how to bring them back."
+              summary: No instance of web is receiving traffic, because of a change by ann
+              description: "`roost doctor` shows what happened to the instances and how to restore their traffic."
               console: https://a/ui/overview?incident=web
           - exp_labels: {severity: critical, job: roost, cluster_id: one, service: shop}
             exp_annotations:
-              summary: No instance of shop gets traffic
-              description: "`roost doctor` says what has happened to them, and how to bring them back."
+              summary: No instance of shop is receiving traffic
+              description: "`roost doctor` shows what happened to the instances and how to restore their traffic."
               console: https://a/ui/overview?incident=shop
   - name: a certificate that expires in 10 days, and no backup yet
     interval: 15s
@@ -356,7 +356,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: a}
             exp_annotations:
               summary: The TLS certificate of a expires in 10d 0h 0m 0s
-              description: Replace its files; the node loads them without a restart (docs/SECURITY.md).
+              description: Replace the certificate files; the node reloads them without a restart (docs/SECURITY.md).
               console: ""
       # Without any backup there is no alert: `roost doctor` says so.
       - {eval_time: 10m, alertname: RoostBackupOld}
@@ -386,8 +386,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, instance: a}
             exp_annotations:
-              summary: a has restarted 4 times within 30 minutes
-              description: "Look at its log: `journalctl -u roost`."
+              summary: a has restarted 4 times in the last 30 minutes
+              description: "Check the node's log: `journalctl -u roost`."
               console: ""
   - name: a restored cluster replaces the old one on the same targets
     interval: 15s
@@ -435,8 +435,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, instance: c, cluster_id: one, role: voter}
             exp_annotations:
-              summary: c runs, but hears nothing from the leader
-              description: Run `roost doctor`. It says why, for example that the node has another `cluster.secret` or a wrong certificate.
+              summary: c is running but has lost contact with the leader
+              description: Run `roost doctor` to find the cause, such as a mismatched `cluster.secret` or an invalid certificate.
               console: http://a/ui/nodes
       - {eval_time: 3m, alertname: RoostNoLeader}
   - name: all nodes run, but none hears from a leader
@@ -452,8 +452,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, cluster_id: one}
             exp_annotations:
-              summary: The cluster has no leader, so it accepts no writes
-              description: Look at the network between the nodes, and at their logs. `roost status` says what is missing.
+              summary: The cluster has no leader and cannot accept writes
+              description: Check the network between the nodes, and check their logs. `roost status` shows what is blocking writes.
               console: http://a/ui/
       - {eval_time: 3m, alertname: RoostNodeCutOff}
   - name: TLS files that a node cannot use, and a wrong clock
@@ -468,14 +468,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: roost, instance: a}
             exp_annotations:
-              summary: a cannot use its present TLS files
-              description: "It keeps the earlier ones until it restarts. Correct the files before that: `roost doctor` says what is wrong."
+              summary: a cannot use its current TLS files
+              description: "The node keeps using the previous files until it restarts. Fix the files before then: `roost doctor` shows what is wrong."
               console: http://a/ui/nodes
       - eval_time: 15m
         alertname: RoostProblem
         exp_alerts:
           - exp_labels: {severity: warning, job: roost, cluster_id: one, problem: clocks}
             exp_annotations:
-              summary: "`roost doctor` finds a problem: clocks"
-              description: Run `roost doctor`. It names the nodes, services or clients, and what to do.
+              summary: "`roost doctor` found a problem: clocks"
+              description: Run `roost doctor` to see the affected nodes, services or clients, and how to fix the problem.
               console: http://a/ui/

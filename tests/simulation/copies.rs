@@ -46,7 +46,10 @@ fn a_copy_of_a_running_node_stops_and_the_cluster_survives_a_leader_crash() {
         world.crash(leader, 0, false);
 
         let reason = wait_for_copy_failure(&mut world, copied);
-        assert!(reason.contains(&format!("node {copied} already runs at {copied}:1")), "{reason}");
+        assert!(
+            reason.contains(&format!("node {copied} is already running at {copied}:1")),
+            "{reason}"
+        );
 
         write(&mut world, through, "/after");
         assert_eq!(world.failure_reason(copied), None, "the original goes on");
@@ -151,6 +154,9 @@ fn an_old_copy_of_a_running_node_is_told_that_the_node_already_runs() {
 
     world.boot_copy_with(copied, old);
     let reason = wait_for_copy_failure(&mut world, copied);
-    assert!(reason.contains("already runs at") && !reason.contains("roost leave"), "{reason}");
+    assert!(
+        reason.contains("is already running at") && !reason.contains("roost leave"),
+        "{reason}"
+    );
     assert_eq!(world.failure_reason(copied), None, "the node goes on");
 }

@@ -77,7 +77,7 @@ impl Reader {
         }
 
         let has_more = self.last_kind == END && !self.buffer.is_empty();
-        ensure!(!has_more, "other data follows the end of the backup at byte {}", self.offset);
+        ensure!(!has_more, "unexpected data follows the end of the backup at byte {}", self.offset);
         Ok(parts)
     }
 
@@ -90,7 +90,7 @@ impl Reader {
         match self.offset + self.buffer.len() as u64 {
             0 => Err("the file is empty".to_owned()),
             1..=7 => Err(not_a_backup_error()),
-            size => Err(format!("the backup is incomplete: it breaks off after {size} bytes")),
+            size => Err(format!("the backup is incomplete: it is truncated after {size} bytes")),
         }
     }
 
@@ -111,7 +111,8 @@ impl Reader {
             None => Ok(false),
             Some(&FORMAT) => Ok(true),
             Some(format) => Err(format!(
-                "the backup has format {format}, but this program reads formats up to {FORMAT}: run a later version of roost"
+                "the backup has format {format}, but this binary only reads formats up to \
+                     {FORMAT}: run a later version of roost"
             )),
         }
     }
@@ -144,12 +145,12 @@ impl Reader {
     }
 
     fn damaged_error(&self) -> String {
-        format!("the backup is damaged behind byte {}", self.offset)
+        format!("the backup is damaged after byte {}", self.offset)
     }
 }
 
 fn not_a_backup_error() -> String {
-    "the file is not a backup of roost".to_owned()
+    "the file is not a roost backup".to_owned()
 }
 
 /// Rebuilds the state from the bytes of a backup.
@@ -181,7 +182,7 @@ impl Restorer {
         let tree = self.loader.finish()?;
 
         let digest_matches = tree.digest().to_string() == head.digest;
-        ensure!(digest_matches, "the backup is damaged: its state is not the one that it names");
+        ensure!(digest_matches, "the backup is damaged: its state does not match its header");
         Ok((head, tree))
     }
 }

@@ -79,7 +79,7 @@ fn every_truncation_and_bit_flip_is_detected() {
         let message = restore(&file[..offset], file.len()).unwrap_err();
         let expected = match offset {
             0 => "empty",
-            1..=7 => "not a backup",
+            1..=7 => "not a roost backup",
             _ => "incomplete",
         };
         assert!(message.contains(expected), "{offset}: {message}");
@@ -92,14 +92,14 @@ fn every_truncation_and_bit_flip_is_detected() {
     }
 
     let longer = [&file[..], b"x"].concat();
-    assert!(restore(&longer, longer.len()).unwrap_err().contains("other data follows"));
+    assert!(restore(&longer, longer.len()).unwrap_err().contains("unexpected data follows"));
 }
 
 #[test]
 fn other_file_types_get_specific_errors() {
     for (file, expected) in [
-        (&b"PK\x03\x04 some other file"[..], "not a backup of roost"),
-        (b"roost-b\x09and more", "format 9, but this program reads formats up to 1"),
+        (&b"PK\x03\x04 some other file"[..], "not a roost backup"),
+        (b"roost-b\x09and more", "format 9, but this binary only reads formats up to 1"),
         (b"age-encryption.org/v1\n", "the backup is encrypted"),
     ] {
         let message = restore(file, file.len()).unwrap_err();

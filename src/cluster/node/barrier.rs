@@ -50,10 +50,9 @@ impl Barrier {
         let (waiter, index) = oneshot::channel();
         match self.queue.try_send(waiter) {
             Ok(()) => index.await.map_err(|_| Error::Stopping),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(Error::Busy {
-                what: "the node's queue of linearizable reads",
-                retry_after_ms: 100,
-            }),
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                Err(Error::Busy { what: "the node's linearizable read queue", retry_after_ms: 100 })
+            }
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Error::Stopping),
         }
     }

@@ -59,14 +59,14 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
             Decision::Restart => {
                 // The gate returns `Restart` only on a leader.
                 let Some(term) = observation.leading_term else { continue };
-                tracing::info!(term, "this node leads and restarts the timeout of every session");
+                tracing::info!(term, "this node became the leader: resetting all session timeouts");
                 node.inner.applier.expiry.lock().restart_all(now_ms, term);
                 node.inner.applier.counters.restarts.fetch_add(1, Ordering::Relaxed);
             }
             Decision::Resume(paused_ms) => {
                 tracing::info!(
                     paused_ms,
-                    "this node was paused: that time does not count for the timeouts of sessions"
+                    "this node was paused: the pause does not count toward session timeouts"
                 );
                 node.inner.applier.expiry.lock().resume(now_ms, paused_ms);
             }

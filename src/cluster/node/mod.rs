@@ -378,10 +378,10 @@ impl Node {
             return Err(Error::NotInitialized.to_string());
         }
         if let Some(reason) = self.fatal() {
-            return Err(format!("this node cannot go on: {reason}"));
+            return Err(format!("this node has failed: {reason}"));
         }
         if self.leadership().leader.is_none() {
-            return Err("this node knows no leader".into());
+            return Err("this node has no leader".into());
         }
 
         match self.inner.consensus.age_ms() {

@@ -76,7 +76,8 @@ impl Handler for PeerDispatcher {
     fn admit(&self, hello: &Hello) -> Result<(), String> {
         match self.node.cluster_id() {
             Some(own) if hello.cluster != own => Err(format!(
-                "this node belongs to cluster {own:032x}, but the caller to {:032x}: correct the address or the configuration",
+                "this node belongs to cluster {own:032x}, but the caller belongs to {:032x}: \
+                     correct the address or the configuration",
                 hello.cluster
             )),
             _ => Ok(()),

@@ -262,20 +262,17 @@ impl Node {
         let serving = peer::serve(options.acceptor, peer_identity, dispatch, stop);
         // The server is not cancelled from outside: it exits once all connections and their
         // requests have finished.
-        node.inner.tasks.spawn(node.wrap_essential("the server for other nodes", serving));
+        node.inner.tasks.spawn(node.wrap_essential("the peer server", serving));
         node.spawn_essential("the batcher", batcher::run(node.clone(), chunks));
-        node.spawn_essential(
-            "the task for linearizable reads",
-            barrier::run(node.clone(), readers),
-        );
+        node.spawn_essential("the linearizable read task", barrier::run(node.clone(), readers));
         let forwarding = forward::run(node.clone(), batcher);
-        node.spawn_essential("the task that forwards writes", forwarding);
+        node.spawn_essential("the write forwarding task", forwarding);
         let check_interval = options.check_interval;
         let empty_ms = options.container_empty_ms;
         let housekeeping = housekeeping::run(node.clone(), tick, check_interval, empty_ms);
-        node.spawn_essential("the task that expires sessions", housekeeping);
+        node.spawn_essential("the session expiry task", housekeeping);
         let snapshots = snapshot_when_due(node.clone(), options.snapshot_log_bytes, tick);
-        node.spawn_essential("the task that triggers snapshots", snapshots);
+        node.spawn_essential("the snapshot task", snapshots);
 
         node.instances().start(options.ignores_health);
         node.sessions().start(tick);

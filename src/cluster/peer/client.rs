@@ -263,7 +263,7 @@ async fn drive(
         Some(Err(error)) => error,
         Some(Ok(_)) => PeerError::closed(),
     };
-    tracing::debug!(node = dialer.to, addr = dialer.addr, %error, "the connection to another node ended");
+    tracing::debug!(node = dialer.to, addr = dialer.addr, %error, "the connection to another node was closed");
 
     // Clear the link before failing the calls, so that a caller can retry immediately.
     link.lock().on_closed(&error, was_open);

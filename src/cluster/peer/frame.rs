@@ -21,9 +21,13 @@ const TLS_ALERT: usize = 0x0315;
 /// or TLS response, which gets a more helpful message.
 fn too_long(bytes: usize, limit: usize) -> io::Error {
     let reason = if bytes == u32::from_le_bytes(*b"HTTP") as usize {
-        "an HTTP server answers there: give the node's address for other nodes (peer.listen), not the one for clients".to_owned()
+        "that address is an HTTP server: specify the node's peer address (peer.listen), not \
+             its client address"
+            .to_owned()
     } else if bytes & 0xFFFF == TLS_ALERT {
-        "the port uses TLS: give the node's address for other nodes (peer.listen), and set the same peer.tls on all nodes".to_owned()
+        "the port uses TLS: specify the node's peer address (peer.listen), and set the same \
+             peer.tls on all nodes"
+            .to_owned()
     } else {
         format!("a frame has {bytes} bytes, but the limit is {limit}")
     };

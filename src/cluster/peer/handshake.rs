@@ -186,11 +186,11 @@ pub(super) async fn initiate_handshake(
         let expected =
             identity.secret.own().mac(&[b"acceptor", &hello, &challenge, &welcome_fields]);
         if expected.verify_slice(&welcome.proof).is_err() {
-            return reject("the node that answered does not know the cluster's secret");
+            return reject("the remote node does not know the cluster's secret");
         }
 
         if to != 0 && welcome.node != to {
-            return reject(format!("node {} answered instead of node {to}", welcome.node));
+            return reject(format!("reached node {} instead of node {to}", welcome.node));
         }
         if cluster != 0 && welcome.cluster != 0 && welcome.cluster != cluster {
             return reject(format!("node {} belongs to another cluster", welcome.node));
@@ -238,7 +238,7 @@ async fn with_handshake_timeout<T>(
     let limit = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
     timeout(limit, handshake)
         .await
-        .unwrap_or_else(|_| Err(PeerError::Unreachable("the handshake took too long".to_owned())))
+        .unwrap_or_else(|_| Err(PeerError::Unreachable("the handshake timed out".to_owned())))
 }
 
 fn reject<T>(reason: impl Into<String>) -> Result<T, PeerError> {
@@ -246,7 +246,7 @@ fn reject<T>(reason: impl Into<String>) -> Result<T, PeerError> {
 }
 
 fn malformed<E>(_: E) -> PeerError {
-    PeerError::Unreachable("the other side does not speak the protocol of roost nodes".to_owned())
+    PeerError::Unreachable("the remote side does not speak the roost peer protocol".to_owned())
 }
 
 pub(super) fn hello_body(version: u16, hello: &HelloFrame) -> Vec<u8> {

@@ -199,7 +199,7 @@ impl PeerError {
     }
 
     pub(super) fn unexpected_message() -> PeerError {
-        PeerError::Unreachable("received a message that does not belong here".to_owned())
+        PeerError::Unreachable("received an unexpected message".to_owned())
     }
 }
 
@@ -209,7 +209,7 @@ impl fmt::Display for PeerError {
             PeerError::Unreachable(reason) => write!(f, "unreachable: {reason}"),
             PeerError::Refused(reason) => write!(f, "refused: {reason}"),
             PeerError::Failed(reason) => write!(f, "failed on the remote node: {reason}"),
-            PeerError::Timeout => f.write_str("no answer in time"),
+            PeerError::Timeout => f.write_str("the request timed out"),
             PeerError::TooLarge(bytes) => {
                 write!(
                     f,

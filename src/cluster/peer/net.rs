@@ -299,7 +299,7 @@ mod tests {
 
         assert!(greet(&TcpNet::default(), &required(&here)).await.is_err());
         for (listener, reason) in [
-            (None, "does not use TLS"),
+            (None, "is not using TLS"),
             (Some(&elsewhere), "not valid for 127.0.0.1, only for roost-1"),
             (Some(&untrusted), "unknown authority"),
         ] {

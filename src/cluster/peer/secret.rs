@@ -83,7 +83,7 @@ impl Key {
         }
 
         let distinct: BTreeSet<&u8> = self.0.iter().collect();
-        (distinct.len() <= WEAK_DISTINCT_BYTES_MAX).then_some("has too few different characters")
+        (distinct.len() <= WEAK_DISTINCT_BYTES_MAX).then_some("has too few distinct characters")
     }
 
     fn derive_token(&self, purpose: &str) -> String {

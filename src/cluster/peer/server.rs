@@ -103,7 +103,7 @@ pub async fn serve(
                 tracing::warn!(
                     remote,
                     limit = PEER_CONNECTIONS_MAX,
-                    "refused a connection from another node: there are too many"
+                    "rejected a connection from another node: too many connections"
                 );
             }
             (Err(error), _) => {
@@ -133,7 +133,7 @@ impl Server {
         let (hello, opened) = match for_one_client(handshake).await {
             Ok((hello, opened)) => (Hello { remote: remote.to_owned(), ..hello }, opened),
             Err(error) => {
-                return tracing::warn!(remote, %error, "refused a connection to the peer port");
+                return tracing::warn!(remote, %error, "rejected a connection to the peer port");
             }
         };
 
@@ -143,7 +143,7 @@ impl Server {
         match hello.stream {
             None => {
                 let error = self.serve_calls(opened, &hello).await;
-                tracing::debug!(remote, node = hello.from, %error, "the connection from another node ended");
+                tracing::debug!(remote, node = hello.from, %error, "the connection from another node was closed");
             }
             Some(kind) => {
                 let (sender, receiver) = stream::start(opened, &self.tasks, self.shutdown.clone());
@@ -207,7 +207,7 @@ impl Server {
 fn response_message(id: u64, result: Result<Bytes, String>) -> Message {
     match result {
         Ok(payload) if payload.len() > PEER_PAYLOAD_BYTES_MAX => {
-            let reason = format!("the answer has {} bytes, which is too large", payload.len());
+            let reason = format!("the response is too large ({} bytes)", payload.len());
             Message::Failure { id, reason }
         }
         Ok(payload) => Message::Response { id, payload },

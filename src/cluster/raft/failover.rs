@@ -259,11 +259,7 @@ async fn monitor_leader(consensus: &Consensus, dial: &Dial, term: u64, leader: N
                 if leader_watch.time_since_heartbeat() >= leader_watch.suspicion_threshold() =>
             {
                 if *leader_watch.dead_term.borrow() != Some(term) {
-                    tracing::info!(
-                        leader,
-                        term,
-                        "the leader is down: this node stands for election"
-                    );
+                    tracing::info!(leader, term, "the leader is down: starting an election");
                     consensus.expire_lease(term, leader).await;
                     leader_watch.dead_term.set(Some(term));
                 }

@@ -73,7 +73,7 @@ pub(crate) async fn write_durably(wal: &WalHandle, write: Write) -> io::Result<(
     let (done, stored) = oneshot::channel();
     // Sending only fails if the caller was cancelled.
     wal.submit(vec![write], Box::new(move |result| drop(done.send(result))));
-    let writer_exited = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the log's writer has ended");
+    let writer_exited = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the log writer has exited");
     stored.await.map_err(writer_exited)?
 }
 

@@ -127,7 +127,7 @@ impl Consensus {
         }
 
         let reject = |reason: &str| {
-            let message = format!("node {node} {reason}: node {} still leads", self.id());
+            let message = format!("node {node} {reason}: node {} is still the leader", self.id());
             Err(Error::Refused(message))
         };
         if !self.raft.voter_ids().any(|voter| voter == node) {
@@ -143,9 +143,9 @@ impl Consensus {
         });
         if ready.await?.is_none() {
             return reject(if has_responded_yet {
-                "does not have the whole log yet"
+                "has not caught up with the log yet"
             } else {
-                "does not answer"
+                "is not responding"
             });
         }
 
@@ -341,8 +341,10 @@ impl Consensus {
             let now = self.metrics();
             let description =
                 describe_pending_change(&now.membership_config, &now.committed_membership_config);
-            let description = description.unwrap_or_else(|| "the members change".into());
-            Error::Refused(format!("an earlier change is not finished: {description}"))
+            let description = description.unwrap_or_else(|| "the membership is changing".into());
+            Error::Refused(format!(
+                "an earlier membership change is still in progress: {description}"
+            ))
         })
     }
 
@@ -390,8 +392,8 @@ impl Consensus {
                     Some(false) => {}
                     None => {
                         return Err(Error::Refused(format!(
-                            "node {node} is a member but does not answer: start it. If its disk was lost, remove it and \
-                             let it join under a new id"
+                            "node {node} is a member but is not responding: start it. If its \
+                                 disk was lost, remove it and let it join under a new id"
                         )));
                     }
                 }
@@ -404,7 +406,8 @@ impl Consensus {
         }
 
         Err(Error::Refused(format!(
-            "node {node} receives the log more slowly than it grows: try again when there are fewer writes"
+            "node {node} cannot catch up because the log is growing too fast: try again when \
+                 there are fewer writes"
         )))
     }
 

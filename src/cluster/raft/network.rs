@@ -314,7 +314,7 @@ impl Consensus {
                     self.raft.handle_transfer_leader(rpc).await.map_err(|err| err.to_string())?;
                 Ok(wire::encode(&response))
             }
-            other => Err(format!("{other:?} is not a message of consensus")),
+            other => Err(format!("{other:?} is not a Raft message")),
         }
     }
 

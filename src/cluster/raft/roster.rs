@@ -39,7 +39,7 @@ impl Roster {
                 Some(existing) if existing == member => return Ok(None),
                 Some(existing) => {
                     return Err(format!(
-                        "node {} is a member already, with the addresses {} and {}",
+                        "node {} is already a member, with the addresses {} and {}",
                         member.node, existing.peer_addr, existing.http_addr
                     ));
                 }
@@ -87,15 +87,15 @@ pub(super) fn quorum_error(
 ) -> Option<String> {
     if let Some(down) = current.blocking_voters(unresponsive) {
         return Some(format!(
-            "the cluster has no majority, so its members cannot be changed: {}",
+            "cannot change the membership because the cluster has no quorum: {}",
             describe_unresponsive(&down)
         ));
     }
 
     let down = next.blocking_voters(unresponsive)?;
     Some(format!(
-        "this would stop the cluster: {}, and the voters would be {}. First start node {} again, or remove it: roost leave \
-         --node {2}",
+        "this change would leave the cluster without a quorum: {}, and the voters would be \
+             {}. First restart node {}, or remove it: roost leave --node {2}",
         describe_unresponsive(&down),
         format_ids(&next.voters),
         down.iter().next().expect("somebody is down")
@@ -108,8 +108,8 @@ fn format_ids(nodes: &BTreeSet<NodeId>) -> String {
 
 fn describe_unresponsive(nodes: &BTreeSet<NodeId>) -> String {
     match nodes.len() {
-        1 => format!("node {} does not answer", format_ids(nodes)),
-        _ => format!("nodes {} do not answer", format_ids(nodes)),
+        1 => format!("node {} is not responding", format_ids(nodes)),
+        _ => format!("nodes {} are not responding", format_ids(nodes)),
     }
 }
 
@@ -126,9 +126,9 @@ pub(super) fn describe_pending_change(
     let next = sets.last().map(format_ids).unwrap_or_default();
     let before = committed.get_joint_config().first().map(format_ids).unwrap_or_default();
     Some(if before == next || before.is_empty() {
-        format!("the members change; a majority of the voters {next} has to confirm it")
+        format!("the membership is changing; waiting for a quorum of voters {next} to confirm")
     } else {
-        format!("the voters change from {before} to {next}; a majority has to confirm it")
+        format!("the voters are changing from {before} to {next}; waiting for a quorum to confirm")
     })
 }
 
@@ -198,7 +198,7 @@ mod tests {
             "{removing_live_node}"
         );
         let without_majority = rejection(MembershipChange::Remove(3), &three, &[2, 3]).unwrap();
-        assert!(without_majority.contains("nodes 2, 3 do not answer"), "{without_majority}");
+        assert!(without_majority.contains("nodes 2, 3 are not responding"), "{without_majority}");
         assert!(rejection(MembershipChange::AddLearner(member(5)), &three, &[2, 3]).is_some());
 
         let two = roster(&[1, 2], &[3]);

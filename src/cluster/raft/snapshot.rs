@@ -241,7 +241,8 @@ impl Snapshots {
             Err(err) => Err(err),
         };
         if let Err(err) = &published {
-            tracing::warn!(%err, "cannot write a snapshot, so the log of this node grows: free space on the disk of the data directory");
+            tracing::warn!(%err, "cannot write a snapshot, so this node cannot compact its log: free up space on \
+                 the data directory's disk");
         }
 
         {
@@ -361,8 +362,8 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: Snapshot) -> Result<
     let response = tokio::time::timeout(INSTALL_TIMEOUT, receiver.next()).await;
     match response {
         Ok(Some(response)) => Ok(response?),
-        Ok(None) => Err("the receiver closed without an answer".into()),
-        Err(_) => Err("the receiver did not answer in time".into()),
+        Ok(None) => Err("the receiver closed the stream without responding".into()),
+        Err(_) => Err("the receiver did not respond in time".into()),
     }
 }
 
@@ -386,7 +387,7 @@ pub(crate) async fn receive(
             break;
         }
         if chunk.len() > 2 * SNAPSHOT_CHUNK_BYTES_MAX.max(roost_core::limits::TXN_BYTES_MAX) {
-            return Err("a piece of the snapshot is too large".into());
+            return Err("a snapshot chunk is too large".into());
         }
 
         let pushed = run_blocking_io(move || {

@@ -122,7 +122,7 @@ impl Wire for Vote {
 
     fn from_format(format: VoteFormat) -> Result<Self, DecodeError> {
         let Some(voted_for) = format.voted_for else {
-            return Err(DecodeError::Malformed("the vote names no candidate".to_owned()));
+            return Err(DecodeError::Malformed("the vote has no candidate".to_owned()));
         };
 
         Ok(Vote { committed: format.committed, ..Vote::new(format.term, voted_for) })

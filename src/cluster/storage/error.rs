@@ -20,7 +20,8 @@ pub(super) fn locked(store: impl Display) -> io::Error {
 /// The store has format `found`, which a newer version of roost wrote.
 pub(super) fn newer_format(store: impl Display, found: u32, known: u32) -> io::Error {
     let message = format!(
-        "{store} has format {found}, this version reads formats up to {known}: run the newer version"
+        "{store} has format {found}, but this version only reads formats up to {known}: run \
+             the newer version"
     );
     io::Error::new(io::ErrorKind::Unsupported, message)
 }
@@ -41,7 +42,8 @@ pub(super) fn damaged(
 
 fn unrecoverable(store: &impl Display, problem: String) -> io::Error {
     let message = format!(
-        "{problem}: this node lost its disk ({store}): empty its whole data directory and let it join under a new node id"
+        "{problem}: this node has effectively lost its disk ({store}): empty its whole data directory \
+             and let it join under a new node id"
     );
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

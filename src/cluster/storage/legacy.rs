@@ -250,7 +250,7 @@ impl LegacyStore {
             Some(Ok(found)) if found > FORMAT => {
                 return Err(error::newer_format(&store.name, found, FORMAT));
             }
-            _ => return Err(damaged("record `format`", "no version has written this")),
+            _ => return Err(damaged("record `format`", "unknown record format")),
         };
         Ok(LegacyStore { format, records, series, store })
     }
@@ -279,7 +279,7 @@ impl LegacyStore {
                 _ => {
                     let record = String::from_utf8_lossy(record);
                     let what = format!("record `{record}`");
-                    return Err(error::damaged(name, what, "no version has written this"));
+                    return Err(error::damaged(name, what, "unknown record format"));
                 }
             };
             writes.push(Write::Put(record, value.clone()));

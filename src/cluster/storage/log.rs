@@ -291,7 +291,7 @@ impl Log {
             && !self.tend_failed
         {
             let log = self.shared.disk.name();
-            tracing::warn!(log, %err, "cannot remove old files of the log, or write its mark: check the data directory");
+            tracing::warn!(log, %err, "cannot remove old log files or write the log's commit mark: check the data directory");
         }
         self.tend_failed = result.is_err();
     }

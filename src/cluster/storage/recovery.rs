@@ -69,7 +69,7 @@ pub(super) fn recover(disk: &dyn Disk) -> io::Result<LogContent> {
             Some((format, _)) if format > FORMAT => {
                 return Err(error::newer_format(disk.name(), format, FORMAT));
             }
-            _ => return Err(damaged(name(), "its beginning is wrong")),
+            _ => return Err(damaged(name(), "invalid header")),
         };
 
         // A crash can resurrect some of the removed files, so a gap is not necessarily damage. The

@@ -238,7 +238,7 @@ impl SnapshotStore {
 
         let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
         let name = self.disk.name();
-        let message = format!("{name}: {free} MiB are free, and {needed} MiB are needed");
+        let message = format!("{name}: {free} MiB are free, but {needed} MiB are needed");
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
 
@@ -372,7 +372,7 @@ impl Drop for GenerationWriter {
         if let Some(values) = self.values.take() {
             drop(values);
             if let Err(err) = self.store.remove(self.generation) {
-                tracing::warn!(generation = self.generation, %err, "cannot delete an unfinished snapshot: the next start will");
+                tracing::warn!(generation = self.generation, %err, "cannot delete an unfinished snapshot: it will be deleted at the next start");
             }
         }
     }
@@ -423,7 +423,7 @@ impl SnapshotReader {
             }
             self.next += 1;
         }
-        Err(self.damaged("the last piece has no end"))
+        Err(self.damaged("the last piece is incomplete"))
     }
 
     fn damaged(&self, reason: &str) -> io::Error {

@@ -31,7 +31,8 @@ impl Grantee {
                 Ok(Grantee::Certificate(subject.to_owned()))
             }
             _ => Err(format!(
-                "{text:?} names nobody: expected user:NAME, group:NAME, x509:SUBJECT or anyone"
+                "{text:?} is not a valid grantee: expected user:NAME, group:NAME, \
+                     x509:SUBJECT or anyone"
             )),
         }
     }

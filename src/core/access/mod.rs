@@ -285,7 +285,7 @@ impl Access {
             None => "log in as a user that has it".to_owned(),
         };
 
-        format!("this needs the permission {right} for {path}: {remedy}")
+        format!("this requires the {right} permission on {path}: {remedy}")
     }
 
     /// Returns whether a client has `right` on `path` or on any of its descendants.

@@ -44,7 +44,8 @@ impl User {
 
         let groups = fields.take_strings("groups")?.unwrap_or_default();
         if groups.len() > GROUPS_PER_USER_MAX {
-            let reason = format!("it lists {} groups: at most {GROUPS_PER_USER_MAX}", groups.len());
+            let reason =
+                format!("it lists {} groups: the limit is {GROUPS_PER_USER_MAX}", groups.len());
             return Err(fields.error("groups", reason));
         }
         for name in &groups {
@@ -113,7 +114,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
 
     if !is_valid {
         return Err(format!(
-            "{name:?} is not a name: expected 1 to {NAME_CHARS_MAX} letters, digits and -_.@, not beginning with a dot"
+            "{name:?} is not a valid name: expected 1 to {NAME_CHARS_MAX} letters, digits \
+                 and -_.@, not beginning with a dot"
         ));
     }
     Ok(())

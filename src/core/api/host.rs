@@ -11,10 +11,12 @@ const NAME_CHARS_MAX: usize = 253;
 /// Fails if consumers could not connect to the host. The error is the rest of a sentence that
 /// starts with the host.
 pub fn callable_host(host: &str) -> Result<String, String> {
-    ensure!(!host.is_empty(), "is empty: write the name or IP address of the instance");
+    ensure!(!host.is_empty(), "is empty: specify the host name or IP address of the instance");
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bare.unwrap_or(host).parse::<IpAddr>() {
-        Ok(IpAddr::V4(_)) if bare.is_some() => Err("has brackets, which only IPv6 has".to_owned()),
+        Ok(IpAddr::V4(_)) if bare.is_some() => {
+            Err("has brackets, which are only valid around an IPv6 address".to_owned())
+        }
         Ok(ip) => validate_ip(ip.to_canonical()),
         Err(_) => validate_host_name(host),
     }
@@ -28,41 +30,42 @@ fn validate_ip(ip: IpAddr) -> Result<String, String> {
 
     ensure!(
         !is_unroutable,
-        "is no address that consumers can call: write the address at which they reach the instance"
+        "is not an address that consumers can connect to: specify the address at which they \
+             reach the instance"
     );
-    ensure!(!ip.is_multicast(), "is a multicast address: write the address of one instance");
+    ensure!(!ip.is_multicast(), "is a multicast address: specify the address of a single instance");
 
     Ok(ip.to_string())
 }
 
 fn validate_host_name(host: &str) -> Result<String, String> {
-    ensure!(!host.contains("://"), "is a URL: write only the name or IP address");
+    ensure!(!host.contains("://"), "is a URL: specify only the host name or IP address");
 
     let ends_in_port = |(_, port): (&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
     let has_port = host.rsplit_once(':').is_some_and(ends_in_port);
-    ensure!(!has_port, "contains a port: write it only in the field port");
+    ensure!(!has_port, "contains a port: specify it in the port field instead");
 
     ensure!(!host.contains(char::is_whitespace), "contains a space");
     if let Some((_, zone)) = host.split_once('%') {
-        return Err(format!("has the zone {zone:?}, which only this machine knows"));
+        return Err(format!("has the zone {zone:?}, which is only meaningful on one machine"));
     }
 
     // Allow letters of any script, because resolvers convert internationalized names.
     let is_allowed = |c: char| c.is_alphanumeric() || "-._".contains(c);
     if let Some(invalid) = host.chars().find(|c| !is_allowed(*c)) {
-        return Err(format!("contains {invalid:?}, which no name has"));
+        return Err(format!("contains {invalid:?}, which is not allowed in a host name"));
     }
 
     let mut labels = host.strip_suffix('.').unwrap_or(host).split('.');
     let is_valid = host.chars().count() <= NAME_CHARS_MAX && !labels.clone().any(str::is_empty);
-    ensure!(is_valid, "is no valid name");
+    ensure!(is_valid, "is not a valid host name");
 
     // Resolvers interpret a name that ends in a number as an IP address. A container ID may also be
     // all digits, but it is too long to be one.
     let ends_in_number =
         labels.next_back().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
     let is_address = ends_in_number && (host.contains('.') || host.parse::<u32>().is_ok());
-    ensure!(!is_address, "is no valid IP address");
+    ensure!(!is_address, "is not a valid IP address");
 
     Ok(host.to_owned())
 }

@@ -37,7 +37,7 @@ pub struct HarmedService {
 impl fmt::Display for HarmedService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let HarmedService { namespace, service, instances, ids, left } = self;
-        write!(f, "{} loses {}", full_name(namespace, service), ids.join(", "))?;
+        write!(f, "{} would lose {}", full_name(namespace, service), ids.join(", "))?;
 
         let unlisted = instances.saturating_sub(ids.len() as u64);
         if unlisted > 0 {
@@ -45,8 +45,8 @@ impl fmt::Display for HarmedService {
         }
 
         match left {
-            0 => f.write_str(", and has no other instance with traffic"),
-            left => write!(f, ", and keeps {left}"),
+            0 => f.write_str(", leaving no instance to receive traffic"),
+            left => write!(f, ", leaving {left}"),
         }
     }
 }

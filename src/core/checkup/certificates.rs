@@ -10,8 +10,8 @@ const DAY_S: f64 = 86_400.0;
 /// How many days before expiry a certificate is reported.
 const EXPIRY_WARNING_DAYS: f64 = 30.0;
 const EXPIRY_CRITICAL_DAYS: f64 = 3.0;
-const REMEDY: &str = "create a certificate with the right names from the authority that all clients and nodes know, and replace the file: \
-                      docs/SECURITY.md";
+const REMEDY: &str = "issue a certificate with the correct names from the CA that all clients and nodes trust, \
+     and replace the file: docs/SECURITY.md";
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let findings = [
@@ -45,12 +45,13 @@ fn check_expiry(cluster: &Cluster<'_>) -> Option<Finding> {
         if days > 0.0 {
             (node, format!("node {node} {}", format_time_until(days * DAY_S)))
         } else {
-            (node, format!("node {node} already"))
+            (node, format!("node {node} (already expired)"))
         }
     });
 
-    let remedy = "replace the files; a node loads them without a restart: docs/SECURITY.md#replace-certificates-and-secrets";
-    about_nodes(urgency, "certificate", "TLS certificates expire", nodes, remedy)
+    let remedy = "replace the certificate files; nodes reload them without a restart: \
+         docs/SECURITY.md#replace-certificates-and-secrets";
+    about_nodes(urgency, "certificate", "TLS certificates are expiring", nodes, remedy)
 }
 
 /// Reports nodes that still use an earlier certificate because their current TLS files are invalid.
@@ -61,12 +62,13 @@ fn check_unusable_files(cluster: &Cluster<'_>) -> Option<Finding> {
     let nodes = affected.map(|(node, facts)| {
         let reason =
             facts.certificate.as_ref().and_then(|certificate| certificate.refused_files.as_deref());
-        (node, format!("node {node} ({})", reason.unwrap_or("its log says why")))
+        (node, format!("node {node} ({})", reason.unwrap_or("see its log for the reason")))
     });
 
-    let what = "the TLS files are not usable, and the earlier ones stay in use until a restart";
-    let remedy = "correct the files before you restart these nodes: afterwards they would not start, or clients and other nodes would \
-                  refuse them. A certificate and its key must be replaced together";
+    let what = "the TLS files are unusable, so the previous ones stay in use until a restart";
+    let remedy = "fix the files before you restart these nodes. Otherwise they will fail to start, or \
+         clients and other nodes will reject them. A certificate and its key must be replaced \
+         together";
     about_nodes(Urgency::Critical, "certificate_files", what, nodes, remedy)
 }
 
@@ -75,7 +77,7 @@ fn check_flaws(cluster: &Cluster<'_>) -> Option<Finding> {
     let flawed = certificates(cluster).filter(|(_, certificate)| !certificate.flaws.is_empty());
     let nodes =
         flawed.map(|(node, cert)| (node, format!("node {node} ({})", cert.flaws.join("; "))));
-    let what = "clients or other nodes can refuse certificates";
+    let what = "clients or other nodes may reject these certificates";
     about_nodes(Urgency::Warning, "certificate_names", what, nodes, REMEDY)
 }
 
@@ -85,7 +87,8 @@ fn check_authorities(cluster: &Cluster<'_>) -> Option<Finding> {
     let (groups, nodes) =
         describe_mismatch(known.map(|(node, cert)| (node, cert.authority.clone())))?;
     let message = format!(
-        "the certificates of the nodes come from different authorities: {groups}. Clients that know only one of them refuse the other nodes"
+        "the node certificates were issued by different CAs: {groups}. Clients that trust \
+             only one CA will reject the other nodes"
     );
     Some(Finding::new(Urgency::Warning, "certificate_authorities", message, REMEDY).of_nodes(nodes))
 }

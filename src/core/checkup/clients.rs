@@ -22,9 +22,9 @@ fn check_busy_clients(cluster: &Cluster<'_>) -> Option<Finding> {
     };
     let descriptions: Vec<String> = busy.iter().map(describe).collect();
 
-    let what = "clients repeat the same request very often";
-    let remedy = "look at the programs at these addresses: instead of asking again and again, they can wait for a change \
-                  (docs/HTTP.md#watch-znodes) or pause between two requests";
+    let what = "clients are polling at a high rate";
+    let remedy = "check the applications at these addresses: they should watch for changes \
+         (docs/HTTP.md#watch-znodes) or poll less often";
     about(Urgency::Notice, "busy_clients", what, &descriptions, remedy)
 }
 
@@ -46,10 +46,11 @@ fn check_rejected_clients(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let descriptions: Vec<String> =
         clients.iter().map(|client| describe_rejection(client, cluster.now_ms)).collect();
-    let remedy = "correct what the reasons name: give each of these programs a valid login or certificate, grant what it lacks \
-                  (docs/SECURITY.md), or correct the policy. They register again by themselves. `roost access show` lists users and \
-                  permissions, and `roost audit` the refusals";
-    about(Urgency::Warning, "refused_clients", "clients are refused", &descriptions, remedy)
+    let remedy = "fix the reported causes: give each client valid credentials or a valid certificate, \
+         grant the missing permissions (docs/SECURITY.md), or correct the policy. The clients \
+         then register again automatically. `roost access show` lists users and permissions, and \
+         `roost audit` lists the rejected requests";
+    about(Urgency::Warning, "refused_clients", "clients are being rejected", &descriptions, remedy)
 }
 
 fn describe_rejection(client: &RejectedClient, now_ms: u64) -> String {
@@ -57,6 +58,6 @@ fn describe_rejection(client: &RejectedClient, now_ms: u64) -> String {
     let when = format_time_ago(now_ms, *last_ms);
     match times {
         1 => format!("{address} ({why}; {when})"),
-        _ => format!("{address} ({why}; {times} times, the last one {when})"),
+        _ => format!("{address} ({why}; {times} times, most recently {when})"),
     }
 }

@@ -19,12 +19,13 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     if let Some(obstacle) = &cluster.obstacle {
         // An obstacle that quotes a command already includes its own instructions.
         let remedy = if obstacle.contains('`') {
-            "follow the steps that the message names"
+            "follow the steps in the message"
         } else {
-            "start the nodes that are down, or repair the network between them. If a majority is lost for good, restore its state: \
+            "start the nodes that are down, or repair the network between them. If a \
+                 majority of the nodes is permanently lost, restore the cluster: \
                  docs/BACKUP.md#if-a-majority-is-lost"
         };
-        let message = format!("the cluster accepts no writes: {obstacle}");
+        let message = format!("the cluster cannot accept writes: {obstacle}");
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));
     }
 
@@ -51,13 +52,16 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
     match &member.answer {
         FactsResponse::Nothing(reason) => Some(Unavailability {
             code: "node_down",
-            description: format!("does not answer: {reason}"),
-            remedy: "correct what the reason names, such as another cluster.secret, or look at the node's log: `journalctl -u roost`. If its machine or disk is lost, replace it: docs/OPERATIONS.md#replace-a-dead-machine",
+            description: format!("is not responding: {reason}"),
+            remedy: "fix the reported cause, such as a mismatched cluster.secret, or check the \
+                 node's log: `journalctl -u roost`. If its machine or disk is lost, replace the \
+                 node: docs/OPERATIONS.md#replace-a-dead-machine",
         }),
         FactsResponse::Facts(facts, _) => Some(Unavailability {
             code: "node_failed",
-            description: format!("cannot go on: {}", facts.failure.as_ref()?),
-            remedy: "if its volume was unmounted, mount it again, and the node restarts. If the data are lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
+            description: format!("has failed: {}", facts.failure.as_ref()?),
+            remedy: "if its volume was unmounted, remount it, and the node will restart. If the data \
+                 is lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
         }),
         FactsResponse::Older => None,
     }
@@ -83,7 +87,7 @@ fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else if cluster.obstacle.is_some() {
             (Urgency::Critical, "")
         } else {
-            (Urgency::Critical, ". If one more voter fails, the cluster accepts no writes")
+            (Urgency::Critical, ". If one more voter fails, the cluster will lose its quorum")
         };
         let node = member.node;
         let message = format!("node {node} {description}{risk}");
@@ -107,9 +111,8 @@ fn check_copies(cluster: &Cluster<'_>) -> Vec<Finding> {
     for (node, refused) in last {
         let address = &refused.address;
         let when = format_time_ago(cluster.now_ms, refused.last_ms);
-        let message = format!(
-            "somebody has started a copy of node {node} at {address} ({when}): it was refused"
-        );
+        let message =
+            format!("a copy of node {node} was started at {address} ({when}) and was rejected");
         let remedy = "delete the copy. To add a node, start it with an empty data directory and a new node.id, and run `roost join`";
         findings.push(Finding::new(Urgency::Warning, "copy", message, remedy).of_nodes(vec![node]));
     }
@@ -121,7 +124,7 @@ fn check_copies(cluster: &Cluster<'_>) -> Vec<Finding> {
 fn check_voter_count(cluster: &Cluster<'_>) -> Option<Finding> {
     let voters = cluster.members.iter().filter(|member| member.is_voter).count();
     let message = match voters {
-        1 => "the cluster has one voter: if that node fails, nothing works".to_owned(),
+        1 => "the cluster has one voter: if that node fails, the cluster is unavailable".to_owned(),
         n if n > 0 && n % 2 == 0 => format!(
             "the cluster has {n} voters, which tolerate no more failures than {} would",
             n - 1
@@ -144,8 +147,9 @@ fn check_lag(members: &[CheckedMember]) -> Option<Finding> {
     let max_lag = behind.iter().filter_map(|member| member.lag).max()?;
 
     let nodes: Vec<NodeId> = behind.iter().map(|member| member.node).collect();
-    let message = format!("{} lack up to {max_lag} log entries", format_nodes(&nodes));
-    let remedy = "if the number grows, look for a slow disk or network at these nodes";
+    let message =
+        format!("replication to {} is up to {max_lag} log entries behind", format_nodes(&nodes));
+    let remedy = "if the lag keeps growing, check these nodes for a slow disk or network";
     Some(Finding::new(Urgency::Warning, "lag", message, remedy).of_nodes(nodes))
 }
 
@@ -159,7 +163,8 @@ fn check_versions(cluster: &Cluster<'_>) -> Option<Finding> {
     let (groups, nodes) = describe_mismatch(cluster.members.iter().filter_map(version))?;
 
     let message = format!("the nodes run different versions: {groups}");
-    let remedy = "finish the upgrade: new features start when every node knows them";
+    let remedy =
+        "finish the rolling upgrade: new features are enabled once every node supports them";
     Some(Finding::new(Urgency::Warning, "versions", message, remedy).of_nodes(nodes))
 }
 
@@ -184,8 +189,9 @@ fn check_clocks(members: &[CheckedMember]) -> Option<Finding> {
         (node, format!("node {node} is {seconds} s {direction}"))
     });
 
-    let remedy = "run a time service such as chrony on all nodes. Times in znodes and in the audit are wrong until then";
-    about_nodes(Urgency::Warning, "clocks", "wall clocks differ", nodes, remedy)
+    let remedy = "run a time service such as chrony on all nodes. Until then, timestamps in znodes and in \
+         the audit log will be wrong";
+    about_nodes(Urgency::Warning, "clocks", "system clocks are out of sync", nodes, remedy)
 }
 
 /// Reports each setting that should match on all nodes but does not.
@@ -202,7 +208,7 @@ fn check_settings(cluster: &Cluster<'_>) -> Vec<Finding> {
         let Some((groups, nodes)) = describe_mismatch(values.into_iter()) else { continue };
         let message = format!("{key} differs: {groups}");
         let remedy =
-            "set the same value in the configuration of each node, and restart one after the other";
+            "set the same value in the configuration of every node, then do a rolling restart";
         findings.push(Finding::new(Urgency::Warning, "settings", message, remedy).of_nodes(nodes));
     }
     findings

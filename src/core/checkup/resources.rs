@@ -44,35 +44,37 @@ const RESOURCES: [Resource; 8] = [
             Some(facts.gauge("roost_disk_size_bytes")? - facts.gauge("roost_disk_free_bytes")?)
         },
         max: "roost_disk_size_bytes",
-        remedy: "free space on the disk of the data directory, or move the directory while the node is stopped",
+        remedy: "free up space on the data directory's disk, or stop the node and move the directory",
     },
     Resource {
         code: "memory",
         name: "memory",
         used: |facts| facts.gauge("process_resident_memory_bytes"),
         max: "roost_memory_max_bytes",
-        remedy: "give the machine or the container more memory, or delete znodes that nobody needs",
+        remedy: "give the machine or container more memory, or delete unused znodes",
     },
     Resource {
         code: "descriptors",
         name: "file descriptors for clients",
         used: |facts| facts.gauge("process_open_fds"),
         max: "roost_client_fds_max",
-        remedy: "raise the limit of open files (LimitNOFILE in the systemd unit), or spread the clients over more nodes",
+        remedy: "raise the open file limit (LimitNOFILE in the systemd unit), or spread the clients \
+             over more nodes",
     },
     Resource {
         code: "sessions",
         name: "sessions",
         used: |facts| facts.gauge("roost_sessions"),
         max: "roost_sessions_max",
-        remedy: "look for programs that open sessions without closing them: `roost session ls`",
+        remedy: "look for applications that open sessions without closing them: `roost session ls`",
     },
     Resource {
         code: "subscriptions",
         name: "watch subscriptions",
         used: |facts| facts.gauge("roost_subscriptions"),
         max: "roost_subscriptions_max",
-        remedy: "spread the clients over more nodes: add a node (docs/OPERATIONS.md#add-remove-and-move-nodes)",
+        remedy: "add a node and spread the clients across the cluster \
+             (docs/OPERATIONS.md#add-remove-and-move-nodes)",
     },
     Resource {
         code: "watched_paths",
@@ -83,17 +85,18 @@ const RESOURCES: [Resource; 8] = [
     },
     Resource {
         code: "writes_waiting",
-        name: "places for waiting writes",
+        name: "write queue capacity",
         used: |facts| facts.gauge("roost_writes_waiting"),
         max: "roost_writes_waiting_max",
-        remedy: "clients write faster than the cluster can: look for the program, and for slow disks",
+        remedy: "clients are writing faster than the cluster can commit: find the application \
+             responsible, and check for slow disks",
     },
     Resource {
         code: "renewals_waiting",
-        name: "places for session renewals",
+        name: "heartbeat queue capacity",
         used: |facts| facts.gauge("roost_renewals_waiting"),
         max: "roost_renewals_waiting_max",
-        remedy: "look for a slow network between this node and the leader",
+        remedy: "check for a slow network between this node and the leader",
     },
 ];
 
@@ -138,11 +141,12 @@ fn check_utilization(cluster: &Cluster<'_>, resource: &Resource) -> Option<Findi
 
 /// Reports disks that lack the free space for the next snapshot, regardless of their utilization.
 fn check_disk_headroom(cluster: &Cluster<'_>) -> Option<Finding> {
-    let remedy = "free space on the disk of the data directory, or move the directory while the node is stopped";
+    let remedy =
+        "free up space on the data directory's disk, or stop the node and move the directory";
     let nodes = cluster
         .reported_facts()
         .filter_map(|(node, facts)| Some((node, describe_disk_shortage(node, facts)?)));
-    about_nodes(Urgency::Warning, "disk_room", "little disk space for snapshots", nodes, remedy)
+    about_nodes(Urgency::Warning, "disk_room", "low disk space for snapshots", nodes, remedy)
 }
 
 /// Compares a node's free disk space with what it may need. Returns `None` if there is enough, or
@@ -162,8 +166,9 @@ fn describe_disk_shortage(node: NodeId, facts: &Facts) -> Option<String> {
 fn check_snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
     let findings = cluster.reported_facts().filter_map(|(node, facts)| {
         let reason = facts.snapshot_failure.as_ref()?;
-        let message = format!("node {node} cannot write a snapshot, so its log grows: {reason}");
-        let remedy = "free space on the disk of the data directory. The node tries again by itself, and stops when its log has no room left";
+        let message = format!("node {node} cannot write a snapshot, so its log keeps growing: {reason}");
+        let remedy = "free up space on the data directory's disk. The node retries automatically, but \
+             will stop if its log fills the disk";
         Some(Finding::new(Urgency::Critical, "snapshot", message, remedy).of_nodes(vec![node]))
     });
     findings.collect()
@@ -173,10 +178,12 @@ fn check_snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
 fn check_stalls(cluster: &Cluster<'_>) -> Option<Finding> {
     let stalled = cluster.reported_facts().map(|(node, facts)| (node, facts.stalled_percent));
     let stalled = stalled.filter(|(_, percent)| *percent >= STALLED_PERCENT);
-    let nodes = stalled.map(|(node, percent)| (node, format!("node {node} for {percent} %")));
+    let nodes =
+        stalled.map(|(node, percent)| (node, format!("node {node} for {percent} % of the time")));
 
-    let what = "processes stood still during the last minute";
-    let remedy = "the machine is overloaded, or a hypervisor or a debugger has paused the process: give it CPU time of its own";
+    let what = "processes stalled during the last minute";
+    let remedy = "the machine is overloaded, or a hypervisor or debugger paused the process: give the \
+         node dedicated CPU time";
     about_nodes(Urgency::Warning, "stalled", what, nodes, remedy)
 }
 
@@ -187,8 +194,11 @@ fn check_overload(cluster: &Cluster<'_>) -> Option<Finding> {
         (percent >= BUSY_PERCENT).then(|| (node, format!("{percent:.0} % on node {node}")))
     };
 
-    let what = "more clients connect than the nodes can serve at once. Part of the last minute in which clients had to wait for a session";
-    let remedy = "after a restart this ends by itself. If it lasts, look for clients that reconnect again and again, or give the nodes more CPU time: docs/PERFORMANCE.md#clients-that-return-at-once";
+    let what = "clients are connecting faster than the nodes can accept them. Share of the last minute \
+         during which clients had to wait for a session";
+    let remedy = "after a restart, this resolves on its own. If it persists, look for clients in a \
+         reconnect loop, or give the nodes more CPU time: \
+         docs/PERFORMANCE.md#clients-that-return-at-once";
     let nodes = cluster.reported_facts().filter_map(busy);
     about_nodes(Urgency::Warning, "overloaded", what, nodes, remedy)
 }
@@ -216,6 +226,7 @@ fn check_disk_latency(cluster: &Cluster<'_>) -> Option<Finding> {
         longest_s * 1e3,
         format_nodes(&nodes)
     );
-    let remedy = "use a local SSD for the data directory, and keep other programs from it";
+    let remedy =
+        "use a local SSD for the data directory, and do not share it with other applications";
     Some(Finding::new(Urgency::Warning, "slow_disk", message, remedy).of_nodes(nodes))
 }

@@ -57,8 +57,9 @@ pub fn service_at(tree: &Tree, path: &str) -> String {
 
 /// The remedy for missing providers while clients are being rejected, since the rejections are the
 /// likely cause.
-const REJECTED_CLIENTS_REMEDY: &str = "some clients are refused, as another finding says, and these providers may be among them: give them a valid \
-                             login or certificate, or correct the policy, and they return. Do not end their sessions";
+const REJECTED_CLIENTS_REMEDY: &str = "some clients are being rejected (see the separate finding), and these instances may be \
+     among them. They will return once you give them valid credentials or a valid certificate, \
+     or correct the policy. Do not close their sessions";
 
 fn has_rejected_clients(cluster: &Cluster<'_>) -> bool {
     cluster.reported_facts().any(|(_, facts)| !facts.refused.is_empty())
@@ -100,7 +101,7 @@ fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
         let when = format_time_ago(cluster.now_ms, last_ms);
         let name = service_at(cluster.tree, path);
         let description =
-            format!("{name} ({providers} lost, the last one {when}; {remaining} left)");
+            format!("{name} ({providers} expired, most recently {when}; {remaining} remaining)");
         match remaining {
             0 => emptied.insert(name, description),
             _ => degraded.insert(name, description),
@@ -110,11 +111,12 @@ fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
     let remedy = if has_rejected_clients(cluster) {
         REJECTED_CLIENTS_REMEDY
     } else {
-        "look for the cause on the hosts of these providers. A provider that ends normally deregisters and is not counted"
+        "check the hosts of these instances for the cause. Instances that shut down cleanly \
+             deregister and are not counted"
     };
-    let summary = "services whose last provider expired";
+    let summary = "services whose last instance expired";
     let emptied = about_services(Urgency::Critical, "no_providers", summary, emptied, remedy);
-    let summary = "services that lost providers which have not returned";
+    let summary = "services with expired instances that have not returned";
     let degraded = about_services(Urgency::Warning, "lost_providers", summary, degraded, remedy);
     emptied.into_iter().chain(degraded).collect()
 }
@@ -130,13 +132,14 @@ fn check_suspects(cluster: &Cluster<'_>) -> Option<Finding> {
     let visible = services.iter().filter(is_visible);
     let details = visible.map(|path| service_at(tree, path)).map(|name| (name.clone(), name));
 
-    let summary =
-        "services whose silent providers stay registered, because they would lose too many at once";
+    let summary = "services whose unresponsive instances stay registered because too many would be \
+             removed at once";
     let remedy = if has_rejected_clients(cluster) {
         REJECTED_CLIENTS_REMEDY
     } else {
-        "if the providers live, look at the network between them and the nodes. If all of them are dead, end their sessions: \
-                  `roost protection ls` names them, and `roost protection confirm --all --reason 'the hosts are down'` ends them"
+        "if the instances are running, check the network between them and the nodes. If they \
+             are all down, close their sessions: `roost protection ls` lists them, and `roost \
+             protection confirm --all --reason 'the hosts are down'` closes them"
     };
     about_services(Urgency::Warning, "suspects", summary, map_of(details), remedy)
 }
@@ -153,7 +156,7 @@ fn check_unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     let details =
         by_service.into_iter().map(|(name, count)| (name.clone(), format!("{name} ({count})")));
     let summary = "services with instances that fail their health probes";
-    let remedy = "look at these instances: `roost services --troubled` lists their services";
+    let remedy = "check these instances: `roost services --troubled` lists their services";
     about_services(Urgency::Warning, "unhealthy", summary, map_of(details), remedy)
 }
 
@@ -161,7 +164,8 @@ fn check_quotas(cluster: &Cluster<'_>) -> Option<Finding> {
     let exceeded = cluster.tree.quotas().filter(|(_, quota)| quota.is_exceeded());
     let exceeded = exceeded.filter(|(path, _)| cluster.is_visible(path));
     let paths: Vec<String> = exceeded.map(|(path, _)| path.to_string()).collect();
-    let remedy = "delete what is not needed there, or raise the quota with zkCli's `setquota`";
+    let remedy =
+        "delete unused znodes under these paths, or raise the quota with zkCli's `setquota`";
     about(Urgency::Warning, "quota", "paths that exceed their quota", &paths, remedy)
 }
 
@@ -188,12 +192,13 @@ fn check_sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
         }
     }
 
-    let summary = "znodes with nearly as much data as is allowed";
-    let remedy = "split the data over several znodes: larger ones are refused";
+    let summary = "znodes close to the data size limit";
+    let remedy = "split the data across several znodes: writes above the limit are rejected";
     let large = about(Urgency::Warning, "large_znode", summary, &large, remedy);
 
-    let summary = "znodes with so many children that ZooKeeper clients soon cannot list them";
-    let remedy = "delete children that nobody needs, or raise jute.maxbuffer in the clients";
+    let summary =
+        "znodes with so many children that ZooKeeper clients will soon be unable to list them";
+    let remedy = "delete unused children, or raise jute.maxbuffer in the clients";
     let wide = about(Urgency::Warning, "many_children", summary, &wide, remedy);
     large.into_iter().chain(wide).collect()
 }
@@ -216,13 +221,13 @@ fn check_tokens(cluster: &Cluster<'_>) -> Option<Finding> {
     let is_admin = tree.may(cluster.authority, "/", Right::Administer);
     let describe = |(left_ms, user, id): &(u64, &String, &str)| {
         let when = format_time_until(*left_ms as f64 / 1e3);
-        if is_admin { format!("that of {user} {when} ({id})") } else { when }
+        if is_admin { format!("{user}'s token {when} ({id})") } else { when }
     };
     let expiring: Vec<String> = expiring.iter().map(describe).collect();
 
-    let remedy = "create a new token with `roost access token USER`, give it to the program, and revoke the old one with \
-                  `roost access revoke-token ID`";
-    about(Urgency::Warning, "tokens", "tokens end", &expiring, remedy)
+    let remedy = "create a new token with `roost access token USER`, give it to the application, and \
+         revoke the old one with `roost access revoke-token ID`";
+    about(Urgency::Warning, "tokens", "tokens are expiring", &expiring, remedy)
 }
 
 /// Reports a session that has far more registrations than any other.
@@ -250,10 +255,12 @@ fn check_registration_counts(cluster: &Cluster<'_>) -> Option<Finding> {
     let example = tree.ephemerals(session).find(|path| cluster.is_visible(path))?;
     let urgency = if count < REGISTRATIONS_WARNING { Urgency::Notice } else { Urgency::Warning };
     let message = format!(
-        "session {session} has registered {count} znodes, such as {example}, and no other session more than {runner_up}"
+        "session {session} has registered {count} znodes, such as {example}, while no other \
+             session has more than {runner_up}"
     );
     let remedy = format!(
-        "if this is a mistake, stop its program, and remove them: `roost deregister --session {session}`"
+        "if this is unintended, stop the application and remove its registrations: `roost \
+             deregister --session {session}`"
     );
     Some(Finding::new(urgency, "many_registrations", message, &remedy))
 }
@@ -264,15 +271,15 @@ fn check_authentication(tree: &Tree) -> Option<Finding> {
         return None;
     }
 
-    let message = "the cluster is open: everybody who reaches a node may do everything".to_owned();
-    let remedy = "create users and require logins: docs/SECURITY.md";
+    let message = "the cluster is open: anyone who can reach a node has full access".to_owned();
+    let remedy = "create users and require authentication: docs/SECURITY.md";
     Some(Finding::new(Urgency::Notice, "open", message, remedy))
 }
 
 /// Reports a missing, stale or incomplete backup.
 fn check_backup(cluster: &Cluster<'_>) -> Option<Finding> {
     let (urgency, message) = match cluster.tree.last_backup() {
-        None => (Urgency::Notice, "this cluster has no backup of its own yet".to_owned()),
+        None => (Urgency::Notice, "this cluster has not been backed up yet".to_owned()),
         Some(last) => {
             let age_ms = cluster.now_ms.saturating_sub(last.at_ms);
             let hours = age_ms / 3_600_000;
@@ -281,7 +288,9 @@ fn check_backup(cluster: &Cluster<'_>) -> Option<Finding> {
             } else if last.plain {
                 (
                     Urgency::Notice,
-                    "the last backup is plain: it lacks users, passwords and sessions".to_owned(),
+                    "the last backup is a plain backup: it does not include users, passwords \
+                         or sessions"
+                        .to_owned(),
                 )
             } else {
                 return None;
@@ -289,7 +298,7 @@ fn check_backup(cluster: &Cluster<'_>) -> Option<Finding> {
         }
     };
 
-    let remedy = "run `sudo roost backup /var/backups/roost` every night on the machine of a node, where root needs no login. Keep the files \
-                  on another machine";
+    let remedy = "run `sudo roost backup /var/backups/roost` every night on a node's machine, where root \
+         needs no credentials. Store the files on another machine";
     Some(Finding::new(urgency, "backup", message, remedy))
 }

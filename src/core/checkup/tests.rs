@@ -120,13 +120,13 @@ fn each_problem_of_a_node_is_found_and_names_the_node() {
             &[("roost_tls_certificate_expires_seconds", expires(-1.0))],
             "certificate",
             Urgency::Critical,
-            "node 2 already",
+            "node 2 (already expired)",
         ),
         (
             &[("roost_tls_files_unusable", 1.0)],
             "certificate_files",
             Urgency::Critical,
-            "node 2 (its log says why)",
+            "node 2 (see its log for the reason)",
         ),
         (
             &[("roost_log_commit_recent_seconds", 0.08)],
@@ -205,11 +205,10 @@ fn rejected_clients_are_reported_and_blamed_for_lost_providers() {
     }
 
     let findings = run_checkup(&tree, members);
-    let message =
-        "clients are refused: 10.0.0.5 (the password is wrong; 7 times, the last one 2 min ago)";
+    let message = "clients are being rejected: 10.0.0.5 (the password is wrong; 7 times, most recently 2 min ago)";
     assert_eq!(single_finding(&findings, "refused_clients").message, message);
     let remedy = single_finding(&findings, "no_providers").remedy;
-    assert!(remedy.contains("valid login") && remedy.contains("Do not end"), "{remedy}");
+    assert!(remedy.contains("valid credentials") && remedy.contains("Do not close"), "{remedy}");
 }
 
 #[test]
@@ -236,7 +235,7 @@ fn members_are_compared_with_each_other() {
     let clocks = single_finding(&findings, "clocks");
     assert_eq!(
         (clocks.message.as_str(), &clocks.nodes[..]),
-        ("wall clocks differ: node 3 is 89 s behind", &[3][..])
+        ("system clocks are out of sync: node 3 is 89 s behind", &[3][..])
     );
     assert_eq!(single_finding(&findings, "lag").nodes, [1]);
 }
@@ -300,7 +299,7 @@ fn a_cluster_without_writes_gets_the_advice_for_its_cause() {
 
     let findings = found("this node belongs to no cluster yet: run `roost status`", Vec::new());
     assert!(
-        findings.len() == 1 && findings[0].remedy.contains("the message names"),
+        findings.len() == 1 && findings[0].remedy.contains("steps in the message"),
         "{findings:?}"
     );
 }
@@ -348,8 +347,7 @@ fn services_that_lost_providers_are_named_and_those_without_any_come_first() {
         (finding.code.as_str(), &finding.services[..]),
         ("no_providers", &["web".to_owned()][..])
     );
-    let message =
-        "services whose last provider expired: web (5 lost, the last one 12 min ago; 0 left)";
+    let message = "services whose last instance expired: web (5 expired, most recently 12 min ago; 0 remaining)";
     assert_eq!(finding.message, message, "the node that has seen most counts");
 }
 

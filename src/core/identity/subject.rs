@@ -4,7 +4,8 @@ const KEYWORDS: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "U
 /// Checks that `text` is a certificate subject in the format that ZooKeeper uses. Fails with a
 /// message that shows the expected format.
 pub fn check_subject(text: &str) -> Result<(), String> {
-    let expected = "expected the subject of a certificate, such as CN=ann,O=Example: `roost whoami --cert FILE --key FILE` prints it";
+    let expected = "expected a certificate subject, such as CN=ann,O=Example: `roost whoami --cert FILE \
+         --key FILE` prints it";
 
     for attribute in split_attributes(text) {
         let is_oid =
@@ -15,7 +16,7 @@ pub fn check_subject(text: &str) -> Result<(), String> {
         };
 
         if !is_known {
-            return Err(format!("{attribute:?} is no attribute of a name: {expected}"));
+            return Err(format!("{attribute:?} is not a valid subject attribute: {expected}"));
         }
     }
     Ok(())

@@ -36,15 +36,15 @@ impl DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DecodeError::Short => f.write_str("the bytes end within a value"),
-            DecodeError::Length(length) => write!(f, "{length} is not a length"),
-            DecodeError::FrameLength(length) => write!(f, "a frame cannot have {length} bytes"),
-            DecodeError::NotText => f.write_str("a text is not UTF-8"),
-            DecodeError::UnknownOp(opcode) => write!(f, "no request has the opcode {opcode}"),
+            DecodeError::Short => f.write_str("the input ends in the middle of a value"),
+            DecodeError::Length(length) => write!(f, "{length} is not a valid length"),
+            DecodeError::FrameLength(length) => write!(f, "invalid frame length of {length} bytes"),
+            DecodeError::NotText => f.write_str("a string is not valid UTF-8"),
+            DecodeError::UnknownOp(opcode) => write!(f, "unknown opcode {opcode}"),
             DecodeError::NotInMulti(opcode) => {
-                write!(f, "the opcode {opcode} has no place in this kind of multi")
+                write!(f, "opcode {opcode} is not allowed in this kind of multi")
             }
-            DecodeError::UnknownEvent(number) => write!(f, "no event has the number {number}"),
+            DecodeError::UnknownEvent(number) => write!(f, "unknown event number {number}"),
         }
     }
 }

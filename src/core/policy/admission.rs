@@ -111,7 +111,7 @@ pub(super) fn lint(fields: &mut Fields) -> Result<(), FieldError> {
             let id = rule.take_string("id")?.unwrap_or_else(|| format!("{name}-{index}"));
             if let Some(duplicate) = seen.replace(id) {
                 return Err(
-                    rule.error("id", format!("{duplicate:?} is the id of another rule too"))
+                    rule.error("id", format!("{duplicate:?} is already the id of another rule"))
                 );
             }
         }
@@ -137,7 +137,7 @@ impl AccessLists {
         for rule in self.deny.for_client(authority, compared) {
             *compared += 1;
             if mismatch(rule, Side::Deny).is_none() {
-                return Some((Some(&rule.id), "a rule denies it".to_owned()));
+                return Some((Some(&rule.id), "it matches a deny rule".to_owned()));
             }
         }
 
@@ -215,7 +215,7 @@ pub fn evaluate_write(policies: &Policies, proposed: &WriteRequest<'_>) -> Verdi
         if !is_parent || !claim.addresses.is_empty() {
             rule.mismatch(side, authority, claim)
         } else if side == Side::Deny && rule.has_registration_conditions() {
-            Some("a parent znode registers no instance".to_owned())
+            Some("a parent znode does not register an instance".to_owned())
         } else {
             None
         }
@@ -350,11 +350,15 @@ mod tests {
         }
 
         let opaque = try_register(&policies, "/dubbo/com.a.B/providers/x", "", &peer).unwrap();
-        assert!(opaque.why.contains("no host"), "{opaque:?}");
+        assert!(opaque.why.contains("no recognizable host"), "{opaque:?}");
 
         let path = "/dubbo/com.a.B/providers/x";
         let parent = WriteRequest { path, data: None, is_ephemeral: false, authority: &peer };
-        assert_eq!(write_denial(&policies, &parent), None, "a parent znode registers no instance");
+        assert_eq!(
+            write_denial(&policies, &parent),
+            None,
+            "a parent znode does not register an instance"
+        );
     }
 
     #[test]

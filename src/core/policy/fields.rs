@@ -43,7 +43,7 @@ impl Fields {
         match serde_json::from_slice(bytes) {
             Ok(Value::Object(left)) => Ok(Fields { prefix: String::new(), remaining: left }),
             Ok(_) => Err(FieldError::new("the policy", "it must be a JSON object")),
-            Err(err) => Err(FieldError::new("the policy", format!("it is not JSON: {err}"))),
+            Err(err) => Err(FieldError::new("the policy", format!("it is not valid JSON: {err}"))),
         }
     }
 

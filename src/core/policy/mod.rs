@@ -138,7 +138,8 @@ impl Mode {
         })?;
 
         if mode == Mode::Observe && !kind.can_observe() {
-            let reason = "policies of this kind cannot observe: POST /v1/policies/test shows what one would do";
+            let reason = "policies of this kind have no observe mode: use POST \
+                          /v1/policies/test to preview their effect";
             return Err(FieldError::new("mode", reason));
         }
         Ok(mode)
@@ -264,13 +265,14 @@ pub fn check_expiry(kind: Kind, policy: &Policy, is_ttl: bool) -> Result<(), Fie
     }
 
     if policy.expires_at_ms.is_some() {
-        let reason =
-            "a policy that expires must be a TTL znode: create it as one, or set ttl_s over HTTP";
+        let reason = "a policy that expires must be a TTL znode: use `roost policy set --ttl`, set \
+                      ttl_s over HTTP, or create it as a TTL znode";
         return Err(FieldError::new("expires_at_ms", reason));
     }
 
     if kind.must_expire(policy.mode) {
-        let reason = "such a policy must expire: set ttl_s over HTTP, or create a TTL znode";
+        let reason = "this policy must have an expiry: use `roost policy set --ttl`, set ttl_s \
+                      over HTTP, or create it as a TTL znode";
         return Err(FieldError::new("ttl_s", reason));
     }
     Ok(())
@@ -329,7 +331,7 @@ pub fn check_write(path: &str, data: Option<&[u8]>, is_ttl: bool) -> Result<(), 
         Some((kind, name)) => (Kind::parse(kind)?, name),
     };
     if name.contains('/') {
-        return Err(FieldError::new("path", "a policy has no children"));
+        return Err(FieldError::new("path", "a policy cannot have children"));
     }
 
     let data = data.unwrap_or_default();

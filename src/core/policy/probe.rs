@@ -74,9 +74,8 @@ impl ProbePolicy {
             None | Some("expiry") => {
                 let schedule_fields = ["interval_ms", "rise", "fall"];
                 if let Some(name) = schedule_fields.into_iter().find(|name| fields.has(name)) {
-                    return Err(
-                        fields.error(name, "only a probe with \"on\": \"continuous\" can have it")
-                    );
+                    return Err(fields
+                        .error(name, "it is only allowed in a probe with \"on\": \"continuous\""));
                 }
                 None
             }
@@ -95,9 +94,7 @@ impl ProbePolicy {
                 let path = path.unwrap_or_else(|| "/".to_owned());
                 let is_path = path.starts_with('/') && path.chars().all(|c| c.is_ascii_graphic());
                 if !is_path || path.contains('#') {
-                    return Err(
-                        fields.error("path", "it must be the path of a URL, such as /health")
-                    );
+                    return Err(fields.error("path", "it must be a URL path, such as /health"));
                 }
                 ProbeKind::Http(path)
             }
@@ -109,10 +106,10 @@ impl ProbePolicy {
                 ProbeKind::Grpc(service)
             }
             ("tcp" | "grpc", Some(_), _) => {
-                return Err(fields.error("path", "only http probes can have it"));
+                return Err(fields.error("path", "it is only allowed in http probes"));
             }
             ("tcp" | "http", _, Some(_)) => {
-                return Err(fields.error("service", "only grpc probes can have it"));
+                return Err(fields.error("service", "it is only allowed in grpc probes"));
             }
             (other, ..) => {
                 return Err(

@@ -138,8 +138,8 @@ impl Rule {
         if action == RuleAction::Subscribe
             && let Some(name) = ["host", "labels"].into_iter().find(|name| fields.has(name))
         {
-            let reason =
-                "only rules about registering can have it, because subscribers register nothing";
+            let reason = "it is only allowed in register rules, because subscribers do not register \
+                     anything";
             return Err(fields.error(name, reason));
         }
 
@@ -169,7 +169,7 @@ impl Rule {
     ) -> Option<String> {
         if !self.hosts.is_empty() {
             if claim.addresses.is_empty() {
-                return Some("it registers no host that can be read".to_owned());
+                return Some("the registration has no recognizable host".to_owned());
             }
 
             let is_match = |(host, _): &&(String, Option<u16>)| {

@@ -61,7 +61,7 @@ table! {
         /// The provider's port used to accept connections and now refuses them.
         Refused = Some("its port refuses connections"),
         /// The provider did not report in time.
-        Silent = Some("it has not reported in time"),
+        Silent = Some("it sent no heartbeat in time"),
         /// The provider was considered dead, but has come back.
         Back = None,
     }

@@ -77,11 +77,12 @@ impl Loader {
             let [magic @ .., format] = *header;
             ensure!(
                 magic == MAGIC,
-                "this is not a snapshot of roost: it does not begin with `roost-t`"
+                "this is not a roost snapshot: it does not begin with `roost-t`"
             );
             ensure!(
                 (FORMAT_PLAIN..=FORMAT_LEVEL).contains(&format),
-                "the snapshot has format {format}, but this program reads formats up to {FORMAT_LEVEL}: run a later version of roost"
+                "the snapshot has format {format}, but this binary only reads formats up to \
+                     {FORMAT_LEVEL}: run a later version of roost"
             );
             self.format = Some(format);
             offset = header.len();
@@ -109,8 +110,7 @@ impl Loader {
     /// Returns the tree once all chunks have been pushed. Fails if the snapshot is incomplete or
     /// the tree does not match the original.
     pub fn finish(self) -> Result<Tree, String> {
-        let (digest, znodes, sessions) =
-            self.end.ok_or("the snapshot is cut off before its end")?;
+        let (digest, znodes, sessions) = self.end.ok_or("the snapshot is truncated")?;
         let trailing = self.buffer.len();
         ensure!(trailing == 0, "{trailing} bytes follow the end of the snapshot");
         debug_assert!(self.open.is_empty(), "the end record must close all znodes");
@@ -126,7 +126,8 @@ impl Loader {
         let actual_sessions = tree.session_count() as u64;
         ensure!(
             (actual_znodes, actual_sessions) == (znodes, sessions),
-            "the snapshot holds {actual_znodes} znodes and {actual_sessions} sessions, but says {znodes} and {sessions}"
+            "the snapshot holds {actual_znodes} znodes and {actual_sessions} sessions, but \
+                 declares {znodes} and {sessions}"
         );
         let actual_digest = tree.digest();
         ensure!(
@@ -193,7 +194,7 @@ impl Loader {
             }
             Record::Source(source) => {
                 let last = self.tree.sessions.get_max().map(|(id, _)| *id);
-                let last = last.ok_or("an address follows no session")?;
+                let last = last.ok_or("an address record does not follow a session")?;
                 self.tree.update_session(last, |session| session.source = Some(source));
             }
             Record::StoredResult { zxid, session, key, result } => {
@@ -252,11 +253,11 @@ impl Loader {
         let is_new = is_next && results.get(session, key).is_none();
         ensure!(
             (Zxid(1)..=self.tree.zxid).contains(&zxid) && is_new,
-            "the kept result of zxid {zxid} is out of range, out of order or repeated"
+            "the stored result of zxid {zxid} is out of range, out of order or repeated"
         );
         ensure!(
             idempotency::is_valid(Some(key)) && results.len() < IDEMPOTENCY_RESULTS_MAX,
-            "the kept result of zxid {zxid} exceeds a limit"
+            "the stored result of zxid {zxid} exceeds a limit"
         );
 
         self.tree.rolling_hash += self.tree.results.insert(zxid, session, key, result);
@@ -283,7 +284,7 @@ impl Loader {
             open.children.push(path.clone());
         } else {
             let is_first = self.open.is_empty() && self.tree.znode_count() == 0;
-            ensure!(is_first, "the root comes twice");
+            ensure!(is_first, "the root appears twice");
         }
 
         znode.acl = lists::intern(&mut self.tree.acls, znode.acl.to_vec());
@@ -306,7 +307,7 @@ impl Loader {
 
         match znode.lifetime {
             Lifetime::Ephemeral(owner) if !self.tree.sessions.contains_key(&owner) => {
-                Err(format!("the ephemeral {path} belongs to {owner}, which is no session"))
+                Err(format!("the ephemeral {path} belongs to {owner}, which is not a session"))
             }
             Lifetime::Ttl { ttl_ms, .. } if !(1..=TTL_MS_MAX).contains(&ttl_ms) => {
                 Err(format!("the TTL of {path} is out of range"))
@@ -418,8 +419,8 @@ mod tests {
 
     #[test]
     fn malformed_input_and_unknown_formats_get_clear_errors() {
-        assert!(load(b"").unwrap_err().contains("cut off"));
-        assert!(load(b"PNG\0\0\0\0\0").unwrap_err().contains("not a snapshot"));
+        assert!(load(b"").unwrap_err().contains("truncated"));
+        assert!(load(b"PNG\0\0\0\0\0").unwrap_err().contains("not a roost snapshot"));
         assert!(load(b"roost-t\x03").unwrap_err().contains("format 3"));
         assert!(
             load(&[&MAGIC[..], &[FORMAT_PLAIN], &[0xff; 4]].concat())
@@ -494,7 +495,7 @@ mod tests {
                 vec![clock(1), znode("/"), znode("/a"), znode("/b"), znode("/a/b")],
                 "does not follow its parent",
             ),
-            (vec![clock(1), znode("/"), znode_record("/e", ephemeral())], "is no session"),
+            (vec![clock(1), znode("/"), znode_record("/e", ephemeral())], "is not a session"),
             (
                 vec![
                     clock(1),

@@ -10,7 +10,7 @@ table! {
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     pub enum Code {
         /// Another op of the same multi failed, so this op was rolled back or never attempted.
-        RuntimeInconsistency = (-2, "runtime_inconsistency", "not carried out, because another op of the same multi failed"),
+        RuntimeInconsistency = (-2, "runtime_inconsistency", "not applied, because another operation in the same multi failed"),
         /// The request cannot be decoded.
         MarshallingError = (-5, "marshalling_error", "the request cannot be decoded"),
         /// The op is unknown or disabled.
@@ -23,7 +23,7 @@ table! {
         /// The access control list does not permit the op.
         NoAuth = (-102, "no_auth", "not permitted by the access control list"),
         /// The expected version does not match the current version.
-        BadVersion = (-103, "bad_version", "the znode has another version than expected"),
+        BadVersion = (-103, "bad_version", "the znode's version does not match the expected version"),
         /// An ephemeral znode cannot have children.
         NoChildrenForEphemerals = (-108, "no_children_for_ephemerals", "an ephemeral znode cannot have children"),
         /// The znode already exists.
@@ -35,7 +35,7 @@ table! {
         /// The new access control list is malformed.
         InvalidAcl = (-114, "invalid_acl", "the access control list is invalid"),
         /// The credentials are wrong.
-        AuthFailed = (-115, "auth_failed", "the credentials are wrong"),
+        AuthFailed = (-115, "auth_failed", "the credentials are invalid"),
         /// The session has been re-attached through another connection.
         SessionMoved = (-118, "session_moved", "the session has moved to another connection"),
         /// The change would exceed a quota.

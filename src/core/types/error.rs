@@ -81,19 +81,29 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Busy { what, retry_after_ms } => write!(f, "{what} is full: retry in {retry_after_ms} ms"),
-            Error::NoLeader => {
-                f.write_str("this node can reach no leader, and nothing was done: retry, or see `roost status`")
+            Error::Busy { what, retry_after_ms } => {
+                write!(f, "{what} is full: retry in {retry_after_ms} ms")
             }
-            Error::OutcomeUnknown => f.write_str("it is unknown whether the request was carried out: check before you retry"),
-            Error::Timeout(what) => write!(f, "{what} took too long: retry"),
+            Error::NoLeader => f.write_str(
+                "this node cannot reach a leader, so the request was not applied: retry, or \
+                     see `roost status`",
+            ),
+            Error::OutcomeUnknown => {
+                f.write_str("the request may or may not have been applied: check before you retry")
+            }
+            Error::Timeout(what) => write!(f, "{what} timed out: retry"),
             Error::Refused(why) | Error::Invalid { why, .. } | Error::NotPermitted { why, .. } => {
                 f.write_str(why)
             }
-            Error::Forbidden { rule, why, .. } => write!(f, "the policy {rule} denies this: {why}"),
-            Error::TooLarge { what, limit } => write!(f, "{what} is too large: the limit is {limit}"),
+            Error::Forbidden { rule, why, .. } => {
+                write!(f, "the policy {rule} denies this request: {why}")
+            }
+            Error::TooLarge { what, limit } => {
+                write!(f, "{what} is too large: the limit is {limit}")
+            }
             Error::NotInitialized => f.write_str(
-                "this node belongs to no cluster: look at `roost status` before you run `roost init`, `roost restore` or `roost join`",
+                "this node belongs to no cluster: check `roost status` before you run `roost \
+                     init`, `roost restore` or `roost join`",
             ),
             Error::Stopping => f.write_str("the node is stopping"),
             Error::Io(what) => f.write_str(what),

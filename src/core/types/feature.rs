@@ -160,7 +160,8 @@ impl<'de> Deserialize<'de> for Requirement {
                 format!("it is damaged: feature level {level} does not belong to {version:?}")
             }
             None => format!(
-                "it needs feature level {level}, this program knows levels up to {FEATURE_LEVEL_MAX}: run roost {version} or later"
+                "it requires feature level {level}, but this binary only supports levels up \
+                     to {FEATURE_LEVEL_MAX}: run roost {version} or later"
             ),
         };
 

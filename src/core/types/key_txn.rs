@@ -18,7 +18,7 @@ fn inner<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Res
 
     let level = LEVEL.get();
     if level == KEY_TXN_LEVELS_MAX {
-        return Err(serde::de::Error::custom("too many levels of transactions"));
+        return Err(serde::de::Error::custom("transactions are nested too deeply"));
     }
 
     LEVEL.set(level + 1);
@@ -443,7 +443,7 @@ mod tests {
 
         let deeper = KeyTxn::from_request(KeyRequest::Txn(nested.clone()));
         assert_eq!(deeper.check(), Err(KeyTxnError::TooManyRequests));
-        assert!(round_trip(&deeper).unwrap_err().to_string().contains("too many levels"));
+        assert!(round_trip(&deeper).unwrap_err().to_string().contains("nested too deeply"));
         assert_eq!(round_trip(&nested), Ok(nested), "it decodes again after a refusal");
     }
 }

@@ -299,7 +299,7 @@ table! {
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum Silence {
         /// Nothing is known beyond the missing heartbeats. The session may be held.
-        Silent = "it was silent for its timeout",
+        Silent = "it sent no heartbeat within its timeout",
         /// Its registered addresses refuse connections. The session is not held.
         Refused = "its port refuses connections",
         /// An operator confirmed the expiry. Valid only for a held session, and fails with `NoNode`
@@ -307,11 +307,11 @@ table! {
         Confirmed = "an operator has confirmed that it is gone",
         /// Its registered addresses accept connections. The session is held for as long as a policy
         /// permits.
-        Answers = "it was silent for too long, although its port answers",
+        Answers = "it sent no heartbeat for too long, although its port still responds",
         /// Its client closed the connection and did not reconnect, while no other provider of the
         /// same services lost its connection. The client is dead, so only the `min_keep` of a
         /// removal policy holds the session.
-        Disconnected = "its client closed the connection and did not return",
+        Disconnected = "its client closed the connection and did not reconnect",
     }
 
     /// Returns a human-readable reason for the expiry.

@@ -181,9 +181,10 @@ fn validate_path(text: &str) -> Result<(), PathError> {
         return Ok(());
     }
     match text.char_indices().find(|(_, c)| is_forbidden_char(*c)) {
-        Some((offset, c)) => {
-            reject(format!("the path has the character U+{:04X} at byte {offset}", u32::from(c)))
-        }
+        Some((offset, c)) => reject(format!(
+            "the path has the invalid character U+{:04X} at byte {offset}",
+            u32::from(c)
+        )),
         None => Ok(()),
     }
 }

@@ -345,7 +345,7 @@ impl Hub {
             return Err(Error::Refused("a subscription needs at least one path".to_owned()));
         }
         if self.subscribers.len() >= self.bounds.subscriptions_max {
-            return Err(busy("the table of subscriptions"));
+            return Err(busy("the subscription table"));
         }
         self.admit_filters(filters, filters)
     }
@@ -356,12 +356,13 @@ impl Hub {
         let filters_max = self.bounds.filters_per_subscription_max;
         if filters > filters_max {
             return Err(Error::Refused(format!(
-                "a subscription of {filters} paths: the limit is {filters_max}, use several"
+                "cannot subscribe to {filters} paths: the limit is {filters_max}, so use \
+                     several subscriptions"
             )));
         }
 
         if self.counters.filters + new > self.bounds.filters_max {
-            return Err(busy("the table of watched paths"));
+            return Err(busy("the watched path table"));
         }
         Ok(())
     }
@@ -493,6 +494,16 @@ fn position_after(subscriber: &Subscriber, messages: &[Message], last: Zxid) -> 
     }
     let newest = messages.last().map_or(subscriber.upto, |message| message.change.zxid());
     subscriber.upto.max(newest)
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Hub {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `set_address`")]
+    pub fn note_address(&mut self, id: SubscriberId, address: &str) {
+        self.set_address(id, address)
+    }
 }
 
 #[cfg(test)]
@@ -910,15 +921,5 @@ pub(super) mod tests {
         assert_eq!((hub.counters().subscriptions, hub.counters().filters), (2, 3));
         assert!(try_filters(&mut hub, 1).is_ok());
         assert!(hub.take(first, 1).is_none() && hub.restart(first, Zxid(0)).is_none());
-    }
-}
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Hub {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `set_address`")]
-    pub fn note_address(&mut self, id: SubscriberId, address: &str) {
-        self.set_address(id, address)
     }
 }

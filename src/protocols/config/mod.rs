@@ -144,7 +144,7 @@ pub struct HttpConfig {
 fn origins<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<WebOrigin>, D::Error> {
     values::from_strings(deserializer, |text| {
         WebOrigin::parse(text).ok_or_else(|| {
-            format!("{text:?} is not the origin of a web page: write it as https://HOST or https://HOST:PORT")
+            format!("{text:?} is not a valid web origin: use https://HOST or https://HOST:PORT")
         })
     })
 }
@@ -201,7 +201,7 @@ opaque!(ClusterConfig);
 impl ClusterConfig {
     fn validate(&self) -> Result<(), String> {
         let too_short =
-            "must have at least 16 characters: use the output of `openssl rand -hex 32`";
+            "must be at least 16 characters long: generate one with `openssl rand -hex 32`";
         let ClusterConfig { secret, other_secret: other } = self;
 
         ensure!(secret.len() >= SECRET_BYTES_MIN, "cluster.secret: {too_short}");
@@ -209,7 +209,8 @@ impl ClusterConfig {
         ensure!(is_long_enough, "cluster.other_secret: {too_short}");
         ensure!(
             secret != other,
-            "cluster.other_secret: is the same as cluster.secret: write the secret there that other nodes still use, or remove the key"
+            "cluster.other_secret: must differ from cluster.secret: set it to the secret \
+                 that other nodes still use, or remove the key"
         );
         Ok(())
     }
@@ -333,8 +334,9 @@ impl Config {
     /// Reads and validates a configuration file. Fails with a one-line message that gives the file,
     /// the location and the problem.
     pub fn load(path: &Path) -> Result<Config, String> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|err| format!("cannot read the configuration {}: {err}", path.display()))?;
+        let text = std::fs::read_to_string(path).map_err(|err| {
+            format!("cannot read the configuration file {}: {err}", path.display())
+        })?;
         Config::parse(&text).map_err(|reason| format!("{}: {reason}", path.display()))
     }
 
@@ -416,15 +418,16 @@ impl Config {
 
         ensure!(
             is_set(certificate) == is_set(key),
-            "tls.key: tls.certificate and tls.key belong together: set both or none"
+            "tls.key: tls.certificate and tls.key must be set together"
         );
         ensure!(
             is_set(ca) || !*client_certificate_required,
-            "tls.client_certificate_required: needs tls.ca, the authorities of the certificates"
+            "tls.client_certificate_required: requires tls.ca, the CA that signs the client \
+                 certificates"
         );
         ensure!(
             self.peer.tls == TlsMode::Off || is_set(certificate) && is_set(ca),
-            "peer.tls: needs tls.certificate, tls.key and tls.ca"
+            "peer.tls: requires tls.certificate, tls.key and tls.ca"
         );
 
         let others =
@@ -432,7 +435,7 @@ impl Config {
         for (name, mode) in [("http", self.http.tls)].into_iter().chain(others) {
             ensure!(
                 mode != TlsMode::Required || is_set(certificate),
-                "{name}.tls: \"required\" needs tls.certificate and tls.key"
+                "{name}.tls: \"required\" requires tls.certificate and tls.key"
             );
         }
         Ok(())
@@ -476,15 +479,15 @@ mod tests {
         for (from, to, named) in [
             ("id = 1", "id = 0", "node.id"),
             ("id = 1", "id = \"x\"", "line 3"),
-            ("id = 1", "id = \"x\"", "expected a whole number without quotes"),
-            ("\"127.0.0.1:8081\"", "8081", "expected a text in quotes"),
+            ("id = 1", "id = \"x\"", "expected an integer without quotes"),
+            ("\"127.0.0.1:8081\"", "8081", "expected a quoted string"),
             ("data_dir", "data_dri", "data_dri"),
             ("0123456789abcdef", "short", "cluster.secret"),
             ("[cluster]", "[cluster]\nother_secret = \"short\"", "cluster.other_secret: must have"),
             (
                 "[cluster]",
                 "[cluster]\nother_secret = \"0123456789abcdef\"",
-                "cluster.other_secret: is the same",
+                "cluster.other_secret: must differ",
             ),
             ("[cluster]", "[raft]\nheartbeat_ms = 300\n[cluster]", "raft.heartbeat_ms"),
             (
@@ -510,17 +513,17 @@ mod tests {
                 "znodes.container_empty_ms",
             ),
             ("[cluster]", "[probe]\nnetworks = [\"hall\"]\n[cluster]", "hall"),
-            ("[cluster]", "[dns]\ndomain = \".\"\n[cluster]", "not a domain name"),
+            ("[cluster]", "[dns]\ndomain = \".\"\n[cluster]", "not a valid domain name"),
             ("[cluster]", "[audit]\nbytes_max = 1\n[cluster]", "audit.bytes_max"),
             (
                 "[http]",
                 "[http]\ntls = \"required\"",
-                "http.tls: \"required\" needs tls.certificate",
+                "http.tls: \"required\" requires tls.certificate",
             ),
             (
                 "[cluster]",
                 "[eureka]\ntls = \"required\"\n[cluster]",
-                "eureka.tls: \"required\" needs tls.certificate",
+                "eureka.tls: \"required\" requires tls.certificate",
             ),
             (
                 "[cluster]",
@@ -529,10 +532,14 @@ mod tests {
             ),
             ("[http]", "[http]\ntls = \"yes\"", "`optional`"),
             ("[http]", "[http]\norigins = [\"*\"]", "https://HOST"),
-            ("[peer]", "[peer]\ntls = \"optional\"", "peer.tls: needs"),
+            ("[peer]", "[peer]\ntls = \"optional\"", "peer.tls: requires"),
             ("[cluster]", "[tls]\ncertificate = \"a\"\n[cluster]", "tls.key"),
             ("[cluster]", "[tls]\nclient_certificate_required = true\n[cluster]", "tls.ca"),
-            ("127.0.0.1:8081", "roost-1:8081", "http.listen: \"roost-1:8081\" is not an address"),
+            (
+                "127.0.0.1:8081",
+                "roost-1:8081",
+                "http.listen: \"roost-1:8081\" is not a valid listen address",
+            ),
             ("data_dir = \"d\"", "data_dir = \"~/d\"", "node.data_dir: \"~/d\" begins with ~"),
             (
                 "[cluster]",

@@ -27,7 +27,7 @@ const WRAP: &str = "age-encryption.org/v1/X25519";
 pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<u8>, String> {
     if recipients.len() > RECIPIENTS_MAX {
         let count = recipients.len();
-        return Err(format!("{count} recipients are too many: at most {RECIPIENTS_MAX}"));
+        return Err(format!("too many recipients ({count}): the limit is {RECIPIENTS_MAX}"));
     }
 
     let mut header = BACKUP_MAGIC.to_vec();
@@ -95,7 +95,9 @@ impl Header {
         let version = &version[MAGIC.len()..];
         ensure!(
             version == "v1",
-            "the file is encrypted in the format {version:?} of age, but this program reads v1: decrypt it with `age -d`, and pipe the output to this command with - in place of the file"
+            "the file is encrypted with age format {version:?}, but roost only reads v1: \
+                 decrypt it with `age -d`, and pipe the output to this command with - in place \
+                 of the file"
         );
 
         let mut stanzas = Vec::new();
@@ -158,10 +160,11 @@ impl Header {
     fn explain_failure(&self, is_keyless: bool) -> String {
         let has = |kind: &str| self.stanzas.iter().any(|stanza| stanza.kind == kind);
         if has("X25519") && is_keyless {
-            "the file is encrypted: name the file with its key (--identity KEY_FILE, or ROOST_BACKUP_IDENTITY in the environment)"
+            "the file is encrypted: specify the key file with --identity KEY_FILE or the \
+                 ROOST_BACKUP_IDENTITY environment variable"
                 .to_owned()
         } else if has("X25519") {
-            "the file is encrypted for other keys: give the key file of one of its recipients"
+            "the file is encrypted for other keys: specify the key file of one of its recipients"
                 .to_owned()
         } else if has("scrypt") {
             "the file is encrypted with a passphrase: decrypt it with `age -d FILE`, and pipe the output to this command with - in place of the file"
@@ -206,5 +209,5 @@ impl<'a> Lines<'a> {
 }
 
 fn damaged_error() -> String {
-    "the encrypted file is damaged in its header: copy it again, or use another backup".to_owned()
+    "the encrypted file has a damaged header: copy it again, or use another backup".to_owned()
 }

@@ -157,7 +157,10 @@ impl Decryptor {
             let offset = chunks.count * CHUNK_BYTES as u64;
             let sealed = &mut self.buffer[start..start + SEALED_BYTES];
             content.extend_from_slice(chunks.open(sealed, false).ok_or_else(|| {
-                format!("the encrypted file is damaged behind byte {offset} of its content: copy it again, or use another backup")
+                format!(
+                    "the encrypted file is damaged after byte {offset} of its content: copy it \
+                     again, or use another backup"
+                )
             })?);
             start += SEALED_BYTES;
         }

@@ -129,7 +129,7 @@ fn truncation_corruption_and_reordering_are_detected() {
         &long[start + 2 * chunk..],
     ];
     let message = decrypt(&swapped.concat(), chunk, &keys).unwrap_err();
-    assert!(message.contains("damaged behind byte 0"), "{message}");
+    assert!(message.contains("damaged after byte 0"), "{message}");
     assert!(decrypt(&[&long[..], b"x"].concat(), chunk, &keys).is_err());
 }
 
@@ -143,9 +143,9 @@ fn unsupported_files_get_specific_errors() {
         (file("v1", "scrypt ajMFur+EJLGaohv/dLRGnw 18"), "passphrase: decrypt it with `age -d"),
         (file("v1", "ssh-ed25519 Xyg06A abc"), "only age supports"),
         (file("v2", "X25519 a"), "format \"v2\""),
-        (file("v1", "X25519"), "damaged in its header"),
-        (b"age-encryption.org/v1\n\xff\n".to_vec(), "damaged in its header"),
-        ([&b"age-encryption.org/v1\n-> "[..], &[b'x'; 2 << 20]].concat(), "damaged in its header"),
+        (file("v1", "X25519"), "damaged header"),
+        (b"age-encryption.org/v1\n\xff\n".to_vec(), "damaged header"),
+        ([&b"age-encryption.org/v1\n-> "[..], &[b'x'; 2 << 20]].concat(), "damaged header"),
         (b"something else".to_vec(), "not encrypted with age"),
     ] {
         let message = decrypt(&file, 1 << 20, &[key()]).unwrap_err();

@@ -114,7 +114,7 @@ impl NodeAccess<'_> {
 
         let name = rule.split('/').next().unwrap_or_default();
         let author = root.policies().get(Kind::Admission, name).map_or("", |policy| &policy.set_by);
-        let cause = format!("the admission policy {name} of {author}: {why}");
+        let cause = format!("admission policy {name}, set by {author}: {why}");
         self.node.inner.access.refusals.record(client_address(who.1), &cause, now_ms);
         Err(Error::Forbidden { rule, why, multi_index })
     }
@@ -171,11 +171,12 @@ fn find_denial(
     if is_system_znode && !is_super {
         // The leader acts on these znodes without checking any ACL.
         return invalid(
-            "path: only the registry itself writes here. To drain an instance, use POST /v1/drain",
+            "path: only the registry itself can write here. To drain an instance, use POST \
+                 /v1/drain",
         );
     }
     if access::is_access_path(&path) && !is_super {
-        return invalid("path: only the registry itself writes here: use `roost access`");
+        return invalid("path: only the registry itself can write here: use `roost access`");
     }
 
     let data = data.as_deref();

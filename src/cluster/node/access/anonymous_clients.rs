@@ -250,7 +250,7 @@ impl NodeAccess<'_> {
 
         let is_early = |ms: u64| self.node.now_ms() < ms + self.silence_ms_max();
         if restarted_ms.is_some_and(is_early) {
-            Err("this node has started a moment ago, and does not know all its clients".into())
+            Err("this node has just started and has not seen all of its clients yet".into())
         } else {
             Ok(())
         }

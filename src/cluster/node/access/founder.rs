@@ -51,10 +51,8 @@ impl FromStr for Founder {
             PasswordHash::new(hash).is_ok_and(|hash| hash.algorithm.as_str() == "argon2id");
         match check_name(name) {
             Ok(()) if is_hash => Ok(Founder { name: name.to_owned(), hash: hash.to_owned() }),
-            _ => {
-                Err("expected NAME:HASH with an Argon2id hash, as `roost prepare` writes it"
-                    .to_owned())
-            }
+            _ => Err("expected NAME:HASH with an Argon2id hash, as written by `roost prepare`"
+                .to_owned()),
         }
     }
 }
@@ -149,7 +147,8 @@ impl<'a> NodeAccess<'a> {
             Ok(())
         } else {
             Err(Error::Timeout(
-                "the leader's first write, which requires logins: check that access.administrator is the same on all nodes",
+                "waiting for the leader to enable authentication (check that \
+                     access.administrator is the same on all nodes)",
             ))
         }
     }

@@ -119,7 +119,7 @@ impl ChannelTable {
         authority: Arc<[AclId]>,
         waker: Arc<Notify>,
     ) -> Result<WatcherId, Error> {
-        let busy = Error::Busy { what: "the table of connections", retry_after_ms: 1_000 };
+        let busy = Error::Busy { what: "the connection table", retry_after_ms: 1_000 };
         let id = self.watches.register().ok_or(busy)?;
         debug_assert!(
             !self.channels.contains_key(&id),

@@ -72,7 +72,7 @@ impl Outbox {
     /// result will go to `waiter`. Fails with `Busy` if the queue is full.
     pub(crate) fn push(&mut self, mut encoded: Vec<u8>, waiter: Waiter) -> Result<(), Error> {
         if self.slots.len() >= OUTBOX_TXNS_MAX || self.bytes + encoded.len() > OUTBOX_BYTES_MAX {
-            return Err(Error::Busy { what: "the node's queue of writes", retry_after_ms: 100 });
+            return Err(Error::Busy { what: "the node's write queue", retry_after_ms: 100 });
         }
 
         let seq = self.front_seq + self.slots.len() as u64;
@@ -192,14 +192,14 @@ pub(crate) fn encode(txn: &Txn) -> Result<Vec<u8>, Error> {
     if let Op::Keys(keys) = &txn.op
         && let Err(err) = keys.check()
     {
-        let reason = format!("the transaction of keys is invalid: {err:?}");
+        let reason = format!("the key transaction is invalid: {err:?}");
         return Err(Error::Invalid { why: reason, multi_index: None });
     }
 
     let encoded = batch::encode_txn(txn);
     if encoded.len() > roost_core::limits::TXN_BYTES_MAX {
         return Err(Error::TooLarge {
-            what: "the write (bytes)",
+            what: "the write, in bytes,",
             limit: roost_core::limits::TXN_BYTES_MAX as u64,
         });
     }

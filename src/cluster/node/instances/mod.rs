@@ -29,8 +29,8 @@ impl NodeInstances<'_> {
     pub(super) fn start(self, ignores_health: bool) {
         let node = self.node;
         if !ignores_health {
-            node.spawn_essential("the task for health probes", health::run(node.clone()));
+            node.spawn_essential("the health probe task", health::run(node.clone()));
         }
-        node.spawn_essential("the task that applies overrides", overrides::run(node.clone()));
+        node.spawn_essential("the override task", overrides::run(node.clone()));
     }
 }

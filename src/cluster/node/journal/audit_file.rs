@@ -172,7 +172,7 @@ impl FileWriter {
         if let Err(why) = written {
             self.unwritten.fetch_add(buffered, Ordering::Relaxed);
             if !was_failing {
-                tracing::error!(path = %self.file.path.display(), %why, "cannot write the audit file: check the disk space and permissions");
+                tracing::error!(path = %self.file.path.display(), %why, "cannot write the audit log: check the disk space and permissions");
             }
         }
     }

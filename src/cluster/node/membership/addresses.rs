@@ -73,13 +73,14 @@ pub(crate) fn validate_addresses(
         };
         ensure!(
             host != "*" && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()),
-            "{context}, which other machines cannot reach: give the host name or address of its machine"
+            "{context}, which other machines cannot reach: specify the host name or IP \
+                 address of the node's machine"
         );
 
         let parsed = (host, Some(port));
         if let Some((_, owner)) = seen.iter().find(|(known, _)| *known == parsed) {
             return Err(format!(
-                "{context}, which node {owner} already uses as another address: give each address once"
+                "{context}, which node {owner} already uses: every address must be unique"
             ));
         }
         seen.push((parsed, *node));
@@ -108,11 +109,12 @@ pub(super) async fn probe_addresses(
         Some(async move {
             let context = format!("node {id}: {field} is {addr:?}");
             match probe.await.map_err(|reason| format!("{context}: {reason}"))? {
-                FoundNode { node: Some(other), .. } if other != *id => {
-                    Err(format!("{context}, but node {other} answers there: correct the address"))
-                }
+                FoundNode { node: Some(other), .. } if other != *id => Err(format!(
+                    "{context}, but that address belongs to node {other}: correct the address"
+                )),
                 FoundNode { cluster: Some(other), .. } if Some(other) != cluster => Err(format!(
-                    "{context}, but a node of cluster {other:032x} answers there: correct the address"
+                    "{context}, but that address belongs to a node of cluster {other:032x}: \
+                         correct the address"
                 )),
                 _ => Ok(()),
             }
@@ -171,8 +173,8 @@ async fn filter_probeable(
         } else if address.field == "peer_addr" {
             let MemberAddress { node, addr, .. } = address;
             return Err(format!(
-                "node {node}: peer_addr is {addr:?}, but the node has not connected from there: start it on that machine first, then \
-                 repeat the request"
+                "node {node}: peer_addr is {addr:?}, but the node has not connected from \
+                     that address: start it on that machine first, then retry"
             ));
         }
     }

@@ -48,11 +48,12 @@ impl NodeCluster<'_> {
             return result;
         }
 
-        tracing::warn!(client, node = id, addr, why, "refused to add a node");
+        tracing::warn!(client, node = id, addr, why, "rejected a request to add a node");
         tokio::time::sleep_until(started + UNTRUSTED_REJECTION_DELAY).await;
         Err(Error::Refused(format!(
-            "node {id} cannot join at {addr}: run the command on the machine of a member to see why, or look at the log of node {}. An open \
-             cluster tells the reason only there",
+            "node {id} cannot join at {addr}: to see why, run the command on a member's \
+                 machine or check the log of node {}. A cluster without authentication does not \
+                 disclose the reason to remote clients",
             self.node.id()
         )))
     }
@@ -163,7 +164,7 @@ impl Node {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
         let permit = self.inner.cluster.changes.clone().try_acquire_owned().map_err(|_| {
-            Error::Busy { what: "the node's queue of membership changes", retry_after_ms: 1_000 }
+            Error::Busy { what: "the node's membership change queue", retry_after_ms: 1_000 }
         })?;
 
         let (sender, receiver) = oneshot::channel();

@@ -156,8 +156,10 @@ pub(super) enum AddressOccupant {
 /// Returns the objection for when another process already responds as `node` at `address`.
 pub(super) fn already_running_objection(node: NodeId, address: &str) -> String {
     format!(
-        "node {node} already runs at {address}, and this process has a copy of its data directory: delete the copy. To move the \
-         node, stop it before you copy its directory. To add a node, start with an empty directory and a new node.id, and run `roost join`"
+        "node {node} is already running at {address}, and this process has a copy of its \
+             data directory: delete the copy. To move the node, stop it before you copy its \
+             directory. To add a node, start with an empty directory and a new node.id, and run \
+             `roost join`"
     )
 }
 
@@ -169,7 +171,8 @@ fn removed_objection(node: NodeId, claim: &Claim, known: &NodeRecord) -> Option<
         return None;
     }
     Some(format!(
-        "node {node} was removed from the cluster: to use its machine again, give it an empty data directory and a new node.id, and run `roost join`"
+        "node {node} was removed from the cluster: to reuse its machine, give it an empty \
+             data directory and a new node.id, and run `roost join`"
     ))
 }
 
@@ -185,16 +188,17 @@ fn outdated_objection(
     let lost =
         if let Some((_, index)) = acknowledged.filter(|(_, index)| Some(*index) > claim.last_log) {
             let last = claim.last_log.unwrap_or(0);
-            format!("it ends at log entry {last}, and node {node} has acknowledged entry {index}")
+            format!("it ends at log entry {last}, but node {node} has acknowledged entry {index}")
         } else if incarnation >= Some(claim.starts.incarnation) {
-            format!("it does not know of later starts of node {node}")
+            format!("it predates the most recent start of node {node}")
         } else {
             return None;
         };
 
     Some(format!(
-        "the data directory is an old copy: {lost}. Start node {node} with its current directory. If that is lost, run \
-         `roost leave --node {node}`, empty this directory, and join under a new node.id"
+        "the data directory is an old copy: {lost}. Start node {node} with its current \
+             directory. If that directory is lost, run `roost leave --node {node}`, empty this \
+             directory, and join under a new node.id"
     ))
 }
 
@@ -256,7 +260,7 @@ pub(crate) async fn serve(node: Node, caller: Hello, payload: Bytes) -> Result<B
 fn record_rejected_copy(node: &Node, caller: &Hello, why: &str) {
     let id = caller.from;
     let remote = &caller.remote;
-    tracing::warn!(node = id, %remote, %why, "refused a process with a copy of a node's data directory");
+    tracing::warn!(node = id, %remote, %why, "rejected a process that uses a copy of a node's data directory");
 
     let mut copies = node.inner.cluster.copies.lock();
     let times = copies.get(&id).map_or(0, |last| last.times) + 1;
@@ -302,8 +306,9 @@ async fn evaluate_claim(
         let location =
             membership.latest_start(from).map(|(_, location)| location).unwrap_or_default();
         Some(format!(
-            "node {from} was last started at {location}, with another copy of this data directory: use that one, and delete this one. If \
-             that one is lost, run `roost leave --node {from}`, and join under a new node.id"
+            "node {from} was last started at {location}, with another copy of this data \
+                 directory: use that copy and delete this one. If that copy is lost, run `roost \
+                 leave --node {from}`, and join under a new node.id"
         ))
     } else {
         match (claim.step, relation) {
@@ -345,7 +350,7 @@ pub(super) async fn accept_responder(node: &Node, member: NodeId, claim: &Claim)
         let location = peer_address(node, member);
         let accepting = node.inner.cluster.membership.accept_start(member, &claim.starts, location);
         if let Err(why) = accepting.await {
-            tracing::debug!(member, %why, "the start of a member was not accepted");
+            tracing::debug!(member, %why, "a member's startup was rejected");
         }
     }
 }
@@ -418,13 +423,13 @@ mod tests {
         assert_eq!(judge(Some(500), 8), None);
 
         for (reason, expected) in [
-            (judge(Some(499), 8), "ends at log entry 499, and node 3 has acknowledged entry 500"),
+            (judge(Some(499), 8), "ends at log entry 499, but node 3 has acknowledged entry 500"),
             (judge(None, 8), "ends at log entry 0"),
-            (judge(Some(500), 7), "later starts"),
+            (judge(Some(500), 7), "predates the most recent start"),
         ] {
             let reason = reason.unwrap();
-            let [current, lost] =
-                ["with its current directory", "If that is lost"].map(|words| reason.find(words));
+            let [current, lost] = ["with its current directory", "If that directory is lost"]
+                .map(|words| reason.find(words));
             assert!(reason.contains(expected) && current.is_some() && current < lost, "{reason}");
         }
     }

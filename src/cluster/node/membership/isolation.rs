@@ -100,7 +100,8 @@ pub(crate) async fn run(node: Node) {
         if has_changed {
             if is_isolated {
                 tracing::warn!(
-                    "this node has no leader: its clients are sent to other nodes. Look for the cause with `roost status`"
+                    "this node has no leader: sending its clients to other nodes. Run `roost \
+                         status` to find the cause"
                 )
             } else {
                 tracing::info!("this node has a leader again")

@@ -161,7 +161,7 @@ async fn query_facts(peer: &Peer) -> Result<Option<NodeFacts>, PeerError> {
     match peer.call(CallKind::About, Bytes::new(), QUERY_TIMEOUT).await {
         Ok(response) => serde_json::from_slice(&response)
             .map(Some)
-            .map_err(|err| PeerError::Failed(format!("cannot decode its answer: {err}"))),
+            .map_err(|err| PeerError::Failed(format!("cannot decode its response: {err}"))),
         Err(PeerError::Failed(_)) => Ok(None),
         Err(err) => Err(err),
     }
@@ -210,7 +210,8 @@ pub(crate) async fn check_supports_level(
     }
 
     Err(format!(
-        "node {id} at {peer_addr} runs a version of roost that does not know feature level {}, which is in force in this cluster: run roost {} or later there",
+        "node {id} at {peer_addr} runs a version of roost that does not support this \
+             cluster's feature level {}: run roost {} or later on that node",
         needed.level(),
         needed.version()
     ))
@@ -230,7 +231,7 @@ fn describe_unsupported(
     let lacking = members.iter().filter_map(|id| match programs.get(id) {
         Some(program) if program.feature_level >= feature.level() => None,
         Some(program) => Some(format!("node {id} runs {}", program.version)),
-        None => Some(format!("node {id} does not answer")),
+        None => Some(format!("node {id} is not responding")),
     });
     lacking.collect()
 }
@@ -263,7 +264,7 @@ impl NodeCluster<'_> {
         let unsupported = describe_unsupported(feature, &members, &programs);
         match Requirement::for_level(feature.level()) {
             Some(needed) if !unsupported.is_empty() => Err(Error::Refused(format!(
-                "this needs roost {} on every member: {}",
+                "this feature requires roost {} on every member: {}",
                 needed.version(),
                 unsupported.join(", ")
             ))),
@@ -421,7 +422,7 @@ mod tests {
         };
         let known = BTreeMap::from([(1, program("0.5.0", 4)), (2, program("0.4.0", 3))]);
         let lacking = |known| describe_unsupported(Feature::Keys, &[1, 2, 3], known);
-        assert_eq!(lacking(&known), ["node 2 runs 0.4.0", "node 3 does not answer"]);
+        assert_eq!(lacking(&known), ["node 2 runs 0.4.0", "node 3 is not responding"]);
         assert!(lacking(&BTreeMap::new()).is_empty());
     }
 

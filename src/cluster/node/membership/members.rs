@@ -31,8 +31,8 @@ pub(super) const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for another member to report that its disk is empty.
 const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The message for a node that has never belonged to a cluster.
-const UNINITIALIZED: &str = "this node belongs to no cluster yet: run `roost init` to create one, `roost restore` to start one with a \
-                             backup, or `roost join` to join one";
+const UNINITIALIZED: &str = "this node belongs to no cluster yet: run `roost init` to create one, `roost restore` to \
+     create one from a backup, or `roost join` to join one";
 /// How long a status request waits for the leader to prove that it can commit.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -101,12 +101,16 @@ impl NodeCluster<'_> {
             )));
         }
         if self.node.inner.consensus.is_initialized().await? {
-            return Err(Error::Refused("this node belongs to a running cluster already: run `roost join` on the new nodes instead".into()));
+            return Err(Error::Refused(
+                "this node already belongs to a running cluster: run `roost join` on the new \
+                 nodes instead"
+                    .into(),
+            ));
         }
         if let Some(weakness) = self.node.inner.cluster.membership.secret().weakness() {
             return Err(Error::Refused(format!(
-                "cluster.{weakness}: put the output of `openssl rand -hex 32` in its place in the configuration of every \
-                 node, restart the nodes, and repeat this"
+                "cluster.{weakness}: replace it with the output of `openssl rand -hex 32` in \
+                     the configuration of every node, restart the nodes, and retry"
             )));
         }
 
@@ -164,10 +168,14 @@ impl NodeCluster<'_> {
         // Two different initial states would diverge forever, so only one node may restore, and
         // only one restore may run at a time.
         let mut was_attempted = self.node.inner.cluster.restoring.try_lock().map_err(|_| {
-            Error::Refused("this node is restoring another backup: wait for its end".to_owned())
+            Error::Refused(
+                "this node is restoring another backup: wait for that restore to finish".to_owned(),
+            )
         })?;
         if self.node.cluster_id().is_some() && !*was_attempted {
-            let reason = "another node has invited this one to a cluster that has not begun: repeat the command at that node, or empty the data directories of all nodes and start them again";
+            let reason = "another node has invited this node to a cluster that has not started yet: \
+                          rerun the command on that node, or empty the data directories of all \
+                          nodes and restart them";
             return Err(Error::Refused(reason.to_owned()));
         }
         *was_attempted = true;
@@ -188,17 +196,18 @@ impl NodeCluster<'_> {
             self.node.inner.consensus.bootstrap_from(&self.node.inner.snapshots, tree, members);
         storing.await.map_err(|reason| {
             Error::Io(format!(
-                "cannot store the state, so check node.data_dir of node {}, and repeat this: {reason}",
+                "cannot store the restored state (check node.data_dir on node {}, then \
+                     retry): {reason}",
                 self.node.id()
             ))
         })?;
 
         if self.node.local().zxid() < zxid {
-            let reason = "the cluster has begun with another state in the meantime";
+            let reason = "the cluster has since started with a different state";
             return Err(Error::Refused(reason.to_owned()));
         }
 
-        tracing::info!(%zxid, cluster = %format!("{cluster_id:032x}"), "a new cluster begins with the state of a backup");
+        tracing::info!(%zxid, cluster = %format!("{cluster_id:032x}"), "creating a new cluster from a backup");
         Ok(cluster_id)
     }
 
@@ -283,7 +292,7 @@ impl NodeCluster<'_> {
         }
 
         let empty = self.empty_members_advice().await;
-        Some(format!("no majority confirms the last leader, node {leader}{empty}"))
+        Some(format!("the last leader, node {leader}, cannot reach a quorum{empty}"))
     }
 
     /// Returns a suffix for a status message that names the members with empty disks and says what
@@ -304,9 +313,10 @@ impl NodeCluster<'_> {
             String::new()
         } else {
             format!(
-                ". These members run with empty disks: {}. This node has the data: do not run `roost init` anywhere. If the lost disks \
-                 were a majority, stop this node, save its data with `roost backup --offline DATA_DIR FILE`, and start anew with \
-                 `roost restore FILE` (docs/BACKUP.md)",
+                ". These members are running with empty disks: {}. This node still has the \
+                     data, so do not run `roost init` anywhere. If a majority of the disks were \
+                     lost, stop this node, save its data with `roost backup --offline DATA_DIR \
+                     FILE`, and create a new cluster with `roost restore FILE` (docs/BACKUP.md)",
                 empty.join(", ")
             )
         }
@@ -442,7 +452,10 @@ pub(super) fn check_members(members: &[Member]) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
     for member in members {
         if !(1..=255).contains(&member.node) {
-            return reject(format!("node id {} is out of range: it must be 1 to 255", member.node));
+            return reject(format!(
+                "node id {} is out of range: it must be between 1 and 255",
+                member.node
+            ));
         }
         if !seen.insert(member.node) {
             return reject(format!("node {} is listed twice", member.node));

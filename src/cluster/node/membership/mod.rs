@@ -85,23 +85,20 @@ impl NodeCluster<'_> {
     pub(super) async fn start(self, tick: Duration) -> Result<(), String> {
         let node = self.node;
         let finishing = node.consensus().clone().finish_changes();
-        node.spawn_essential("the task that finishes membership changes", finishing);
+        node.spawn_essential("the membership change task", finishing);
 
         let membership = node.inner.cluster.membership.clone();
-        node.spawn_essential(
-            "the task that follows the leader",
-            membership.track_leadership(node.clone()),
-        );
+        node.spawn_essential("the leader tracking task", membership.track_leadership(node.clone()));
 
         let raising = level::run(node.clone(), tick / 2);
-        node.spawn_essential("the task for the feature level", raising);
+        node.spawn_essential("the feature level task", raising);
 
         let isolating = isolation::run(node.clone());
-        node.spawn_essential("the task that sends clients away from an isolated node", isolating);
+        node.spawn_essential("the isolation detection task", isolating);
 
         participation::start(node).await?;
         let participating = participation::run(node.clone());
-        node.spawn_essential("the task that checks the membership of this node", participating);
+        node.spawn_essential("the membership check task", participating);
         Ok(())
     }
 }

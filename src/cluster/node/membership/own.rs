@@ -47,10 +47,12 @@ impl Survivors {
         let (noun, have) = if nodes.len() == 1 { ("node", "has") } else { ("nodes", "have") };
         let nodes = nodes.join(", ");
         Some(format!(
-            "node {node} has an empty disk, but {noun} {nodes} still {have} the data of cluster {cluster:032x}, to which it belonged. \
-             Do not run `roost init`. If a majority of that cluster still works, replace node {node} under a new id \
-             (docs/OPERATIONS.md). Otherwise stop {noun} {nodes}, save the data there with \
-             `roost backup --offline DATA_DIR FILE`, and start anew with `roost restore FILE` (docs/BACKUP.md)"
+            "node {node} has an empty disk, but {noun} {nodes} still {have} the data of its \
+                 former cluster {cluster:032x}. Do not run `roost init`. If that cluster still \
+                 has a quorum, replace node {node} under a new id (docs/OPERATIONS.md). \
+                 Otherwise stop {noun} {nodes}, save the data there with `roost backup --offline \
+                 DATA_DIR FILE`, and create a new cluster with `roost restore FILE` \
+                 (docs/BACKUP.md)"
         ))
     }
 }
@@ -226,7 +228,9 @@ impl Membership {
             match relation {
                 Some(Relation::Current) => return Ok(false),
                 Some(Relation::Foreign) => {
-                    return Err(format!("node {member} was started from another copy"));
+                    return Err(format!(
+                        "node {member} was started from another copy of its data directory"
+                    ));
                 }
                 Some(Relation::Earlier) | None => {}
             }
@@ -285,7 +289,7 @@ pub(super) async fn invite(
         // A client port with TLS does not respond, because it is waiting for a handshake that never
         // comes.
         let advice = match err {
-            PeerError::Timeout => ": check that this is its address for other nodes (peer.listen)",
+            PeerError::Timeout => ": check that this is the node's peer address (peer.listen)",
             _ => "",
         };
         Error::Refused(format!("node {} at {}: {err}{advice}", member.node, member.peer_addr))
@@ -311,7 +315,7 @@ mod tests {
 
         survivors.record(3, 7, 1_000);
         let warning = survivors.warning(1, 2_000).unwrap();
-        assert!(warning.contains("node 3 still has the data of cluster"), "{warning}");
+        assert!(warning.contains("node 3 still has the data of its former cluster"), "{warning}");
         assert_eq!(survivors.warning(1, 1_001 + SURVIVOR_TIMEOUT_MS), None, "it was stopped");
     }
 }

@@ -92,8 +92,10 @@ impl ParticipationState {
     fn log_waiting_once(&self, node: NodeId) {
         if !self.has_logged_wait.swap(true, Relaxed) {
             tracing::warn!(
-                "the other members do not find this process at the address of node {node}. If the node has moved, run `roost address`. \
-                 Otherwise this process takes part after {} s, if enough other members answer and the node does not answer there",
+                "the other members cannot reach this process at the address of node {node}. \
+                     If the node has moved, run `roost address`. Otherwise this process will \
+                     start participating after {} s, provided that enough other members respond \
+                     and the node does not respond at that address",
                 MOVE_DELAY_MS / 1_000
             );
         }
@@ -118,7 +120,9 @@ impl ParticipationState {
         match &*self.current.borrow() {
             Participation::Member => Ok(()),
             Participation::Unknown => {
-                Err("this node is still starting: it checks with the other members whether its data are complete".into())
+                Err("this node is still starting: it is verifying with the other members that \
+                     its data is complete"
+                    .into())
             }
             Participation::Excluded(reason) => Err(reason.clone()),
         }
@@ -211,7 +215,7 @@ async fn try_to_participate(node: &Node) {
 
 /// Stops participating, and retires the data directory.
 async fn leave(node: &Node, why: String) {
-    tracing::warn!(%why, "this process does not belong to the cluster and stops serving");
+    tracing::warn!(%why, "this process does not belong to the cluster: no longer serving requests");
     node.consensus().set_may_campaign(false);
 
     let membership = node.inner.cluster.membership.clone();
@@ -428,7 +432,8 @@ impl Acknowledged {
 
         let temp_file = file.with_extension("new");
         if let Err(err) = fs::write(&temp_file, text).and_then(|()| fs::rename(&temp_file, file)) {
-            tracing::warn!(%err, "cannot write the file with the acknowledged indexes of the members: check the data directory");
+            tracing::warn!(%err, "cannot write the file that records the members' acknowledged indexes: check the \
+                 data directory");
         }
     }
 }

@@ -102,7 +102,7 @@ impl NodeMonitoring<'_> {
                 let ahead_ms = ahead_ms(facts.wall_ms);
                 FactsResponse::Facts(Box::new(facts), ahead_ms)
             }
-            Ok(Err(err)) => FactsResponse::Nothing(format!("cannot decode its answer: {err}")),
+            Ok(Err(err)) => FactsResponse::Nothing(format!("cannot decode its response: {err}")),
             Err(PeerError::Failed(message)) if message.ends_with(UNKNOWN_KIND) => {
                 FactsResponse::Older
             }

@@ -54,10 +54,10 @@ impl MonitoringState {
 impl NodeMonitoring<'_> {
     pub(super) fn start(self) {
         let node = self.node;
-        node.spawn_essential("the task that remembers metrics", samples::run(node.clone()));
-        node.spawn_essential("the task that detects pauses", vitals::watch_process(node.clone()));
+        node.spawn_essential("the metrics history task", samples::run(node.clone()));
+        node.spawn_essential("the stall detection task", vitals::watch_process(node.clone()));
         let watching = vitals::watch_files(node.clone());
-        node.spawn_essential("the task that watches the data directory", watching);
+        node.spawn_essential("the data directory monitor", watching);
         node.spawn(check_empty_services(node.clone()));
     }
 }

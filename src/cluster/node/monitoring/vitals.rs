@@ -59,17 +59,17 @@ impl Vitals {
 
 impl Node {
     /// Returns why the node cannot continue, if it cannot: its files have disappeared, consensus
-    /// has stopped, it has been excluded from the cluster, its log is broken, or an essential task
-    /// has exited.
+    /// has stopped, it has been excluded from the cluster, its log is unusable, or an essential
+    /// task has exited.
     pub fn fatal(&self) -> Option<String> {
-        let task_exited = |name| format!("{name} has ended");
+        let task_exited = |name| format!("{name} has exited");
         let lost_data = self.inner.monitoring.vitals.check_data().err();
         let consensus = || self.inner.consensus.fatal_error();
         let excluded = || self.inner.cluster.participation.exclusion_reason();
         // Consensus only notices failures of its own writes, and a leader without a quorum may not
         // have any.
         let broken =
-            || self.inner.wal.failure().map(|reason| format!("its log is broken: {reason}"));
+            || self.inner.wal.failure().map(|reason| format!("its log is unusable: {reason}"));
 
         lost_data
             .or_else(consensus)
@@ -98,7 +98,10 @@ pub(crate) async fn watch_process(node: Node) {
             .reports
             .record_client_stall(vitals.client_stall_ms(now_ms).max(late_ms));
         if late_ms >= STALL_WARNING_MS {
-            tracing::warn!(late_ms, "this process stood still: it was frozen or got no CPU time");
+            tracing::warn!(
+                late_ms,
+                "this process stalled: it was suspended or starved of CPU time"
+            );
         }
         last_ms = now_ms;
     }
@@ -117,11 +120,12 @@ pub(crate) async fn watch_files(node: Node) {
         let check = blocking::run(move || checked.monitoring().missing_file());
         let Ok(Some(file)) = check.await else { continue };
 
-        let reason = format!("its data have disappeared: {file} is missing");
+        let reason = format!("its data has disappeared: {file} is missing");
         tracing::error!(
             file,
-            "the data of this node have disappeared, so it acknowledges nothing more. Mount their volume again. If they are lost, replace the \
-             node: docs/OPERATIONS.md#replace-a-dead-machine"
+            "this node's data has disappeared, so the node has stopped acknowledging writes. \
+                 Remount the data volume. If the data is lost, replace the node: \
+                 docs/OPERATIONS.md#replace-a-dead-machine"
         );
 
         // This is reached only once, so the cell is still empty.
@@ -201,7 +205,7 @@ mod tests {
 
         node.inner.wal.fail("the disk has gone".to_owned());
         node.inner.wal.write(vec![Write::Put(LogRecord::Identity, Bytes::new())]).unwrap_err();
-        assert_eq!(node.fatal().unwrap(), "its log is broken: the disk has gone");
+        assert_eq!(node.fatal().unwrap(), "its log is unusable: the disk has gone");
         node.stop().await;
     }
 }

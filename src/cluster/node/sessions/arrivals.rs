@@ -30,13 +30,13 @@ impl NodeSessions<'_> {
             return Ok(None);
         }
         if self.node.local().has_share_of_sessions(client_address(&request.authority)) {
-            let what = "the share of all sessions that one address can have";
+            let what = "the per-address session allowance";
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
         }
 
         let turn = self.node.inner.sessions.request_gate.turn_with_timeout().await;
         turn.map(Some).map_err(|retry_after_ms| Error::Busy {
-            what: "the queue of clients that open sessions",
+            what: "the queue of new sessions",
             retry_after_ms,
         })
     }

@@ -178,7 +178,7 @@ impl Reports {
             let mut pending = self.pending.lock();
             if pending.renewals.len() >= RENEWALS_MAX {
                 return Err(Error::Busy {
-                    what: "the node's queue of session renewals",
+                    what: "the node's heartbeat queue",
                     retry_after_ms: 100,
                 });
             }
@@ -296,7 +296,7 @@ async fn send_to_leader<T: Serialize + Clone + Sync>(
 
     let result = node.inner.peers.query::<()>(leader, kind, report, REPORT_TIMEOUT).await;
     if let Err(why) = &result {
-        tracing::debug!(%why, ?kind, "the leader has not taken a report");
+        tracing::debug!(%why, ?kind, "the leader did not accept a heartbeat report");
     }
     result.is_ok()
 }
@@ -369,7 +369,7 @@ pub(crate) fn handle_disconnects(node: &Node, disconnects: Vec<Disconnect>) {
             let recent = applier.expiry.lock().recently_disconnected(now_ms);
             let neighbours = neighbours(&root, session, &recent);
             applier.expiry.lock().disconnect(session, neighbours, now_ms, root.zxid());
-            tracing::debug!(%session, grace_ms, "the client closed its connection: its session ends unless it comes back");
+            tracing::debug!(%session, grace_ms, "the client closed its connection: its session will expire unless it reconnects");
         }
     }
 }
@@ -408,7 +408,7 @@ async fn apply_and_confirm(node: &Node, sessions: &[SessionId]) -> Result<Vec<Se
     };
     match tokio::time::timeout(REPORT_TIMEOUT, confirming).await {
         Ok(confirmed) => confirmed.map_err(|err| err.to_string())?,
-        Err(_) => return Err("no majority confirms that this node is the leader".into()),
+        Err(_) => return Err("this node cannot confirm its leadership with a quorum".into()),
     }
 
     // A previous leader may have expired some of the sessions in entries that were not applied yet

@@ -57,7 +57,7 @@ impl SessionsState {
 impl NodeSessions<'_> {
     pub(super) fn start(self, tick: Duration) {
         let reporting = liveness::run(self.node.clone(), tick / 2);
-        self.node.spawn_essential("the task that reports live sessions", reporting);
+        self.node.spawn_essential("the heartbeat reporting task", reporting);
     }
 
     /// Generates the password for a new session.

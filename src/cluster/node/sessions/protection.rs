@@ -85,7 +85,7 @@ pub(crate) fn check_suspects(node: &Node, after: &str, now_ms: u64) -> String {
             (expiry.is_postponed(session), expiry.is_closing(session))
         };
         if !is_postponed && !is_closing {
-            tracing::info!(%session, "a suspect session is heard from again and is no longer suspect");
+            tracing::info!(%session, "a suspect session resumed its heartbeats and is no longer suspect");
             remove_suspect_record(node, &root, path);
             continue;
         }
@@ -115,7 +115,8 @@ pub(crate) fn log_timeouts(
         match fate {
             ExpiryDecision::Ends(Some(service)) => tracing::warn!(
                 %session, %service,
-                "a silent session expires; a removal policy in observe mode would hold it"
+                "expiring an unresponsive session that a removal policy in observe mode \
+                     would have held"
             ),
             ExpiryDecision::Held { services, policy, .. } if tree.suspect(*session).is_none() => {
                 tracing::warn!(
@@ -123,7 +124,8 @@ pub(crate) fn log_timeouts(
                     ?services,
                     policy,
                     reason = Suspect::reason(*silence == Silence::Answers),
-                    "removal protection holds a silent session: its providers stay registered. To remove them, run `roost protection confirm`"
+                    "removal protection is holding an unresponsive session: its instances \
+                         stay registered. To remove them, run `roost protection confirm`"
                 )
             }
             ExpiryDecision::Held { .. } => {}

@@ -168,7 +168,7 @@ impl Channel {
                 Ok(Some(deletion)) => *op = deletion,
                 Err(_) => {
                     let rule = "curator".to_owned();
-                    let reason = format!("{path} only shows providers");
+                    let reason = format!("{path} is a read-only view of the service's instances");
                     return Err((Error::Forbidden { rule, why: reason, multi_index: None }, op));
                 }
             }

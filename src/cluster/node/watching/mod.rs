@@ -19,7 +19,7 @@ use super::{Node, NodeWatching};
 impl NodeWatching<'_> {
     pub(super) fn start(self) {
         self.node
-            .spawn_essential("the task that delays notices", release_delayed(self.node.clone()));
+            .spawn_essential("the delayed notification task", release_delayed(self.node.clone()));
     }
 }
 

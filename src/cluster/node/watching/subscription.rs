@@ -402,7 +402,7 @@ impl WatchList {
 }
 
 fn share_exhausted() -> Error {
-    let what = "the share of one address of the subscriptions";
+    let what = "the per-address subscription allowance";
     Error::Busy { what, retry_after_ms: RETRY_AFTER_MS }
 }
 

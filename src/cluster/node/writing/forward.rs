@@ -50,7 +50,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
                             send_to_remote_leader(applier, sender, receiver).await
                         }
                         Err(why) => {
-                            tracing::debug!(leader, %why, "cannot send writes to the leader: trying again")
+                            tracing::debug!(leader, %why, "cannot forward writes to the leader: retrying")
                         }
                     }
                 }
@@ -133,7 +133,8 @@ pub(crate) async fn receive(batcher: mpsc::Sender<Chunk>, mut receiver: StreamRe
 
             if !is_complete {
                 tracing::warn!(
-                    "refused writes from a node that runs a newer version of roost: upgrade this node"
+                    "rejected writes from a node that runs a newer version of roost: upgrade \
+                         this node"
                 );
                 // Slow down the other node, which will immediately send the same transactions
                 // again.

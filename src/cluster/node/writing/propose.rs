@@ -37,6 +37,6 @@ fn propose_as(node: &Node, authority: Vec<AclId>, op: Op) {
     let mut request = Txn::new(SessionId::NONE, authority, op);
     let (ignored, _) = tokio::sync::oneshot::channel();
     if let Err(err) = node.enqueue(&mut request, Waiter::Once(ignored)) {
-        tracing::debug!(%err, "a write of the leader's own is postponed to a later tick");
+        tracing::debug!(%err, "postponing an internal write to a later tick");
     }
 }

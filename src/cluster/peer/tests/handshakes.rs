@@ -192,7 +192,7 @@ async fn a_caller_rejects_an_acceptor_that_does_not_know_the_secret() {
 
     let (initiated, _far) =
         tokio::join!(handshake::initiate_handshake(Box::new(near), &us, 2, None), impostor);
-    let reason = "the node that answered does not know the cluster's secret";
+    let reason = "the remote node does not know the cluster's secret";
     assert_eq!(initiated.map(drop), Err(PeerError::Refused(reason.to_owned())));
 }
 

@@ -36,7 +36,7 @@ async fn an_oversized_frame_is_rejected_from_its_header_alone() {
 #[tokio::test]
 async fn the_error_identifies_http_and_tls_servers() {
     for (response, expected) in [
-        (&b"HTTP/1.1 400 Bad Request\r\n"[..], "an HTTP server answers there"),
+        (&b"HTTP/1.1 400 Bad Request\r\n"[..], "that address is an HTTP server"),
         // A TLS alert is 7 bytes long, one less than a frame header.
         (&[0x15, 3, 3, 0, 2, 2, 10][..], "the port uses TLS"),
     ] {

@@ -368,5 +368,5 @@ async fn a_node_without_disk_space_keeps_its_previous_snapshot() {
     disks.set_free_bytes(Some(0));
     assert_eq!(build(&mut store).await.meta, first.meta);
     let failure = store.snapshots.stats().failure.unwrap();
-    assert!(failure.contains("0 MiB are free, and 16 MiB are needed"), "{failure}");
+    assert!(failure.contains("0 MiB are free, but 16 MiB are needed"), "{failure}");
 }

@@ -415,10 +415,9 @@ fn a_newer_format_is_rejected_with_an_explanation() {
     open_uncached(&disk).write_now(vec![append(0..1, 1, 9)]).unwrap();
     disk.write(7, &[6]).unwrap();
     let err = open_error(&disk);
-    assert!(
-        err.to_string()
-            .ends_with("has format 6, this version reads formats up to 5: run the newer version")
-    );
+    assert!(err.to_string().ends_with(
+        "has format 6, but this version only reads formats up to 5: run the newer version"
+    ));
 
     disk.write(0, b"something else").unwrap();
     assert!(is_damaged(&open_error(&disk)));

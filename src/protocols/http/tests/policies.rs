@@ -70,7 +70,7 @@ async fn a_global_admission_policy_affects_only_registrations_and_can_be_correct
     let mut findings = checkup["findings"].as_array().unwrap().iter();
     let rejection = findings.find(|finding| finding["code"] == "refused_clients").unwrap();
     let message = rejection["message"].as_str().unwrap();
-    assert!(message.contains("127.0.0.1 (the admission policy all of ann: "), "{message}");
+    assert!(message.contains("127.0.0.1 (admission policy all, set by ann: "), "{message}");
 
     assert_eq!(api.post("/v1/znodes/config", "plain").await.status, 201);
     assert_eq!(put_policy(&api, "admission", "all", policy("anyone")).await.status, 200);

@@ -157,12 +157,12 @@ mod tests {
         }
         put(&mut tree, session, "/services/web/consumers/c", "{}");
 
-        let all_of_web = "web loses a, b, and has no other instance with traffic";
-        let db = "red/db loses a, and has no other instance with traffic";
+        let all_of_web = "web would lose a, b, leaving no instance to receive traffic";
+        let db = "red/db would lose a, leaving no instance to receive traffic";
         let three_of_web = ("web", 3);
         let one_of_db = ("db", 1);
         for (at, expected, emptied) in [
-            ("/services/web/providers/a", &["web loses a, and keeps 1"][..], &[][..]),
+            ("/services/web/providers/a", &["web would lose a, leaving 1"][..], &[][..]),
             ("/services/web/providers/idle", &[], &[]),
             ("/services/web/consumers", &[], &[]),
             ("/services", &[all_of_web], &[three_of_web]),

@@ -47,7 +47,7 @@ const MEMORY_KIB: u32 = 19_456;
 const ROUNDS: u32 = 2;
 const THREADS: u32 = 1;
 const BUSY: Error =
-    Error::Busy { what: "the number of logins that wait", retry_after_ms: LOGIN_PATIENCE_MS_MAX };
+    Error::Busy { what: "the queue of pending logins", retry_after_ms: LOGIN_PATIENCE_MS_MAX };
 
 /// The client network and user name for which failed attempts are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -188,7 +188,7 @@ impl<'a> NodeAccess<'a> {
     pub async fn log_in(self, peer: &str, name: &str, password: &str) -> Result<bool, Error> {
         let is_valid = self.verify_password(LoginSource::new(peer, name), password).await?;
         if !is_valid {
-            let reason = format!("the password of {name:?} is wrong, or there is no such user");
+            let reason = format!("wrong password for {name:?}, or no such user");
             self.login_failed(peer, &reason);
         }
         Ok(is_valid)
@@ -352,7 +352,7 @@ impl<'a> NodeAccess<'a> {
         }
         let user = self.user_of_token(token);
         if user.is_none() {
-            self.login_failed(peer, "the token is wrong, has expired or was revoked");
+            self.login_failed(peer, "the token is invalid, has expired or was revoked");
         }
         Ok(user)
     }

@@ -154,7 +154,7 @@ pub(super) fn record_result(
     let change = |service: &mut CheckedService| service.record_probe_result(id, result, cluster_ms);
     let (service, op) = tree.change_checks(path, change)?;
     if let Some(op) = op {
-        tracing::info!(instance = %path, check = id, works = result.is_ok(), "the result of a check has changed");
+        tracing::info!(instance = %path, check = id, works = result.is_ok(), "health check status changed");
         propose_as_super(node, op);
     }
 

@@ -135,12 +135,13 @@ impl HealthChecker {
         if self.is_complete && !selection.is_complete {
             tracing::warn!(
                 asked = selection.wanted.len(),
-                "too many instances for continuous probes: the others count as healthy. Select fewer in the probe policies"
+                "too many instances for continuous probes: the excess instances are treated \
+                     as healthy. Select fewer instances in the probe policies"
             );
         } else if !self.is_complete && selection.is_complete {
             tracing::info!(
                 asked = selection.wanted.len(),
-                "all selected instances are probed again"
+                "all selected instances are being probed again"
             );
         }
 
@@ -293,7 +294,7 @@ impl HealthChecker {
 
         for (proofs, dead) in [(dead, true), (back, false)] {
             for chunk in proofs.chunks(DEAD_PER_TXN_MAX) {
-                tracing::info!(programs = chunk.len(), first = %chunk[0].path, dead, "programs have died or are back");
+                tracing::info!(programs = chunk.len(), first = %chunk[0].path, dead, "instances went down or recovered");
                 let instances =
                     chunk.iter().map(|proof| (proof.path.clone(), proof.czxid, proof.owner));
                 let instances = instances.collect();

@@ -207,7 +207,7 @@ pub(super) async fn probe_all(
     // A panic in the prober must not take down the health checker.
     let results = AssertUnwindSafe(probes).catch_unwind().await.ok();
     if results.is_none() {
-        tracing::error!("a health probe panicked: its result is ignored");
+        tracing::error!("a health probe panicked: ignoring its result");
     }
     results
 }

@@ -121,7 +121,8 @@ impl NodeInstances<'_> {
             }
         }
 
-        let what = "the number of attempts, because other clients keep changing this instance,";
+        let what =
+            "the quota of attempts to update this instance, which other clients keep changing,";
         Err(Error::Busy { what, retry_after_ms: 50 })
     }
 
