@@ -174,7 +174,7 @@ async fn execute_until_signal(command: Command) -> Result<bool, String> {
     let mut sigterm = signal(SignalKind::terminate()).map_err(|err| err.to_string())?;
     tokio::select! {
         outcome = execute(command) => outcome,
-        _ = sigterm.recv() => Err("told to stop".into()),
+        _ = sigterm.recv() => Err("interrupted".into()),
         _ = ctrl_c() => Err("interrupted".into()),
     }
 }
@@ -219,7 +219,7 @@ fn select_families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>,
     }
 
     for (family, reason) in Kit::detect(&families, net).unsupported() {
-        eprintln!("SKIPPED: no faults of the family {family}: {reason}");
+        eprintln!("SKIPPED: cannot inject {family} faults: {reason}");
         families.remove(family);
     }
 
@@ -244,8 +244,8 @@ fn load_schedule(args: &RunArgs) -> Result<Schedule, String> {
 
 /// Returns the target called `name`. Fails if it is unknown or not installed.
 fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
-    let current_exe =
-        std::env::current_exe().map_err(|err| format!("where is this program? {err}"))?;
+    let current_exe = std::env::current_exe()
+        .map_err(|err| format!("cannot find the path of this binary: {err}"))?;
     let ap =
         |form| Ok(Arc::new(ApRegistry { program: current_exe.clone(), form }) as Arc<dyn System>);
 
@@ -257,7 +257,8 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
             if !program.is_file() {
                 let path = program.display();
                 return Err(format!(
-                    "{path} is not there: build it with `cargo build`, or say --roost"
+                    "{path} does not exist: build it with `cargo build`, or specify it with \
+                         --roost"
                 ));
             }
 
@@ -278,7 +279,7 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
             Some(reason) => Err(reason),
             None => Ok(Arc::new(Etcd)),
         },
-        _ => Err(format!("{name:?} is no target: expected some of {ALL_TARGETS}")),
+        _ => Err(format!("unknown target {name:?}: expected one or more of {ALL_TARGETS}")),
     }
 }
 
@@ -293,7 +294,7 @@ fn select_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
     for name in TARGETS {
         match find_system(name, args) {
             Ok(system) => systems.push(system),
-            Err(reason) if is_optional(name) => println!("{name} is left out: {reason}"),
+            Err(reason) if is_optional(name) => println!("skipping {name}: {reason}"),
             Err(reason) => return Err(reason),
         }
     }
@@ -443,7 +444,7 @@ fn command_line() -> String {
 
 fn describe_machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    format!("All of them ran on one machine with {cores} cores.")
+    format!("All runs used one machine with {cores} cores.")
 }
 
 fn to_json(value: &impl Serialize) -> Result<String, String> {
@@ -459,7 +460,7 @@ fn print_result(result: &RunResult) {
     println!("  requests: {answered} answered, {failed} failed, {unknown} unknown");
     if let Some(measures) = &result.measures {
         println!(
-            "  calls: {}, of which {} failed at first and {} for good; lost at the end: {:?}",
+            "  calls: {}, of which {} failed on the first attempt and {} after retries; lost at the end: {:?}",
             measures.calls, measures.failed_first, measures.failed_all, measures.lost
         );
     }
@@ -468,7 +469,7 @@ fn print_result(result: &RunResult) {
         println!("  {name}: {figure}");
     }
     for (name, verdict) in &result.verdicts {
-        let remark = if result.unpromised.contains(name) { " (not promised)" } else { "" };
+        let remark = if result.unpromised.contains(name) { " (not guaranteed)" } else { "" };
         println!("  {name}{remark}: {verdict:?}");
     }
 }

@@ -86,7 +86,7 @@ impl RunResult {
         let other_activity = if has_other_activity {
             Verdict::Ok
         } else {
-            Verdict::Unknown("too little happened to say anything".into())
+            Verdict::Unknown("too little happened for a verdict".into())
         };
         self.add_verdict(
             ENOUGH,
@@ -114,9 +114,11 @@ pub fn faults(nemesis: NemesisReport, result: &mut RunResult) {
     let NemesisReport { bands, violations: breaches, ineffective: unseen, effective: seen } =
         nemesis;
     let effective = match (unseen.is_empty(), bands.len()) {
-        (false, _) => Verdict::Unknown(format!("not seen to act: {}", unseen.join(", "))),
+        (false, _) => {
+            Verdict::Unknown(format!("no effect was observed for: {}", unseen.join(", ")))
+        }
         (true, 1..) if seen == 0 => {
-            Verdict::Unknown(format!("none of {} was seen to act", bands.len()))
+            Verdict::Unknown(format!("none of {} had an observable effect", bands.len()))
         }
         _ => Verdict::Ok,
     };
@@ -143,7 +145,8 @@ pub fn registry(events: &[TimedEvent], result: &mut RunResult) {
     result.check_activity(&requests, measures.calls > 0);
 
     let lost = measures.lost.iter();
-    let lost = lost.map(|id| format!("{id} renewed and is missing from a list at the end"));
+    let lost = lost
+        .map(|id| format!("{id} kept sending heartbeats but is missing from a list at the end"));
     result.add_verdict(LOST, Verdict::from_violations(lost.collect()));
     result.measures = Some(measures);
 }
@@ -165,7 +168,7 @@ pub fn set(recorded: &sets::Recorded, result: &mut RunResult) {
 
     let verdict = match found {
         Some(found) => set::check(adds, removes, found),
-        None => Verdict::Unknown("nobody could say what was there in the end".into()),
+        None => Verdict::Unknown("the final state could not be read".into()),
     };
     result.add_verdict(SET, verdict);
 
@@ -269,7 +272,7 @@ fn judge_convergence(
 ) -> Verdict {
     match tree {
         Some(tree) => watch::check_converged(streams, tree),
-        None => Verdict::Unknown("nobody could say what was there in the end".into()),
+        None => Verdict::Unknown("the final state could not be read".into()),
     }
 }
 

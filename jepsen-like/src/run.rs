@@ -95,11 +95,12 @@ pub async fn run(
     dir: &Path,
 ) -> Result<RunResult, String> {
     if !system.runs(workload) {
-        return Err(format!("{} has not what {} needs", system.name(), workload.name()));
+        return Err(format!("{} lacks features that {} requires", system.name(), workload.name()));
     }
 
     let system = system.configure_for(workload).unwrap_or(system);
-    let nodes_dir = tempfile::tempdir().map_err(|err| format!("no directory for nodes: {err}"))?;
+    let nodes_dir = tempfile::tempdir()
+        .map_err(|err| format!("cannot create a directory for the nodes: {err}"))?;
     let links = Links::seeded(schedule.seed);
     let mut rig = Rig::build(schedule, system.as_ref(), nodes_dir.path(), net, &links)?;
     let mut cluster = Cluster::start(
@@ -145,7 +146,7 @@ pub async fn run(
 
     let exited = cluster.exited_nodes();
     let exited =
-        exited.iter().map(|(node, reason)| format!("node {node} ended by itself: {reason}"));
+        exited.iter().map(|(node, reason)| format!("node {node} exited unexpectedly: {reason}"));
     result.verdicts.insert("nodes keep running".into(), Verdict::from_violations(exited.collect()));
 
     if let Some(verdict) = check_convergence(&cluster).await {
@@ -255,5 +256,5 @@ async fn check_convergence(cluster: &Cluster) -> Option<Verdict> {
         sleep(CONVERGE_INTERVAL).await;
     }
 
-    Some(Verdict::Unknown("the nodes did not come to one zxid in time".into()))
+    Some(Verdict::Unknown("timed out waiting for the nodes to reach the same zxid".into()))
 }

@@ -137,7 +137,7 @@ impl Mirror {
             }
 
             if last_reported != reason {
-                (self.tell)(&format!("{reason}; trying again"));
+                (self.tell)(&format!("{reason}; retrying"));
                 last_reported = reason;
             }
 
@@ -212,7 +212,8 @@ impl Mirror {
             count => format!(" and {count} others"),
         };
         Err(MirrorError::Fatal(format!(
-            "the files lack the access control list of {first}{others}, which is in the log: add the directory `dataLogDir` of the configuration"
+            "the access control list of {first}{others} is missing, because it is in the \
+                 transaction log: add ZooKeeper's `dataLogDir` directory"
         )))
     }
 
@@ -226,7 +227,7 @@ impl Mirror {
         let place = &self.place;
         if task != Task::Follow && source.read_metadata_at(place.source("")).await?.is_none() {
             return Err(MirrorError::Fatal(format!(
-                "the source has no {} that can be read",
+                "{} does not exist in the source or is not readable",
                 place.path
             )));
         }
@@ -281,7 +282,7 @@ impl Mirror {
             let target = self.to.open(&mut Session::default()).await?;
             let Some(mut record) = MirrorRecord::load(&target, self).await? else {
                 let message =
-                    format!("no mirror has copied to {} of the target", self.place.as_path);
+                    format!("no mirror has copied to {} in the target", self.place.as_path);
                 return Err(MirrorError::Fatal(message));
             };
             if record.is_locked(&target).await? {
@@ -342,6 +343,6 @@ async fn recheck_differences(walk: &mut Walk<'_>) -> Result<()> {
 /// the servers.
 pub fn check_root_path(path: &ZnodePath) -> Result<(), String> {
     let is_reserved = path.as_str() == "/zookeeper" || path.as_str().starts_with("/zookeeper/");
-    ensure!(!is_reserved, "{path} belongs to the servers and cannot be copied");
+    ensure!(!is_reserved, "cannot copy {path}: it is reserved for the servers");
     Ok(())
 }

@@ -38,7 +38,7 @@ impl Walk<'_> {
         if self.rule.is_dry_run {
             for (relative, _) in copies {
                 let path = self.place.target(&relative);
-                self.summary.add(&relative, path, "only the target has it".to_owned());
+                self.summary.add(&relative, path, "it exists only in the target".to_owned());
             }
             return Ok(());
         }
@@ -49,7 +49,10 @@ impl Walk<'_> {
         let total = self.deleted + self.record.known.len() as u64;
         if self.rule.is_full_pass && !replaces && gone > SAFE_DELETIONS_MAX && gone > total / 2 {
             return Err(MirrorError::Fatal(format!(
-                "the source lacks {gone} of {total} znodes that were copied from it, so nothing more was deleted: check that it is the right cluster; if it is, repeat the command once without --follow and with --existing replace, which also deletes what only the target has"
+                "stopped deleting, because {gone} of {total} previously copied znodes are \
+                     missing from the source: check that it is the right cluster; if it is, \
+                     rerun the command once without --follow and with --existing replace, which \
+                     also deletes znodes that exist only in the target"
             )));
         }
 
@@ -156,7 +159,7 @@ impl Walk<'_> {
             } else if let Err(code) = result
                 && !failed_with(Code::NotEmpty)
             {
-                let message = format!("the target refuses to delete it: {}", describe_code(code));
+                let message = format!("the target rejected the deletion: {}", describe_code(code));
                 self.summary.add(&relative, self.place.target(&relative), message);
             }
         }
@@ -203,7 +206,8 @@ impl Walk<'_> {
     async fn advance_counter(&mut self, relative: &str, from: u32, to: u32) -> Result<()> {
         if to - from > COUNTER_GAP_MAX {
             let message = format!(
-                "the next sequence number is {to}, but {from} in the target, which is too far behind to be corrected: numbers will be used again"
+                "the next sequence number is {to}, but {from} in the target, which is too \
+                     far behind to be corrected: sequence numbers will be reused"
             );
             self.report_difference(relative, message);
             return Ok(());
@@ -217,7 +221,8 @@ impl Walk<'_> {
             let response = self.target.send(Request::Multi(Ops(pairs.collect()))).await?;
             if let Err(code) = outcome(response) {
                 let message = format!(
-                    "the next sequence number is {to}, but {from} in the target, which refuses to raise it: {}",
+                    "the next sequence number is {to}, but {from} in the target, which \
+                         rejected the increase: {}",
                     describe_code(code)
                 );
                 self.report_difference(relative, message);

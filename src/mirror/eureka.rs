@@ -46,7 +46,8 @@ impl Registry for EurekaClient {
 
 /// Parses the response to `GET apps`. Fails if it has a different shape.
 fn parse_instances(response: &Value) -> Result<Instances, String> {
-    let applications = response.get("applications").ok_or("the answer has no applications")?;
+    let applications =
+        response.get("applications").ok_or("the response contains no applications")?;
 
     let mut instances = Instances::new();
     for app in one_or_many(applications.get("application")) {

@@ -94,7 +94,7 @@ impl Copies {
         let Some((&format, hashes)) = bytes.split_first() else { return Ok(()) };
         let (hashes, rest) = hashes.as_chunks::<8>();
         let is_valid = format == FORMAT && rest.is_empty() && index < BUCKETS;
-        ensure!(is_valid, "it is damaged, or a newer version of roost has written it");
+        ensure!(is_valid, "it is corrupt, or was written by a newer version of roost");
 
         let hashes = hashes.iter().map(|hash| u64::from_be_bytes(*hash));
         // The hashes are sorted, so `collect` bulk-builds a map that is half the size of one built

@@ -85,7 +85,8 @@ impl Walk<'_> {
             match originals {
                 Ok(names) => lists.push((pair, to_set(names), to_set(copies.ok().flatten()))),
                 Err(code) => {
-                    let message = format!("the source refuses to list it: {}", describe_code(code));
+                    let message =
+                        format!("cannot list its children in the source: {}", describe_code(code));
                     self.report_difference(&pair.visit.relative, message);
                 }
             }

@@ -68,9 +68,9 @@ type Result<T, E = MirrorError> = std::result::Result<T, E>;
 
 /// Hints for permission errors from the target and from the source.
 const TARGET_AUTH_HINT: &str =
-    "set ROOST_TO_AUTH to a user who may change it; users of roost need the permission `operate`";
+    "set ROOST_TO_AUTH to a user with write access; roost users need the `operate` permission";
 const SOURCE_AUTH_HINT: &str =
-    "set ROOST_FROM_AUTH to a user who may read it; users of roost need the permission `follow`";
+    "set ROOST_FROM_AUTH to a user with read access; roost users need the `follow` permission";
 
 /// Describes a ZooKeeper error code.
 fn describe_code(code: i32) -> String {
@@ -79,5 +79,5 @@ fn describe_code(code: i32) -> String {
 }
 
 fn unexpected_response() -> MirrorError {
-    MirrorError::Fatal("the server answers something else than it was asked for".to_owned())
+    MirrorError::Fatal("the server's response does not match the request".to_owned())
 }

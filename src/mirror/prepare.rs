@@ -52,7 +52,8 @@ impl Mirror {
 
         if let Some(relative) = first {
             return Err(MirrorError::Fatal(format!(
-                "the target already has {}: choose another place with --as, or say with --existing whether to `merge` or to `replace` what is there",
+                "{} already exists in the target: choose another path with --as, or use \
+                     --existing to `merge` or `replace` the existing znodes",
                 place.target(&relative)
             )));
         }
@@ -80,11 +81,13 @@ impl Mirror {
             let place = &self.place.as_path;
             if task == Task::Copy && self.clock.now_ms() - since_ms > WAIT_MS_MAX {
                 return Err(MirrorError::Fatal(format!(
-                    "another mirror copies to {place} of the target: stop it first"
+                    "another mirror is copying to {place} in the target: stop it first"
                 )));
             }
             if !has_reported {
-                (self.tell)(&format!("waiting for another mirror that copies to {place} to end"));
+                (self.tell)(&format!(
+                    "waiting for another mirror that is copying to {place} to exit"
+                ));
                 has_reported = true;
             }
             sleep(RETRY_INTERVAL).await;
@@ -109,7 +112,8 @@ impl Mirror {
                 && has_landmark(target, &landmark).await?
             {
                 return Err(MirrorError::Fatal(format!(
-                    "another mirror copies from the target to {as_path} of the source, so both would copy in a circle: stop that one first"
+                    "another mirror is copying from the target to {as_path} in the source, \
+                         which would create a loop: stop that mirror first"
                 )));
             }
         }

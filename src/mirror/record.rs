@@ -77,7 +77,7 @@ impl MirrorRecord {
                     let path = record.bucket_path(index);
                     loaded.map_err(|message| {
                         MirrorError::Fatal(format!(
-                            "{path} of the target: {message}: delete {} there to begin again",
+                            "{path} in the target: {message}: delete {} there to start over",
                             record.path
                         ))
                     })?;
@@ -132,7 +132,8 @@ impl MirrorRecord {
         let path = &self.path;
         let message = describe_code(code);
         MirrorError::Fatal(format!(
-            "the target does not let the mirror keep its record at {path}: {message}: {TARGET_AUTH_HINT}"
+            "cannot store the mirror's state at {path} in the target: {message}: \
+                 {TARGET_AUTH_HINT}"
         ))
     }
 

@@ -23,8 +23,8 @@ const SESSION_TIMEOUT_MS: i32 = 10_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The error message for a server that does not respond, for example because it speaks another
 /// protocol.
-const TIMEOUT_MESSAGE: &str =
-    "no answer in time: check that this is the port for ZooKeeper clients (`zk.listen` of roost)";
+const TIMEOUT_MESSAGE: &str = "timed out waiting for a response: check that this is the ZooKeeper client port \
+         (`zk.listen` in roost)";
 /// The maximum size of the response to `srvr`.
 const SERVER_INFO_BYTES_MAX: u64 = 64 << 10;
 
@@ -81,7 +81,7 @@ impl Side {
                 result => return result,
             }
         }
-        Err(MirrorError::Lost(format!("the {} does not answer: {}", self.role, reasons.join("; "))))
+        Err(MirrorError::Lost(format!("cannot reach the {}: {}", self.role, reasons.join("; "))))
     }
 
     async fn connect(&self, address: &str) -> Result<Box<dyn Duplex>> {
@@ -120,7 +120,7 @@ impl Side {
             let (_, response) = connection.ask(&auth).await.map_err(handshake_error)?;
             if response.is_err() {
                 let message =
-                    format!("{} {address}: the server refuses the credentials", self.role);
+                    format!("{} {address}: the server rejected the credentials", self.role);
                 return Err(MirrorError::Fatal(message));
             }
         }
@@ -158,7 +158,7 @@ impl Side {
 fn handshake_error(error: io::Error) -> MirrorError {
     MirrorError::Lost(match error.kind() {
         ErrorKind::UnexpectedEof => "the server closed the connection instead of opening a session: it may still be starting, or require TLS (--from-tls, --to-tls)".to_owned(),
-        ErrorKind::InvalidData => "this is no server of ZooKeeper's protocol".to_owned(),
+        ErrorKind::InvalidData => "the server does not speak the ZooKeeper protocol".to_owned(),
         _ => error.to_string(),
     })
 }

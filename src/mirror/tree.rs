@@ -94,7 +94,7 @@ impl Connection {
         let responses = self.send_all(watches.collect()).await?;
         if let Some(code) = responses.into_iter().find_map(Result::err) {
             return Err(MirrorError::Fatal(format!(
-                "the source refuses a watch: {}",
+                "the source rejected a watch: {}",
                 describe_code(code)
             )));
         }

@@ -220,7 +220,7 @@ impl<'a> Walk<'a> {
                 (Err(code), _) => self.report_unreadable(&visit.relative, code),
                 (Ok(Some(_)), Err(code)) => {
                     let message = format!(
-                        "the target refuses to show it: {}: {TARGET_AUTH_HINT}",
+                        "cannot read it in the target: {}: {TARGET_AUTH_HINT}",
                         describe_code(code)
                     );
                     self.report_difference(&visit.relative, message);
@@ -260,7 +260,7 @@ impl<'a> Walk<'a> {
 
     fn report_unreadable(&mut self, relative: &str, code: i32) {
         let message =
-            format!("the source refuses to show it: {}: {SOURCE_AUTH_HINT}", describe_code(code));
+            format!("cannot read it in the source: {}: {SOURCE_AUTH_HINT}", describe_code(code));
         self.report_difference(relative, message);
     }
 
@@ -291,7 +291,8 @@ impl<'a> Walk<'a> {
                     continue;
                 }
                 Ok(None) => {
-                    let message = "the source says that it exists, but does not show it".to_owned();
+                    let message =
+                        "the source reports that it exists, but does not return it".to_owned();
                     self.report_difference(&pair.visit.relative, message);
                     continue;
                 }
@@ -395,7 +396,8 @@ impl<'a> Walk<'a> {
         self.summary.ephemerals_left_out += u64::from(is_skipped);
 
         if self.learned.too_large.contains(relative) {
-            let message = "the target does not accept so much data: raise `zk.frame_bytes_max` (roost) or `jute.maxbuffer` (ZooKeeper)";
+            let message = "its data exceeds the target's size limit: raise `zk.frame_bytes_max` (roost) or \
+                 `jute.maxbuffer` (ZooKeeper)";
             self.report_difference(relative, message.to_owned());
             return false;
         }
@@ -412,7 +414,7 @@ impl<'a> Walk<'a> {
         let path = self.place.target(&visit.relative);
         let Some(target) = target else {
             if self.rule.is_dry_run {
-                self.report_difference(&visit.relative, "the target does not have it".to_owned());
+                self.report_difference(&visit.relative, "it is missing from the target".to_owned());
                 return Vec::new();
             }
             let kind = if self.learned.lacks_extended_types {
@@ -439,7 +441,7 @@ impl<'a> Walk<'a> {
 
         if !is_equal {
             if self.rule.is_dry_run {
-                self.report_difference(&visit.relative, "the data differ".to_owned());
+                self.report_difference(&visit.relative, "the data differs".to_owned());
             }
             let version = target.stat.version;
             let set = SetData { path, data: original, version };
@@ -463,12 +465,15 @@ impl<'a> Walk<'a> {
     /// Reports ACL entries that cannot be copied.
     fn report_dropped_acl_entries(&mut self, relative: &str, wanted: &TargetAcl) {
         if wanted.is_hidden {
-            let message = "the source hides passwords in its access control list, which therefore lacks these rules in the target: set ROOST_FROM_AUTH to a user who may administer it";
+            let message = "some entries of its access control list were not copied, because the source \
+                 hides their passwords: set ROOST_FROM_AUTH to a user with admin permission on \
+                 it";
             self.report_difference(relative, message.to_owned());
         }
         if let Some(scheme) = &wanted.unknown_scheme {
             let message = format!(
-                "the target does not know the scheme {scheme} of its access control list, which therefore lacks these rules there"
+                "some entries of its access control list were not copied, because the target \
+                     does not support the scheme {scheme}"
             );
             self.report_difference(relative, message);
         }
@@ -519,7 +524,9 @@ impl<'a> Walk<'a> {
         if failed_with(Code::Unimplemented) && !is_last_attempt {
             let is_new = !std::mem::replace(&mut self.learned.lacks_extended_types, true);
             if is_new {
-                let message = "the target has no containers and TTLs, so this and similar znodes stay there until they are deleted: ZooKeeper needs `extendedTypesEnabled=true`";
+                let message = "the target does not support container and TTL znodes, so this znode and \
+                     others like it will remain until they are deleted: set \
+                     `extendedTypesEnabled=true` in ZooKeeper";
                 self.report_difference(relative, message.to_owned());
             }
             return Some(retry);
@@ -541,7 +548,7 @@ impl<'a> Walk<'a> {
             return Some(retry);
         }
 
-        let mut message = format!("the target refuses it: {}", describe_code(code));
+        let mut message = format!("the target rejected it: {}", describe_code(code));
         if failed_with(Code::NoAuth) {
             message += &format!(": {TARGET_AUTH_HINT}");
         }

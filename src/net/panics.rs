@@ -33,9 +33,9 @@ pub fn exit_on_panic() {
 
         let place = panic.location().map(|location| format!(" at {location}")).unwrap_or_default();
         let thread = thread::current();
-        let name = thread.name().unwrap_or("without a name");
+        let name = thread.name().unwrap_or("<unnamed>");
         let reason = panic_message(panic.payload());
-        eprintln!("roost: the node cannot go on: thread {name} panicked{place}: {reason}");
+        eprintln!("roost: the node cannot continue: thread {name} panicked{place}: {reason}");
 
         let trace = Backtrace::capture();
         if trace.status() == BacktraceStatus::Captured {
@@ -52,7 +52,7 @@ pub fn exit_on_panic() {
 fn panic_message(payload: &dyn Any) -> String {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("it says nothing").replace('\n', " ")
+    text.unwrap_or("no panic message").replace('\n', " ")
 }
 
 // Deprecated names from version 0.5 and earlier.

@@ -45,7 +45,7 @@ impl Threads {
             .build();
         runtime
             .map(|runtime| Threads(Some(runtime)))
-            .map_err(|err| format!("cannot start the threads \"{name}\": {err}"))
+            .map_err(|err| format!("cannot start the \"{name}\" threads: {err}"))
     }
 
     /// Spawns `task` on this pool. Any tasks that it spawns also run on this pool.

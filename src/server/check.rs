@@ -57,7 +57,7 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
         };
         match ports[..index].iter().find(is_conflict) {
             Some((other, ..)) => record(Err(format!(
-                "{name}.listen: {address} is also {other}.listen: use another port"
+                "{name}.listen: {address} is already used by {other}.listen: use another port"
             ))),
             None => record(check_port(name, *socket, *address, is_running)),
         }
@@ -66,8 +66,10 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
     problems.dedup();
     let path = path.display();
     match problems.is_empty() {
-        true if is_running => Ok(format!("{path}: node {} can restart with this", config.node.id)),
-        true => Ok(format!("{path}: node {} can start with this", config.node.id)),
+        true if is_running => {
+            Ok(format!("{path}: node {} can restart with this configuration", config.node.id))
+        }
+        true => Ok(format!("{path}: node {} can start with this configuration", config.node.id)),
         false => Err(problems.into_iter().map(|problem| format!("{path}: {problem}")).collect()),
     }
 }
@@ -119,12 +121,13 @@ fn check_directory(dir: &Path) -> Result<(), String> {
     let Some(existing) = absolute.ancestors().find(|path| path.exists()) else { return Ok(()) };
 
     if !existing.is_dir() {
-        return fail(format!("{} is no directory", existing.display()));
+        return fail(format!("{} is not a directory", existing.display()));
     }
     match access(existing, AccessFlags::W_OK | AccessFlags::X_OK) {
         Ok(()) => Ok(()),
         Err(err) => fail(format!(
-            "this user cannot write to {} ({}): run the check as the user of the node, or change the owner",
+            "the current user cannot write to {} ({}): run the check as the user that runs \
+                 the node, or change the directory's owner",
             existing.display(),
             err.desc()
         )),
@@ -164,7 +167,7 @@ mod tests {
             let own = Member { node: 1, peer_addr, http_addr, zk_addr: None };
             file_access::write(&member, &serde_json::to_string(&own).unwrap()).unwrap();
             let checked = check(&file);
-            let lacks = |problems: &Vec<String>| problems[0].contains("lacks roost-2");
+            let lacks = |problems: &Vec<String>| problems[0].contains("is not valid for roost-2");
             assert!(checked.as_ref().map_or_else(lacks, |_| is_valid), "{checked:?}");
         }
     }
@@ -199,7 +202,7 @@ mod tests {
 
         let twice = "[consul]\nlisten = \"0.0.0.0:8500\"\n[eureka]\nlisten = \"127.0.0.1:8500\"";
         let problems = checked("node.toml", twice).unwrap_err().join("\n");
-        for text in ["is no directory", "0.0.0.0:8500 is also eureka.listen"] {
+        for text in ["is not a directory", "0.0.0.0:8500 is also eureka.listen"] {
             assert!(problems.contains(text), "{problems}");
         }
     }

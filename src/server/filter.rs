@@ -14,7 +14,8 @@ pub(super) fn from_config(config: &LogConfig) -> Result<Targets, String> {
     match std::env::var("RUST_LOG").as_deref().map(parse) {
         Ok(Ok(filter)) => return Ok(filter),
         Ok(Err(err)) => eprintln!(
-            "roost: RUST_LOG is ignored, and log.filter counts: {err}. Write it like info,roost::raft=debug"
+            "roost: ignoring invalid RUST_LOG and using log.filter instead: {err}. A valid \
+                 example is info,roost::raft=debug"
         ),
         Err(_) => {}
     }
@@ -23,7 +24,8 @@ pub(super) fn from_config(config: &LogConfig) -> Result<Targets, String> {
     let filter = parse(text).map_err(|err| format!("log.filter: {err}"))?;
     if !enables_roost(text) {
         eprintln!(
-            "roost: log.filter is {text:?}, so this node logs nothing: to change that, begin it with a level such as info"
+            "roost: log.filter is {text:?}, so this node logs nothing: to enable logging, \
+                 start the filter with a level such as info"
         );
     }
 
@@ -39,7 +41,7 @@ pub(super) fn parse(text: &str) -> Result<Targets, String> {
     if let Some(directive) =
         directives.iter().find(|item| item.starts_with('=') || item.ends_with('='))
     {
-        return Err(format!("{directive:?} lacks a module or a level"));
+        return Err(format!("{directive:?} is missing a module or a level"));
     }
 
     let names: Vec<_> = directives.into_iter().map(public_name).collect();

@@ -95,7 +95,7 @@ pub async fn run(
 
     panics::exit_on_panic();
     if let Err(error) = process::raise_descriptors_max() {
-        tracing::warn!(%error, "cannot raise the soft limit of open files");
+        tracing::warn!(%error, "cannot raise the soft limit on open files");
     }
     let messenger = webhook::messenger(&config.incidents.webhook).map_err(StartError::permanent)?;
 
@@ -181,7 +181,7 @@ pub async fn run(
             Ok(())
         }
         why = wait_for_failure(&node, &serving, &servers) => {
-            Err(StartError { why: format!("the node cannot go on: {why}"), is_final: node.cluster().is_excluded() })
+            Err(StartError { why: format!("the node cannot continue: {why}"), is_final: node.cluster().is_excluded() })
         }
     };
 
@@ -266,14 +266,15 @@ async fn join<T>(task: &mut JoinHandle<T>) {
 fn warn_if_insecure(options: &NodeOptions) {
     if let Some(weakness) = options.secret.weakness() {
         tracing::warn!(
-            "cluster.{weakness}, so anybody who can reach the peer port can join: replace it by the output of \
-             `openssl rand -hex 32`, as docs/SECURITY.md says"
+            "cluster.{weakness}, so anyone who can reach the peer port can join the cluster: \
+                 replace it with the output of `openssl rand -hex 32` (see docs/SECURITY.md)"
         );
     }
 
     if options.super_digest.as_ref().is_some_and(SuperDigest::has_example_password) {
         tracing::warn!(
-            "access.super_digest has a password of an example, so anybody can become the superuser: choose another one on all nodes"
+            "access.super_digest uses an example password, so anyone can become the \
+                 superuser: set a different password on all nodes"
         );
     }
 
@@ -327,7 +328,8 @@ async fn warn_if_unauthenticated(node: Node) {
     }
     if !node.local().access().are_logins_required() {
         tracing::warn!(
-            "logins are not required, so everybody who can reach this node may do everything: see docs/SECURITY.md"
+            "authentication is not required, so anyone who can reach this node has full \
+                 access: see docs/SECURITY.md"
         );
     }
 }
@@ -369,10 +371,10 @@ async fn wait_for_failure<T>(node: &Node, http: &JoinHandle<T>, servers: &[Serve
         }
 
         if http.is_finished() {
-            return "the service for HTTP clients has ended".to_owned();
+            return "the HTTP server exited unexpectedly".to_owned();
         }
         if let Some((name, _)) = servers.iter().find(|(_, serving)| serving.is_finished()) {
-            return format!("the service for {name} clients has ended");
+            return format!("the {name} server exited unexpectedly");
         }
     }
 }

@@ -17,8 +17,8 @@ const HISTOGRAMS_ARE_SMALL: bool = base2histogram::Histogram::<()>::IS_SMALL;
 pub(super) fn warn_if_unpatched() {
     if !HISTOGRAMS_ARE_SMALL {
         tracing::warn!(
-            "this program was built without roost's replacement of the crate base2histogram, so the node needs 26 MB more memory: \
-             docs/INSTALL.md says how to build it"
+            "this binary was built without roost's replacement for the base2histogram crate, \
+                 so the node uses 26 MB more memory: see docs/INSTALL.md for build instructions"
         );
     }
 }

@@ -51,10 +51,10 @@ async fn handle_sighup(tls: Option<Arc<Tls>>) {
             Some(tls) => {
                 tls.confirm_authority();
                 tracing::info!(
-                    "SIGHUP: a changed TLS certificate may now come from another authority"
+                    "SIGHUP: the new TLS certificate may now be issued by a different CA"
                 );
             }
-            None => tracing::info!("SIGHUP: this node has no TLS certificate to load"),
+            None => tracing::info!("SIGHUP: this node has no TLS certificate to reload"),
         }
     }
     pending().await

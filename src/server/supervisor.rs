@@ -18,7 +18,7 @@ pub(super) fn notify(state: &str) {
         return;
     };
     if let Err(error) = send(&socket, state) {
-        tracing::warn!(?socket, %error, "cannot report {state} to the socket that NOTIFY_SOCKET names");
+        tracing::warn!(?socket, %error, "cannot report {state} to NOTIFY_SOCKET");
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) fn messenger(url: &str) -> Result<WebhookSender, String> {
             let Some(hook) = hook else { return Ok(()) };
             match tokio::time::timeout(WEBHOOK_TIMEOUT, hook.post(message)).await {
                 Ok(result) => result.map_err(|err| err.to_string()),
-                Err(_) => Err("it does not answer".to_owned()),
+                Err(_) => Err("the request timed out".to_owned()),
             }
         })
     }))

@@ -116,7 +116,7 @@ async fn a_mirror_keeps_the_target_in_sync() {
 
     let result = mirror(&format!("{sides} --verify")).await;
     assert!(
-        result.code == 1 && result.out.contains("/of-the-target: only the target has it"),
+        result.code == 1 && result.out.contains("/of-the-target: it exists only in the target"),
         "{result:?}"
     );
     to.delete("/of-the-target", None).await.unwrap();
@@ -125,7 +125,7 @@ async fn a_mirror_keeps_the_target_in_sync() {
     // Two mirrors in a cycle would copy each other's changes forever.
     let reverse =
         format!("--from {} --to {} --follow --existing merge", zk_addr(&target), zk_addr(&source));
-    mirror(&reverse).await.assert_one_line_error(1, &["in a circle"]);
+    mirror(&reverse).await.assert_one_line_error(1, &["would create a loop"]);
 
     mirror_process.signal(Signal::SIGINT);
     assert!(mirror_process.wait_for_exit().await.success());
@@ -161,8 +161,8 @@ async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     };
 
     let before = (state(&from).await, state(&to).await);
-    fails(format!("--from {a} --to {b}"), &["already has /a", "--as", "--existing"]).await;
-    fails(format!("--from {a} --to {b} --path /none"), &["no /none"]).await;
+    fails(format!("--from {a} --to {b}"), &["/a already exists", "--as", "--existing"]).await;
+    fails(format!("--from {a} --to {b} --path /none"), &["/none does not exist"]).await;
     fails(
         format!("--from 127.0.0.1:1 --to {b}"),
         &["unreachable", "source", "127.0.0.1:1", "refused"],
@@ -180,10 +180,10 @@ async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     let files = source.dir.path().join("files");
     fs::create_dir(&files).unwrap();
     let line = format!("--from-files {} --to {b} --as /x", files.display());
-    fails(line.clone(), &["no snapshot.*", "dataDir"]).await;
+    fails(line.clone(), &["no ZooKeeper snapshot.*", "dataDir"]).await;
     fs::write(files.join("snapshot.0"), "Dear Ann, how are you?").unwrap();
     fs::write(files.join("log.1"), "").unwrap();
-    fails(line, &["snapshot.0", "not a snapshot"]).await;
+    fails(line, &["snapshot.0", "not a ZooKeeper snapshot"]).await;
     assert_eq!((state(&from).await, state(&to).await), before);
 
     // `--existing` decides whether the target keeps its own data. A large znode is sent in its own
@@ -195,13 +195,13 @@ async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     assert!(exists(&to, "/a/b").await && exists(&to, "/a/c").await);
     let verify = format!("--from {a} --to {b} --verify");
     let result = mirror(&verify).await;
-    assert!(result.code == 1 && result.out == "/a/c: only the target has it\n", "{result:?}");
+    assert!(result.code == 1 && result.out == "/a/c: it exists only in the target\n", "{result:?}");
     assert!(mirror_ok(&format!("{verify} --existing merge")).await.contains("are equal"));
 
     // A copy whose original was deleted still counts as a difference.
     from.delete("/a/b", None).await.unwrap();
     let result = mirror(&format!("{verify} --existing merge")).await;
-    assert!(result.code == 1 && result.out == "/a/b: only the target has it\n", "{result:?}");
+    assert!(result.code == 1 && result.out == "/a/b: it exists only in the target\n", "{result:?}");
     create(&from, "/a/b", Mode::Persistent).await;
     mirror_ok(&format!("--from {a} --to {b} --existing replace")).await;
     assert!(exists(&to, "/a/b").await && !exists(&to, "/a/c").await);
@@ -298,7 +298,7 @@ async fn credentials_for_another_registry_can_come_from_the_environment() {
 #[tokio::test]
 async fn a_mirror_between_a_server_and_itself_is_rejected() {
     let result = mirror("--eureka http://127.0.0.1:1/eureka/ --to 127.0.0.1:2,127.0.0.1:1").await;
-    result.assert_one_line_error(2, &["127.0.0.1:1 is on both sides", "--to"]);
+    result.assert_one_line_error(2, &["127.0.0.1:1 is both a source and a target", "--to"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -391,5 +391,5 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     bytes[100] ^= 1;
     fs::write(&logs[0], bytes).unwrap();
     let damaged = mirror(&format!("--from-files {data} {back}")).await;
-    damaged.assert_one_line_error(1, &[&logs[0].display().to_string(), "damaged"]);
+    damaged.assert_one_line_error(1, &[&logs[0].display().to_string(), "corrupt"]);
 }

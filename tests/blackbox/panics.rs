@@ -48,7 +48,7 @@ fn a_panic_exits_with_its_reason_unless_it_only_affects_one_client() {
             [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
 
         assert_eq!(out.contains("the process goes on"), line.is_none(), "{case}: {out}{err}");
-        let last = err.lines().find(|line| line.starts_with("roost: the node cannot go on: "));
+        let last = err.lines().find(|line| line.starts_with("roost: the node cannot continue: "));
         match line {
             Some(line) => {
                 assert!(last.is_some_and(|last| last.contains(line)), "{case}: {err}");

@@ -83,11 +83,14 @@ async fn a_prepared_cluster_is_never_open() {
     assert!(created.status.success(), "{created:?}");
 
     let status = text(&run(&dir, "", "status").stdout);
-    assert!(status.starts_with("accepts writes") && !status.contains("no login"), "{status}");
+    assert!(
+        status.starts_with("accepts writes") && !status.contains("no authentication"),
+        "{status}"
+    );
     assert!(run(&dir, "", "create /a x").status.success());
     // The nodes' probes of their own addresses must not be reported as rejected clients.
     let checkup = text(&run(&dir, "", "doctor").stdout);
-    assert!(!checkup.contains("does not use TLS"), "{checkup}");
+    assert!(!checkup.contains("is not using TLS"), "{checkup}");
 
     for (changes, reason) in [
         (no_credentials, "login"),

@@ -167,7 +167,8 @@ async fn a_new_provider_that_nobody_registers_ends_and_says_why() {
     let mut provider = Process::spawn(command, &create_log(dir.path(), "provider.log"));
 
     assert_eq!(provider.wait_for_exit().await.code(), Some(1), "{}", provider.output());
-    let expected = "roost: this process exits, because it could not be registered within 300 ms: unreachable: ";
+    let expected =
+        "roost: exiting because this process could not register within 300 ms: unreachable: ";
     assert!(provider.output().contains(expected), "{}", provider.output());
     assert!(!provider.output().contains("test result"), "it ended itself: {}", provider.output());
 }

@@ -102,7 +102,7 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
     shell.fails(3, &format!("{ca} get /a"), &["requires a client certificate"]).await;
     plain_shell.fails(1, "get /a", &["requires TLS", "https://"]).await;
     node.process().wait_for_output("tls.client_certificate_required is set").await;
-    node.process().wait_for_output("the client does not use TLS").await;
+    node.process().wait_for_output("the client is not using TLS").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -78,8 +78,13 @@ async fn push(State(node): State<Arc<Node>>, Json(pushes): Json<Vec<Push>>) -> S
 
 async fn pull(State(node): State<Arc<Node>>, Json(pull): Json<Pull>) -> ApiResult<Response> {
     let pulled = node.with_replica(|replica, now| replica.handle_pull(&pull, now));
-    let wrong_form =
-        || ApiError(StatusCode::CONFLICT, "refused", "this node is of the other form".into());
+    let wrong_form = || {
+        ApiError(
+            StatusCode::CONFLICT,
+            "refused",
+            "this node runs the other variant of the AP registry".into(),
+        )
+    };
     Ok(Json(pulled.ok_or_else(wrong_form)?).into_response())
 }
 
@@ -113,7 +118,7 @@ fn touch_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
     let token = headers.get("Roost-Session").and_then(|token| token.to_str().ok());
     let bad_request =
         |reason: &str| ApiError(StatusCode::BAD_REQUEST, "bad_arguments", reason.into());
-    let token = token.ok_or_else(|| bad_request("the header Roost-Session is missing"))?;
+    let token = token.ok_or_else(|| bad_request("the Roost-Session header is missing"))?;
     let (session, _) =
         token.split_once('.').ok_or_else(|| bad_request("the token is malformed"))?;
 
@@ -123,7 +128,7 @@ fn touch_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
             .inspect(|timeout_ms| replica.leases.record_heartbeat(session, *timeout_ms, now.ms))
     });
     let expired = || {
-        let reason = format!("this node has not heard of session {session} in time");
+        let reason = format!("timed out waiting for session {session} to reach this node");
         ApiError(StatusCode::GONE, "session_expired", reason)
     };
     Ok((session.to_owned(), timeout_ms.ok_or_else(expired)?))

@@ -56,7 +56,7 @@ pub(super) fn new_bus(peers: &[String]) -> (Bus, PeerQueues) {
 /// Spawns the tasks that push, pull and expire sessions. They run until the process exits.
 pub(super) fn start(node: &Arc<Node>, queues: PeerQueues) -> Result<(), String> {
     let http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).no_proxy().build();
-    let http = http.map_err(|err| format!("cannot make an HTTP client: {err}"))?;
+    let http = http.map_err(|err| format!("cannot create an HTTP client: {err}"))?;
 
     for (peer, pushes) in queues {
         tokio::spawn(push_loop(http.clone(), format!("http://{peer}/ap/push"), pushes));

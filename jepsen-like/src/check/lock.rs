@@ -61,21 +61,22 @@ pub fn check(holdings: &[Acquisition]) -> Verdict {
         let next = format!("process {} (czxid {})", b.process, b.czxid);
 
         if a.czxid == b.czxid {
-            violations.push(format!("{holder} and {next} hold the lock with one fencing number"));
+            violations
+                .push(format!("{holder} and {next} hold the lock with the same fencing token"));
         }
         if b.granted_us < a.asked_us {
-            violations.push(format!("{next} was granted the lock before {holder} asked for it"));
+            violations.push(format!("{next} was granted the lock before {holder} requested it"));
         }
         if b.granted_us < a.valid_until_us() {
             violations.push(format!(
-                "{next} was given the lock by {}, while {holder} could believe in it until {}",
+                "{next} was granted the lock by {}, but {holder} could rely on it until {}",
                 format_time(b.granted_us),
                 format_time(a.valid_until_us())
             ));
         }
         if a.released_zxid.is_some_and(|zxid| zxid >= b.czxid) {
             violations
-                .push(format!("{holder} still had the lock to release when {next} was given it"));
+                .push(format!("{holder} had not released the lock when {next} was granted it"));
         }
     }
 

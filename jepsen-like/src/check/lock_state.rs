@@ -146,7 +146,7 @@ pub fn check_released(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
             let is_released = claim.released_us.is_some_and(|at_us| at_us < sighting.start_us);
             if is_recreated || is_released {
                 violations.push(format!(
-                    "{}: {} was back at {}, with czxid {czxid}",
+                    "{}: {} reappeared at {}, with czxid {czxid}",
                     claim.lock,
                     claim.value,
                     format_time(sighting.end_us)
@@ -183,7 +183,8 @@ pub fn check_liveness(
         let deadline_us = find_deadline(claim, outages, faults, grace_us);
         if last_seen.start_us > deadline_us {
             violations.push(format!(
-                "{}: {} was still there at {}; its client fell silent at {}, so it was due at {}",
+                "{}: {} still existed at {}; its client stopped sending heartbeats at {}, so \
+                     it should have expired by {}",
                 claim.lock,
                 claim.value,
                 format_time(last_seen.start_us),
@@ -191,7 +192,8 @@ pub fn check_liveness(
                 format_time(deadline_us)
             ));
         } else if sightings_of(claim, sightings).last() == Some(last_seen) {
-            let reason = format!("{}: the run ended before {} was due", claim.lock, claim.value);
+            let reason =
+                format!("{}: the run ended before {} was due to expire", claim.lock, claim.value);
             undecided = Verdict::Unknown(reason);
         }
     }

@@ -140,7 +140,9 @@ pub fn check_activity(requests: &[Request], requirement: &ActivityRequirement) -
     let answered =
         count(&|request| matches!(request.result, RequestOutcome::Ok | RequestOutcome::Refused));
     if answered < requirement.answered_min {
-        return Verdict::Unknown(format!("only {answered} requests were answered: too few to say"));
+        return Verdict::Unknown(format!(
+            "only {answered} requests got a response: too few for a verdict"
+        ));
     }
 
     let is_in =
@@ -149,7 +151,8 @@ pub fn check_activity(requests: &[Request], requirement: &ActivityRequirement) -
     let faulty_s = requirement.faulty_us() / 1_000_000;
     if (during as u64) < faulty_s * REQUESTS_PER_FAULT_SECOND_MIN {
         return Verdict::Unknown(format!(
-            "only {during} requests began in the {faulty_s} s of faults: too few to say"
+            "only {during} requests started during the {faulty_s} s of faults: too few for a \
+                 verdict"
         ));
     }
 
@@ -157,7 +160,7 @@ pub fn check_activity(requests: &[Request], requirement: &ActivityRequirement) -
     if unknown * 5 >= requests.len().max(1) {
         let total = requests.len();
         return Verdict::Unknown(format!(
-            "{unknown} of {total} requests have an unknown outcome: too many to say"
+            "{unknown} of {total} requests have an unknown outcome: too many for a verdict"
         ));
     }
 

@@ -32,7 +32,7 @@ pub fn check(history: &[KvOp], processes: &BTreeSet<u32>) -> Verdict {
         let seen = newest.entry(op.process).or_default();
         if zxid < seen {
             violations.push(format!(
-                "process {} had seen zxid {seen}, then node {} answered {:?} from zxid {zxid}",
+                "process {} had seen zxid {seen}, then node {} returned {:?} at zxid {zxid}",
                 op.process, op.node, op.call
             ));
         }

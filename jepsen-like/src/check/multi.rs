@@ -20,7 +20,8 @@ pub fn check(history: &[KvOp]) -> Verdict {
         let first = values.next();
         if values.any(|value| Some(value) != first) {
             violations.push(format!(
-                "process {} saw half a transaction at zxid {zxid} on node {}: {keys:?} were {seen:?}",
+                "process {} saw a partial transaction at zxid {zxid} on node {}: {keys:?} \
+                     were {seen:?}",
                 op.process, op.node
             ));
         }

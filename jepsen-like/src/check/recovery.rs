@@ -34,20 +34,20 @@ pub fn check(recoveries: &[Recovery]) -> Verdict {
 
         for (entry, value) in written {
             if found.get(entry) != Some(value) {
-                report("data did not come back", format!("{entry} is {:?}", found.get(entry)));
+                report("data was not restored", format!("{entry} is {:?}", found.get(entry)));
             }
         }
 
         for (entry, value) in found {
             if !written.contains_key(entry) {
-                report("a lock came back", format!("{entry} is {value}"));
+                report("a lock was restored", format!("{entry} is {value}"));
             }
         }
 
         if let Some((before, after)) = sequence
             && after <= before
         {
-            report("the sequence counter went back", format!("{after} follows {before}"));
+            report("the sequence counter went backwards", format!("{after} follows {before}"));
         }
     }
 

@@ -87,7 +87,8 @@ pub fn check(lives: &[SessionHistory]) -> Verdict {
             match event.said {
                 Observation::Expired | Observation::ZnodeGone if event.end_us < until => {
                     violations.push(format!(
-                        "session {session}: {:?} was answered at {at}, but it lives at least until {}",
+                        "session {session}: the response at {at} was {:?}, but the session \
+                             was valid until at least {}",
                         event.said,
                         format_time(until)
                     ));
@@ -96,7 +97,8 @@ pub fn check(lives: &[SessionHistory]) -> Verdict {
                     if expired_us.is_some_and(|expired| expired < event.start_us) =>
                 {
                     violations.push(format!(
-                        "session {session}: its znode was found at {at}, after it was said to have expired"
+                        "session {session}: its znode was found at {at}, after the session \
+                             was reported as expired"
                     ));
                 }
                 _ => {}
@@ -128,7 +130,7 @@ pub fn check_liveness(lives: &[SessionHistory], healed_us: u64, grace_us: u64) -
         let seen = life.events.iter().filter(|event| event.said == Observation::ZnodeThere);
         if let Some(late) = seen.map(|event| event.start_us).max().filter(|at_us| *at_us > due_us) {
             violations.push(format!(
-                "session {}: its znode was found at {}, although it had to be gone at {}",
+                "session {}: its znode was found at {}, but should have been deleted by {}",
                 life.session,
                 format_time(late),
                 format_time(due_us)

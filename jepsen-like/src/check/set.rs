@@ -45,7 +45,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
     for op in removes.iter().filter(|op| op.response().is_some()) {
         if found.contains_key(&op.call) {
             violations.push(format!(
-                "{} was deleted, acknowledged at {}, and is there",
+                "{} still exists, although its deletion was acknowledged at {}",
                 op.call,
                 format_time(op.end_us)
             ));
@@ -63,7 +63,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
         let Some(added) = op.response() else { continue };
         if let Some(earlier) = names.insert(&added.name, op) {
             violations.push(format!(
-                "{} was given twice, for {} and for {}",
+                "{} was assigned twice, to {} and to {}",
                 added.name, earlier.call, op.call
             ));
         }
@@ -72,7 +72,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
         match found.get(&added.name) {
             None if maybe_removed.contains(added.name.as_str()) => {}
             None => violations.push(format!(
-                "{} with {} was acknowledged at {} and is lost",
+                "{} with {} was acknowledged at {} but is lost",
                 added.name,
                 op.call,
                 format_time(op.end_us)
@@ -98,10 +98,11 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
     let mut values: BTreeMap<u64, &str> = BTreeMap::new();
     for (name, value) in found {
         if !attempted.contains(value) {
-            violations.push(format!("{name} holds {value}, which nobody added"));
+            violations.push(format!("{name} holds {value}, which no client added"));
         }
         if let Some(other) = values.insert(*value, name) {
-            violations.push(format!("{value} was added once and is there as {other} and {name}"));
+            violations
+                .push(format!("{value} was added once but exists as both {other} and {name}"));
         }
     }
 
@@ -150,7 +151,7 @@ mod tests {
         assert!(check(&two, &[], &all).is_violated(), "foreign");
 
         let same = [ok(1, "n-1", 5), ok(2, "n-1", 6)];
-        assert!(check(&same, &[], &found(&[("n-1", 1)])).is_violated(), "given twice");
+        assert!(check(&same, &[], &found(&[("n-1", 1)])).is_violated(), "assigned twice");
 
         let back = [ok(1, "n-2", 5), ok(2, "n-1", 6)];
         assert!(check(&back, &[], &found(&[("n-2", 1), ("n-1", 2)])).is_violated(), "out of order");

@@ -148,8 +148,9 @@ pub fn check_converged(streams: &[Vec<Notification>], tree: &BTreeMap<String, u6
     for (index, stream) in streams.iter().enumerate() {
         let state = replay(stream);
         if state.as_ref() != Some(tree) {
-            violations
-                .push(format!("subscriber {index} ended with {state:?}, the tree with {tree:?}"));
+            violations.push(format!(
+                "subscriber {index} ended with {state:?}, but the tree has {tree:?}"
+            ));
         }
     }
     Verdict::from_violations(violations)
@@ -169,7 +170,7 @@ pub fn check_resumable(stream: &[Notification]) -> Verdict {
                 violations.push(format!("the watch could not resume after {last}"))
             }
             Notification::Change { zxid, .. } if *zxid <= last => {
-                violations.push(format!("zxid {zxid} was told after {last}"));
+                violations.push(format!("zxid {zxid} was delivered after {last}"));
             }
             Notification::Snapshot { zxid, .. }
             | Notification::Change { zxid, .. }
@@ -196,7 +197,9 @@ impl WriteLog<'_> {
                 }
                 Notification::Change { zxid, changes } => {
                     if last.is_some_and(|last| *zxid <= last) {
-                        report(format!("zxid {zxid} was told again, or late, after {last:?}"));
+                        report(format!(
+                            "zxid {zxid} was delivered twice or out of order, after {last:?}"
+                        ));
                     }
                     last = Some(*zxid);
                     self.check_change(*zxid, changes, report);
@@ -218,18 +221,21 @@ impl WriteLog<'_> {
 
         if let Some(known) = self.known.get(&zxid) {
             if *known != received {
-                report(format!("of zxid {zxid} {received:?} was told, but it did {known:?}"));
+                report(format!(
+                    "zxid {zxid} was delivered as {received:?}, but the transaction was {known:?}"
+                ));
             }
         } else if let Some(revealed) = self.revealed.get(&zxid) {
             if revealed != changes {
                 report(format!(
-                    "of zxid {zxid} {received:?} was told, another was told {revealed:?}"
+                    "zxid {zxid} was delivered as {received:?}, but another subscriber \
+                         received {revealed:?}"
                 ));
             }
         } else if received.iter().all(|change| self.unknown.contains(change)) {
             self.revealed.insert(zxid, changes.to_vec());
         } else {
-            report(format!("of zxid {zxid} {received:?} was told, which nobody wrote"));
+            report(format!("zxid {zxid} was delivered as {received:?}, which no client wrote"));
         }
     }
 
@@ -259,7 +265,7 @@ impl WriteLog<'_> {
                 let is_explained = self.unknown.contains(&(path, actual));
                 if actual != due && !is_explained {
                     report(format!(
-                        "the snapshot of zxid {zxid} has {actual:?} at {path} and not {due:?}"
+                        "the snapshot at zxid {zxid} has {actual:?} at {path} instead of {due:?}"
                     ));
                 }
             }
@@ -296,7 +302,7 @@ impl WriteLog<'_> {
                 let revealed = self.revealed.range(from..=upto).map(|(zxid, _)| *zxid);
                 for zxid in known.chain(revealed).filter(skipped) {
                     if !self.is_replaced(zxid, catch_up_zxid) {
-                        report(format!("zxid {zxid} was not told between {from} and {upto}"));
+                        report(format!("zxid {zxid} was not delivered between {from} and {upto}"));
                     }
                 }
             }

@@ -92,7 +92,7 @@ pub fn check(history: &[KvOp]) -> Verdict {
                 Verdict::from_violations(vec![format!("{key} is not linearizable: {reason}")])
             }
             SearchResult::BudgetExhausted => Verdict::Unknown(format!(
-                "{key}: no order was found within {BUDGET} configurations, and none was excluded"
+                "{key}: the search was inconclusive after {BUDGET} configurations"
             )),
         });
     }

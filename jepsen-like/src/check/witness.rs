@@ -56,7 +56,7 @@ pub fn check(history: &[KvOp]) -> Verdict {
         if let Outcome::Ok(KvResponse::Done { zxid, version }) = op.outcome {
             if let Some(earlier) = writes.get(&zxid) {
                 violations.push(format!(
-                    "zxid {zxid} was given to {} and to {}",
+                    "zxid {zxid} was assigned to both {} and {}",
                     describe(earlier[0].op),
                     describe(op)
                 ));
@@ -134,7 +134,8 @@ fn check_real_time(history: &[KvOp]) -> Vec<String> {
             && (zxid < before || (is_write && zxid == before))
         {
             violations.push(format!(
-                "{} has zxid {zxid}, although zxid {before} had been answered before it began: {}",
+                "{} has zxid {zxid}, although zxid {before} had been returned before it \
+                     started: {}",
                 describe(op),
                 describe(earlier)
             ));
@@ -218,7 +219,7 @@ fn place_unknown<'a>(
                     record_version(known, key, seen.version);
                 }
                 Some(known) => violations.push(format!(
-                    "{} saw {} of zxid {}, which was another write: {}",
+                    "{} saw {} at zxid {}, which belongs to a different write: {}",
                     describe(op),
                     seen.value,
                     seen.mzxid,
@@ -293,13 +294,13 @@ fn replay<'a>(
             let after = match (part.value, before) {
                 (None, _) => {
                     if before.is_none() && slack == 0 {
-                        report("deleted what was not there".into());
+                        report("deleted a key that did not exist".into());
                     }
                     None
                 }
                 (Some(value), before) if part.creates => {
                     if let Some(existing) = before.filter(|_| slack == 0) {
-                        report(format!("created what was there: {existing:?}"));
+                        report(format!("created a key that already existed: {existing:?}"));
                     }
                     Some(Seen { value, version: 0, czxid: zxid, mzxid: zxid })
                 }
@@ -322,7 +323,7 @@ fn replay<'a>(
                     let is_created =
                         unseen.created_from_us.is_some_and(|from_us| from_us < part.op.end_us);
                     if !is_created || !(1..=slack).contains(&version) {
-                        report("set what was not there".into());
+                        report("updated a key that did not exist".into());
                     }
                     // The key comes from an unobserved create, whose zxid is unknown.
                     is_created.then_some(Seen { value, version, czxid: 0, mzxid: zxid })

@@ -167,7 +167,7 @@ async fn forward_watch(
             Err(error) => return classify_error(&error, false),
         };
         if sender.send(Ok(update)).await.is_err() {
-            return RequestError::Failed("nobody listens".into());
+            return RequestError::Failed("connection refused".into());
         }
     }
 }
@@ -185,7 +185,7 @@ async fn forward_service_watch(
             Err(error) => return classify_error(&error, false),
         };
         if sender.send(Ok(update)).await.is_err() {
-            return RequestError::Failed("nobody listens".into());
+            return RequestError::Failed("connection refused".into());
         }
     }
 }

@@ -122,14 +122,18 @@ impl Evidence {
                     && let Ok(Some(response)) = probe.await
                     && !response.is_empty()
                 {
-                    return Finding::Broken(format!("`{fault}` let an answer pass: {response:?}"));
+                    return Finding::Broken(format!(
+                        "`{fault}` did not block a response: {response:?}"
+                    ));
                 }
 
                 // A connection attempt that is still pending has not got through.
                 match dial {
                     Some(dial) => {
                         if dial.is_finished() && matches!(dial.await, Ok(true)) {
-                            return Finding::Broken(format!("`{fault}` let a connection pass"));
+                            return Finding::Broken(format!(
+                                "`{fault}` did not block a connection"
+                            ));
                         }
                         true
                     }
@@ -142,7 +146,7 @@ impl Evidence {
                     // A probe that is still pending or has failed proves nothing.
                     let took_ms = if probe.is_finished() { probe.await.unwrap_or(0) } else { 0 };
                     if (1..ms_min).contains(&took_ms) {
-                        return Finding::Broken(format!("`{fault}`: an answer took {took_ms} ms"));
+                        return Finding::Broken(format!("`{fault}`: a response took {took_ms} ms"));
                     }
                     is_late |= took_ms >= ms_min && took_ms > 0;
                 }

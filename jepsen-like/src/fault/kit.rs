@@ -29,7 +29,7 @@ impl Kit {
                 | Family::Copy => None,
                 Family::Packet => match net {
                     Net::Switch => None,
-                    Net::Proxies | Net::Namespaces => Some("only --net switch does that".into()),
+                    Net::Proxies | Net::Namespaces => Some("this requires --net switch".into()),
                 },
                 Family::Clock | Family::Rate => match clock::find_libfaketime() {
                     Some(_) => None,
@@ -65,11 +65,11 @@ impl Kit {
         if let Some((family, reason)) =
             self.unsupported.iter().find(|(family, _)| needed.contains(family))
         {
-            return Err(format!("faults of the family {family} cannot be made: {reason}"));
+            return Err(format!("cannot inject {family} faults: {reason}"));
         }
 
         if needed.contains(&Family::Clock) && needed.contains(&Family::Rate) {
-            return Err("a run has clocks that jump or clocks that run wrongly, not both".into());
+            return Err("a run cannot combine clock jumps with clock drift".into());
         }
 
         for Step { fault, .. } in &schedule.steps {
@@ -82,7 +82,7 @@ impl Kit {
                 _ => true,
             };
             if !is_possible {
-                return Err(format!("{} does not come back from `{fault}`", system.name()));
+                return Err(format!("{} cannot recover from `{fault}`", system.name()));
             }
         }
 

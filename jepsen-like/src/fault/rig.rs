@@ -70,7 +70,7 @@ impl Rig {
 
         if net != Net::Proxies {
             if !system.can_live_elsewhere() {
-                return Err(format!("{} is not run in namespaces", system.name()));
+                return Err(format!("{} cannot run in network namespaces", system.name()));
             }
             let switched = (net == Net::Switch).then_some(links);
             rig.namespaces = Some(Namespaces::create(schedule.nodes, switched)?);
@@ -139,7 +139,7 @@ impl Rig {
     /// Sets the clock of `node` to be `ms` milliseconds ahead and to run at `percent` of real
     /// speed.
     pub(super) fn set_clock(&self, node: u8, ms: i64, percent: u16) -> Result<(), String> {
-        let file = self.clocks.get(&node).ok_or("this run has no clocks that can be set")?;
+        let file = self.clocks.get(&node).ok_or("this run has no adjustable clocks")?;
 
         let sign = if ms < 0 { '-' } else { '+' };
         let seconds = ms.unsigned_abs() / 1_000;
@@ -177,7 +177,7 @@ impl Rig {
 
     /// Returns the file system that holds the data of `node`.
     pub(super) fn volume(&mut self, node: u8) -> Result<&mut Volume, String> {
-        self.volumes.get_mut(&node).ok_or_else(|| "this run has no file systems of its own".into())
+        self.volumes.get_mut(&node).ok_or_else(|| "this run has no dedicated file systems".into())
     }
 
     /// Starts intercepting the syncs of the process `pid` of `node`. `injection` uses strace's

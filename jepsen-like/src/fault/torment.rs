@@ -166,9 +166,9 @@ impl Nemesis<'_> {
                     let problem = match state {
                         RecoveryState::Rejoining(task) => {
                             task.abort();
-                            "was no voter again"
+                            "did not become a voter again"
                         }
-                        RecoveryState::Damaged => "neither refused its store nor served",
+                        RecoveryState::Damaged => "neither rejected its store nor started serving",
                     };
                     let problem = format!("node {node} {problem} within {RECOVERY_MS_MAX} ms");
                     self.result.violations.push(problem);
@@ -222,7 +222,7 @@ impl Nemesis<'_> {
             {
                 self.replace_node(node)?;
             } else {
-                self.result.violations.push(format!("node {node} ended by itself: {reason}"));
+                self.result.violations.push(format!("node {node} exited unexpectedly: {reason}"));
                 // A node that rejected its store would do so again, so it needs a new one.
                 if is_store_error {
                     self.replace_node(node)?
@@ -266,7 +266,7 @@ impl Nemesis<'_> {
                 .iter()
                 .find(|(_, state)| matches!(state, RecoveryState::Rejoining(_)))
         {
-            return Some(format!("node {node} is not back yet"));
+            return Some(format!("node {node} has not recovered yet"));
         }
 
         for ActiveFault { fault: other, .. } in self.active.values() {
@@ -280,7 +280,7 @@ impl Nemesis<'_> {
                 || shares_node && (is_masked || is_unpowered)
                 || is_second_copy
             {
-                return Some(format!("`{other}` is in force"));
+                return Some(format!("`{other}` is active"));
             }
         }
 
@@ -290,7 +290,7 @@ impl Nemesis<'_> {
     fn begin(&mut self, index: usize, fault: Fault) -> Result<(), String> {
         let from_ms = self.clock.now_ms();
         if let Some(reason) = self.skip_reason(&fault) {
-            let fault = format!("{fault} (passed over: {reason})");
+            let fault = format!("{fault} (skipped: {reason})");
             self.result.bands.push(FaultSpan { from_ms, until_ms: from_ms, fault });
             return Ok(());
         }

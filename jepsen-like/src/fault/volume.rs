@@ -153,7 +153,7 @@ fn test_power_cut() -> Result<(), String> {
 
     volume.cut_power()?;
     if !volume.restore_power()? {
-        return Err("a cut loses nothing".into());
+        return Err("a simulated power cut did not discard unsynced data".into());
     }
     Ok(())
 }

@@ -124,7 +124,7 @@ impl<C: Clone, R: Clone> Recorder<C, R> {
     pub fn begin(&self, process: u32, node: u8, call: C) -> PendingOp {
         let mut ops = self.ops();
         let start_us = self.clock.now_us();
-        let outcome = Outcome::Unknown("under way when the run ended".into());
+        let outcome = Outcome::Unknown("in flight when the run ended".into());
         ops.push(Op { process, node, start_us, end_us: u64::MAX, call, outcome });
         PendingOp(ops.len() - 1)
     }

@@ -26,7 +26,7 @@ impl Ports {
                 return Ok(Ports { base, _lock: lock });
             }
         }
-        Err(format!("no {BLOCK} free ports from {FIRST} on"))
+        Err(format!("cannot find {BLOCK} free ports starting at {FIRST}"))
     }
 
     /// Returns the port at `index`, from 0 to 38.

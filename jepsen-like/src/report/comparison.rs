@@ -45,33 +45,43 @@ pub struct SystemInfo {
 /// The page's figures are in seconds, so a smaller lag does not matter.
 const LAG_MS_MAX: f64 = 200.0;
 
-const QUESTION: &str = "<p class=\"lead\">What do callers of a service notice if its registry chooses consistency (CP), and what if it chooses \
-availability (AP), while nodes crash and hang, networks break and clocks jump?</p>\n";
+const QUESTION: &str = "<p class=\"lead\">How does the choice between a consistent (CP) and an available (AP) \
+     registry affect the callers of a service when nodes crash or hang, networks partition and \
+     clocks jump?</p>\n";
 
-const METHOD: &str = "<h2>Method</h2>\n<ul>\
-<li>Every run starts a new cluster of real processes. For each seed, all systems get the same faults, providers and consumers at the same times.</li>\
-<li>Providers register, renew, and then leave, crash or hang. Consumers subscribe to the list, also ask for it every second, call its providers in \
-turn, and try two others if a call fails. All clients go to another node if theirs does not answer for a second.</li>\
-<li>The suite runs the providers itself, so it knows which of them work. A living provider <i>has to be listed</i> if a registration or renewal was \
-confirmed that was sent less than a session timeout ago.</li>\
-<li>Each figure is the median over the seeds, with the lowest and the highest value. Two systems differ if these ranges do not overlap.</li>\
-<li>A run counts only if enough happened and its faults were seen to act. If a run fails, for example because a cluster does not start, the suite repeats it up to twice.</li></ul>\n";
+const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of real processes. For each seed, \
+     all systems get the same faults, providers and consumers at the same \
+     times.</li><li>Providers register, send heartbeats, and then deregister, crash or hang. \
+     Consumers subscribe to the provider list and also poll it every second. They call the \
+     providers round-robin, and retry a failed call on up to two other providers. All clients \
+     fail over to another node if theirs does not respond within a second.</li><li>The suite \
+     runs the providers itself, so it knows which of them are healthy. A live provider <i>must \
+     be listed</i> if the registry acknowledged a registration or heartbeat that was sent less \
+     than one session timeout ago.</li><li>Each figure is the median across seeds, with the \
+     minimum and maximum. Two systems are considered different if these ranges do not \
+     overlap.</li><li>A run counts only if it had enough activity and its faults had an \
+     observable effect. If a run fails, for example because a cluster does not start, the suite \
+     retries it up to twice.</li></ul>\n";
 
-const LIMITATIONS: &str = "<h2>Limitations</h2>\n<ul>\
-<li>The authors of roost wrote this suite and its clients. The clients speak each registry's public protocol, but are not the official ones, which \
-may cache, retry and balance differently.</li>\
-<li>r-nacos is compatible with Nacos and is not Nacos. Its figures say nothing certain about the original.</li>\
-<li>All nodes and clients share one machine. Faults of links are made by proxies, so a cut link is silent and loses nothing.</li>\
-<li>Clients ask for the same session timeout everywhere. r-nacos has none that clients can choose: it removes an instance when its connection ends, or \
-after at least 15 s without a sign of life.</li>\
-<li>The faults are much more frequent than in production, and a few seeds are no proof. Ranges are not confidence intervals.</li></ul>\n";
+const LIMITATIONS: &str = "<h2>Limitations</h2>\n<ul><li>The authors of roost wrote this suite and its clients. The \
+     clients speak each registry's public protocol, but are not the official ones, which may \
+     cache, retry and balance load differently.</li><li>r-nacos is a separate, Nacos-compatible \
+     implementation. Its results may not apply to Nacos itself.</li><li>All nodes and clients \
+     share one machine. Network faults are injected by proxies, so a partitioned link stalls \
+     traffic but does not drop it.</li><li>Clients request the same session timeout from every \
+     system. r-nacos does not let clients choose one: it removes an instance when its connection \
+     closes, or after at least 15 s without a heartbeat.</li><li>Faults are much more frequent \
+     than in production, and a few seeds are not proof. The ranges are not confidence \
+     intervals.</li></ul>\n";
 
 /// Renders the comparison page from the results of all its runs.
 pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     let spreads = Spreads::new(&about.systems, results);
     let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
-         <title>CP against AP</title><style>{STYLE}</style></head>\n<body><h1>Service registries under faults: CP against AP</h1>\n{QUESTION}"
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta \
+             name=\"viewport\" content=\"width=device-width\"><title>CP versus \
+             AP</title><style>{STYLE}</style></head>\n<body><h1>Service registries under faults: \
+             CP versus AP</h1>\n{QUESTION}"
     );
 
     page += "<h2>Conclusions</h2>\n<ul class=\"words\">";
@@ -92,7 +102,7 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
 
     page += "<h2>Systems</h2>\n<table class=\"text\"><tr><th>system</th><th>version</th><th>writes need</th><th>configuration</th></tr>";
     for SystemInfo { name, version, settings, needs_majority } in &about.systems {
-        let needs = if *needs_majority { "a majority (CP)" } else { "one node (AP)" };
+        let needs = if *needs_majority { "a quorum (CP)" } else { "one node (AP)" };
         let [name, version, settings] = [name, version, settings].map(|text| escape(text));
         let _ = write!(
             page,
@@ -115,11 +125,12 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     }
 
     page += LIMITATIONS;
-    page += "<h2>Repeat it</h2>\n";
+    page += "<h2>Reproduce these results</h2>\n";
     let _ = writeln!(page, "<pre>{}</pre>", escape(&about.command));
-    page += "<p>The directory of this page has every request and answer. The faults:</p>\n";
+    page += "<p>The directory that contains this page also has every request and response. The fault \
+         schedules were:</p>\n";
     let _ = writeln!(page, "<pre>{}</pre>", escape(&about.schedules.join("\n")));
-    page += "<h2>Every run</h2>\n";
+    page += "<h2>All runs</h2>\n";
     page += &per_run_table(&about.systems, &spreads);
     page + "</body></html>\n"
 }
@@ -265,11 +276,14 @@ mod tests {
             page_for(&short, &long).contains("A crashed provider stays listed: best with roost")
         );
 
-        let kind = "Every AP registry was better than every CP registry in this: “A crashed provider stays listed”.";
+        let kind = "Every AP registry was better than every CP registry on these metrics: “A crashed provider stays listed”.";
         assert!(page_for(&long, &short).contains(kind) && !page_for(&short, &long).contains(kind));
 
         let equal = page_for(&[1.0, 2.0, 3.0], &[2.0, 3.0, 4.0]);
-        assert!(equal.contains("in this: “A crashed provider stays listed”, “"), "{equal}");
+        assert!(
+            equal.contains("on these metrics: “A crashed provider stays listed”, “"),
+            "{equal}"
+        );
 
         let few = page_for(&long, &short[..2]);
         assert!(few.contains("<li>Too few runs: a comparison needs 3 seeds.</li>"), "{few}");
@@ -284,8 +298,8 @@ mod tests {
             "Systems",
             "Method",
             "Limitations",
-            "Repeat it",
-            "Every run",
+            "Reproduce these results",
+            "All runs",
             "&lt;none&gt;",
         ] {
             assert!(page.contains(part), "{part} is missing");
@@ -304,7 +318,7 @@ mod tests {
 
         let page = page(&[run("roost", 7.0), run("rnacos", 9.0), inconclusive]);
         assert!(
-            page.contains("1 of 3 runs proves nothing and is left out: rnacos with seed 7."),
+            page.contains("1 of 3 runs is inconclusive and is excluded: rnacos with seed 7."),
             "{page}"
         );
         assert!(page.contains("<td>9.0</td>"), "{page}");

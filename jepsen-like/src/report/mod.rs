@@ -60,8 +60,8 @@ pub fn html(results: &[RunResult]) -> String {
         let frame = &first.frame;
         let _ = writeln!(
             page,
-            "<p class=\"quiet\">Seed {}; {} nodes; {} s each; session timeout {} s; {} consumers. The same faults and the \
-             same clients for every system.</p>",
+            "<p class=\"quiet\">Seed {}; {} nodes; {} s each; session timeout {} s; {} \
+                 consumers. Every system got the same faults and the same clients.</p>",
             first.seed,
             frame.nodes,
             frame.end_us / 1_000_000,
@@ -70,7 +70,7 @@ pub fn html(results: &[RunResult]) -> String {
         );
     }
 
-    page += "<h2>What it shows</h2>\n<ul class=\"words\">";
+    page += "<h2>Summary</h2>\n<ul class=\"words\">";
     for sentence in words::conclusions(results) {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
@@ -79,17 +79,20 @@ pub fn html(results: &[RunResult]) -> String {
     if !compared.is_empty() {
         page += "<h2>Side by side</h2>\n";
         page += &table::table(&compared, results);
-        page += "<h2>Over time</h2>\n<p class=\"quiet\">Bars on top, and what is coloured below them: faults, listed below each figure. Cells are seconds: \
-                 green all requests answered, red none, amber some, grey nobody asked. Then failed calls, pale at \
-                 first, dark for good; and per consumer ghosts (purple) and missing providers (orange).</p>\n";
+        page += "<h2>Over time</h2>\n<p class=\"quiet\">The bars at the top and the shaded areas \
+             mark the faults, which are listed under each figure. Each cell is one second: green \
+             if all requests got a response, amber if some did, red if none did, and grey if \
+             none were sent. The next row shows failed calls: pale for first attempts, dark for \
+             calls that also failed after retries. The remaining rows show each consumer's \
+             ghosts (purple) and missing providers (orange).</p>\n";
         for result in &compared {
             page += &timeline::timeline(result);
         }
-        page += "<h2>How long things took</h2>\n";
+        page += "<h2>Latencies</h2>\n";
         page += &timeline::distributions(&compared);
     }
 
-    page += "<h2>What the checkers say</h2>\n";
+    page += "<h2>Checker verdicts</h2>\n";
     page += &verdict_table(results);
     page += GLOSSARY;
     page += "</body></html>\n";
@@ -107,13 +110,13 @@ fn verdict_table(results: &[RunResult]) -> String {
             let (class, text) = match verdict {
                 Verdict::Ok => ("ok", "kept".to_owned()),
                 Verdict::Violated(lines) => ("bad", format!("broken: {}", lines.join("; "))),
-                Verdict::Unknown(reason) => ("open", format!("not known: {reason}")),
+                Verdict::Unknown(reason) => ("open", format!("unknown: {reason}")),
             };
             let is_promised = !result.unpromised.contains(name);
             let (class, promise) = if is_promised {
                 (class, name.clone())
             } else {
-                ("open", format!("{name} (not promised)"))
+                ("open", format!("{name} (not guaranteed)"))
             };
             let _ = write!(
                 out,
@@ -139,20 +142,25 @@ fn verdict_table(results: &[RunResult]) -> String {
     out + "</table>\n"
 }
 
-const GLOSSARY: &str = "<h2>The words</h2><ul>\
-<li><b>Failed calls</b>: consumers call the providers of the lists they hold, in turn; <i>at first</i> counts calls whose \
-first attempt failed, <i>for good</i> counts calls whose two further \
-attempts at others also failed.</li>\
-<li><b>Ghost</b>: listed, and does not work. <b>Missing</b>: works, and its registration or a renewal sent less than a \
-timeout ago was acknowledged, but it is not in the list. Both in provider-seconds per consumer.</li>\
-<li><b>Lost</b>: missing from some consumer&#39;s list at the very end, though it had to be there for a whole timeout.</li>\
-<li><b>Stale read</b>: a list that lacked what had to be in it when it was asked for, or held what had deregistered.</li>\
-<li><b>Converged</b>: from the end of the last fault until every node lists the truth and goes on doing so.</li>\
-<li><b>Availability</b>: answered share of the requests that were sent to a node; pings that only keep a session are no \
-writes. <i>Cut off</i> and <i>majority</i> mean clients, whichever nodes they asked: clients without a connection to a \
-majority of the nodes, and the others, in the seconds of partitions that left a majority on one side.</li>\
-<li><b>Linearizability violations</b>: the findings of the two checkers in the register run of the system, the first \
-20 of each checker and a line for more. Systems without this guarantee have no such run.</li></ul>\n";
+const GLOSSARY: &str = "<h2>Definitions</h2><ul><li><b>Failed calls</b>: consumers call the providers in their \
+     lists round-robin. <i>Failed first attempts</i> counts calls whose first attempt failed. \
+     <i>Failed after retries</i> counts calls that also failed on two other \
+     providers.</li><li><b>Ghost</b>: a provider that is listed but is not working. \
+     <b>Missing</b>: a working provider that is not listed, although the registry acknowledged a \
+     registration or heartbeat that was sent less than one session timeout ago. Both are \
+     measured in provider-seconds per consumer.</li><li><b>Lost</b>: a provider that is missing \
+     from a consumer&#39;s list at the end of the run, although it should have been listed for a \
+     whole session timeout.</li><li><b>Stale read</b>: a list that omitted a provider that \
+     should have been listed when the request was sent, or included one that had \
+     deregistered.</li><li><b>Converged</b>: the time from the end of the last fault until every \
+     node returns the correct list and keeps doing so.</li><li><b>Availability</b>: the share of \
+     requests sent to a node that got a response. Pings that only keep a session alive do not \
+     count as writes. <i>Cut off</i> and <i>majority</i> refer to clients, regardless of which \
+     nodes they contacted: cut-off clients cannot reach a majority of the nodes, and the others \
+     can. Both are measured only during partitions that left a majority on one \
+     side.</li><li><b>Linearizability violations</b>: what the two checkers found in the \
+     system&#39;s register run: up to 20 findings per checker, plus one line for any others. \
+     Systems that do not guarantee linearizability have no such run.</li></ul>\n";
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -54,30 +54,28 @@ pub(super) const METRICS: [Metric; 15] = [
     lower_is_better("A hung provider stays listed", "s", |_, measures| {
         quantile_secs(&measures.callers.hung_ms, 0.5)
     }),
-    lower_is_better("Living providers are missing from a list", "s per consumer", |_, measures| {
+    lower_is_better("Live providers are missing from a list", "s per consumer", |_, measures| {
         Some(measures.missing_provider_seconds)
     }),
-    lower_is_better(
-        "The longest time for which a living provider is missing",
-        "s",
-        |_, measures| Some(quantile_secs(&measures.callers.missing_ms, 1.0).unwrap_or(0.0)),
-    ),
+    lower_is_better("The longest time that a live provider is missing", "s", |_, measures| {
+        Some(quantile_secs(&measures.callers.missing_ms, 1.0).unwrap_or(0.0))
+    }),
     lower_is_better("Two consumers have different lists", "% of the time", |_, measures| {
         Some(measures.callers.different_percent)
     }),
     lower_is_better("Two consumers disagree for", "s (p99)", |_, measures| {
         Some(quantile_secs(&measures.callers.different_ms, 0.99).unwrap_or(0.0))
     }),
-    lower_is_better("Calls fail at first because the list is wrong", "%", |_, measures| {
+    lower_is_better("First attempts fail because the list is wrong", "%", |_, measures| {
         percent(
             measures.callers.calls_to_dead + measures.callers.calls_without_living,
             measures.calls,
         )
     }),
-    lower_is_better("Calls fail although two others are tried", "%", |_, measures| {
+    lower_is_better("Calls fail after two retries", "%", |_, measures| {
         percent(measures.failed_all, measures.calls)
     }),
-    lower_is_better("Confirmed registrations are lost", "in a run", |_, measures| {
+    lower_is_better("Acknowledged registrations are lost", "per run", |_, measures| {
         Some(measures.lost.len() as f64)
     }),
     higher_is_better("Clients that are cut off from the majority can write", |run, measures| {
@@ -91,13 +89,13 @@ pub(super) const METRICS: [Metric; 15] = [
         "Clients that are cut off from the majority can subscribe",
         |run, measures| cut_off_availability(split_by_side(run, &measures.site_subscribes)),
     ),
-    higher_is_better("Clients with the majority can write", |run, measures| {
+    higher_is_better("Clients on the majority side can write", |run, measures| {
         majority_availability(split_by_side(run, &measures.site_writes))
     }),
-    higher_is_better("Clients with the majority can read lists", |run, measures| {
+    higher_is_better("Clients on the majority side can read lists", |run, measures| {
         majority_availability(split_by_side(run, &measures.site_lists))
     }),
-    higher_is_better("Clients with the majority can subscribe", |run, measures| {
+    higher_is_better("Clients on the majority side can subscribe", |run, measures| {
         majority_availability(split_by_side(run, &measures.site_subscribes))
     }),
 ];
@@ -165,9 +163,9 @@ impl<'a> Spreads<'a> {
             let runs = self.runs;
             let count = self.inconclusive.len();
             let predicate =
-                if count == 1 { "proves nothing and is" } else { "prove nothing and are" };
+                if count == 1 { "is inconclusive and is" } else { "are inconclusive and are" };
             let which = join_list(&self.inconclusive);
-            sentences.push(format!("{count} of {runs} runs {predicate} left out: {which}."));
+            sentences.push(format!("{count} of {runs} runs {predicate} excluded: {which}."));
         }
         sentences.extend(failed.iter().map(|reason| format!("A run failed: {reason}.")));
         sentences
@@ -272,8 +270,11 @@ impl<'a> Spreads<'a> {
         }
 
         for (prefix, metrics) in [
-            ("No system differs from another by more than the spread of the seeds in this", equal),
-            ("There are too few runs to compare this", undecided),
+            (
+                "The systems differ by no more than the variation between seeds on these metrics",
+                equal,
+            ),
+            ("There are too few runs to compare these metrics", undecided),
         ] {
             if !metrics.is_empty() {
                 sentences.push(format!("{prefix}: {}.", join_list(&metrics)));
@@ -311,11 +312,13 @@ impl<'a> Spreads<'a> {
                 .collect();
             if won.is_empty() {
                 sentences.push(format!(
-                    "In nothing was every {kind} registry better than every {other} registry."
+                    "There was no metric on which every {kind} registry was better than \
+                         every {other} registry."
                 ));
             } else {
                 sentences.push(format!(
-                    "Every {kind} registry was better than every {other} registry in this: {}.",
+                    "Every {kind} registry was better than every {other} registry on these \
+                         metrics: {}.",
                     join_list(&won)
                 ));
             }

@@ -60,9 +60,9 @@ fn build_rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
         rows.push(Row { name, values: values.collect(), more_is_worse, digits });
     };
 
-    row("calls of consumers", false, 0, &|measures| Some(measures.calls as f64));
-    row("failed at first", true, 0, &|measures| Some(measures.failed_first as f64));
-    row("failed for good", true, 0, &|measures| Some(measures.failed_all as f64));
+    row("consumer calls", false, 0, &|measures| Some(measures.calls as f64));
+    row("failed first attempts", true, 0, &|measures| Some(measures.failed_first as f64));
+    row("failed after retries", true, 0, &|measures| Some(measures.failed_all as f64));
     row("lost registrations", true, 0, &|measures| Some(measures.lost.len() as f64));
     row("ghosts at the end", true, 0, &|measures| Some(measures.ghosts_at_end.len() as f64));
     row("ghosts, provider-seconds", true, 1, &|measures| Some(measures.ghost_provider_seconds));
@@ -71,17 +71,19 @@ fn build_rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
         (measures.reads > 0)
             .then(|| measures.staleness_ms.values.len() as f64 * 100.0 / measures.reads as f64)
     });
-    row("how stale, p99 ms", true, 0, &|measures| measures.staleness_ms.quantile(0.99));
+    row("staleness, p99 ms", true, 0, &|measures| measures.staleness_ms.quantile(0.99));
     row("writes answered, %", false, 1, &|measures| availability_percent(&measures.writes));
     row("lists answered, %", false, 1, &|measures| availability_percent(&measures.lists));
-    row("subscriptions begun, %", false, 1, &|measures| availability_percent(&measures.subscribes));
+    row("subscriptions started, %", false, 1, &|measures| {
+        availability_percent(&measures.subscribes)
+    });
     row("converged after the last fault, ms", true, 0, &|measures| {
         Some(measures.converged_ms.unwrap_or(NEVER))
     });
     row("notification, p50 ms", true, 0, &|measures| measures.notification_ms.quantile(0.5));
     row("notification, p99 ms", true, 0, &|measures| measures.notification_ms.quantile(0.99));
     row("never notified", true, 0, &|measures| Some(measures.never_notified as f64));
-    row("detection of a crash, p50 ms", true, 0, &|measures| measures.detection_ms.quantile(0.5));
+    row("crash detection, p50 ms", true, 0, &|measures| measures.detection_ms.quantile(0.5));
 
     type Pick = fn(&Measures) -> &Availability;
     let kinds: [(&'static str, &'static str, Pick); 3] = [
@@ -120,7 +122,7 @@ pub(super) fn table(results: &[&RunResult], all: &[RunResult]) -> String {
     for result in results {
         let remark = match (result.lacks_activity(), result.is_inconclusive()) {
             (true, _) => " (too little happened)",
-            (false, true) => " (faults not seen)",
+            (false, true) => " (no fault effect observed)",
             (false, false) => "",
         };
         let _ = write!(out, "<th>{}{remark}</th>", escape(&result.target));

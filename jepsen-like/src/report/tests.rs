@@ -56,11 +56,11 @@ fn the_page_stands_alone_and_has_every_part() {
     let page = html(&[result("roost", 20, &[]), result("ap-described", 60, &["p<1>"])]);
 
     for part in [
-        "What it shows",
+        "Summary",
         "Side by side",
         "Over time",
-        "How long things took",
-        "What the checkers say",
+        "Latencies",
+        "Checker verdicts",
         "partition n1 | rest",
         "n1 writes",
         "p&lt;1&gt;",
@@ -84,7 +84,7 @@ fn the_conclusion_follows_from_the_numbers() {
     assert!(reversed.contains("least with ap-careful and most with roost"));
 
     let equal = html(&[result("roost", 50, &[]), result("ap-careful", 52, &[])]);
-    assert!(equal.contains("about the same with all"));
+    assert!(equal.contains("about the same for all"));
 }
 
 #[test]
@@ -103,8 +103,10 @@ fn a_run_with_ineffective_faults_is_reported_as_inconclusive() {
         .verdicts
         .insert(FAULTS_EFFECTIVE.into(), Verdict::Unknown("`ring` at 3000 ms".into()));
     let page = html(&[result("roost", 20, &[]), ineffective, result("ap-described", 60, &[])]);
-    assert!(page.contains("In the runs of ap-careful a fault was not seen to act"), "{page}");
-    assert!(page.contains("least with roost") && page.contains("ap-careful (faults not seen)"));
+    assert!(page.contains("In the runs of ap-careful, a fault had no observable effect"), "{page}");
+    assert!(
+        page.contains("least with roost") && page.contains("ap-careful (no fault effect observed)")
+    );
 
     let mut register = result("roost", 0, &[]);
     register.workload = Workload::Register;
@@ -124,10 +126,10 @@ fn other_verdicts_of_a_registry_run_are_reported() {
     let mut run = result("roost", 20, &[]);
     run.verdicts.insert("nodes agree".into(), Verdict::Unknown("in time".into()));
     let page = html(std::slice::from_ref(&run));
-    assert!(page.contains("Of roost this could not be judged: nodes agree."), "{page}");
+    assert!(page.contains("These checks were inconclusive for roost: nodes agree."), "{page}");
 
     run.verdicts.insert("nodes agree".into(), Verdict::from_violations(vec!["they differ".into()]));
-    assert!(html(&[run]).contains("roost BROKE this in the registry run: nodes agree."));
+    assert!(html(&[run]).contains("roost FAILED these checks in the registry run: nodes agree."));
 }
 
 #[test]
@@ -138,8 +140,7 @@ fn an_inconclusive_run_is_not_ranked() {
     let page = html(&[result("roost", 20, &[]), inactive, result("ap-described", 60, &[])]);
     assert!(page.contains("least with roost and most with ap-described"), "{page}");
     assert!(page.contains("<th>ap-careful (too little happened)</th>"));
-    let row =
-        "<td>failed at first</td><td class=\"best\">20</td><td>0</td><td class=\"worst\">60</td>";
+    let row = "<td>failed first attempts</td><td class=\"best\">20</td><td>0</td><td class=\"worst\">60</td>";
     assert!(page.contains(row), "{page}");
 }
 
@@ -149,7 +150,7 @@ fn a_system_that_never_converged_ranks_worst() {
     soon.measures.as_mut().unwrap().converged_ms = Some(1_500.0);
     let page = html(&[soon, result("ap-described", 0, &[])]);
     assert!(page.contains("<td class=\"best\">1500</td><td class=\"worst\">never</td>"), "{page}");
-    assert!(page.contains("roost after 1.5 s and ap-described never within the run"), "{page}");
+    assert!(page.contains("roost after 1.5 s and ap-described not before the run ended"), "{page}");
 }
 
 #[test]
@@ -164,7 +165,7 @@ fn staleness_notification_and_the_two_sides_of_a_partition_are_in_the_conclusion
 
     let page = html(&[run]);
     for expected in [
-        "roost 0 % of writes and 80 % of lists against 90 % and 90 %",
+        "roost 0 % of writes and 80 % of lists versus 90 % and 90 %",
         "roost 20.0 %, up to 0.9 s (p99)",
         "roost after 20 ms (p50) and 1500 ms (p99)",
         "cut off: writes",
@@ -183,7 +184,7 @@ fn a_violated_guarantee_is_reported() {
         .verdicts
         .insert("witness".into(), Verdict::from_violations(vec!["op 4 saw op 3 < op 2".into()]));
     let page = html(&[broken]);
-    assert!(page.contains("roost BROKE 1 of its stronger promises"), "{page}");
+    assert!(page.contains("roost VIOLATED 1 of its stronger guarantees"), "{page}");
     assert!(page.contains("broken: op 4 saw op 3 &lt; op 2"));
 }
 
@@ -199,13 +200,13 @@ fn a_violation_of_an_unguaranteed_property_is_shown_but_does_not_fail_the_run() 
     broken.unpromised.insert(WITNESS.into());
 
     let page = html(&[registry, broken.clone()]);
-    assert!(!page.contains("BROKE"), "{page}");
-    assert!(page.contains("zookeeper does not promise") && page.contains("(not promised)"));
+    assert!(!page.contains("VIOLATED") && !page.contains("FAILED"), "{page}");
+    assert!(page.contains("zookeeper does not guarantee") && page.contains("(not guaranteed)"));
     assert!(page.contains("<tr><td>linearizability violations</td><td>2</td></tr>"), "{page}");
     assert!(broken.is_success());
 
     broken.unpromised.clear();
-    assert!(!broken.is_success() && html(&[broken]).contains("zookeeper BROKE 1"));
+    assert!(!broken.is_success() && html(&[broken]).contains("zookeeper VIOLATED 1"));
 }
 
 #[test]
@@ -213,5 +214,5 @@ fn timings_from_an_overloaded_machine_get_a_warning() {
     let mut late = result("roost", 20, &[]);
     assert!(!html(std::slice::from_ref(&late)).contains("too busy"));
     late.timer_lag_ms = Distribution::new(vec![1.0, 180.0]);
-    assert!(html(&[late]).contains("too busy for times"));
+    assert!(html(&[late]).contains("too busy to compare timings"));
 }

@@ -144,7 +144,8 @@ fn draw_failed_calls(figure: &mut Figure, measures: &Measures) {
         for (count, fill) in [(first, "#f0b7a6"), (failed_all, "#b3261e")] {
             let top = y(f64::from(*count));
             let title = format!(
-                "{second} s: {total} calls, {first} failed at first, {failed_all} for good"
+                "{second} s: {total} calls, {first} failed first attempts, {failed_all} \
+                     failed after retries"
             );
             if *count > 0 {
                 figure.rect((from, top), (width, y(0.0) - top), fill, &title);
@@ -217,7 +218,8 @@ pub(super) fn distributions(results: &[&RunResult]) -> String {
 
         let _ = write!(
             out,
-            "<h3>{name}</h3>\n<p class=\"quiet\">Line: all of them; dots: p50, p90, p99.</p>\n"
+            "<h3>{name}</h3>\n<p class=\"quiet\">The line shows all samples. The dots mark \
+                 p50, p90 and p99.</p>\n"
         );
         out += &figure.finish(name);
     }

@@ -39,7 +39,8 @@ pub(super) fn conclusions(results: &[RunResult]) -> Vec<String> {
     let ineffective: Vec<String> = ineffective.collect();
     if !ineffective.is_empty() {
         sentences.push(format!(
-            "In the runs of {} a fault was not seen to act, so nothing is concluded about them.",
+            "In the runs of {}, a fault had no observable effect, so no conclusions are \
+                 drawn from them.",
             english_list(&as_strs(&ineffective))
         ));
     }
@@ -69,8 +70,9 @@ pub(super) fn overload_warning(results: &[RunResult], lag_ms_max: f64) -> Option
     let worst = results.iter().map(lag).fold(0.0, f64::max);
     (worst > lag_ms_max).then(|| {
         format!(
-            "The machine was too busy for times and failed calls to be compared: timers of the clients were up to \
-             {worst:.0} ms late (p99). Verdicts and lost registrations hold all the same."
+            "The machine was too busy to compare timings and failed calls: client timers \
+                 fired up to {worst:.0} ms late (p99). The verdicts and the counts of lost \
+                 registrations are still valid."
         )
     })
 }
@@ -123,11 +125,11 @@ fn describe_failed_calls(compared: &[(&RunResult, &Measures)]) -> Option<String>
     let rates = english_list(&rates.iter().map(String::as_str).collect::<Vec<_>>());
 
     let lead = if rate(most) - rate(least) <= EQUAL_TOLERANCE * rate(most) {
-        "What users feel was about the same with all of them".to_owned()
+        "The impact on users was about the same for all systems".to_owned()
     } else {
-        format!("Users felt it least with {} and most with {}", best.target, worst.target)
+        format!("Users were affected least with {} and most with {}", best.target, worst.target)
     };
-    Some(format!("{lead}: of the consumers' calls the first attempt failed for {rates}."))
+    Some(format!("{lead}. The share of calls that failed on the first attempt was: {rates}."))
 }
 
 fn describe_lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
@@ -138,8 +140,8 @@ fn describe_lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
     for (result, measures) in &lost {
         let ids: Vec<&str> = measures.lost.iter().map(String::as_str).collect();
         sentences.push(format!(
-            "{} lost registrations that it had acknowledged: at the end {} of providers that worked and renewed were \
-             missing from some consumer's list ({}).",
+            "{} lost acknowledged registrations: at the end, {} of the providers that were \
+                 healthy and sending heartbeats were missing from a consumer's list ({}).",
             result.target,
             measures.lost.len(),
             english_list(&ids)
@@ -180,11 +182,12 @@ fn describe_other_verdicts(result: &RunResult) -> Option<String> {
     match (&broken[..], &unknown[..]) {
         ([], []) => None,
         ([], unknown) => {
-            Some(format!("Of {target} this could not be judged: {}.", english_list(unknown)))
+            Some(format!("These checks were inconclusive for {target}: {}.", english_list(unknown)))
         }
-        (broken, _) => {
-            Some(format!("{target} BROKE this in the registry run: {}.", english_list(broken)))
-        }
+        (broken, _) => Some(format!(
+            "{target} FAILED these checks in the registry run: {}.",
+            english_list(broken)
+        )),
     }
 }
 
@@ -209,7 +212,10 @@ fn describe_availability(compared: &[(&RunResult, &Measures)]) -> Option<String>
 
     let best = shares.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
     let phrases = english_list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
-    Some(format!("Answered under these faults: {phrases}. {} took the most writes.", best.0))
+    Some(format!(
+        "Requests served under these faults: {phrases}. {} accepted the most writes.",
+        best.0
+    ))
 }
 
 fn describe_wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> {
@@ -230,7 +236,7 @@ fn describe_wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> 
 
     let phrases = english_list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
     Some(format!(
-        "Lists were wrong, per consumer: {phrases}. They were nearest to the truth with {}.",
+        "List errors per consumer: {phrases}. The lists were most accurate with {}.",
         best.target
     ))
 }
@@ -253,7 +259,7 @@ fn describe_partition_sides(compared: &[(&RunResult, &Measures)]) -> Option<Stri
         let (writes_cut_off, writes_majority) = split_by_side(result, &measures.site_writes);
         let (lists_cut_off, lists_majority) = split_by_side(result, &measures.site_lists);
         Some(format!(
-            "{} {} of writes and {} of lists against {} and {}",
+            "{} {} of writes and {} of lists versus {} and {}",
             result.target,
             share(&writes_cut_off)?,
             share(&lists_cut_off)?,
@@ -264,8 +270,8 @@ fn describe_partition_sides(compared: &[(&RunResult, &Measures)]) -> Option<Stri
 
     let phrases = phrases?;
     Some(format!(
-        "While a partition had left a majority, clients that were cut off from it were answered, against those on its \
-         side: {phrases}."
+        "Requests served during partitions, for clients cut off from the majority versus \
+             clients on the majority side: {phrases}."
     ))
 }
 
@@ -281,10 +287,7 @@ fn describe_stale_reads(compared: &[(&RunResult, &Measures)]) -> Option<String> 
         })
     });
 
-    Some(format!(
-        "Lists that were out of date when they were given out, and by how much: {}.",
-        phrases?
-    ))
+    Some(format!("Share and age of stale lists: {}.", phrases?))
 }
 
 fn describe_convergence(compared: &[(&RunResult, &Measures)]) -> Option<String> {
@@ -292,10 +295,10 @@ fn describe_convergence(compared: &[(&RunResult, &Measures)]) -> Option<String> 
         let target = &result.target;
         Some(match measures.converged_ms {
             Some(ms) => format!("{target} after {:.1} s", ms / 1e3),
-            None => format!("{target} never within the run"),
+            None => format!("{target} not before the run ended"),
         })
     });
-    Some(format!("After the last fault every node listed the truth: {}.", phrases?))
+    Some(format!("After the last fault, all nodes converged on the correct list: {}.", phrases?))
 }
 
 fn describe_notification(compared: &[(&RunResult, &Measures)]) -> Option<String> {
@@ -304,13 +307,13 @@ fn describe_notification(compared: &[(&RunResult, &Measures)]) -> Option<String>
         let p99 = measures.notification_ms.quantile(0.99)?;
         let never = match measures.never_notified {
             0 => String::new(),
-            count => format!(", and {count} times never"),
+            count => format!(", with {count} never delivered"),
         };
         Some(format!("{} after {p50:.0} ms (p50) and {p99:.0} ms (p99){never}", result.target))
     });
 
     Some(format!(
-        "A consumer held a new provider, after its registration was acknowledged: {}.",
+        "Time from an acknowledged registration until a consumer saw the provider: {}.",
         phrases?
     ))
 }
@@ -319,14 +322,14 @@ fn describe_notification(compared: &[(&RunResult, &Measures)]) -> Option<String>
 fn guarantee(workload: Workload) -> &'static str {
     match workload {
         Workload::Registry => "its list",
-        Workload::Register => "that reads and writes of znodes are one linearizable history",
-        Workload::Multi => "that transactions are seen whole",
-        Workload::Monotonic => "that no client's view goes back",
+        Workload::Register => "that znode reads and writes are linearizable",
+        Workload::Multi => "that transactions are atomic",
+        Workload::Monotonic => "that reads are monotonic",
         Workload::Set => "that sequential names are unique and none is lost",
-        Workload::Lock => "that nobody gets a lock while its holder may believe in it",
-        Workload::Session => "that sessions end neither early nor late",
-        Workload::Watch => "that subscribers are told everything, once, in order",
-        Workload::Mixed => "that registry features weaken no lock, lease or watch",
+        Workload::Lock => "that a lock is never granted while another holder may rely on it",
+        Workload::Session => "that sessions expire neither early nor late",
+        Workload::Watch => "that subscribers receive every change exactly once and in order",
+        Workload::Mixed => "that registry features do not weaken locks, leases or watches",
     }
 }
 
@@ -353,23 +356,26 @@ fn describe_verdicts(result: &RunResult) -> String {
     let workload = result.workload.name();
     match (broken, undecided) {
         (0, 0) if unpromised > 0 => format!(
-            "{target} does not promise {promise}, and under the workload {workload} that was seen: {unpromised} of its \
-             checkers found what is no such thing. What it does promise was kept."
+            "{target} does not guarantee {promise}, and {unpromised} of the checkers found \
+                 violations under the {workload} workload. The guarantees that it does make \
+                 held."
         ),
         (0, 0) if !result.unpromised.is_empty() && result.workload == Workload::Register => {
             format!(
-                "{target} does not promise {promise}; in this run it was so all the same ({answered} answered, {unknown} of \
-             unknown outcome)."
+                "{target} does not guarantee {promise}, but no violation was found in this \
+                     run ({answered} answered, {unknown} with an unknown outcome)."
             )
         }
         (0, 0) => format!(
-            "{target} promised {promise}, and kept it ({answered} answered, {unknown} of unknown outcome)."
+            "{target} guarantees {promise}, and the guarantee held ({answered} answered, \
+                 {unknown} with an unknown outcome)."
         ),
         (0, undecided) => format!(
-            "Of what {target} promises {undecided} could not be judged under the workload {workload}."
+            "For {target}, {undecided} of the checks were inconclusive under the {workload} \
+                 workload."
         ),
         (broken, _) => format!(
-            "{target} BROKE {broken} of its stronger promises under the workload {workload}."
+            "{target} VIOLATED {broken} of its stronger guarantees under the {workload} workload."
         ),
     }
 }

@@ -90,7 +90,7 @@ impl FromStr for Family {
         let named = Family::ALL.into_iter().find(|family| family.name() == word);
         named.ok_or_else(|| {
             let names = Family::ALL.map(Family::name).join(", ");
-            format!("{word:?} is no family of faults: expected some of {names}")
+            format!("unknown fault family {word:?}: expected one or more of {names}")
         })
     }
 }

@@ -150,7 +150,9 @@ impl FromStr for NodeRef {
             ("follower", _) => Ok(NodeRef::Follower),
             ("last", _) => Ok(NodeRef::Last),
             (_, Some(Ok(node @ 1..=9))) => Ok(NodeRef::Number(node)),
-            _ => Err(format!("{word:?} is no node: expected n1 to n9, leader, follower or last")),
+            _ => {
+                Err(format!("{word:?} is not a node: expected n1 to n9, leader, follower or last"))
+            }
         }
     }
 }
@@ -165,7 +167,7 @@ impl FromStr for Party {
             None => format!("n{rest}").parse(),
         };
         who.map(Party::Clients).map_err(|_| {
-            format!("{word:?} are no clients: expected c1 to c9, c-leader or c-follower")
+            format!("{word:?} is not a client group: expected c1 to c9, c-leader or c-follower")
         })
     }
 }
@@ -173,7 +175,7 @@ impl FromStr for Party {
 /// Parses a non-empty list of nodes or parties.
 fn parse_list<T: FromStr<Err = String>>(words: &[&str]) -> Result<Vec<T>, String> {
     match words {
-        [] => Err("it names nobody".into()),
+        [] => Err("no nodes or clients are specified".into()),
         words => words.iter().map(|word| word.parse()).collect(),
     }
 }
@@ -201,7 +203,9 @@ impl FromStr for Fault {
                 let rests = groups.iter().filter(|group| **group == Group::Rest).count();
                 if groups.len() < 2 || rests > 1 {
                     return Err(
-                        "a partition has two or more groups, at most one of them rest".into()
+                        "a partition needs two or more groups, and at most one of them may \
+                             be `rest`"
+                            .into(),
                     );
                 }
                 Ok(Fault::Partition(groups))
@@ -223,7 +227,7 @@ impl FromStr for Fault {
                 let number = amount.strip_suffix("kB/s").and_then(|number| number.parse().ok());
                 let kb_per_second = number
                     .filter(|number| *number > 0)
-                    .ok_or_else(|| format!("{amount:?} is no bandwidth: expected 64kB/s"))?;
+                    .ok_or_else(|| format!("{amount:?} is not a bandwidth: expected 64kB/s"))?;
                 Ok(Fault::Slow { parties: parse_list(parties)?, kb_per_second })
             }
             ["duplicate", nodes @ .., percent] => {
@@ -247,11 +251,11 @@ impl FromStr for Fault {
 fn parse_percent(word: &str) -> Result<u8, String> {
     let number = word.strip_suffix('%').and_then(|number| number.parse().ok());
     let percent = number.filter(|percent| *percent <= 100);
-    percent.ok_or_else(|| format!("{word:?} is not a share: expected 20%"))
+    percent.ok_or_else(|| format!("{word:?} is not a percentage: expected 20%"))
 }
 
 fn unknown_fault(text: &str) -> String {
-    format!("{text:?} is no fault")
+    format!("{text:?} is not a fault")
 }
 
 /// Parses a fault whose only argument is a node. An unknown fault name takes precedence over an
@@ -280,11 +284,11 @@ fn parse_node_fault_with_amount(
     text: &str,
 ) -> Result<Fault, String> {
     let number = || amount.parse::<u32>().ok().filter(|number| *number > 0);
-    let invalid = || format!("{amount:?}: expected a number from 1 on");
+    let invalid = || format!("{amount:?}: expected a number of at least 1");
 
     match word {
         "clock" => {
-            let invalid = || format!("{amount:?} is no jump: expected +10s or -10s");
+            let invalid = || format!("{amount:?} is not a clock jump: expected +10s or -10s");
             let sign = if amount.starts_with('-') { -1 } else { 1 };
             let ms = parse_ms(amount.strip_prefix(['+', '-']).ok_or_else(invalid)?)?;
             Ok(Fault::Clock { node: node?, ms: sign * i64::try_from(ms).map_err(|_| invalid())? })
@@ -292,7 +296,7 @@ fn parse_node_fault_with_amount(
         "rate" => {
             let percent = amount.strip_suffix('%').and_then(|number| number.parse().ok());
             let percent = percent.filter(|percent| (10..=1_000).contains(percent));
-            let invalid = || format!("{amount:?} is no rate: expected 10% to 1000%");
+            let invalid = || format!("{amount:?} is not a clock rate: expected 10% to 1000%");
             Ok(Fault::Rate { node: node?, percent: percent.ok_or_else(invalid)? })
         }
         "fsync-slow" => Ok(Fault::FsyncSlow { node: node?, ms: parse_ms(amount)? }),
@@ -324,7 +328,7 @@ impl FromStr for Schedule {
             }
         }
 
-        let mut schedule = schedule.ok_or("it is empty: expected `schedule seed …`")?;
+        let mut schedule = schedule.ok_or("the schedule is empty: expected `schedule seed …`")?;
         schedule.steps.sort_by_key(|step| step.at_ms);
         Ok(schedule)
     }
@@ -345,7 +349,7 @@ fn parse_header(line: &str) -> Result<Schedule, String> {
         _ => return Err("after the duration: expected nothing, or `from` and families".into()),
     };
 
-    let seed = seed.parse().map_err(|_| format!("{seed:?} is no seed"))?;
+    let seed = seed.parse().map_err(|_| format!("{seed:?} is not a seed"))?;
     let nodes = nodes.parse().ok().filter(|nodes| (1..=9).contains(nodes));
     let nodes = nodes.ok_or("nodes: expected 1 to 9")?;
     Ok(Schedule { seed, nodes, duration_ms: parse_ms(duration)?, families, steps: Vec::new() })

@@ -43,7 +43,7 @@ impl System for ApRegistry {
     }
 
     fn settings(&self) -> String {
-        "A registry of this suite, as articles describe such a design.".into()
+        "Built into this suite, following published descriptions of this design.".into()
     }
 
     fn needs_majority(&self) -> bool {

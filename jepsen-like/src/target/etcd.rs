@@ -25,7 +25,7 @@ impl Etcd {
         let mut version = Command::new(PROGRAM);
         version.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
         let is_installed = version.status().is_ok_and(|status| status.success());
-        (!is_installed).then(|| "etcd is not there: scripts/install-etcd.sh installs it".to_owned())
+        (!is_installed).then(|| "etcd is not installed: run scripts/install-etcd.sh".to_owned())
     }
 }
 
@@ -51,7 +51,9 @@ impl System for Etcd {
     }
 
     fn settings(&self) -> String {
-        "Defaults. Its clocks do not jump, because the program asks the kernel for the time.".into()
+        "Default settings. Clock jumps do not affect it, because the binary reads the time \
+             directly from the kernel."
+            .into()
     }
 
     fn heeds_clocks(&self) -> bool {
@@ -95,7 +97,7 @@ impl System for Etcd {
                         .await
                         .is_some_and(|status| int(&status["leader"]) != 0)
                 };
-                eventually(&format!("server {} serves", place.node), serves).await?;
+                eventually(&format!("server {} is serving", place.node), serves).await?;
             }
             Ok(())
         }

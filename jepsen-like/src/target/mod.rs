@@ -491,7 +491,7 @@ async fn eventually<F: Future<Output = bool>>(
     while !probe().await {
         if clock.now_ms() > STARTUP_MS_MAX {
             let seconds = STARTUP_MS_MAX / 1_000;
-            return Err(format!("this did not happen within {seconds} s: {what}"));
+            return Err(format!("timed out after {seconds} s waiting until {what}"));
         }
         sleep(POLL_INTERVAL).await;
     }

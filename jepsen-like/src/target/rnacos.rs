@@ -43,8 +43,11 @@ impl Rnacos {
         };
 
         let program = found.ok_or_else(|| match program {
-            Some(program) => format!("{} is not there", program.display()),
-            None => "the program rnacos, of the crate of that name, is not on the PATH: install it, or use --rnacos".into(),
+            Some(program) => format!("{} does not exist", program.display()),
+            None => {
+                "the rnacos binary is not on the PATH: install the rnacos crate, or use --rnacos"
+                    .into()
+            }
         })?;
         Ok(Rnacos { program, registered: SessionInstances::default() })
     }
@@ -109,7 +112,8 @@ impl System for Rnacos {
     }
 
     fn settings(&self) -> String {
-        "Defaults, and the log level that its manual recommends for clusters. Clients use gRPC, like Nacos clients since version 2."
+        "Default settings, with the log level that its manual recommends for clusters. \
+             Clients use gRPC, as Nacos clients have since version 2."
             .into()
     }
 
@@ -159,7 +163,7 @@ impl System for Rnacos {
         async move {
             for place in places {
                 let serves = || async move { call_admin(place, "metrics", None).await.is_some() };
-                eventually(&format!("node {} serves", place.node), serves).await?;
+                eventually(&format!("node {} is serving", place.node), serves).await?;
             }
 
             let is_joined = || async move { join_all(places).await == Some(true) };
@@ -186,7 +190,7 @@ mod tests {
     #[test]
     fn the_error_for_a_missing_binary_has_its_path() {
         let error = Rnacos::find(Some(Path::new("/nowhere/rnacos"))).unwrap_err();
-        assert_eq!(error, "/nowhere/rnacos is not there");
+        assert_eq!(error, "/nowhere/rnacos does not exist");
     }
 
     #[test]

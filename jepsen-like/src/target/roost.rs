@@ -146,7 +146,7 @@ impl System for Roost {
                     let client = client.clone();
                     async move { client.digest().await.is_ok() }
                 };
-                eventually(&format!("node {} answers", place.node), probe).await?;
+                eventually(&format!("node {} responds", place.node), probe).await?;
             }
 
             let members: Vec<Member> = places.iter().map(Placement::member).collect();
@@ -162,7 +162,7 @@ let members = members.clone();
                         || first.cluster().await.is_ok_and(|cluster| !cluster.members.is_empty())
                 }
             };
-            eventually("the cluster begins", init).await?;
+            eventually("the cluster is initialized", init).await?;
             for place in places {
                 wait_until_ready(place).await?;
             }
@@ -175,10 +175,10 @@ let members = members.clone();
             });
             let set_policy = || {
                 let first = first.clone();
-let policy = policy.clone();
+                let policy = policy.clone();
                 async move { first.set_policy("disconnect", "suite", &policy).await.is_ok() }
             };
-            eventually("crashed providers are removed soon", set_policy).await
+            eventually("the disconnect policy is set", set_policy).await
         }
         .boxed()
     }

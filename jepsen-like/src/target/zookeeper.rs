@@ -40,7 +40,7 @@ impl ZooKeeper {
     /// Returns a message if Java or ZooKeeper is not installed.
     pub fn missing() -> Option<String> {
         let missing = [JAVA, JAR].into_iter().find(|file| !Path::new(file).exists())?;
-        Some(format!("{missing} is not there: scripts/install-zookeeper.sh installs it"))
+        Some(format!("{missing} does not exist: run scripts/install-zookeeper.sh"))
     }
 }
 
@@ -78,8 +78,9 @@ impl System for ZooKeeper {
 
     fn settings(&self) -> String {
         format!(
-            "A tick of {} ms, because sessions take at least two; servers give each other up after {SYNC_LIMIT}. Its clocks do not jump, \
-             because what makes them jump slows Java down several times.",
+            "The tick is {} ms, because the minimum session timeout is two ticks. Servers \
+                 time each other out after {SYNC_LIMIT} ticks. Clock jumps are not injected, \
+                 because libfaketime makes Java several times slower.",
             self.tick_ms
         )
     }
@@ -139,7 +140,7 @@ impl System for ZooKeeper {
         async move {
             for place in places {
                 let serves = || async move { srvr(place).await.is_some() };
-                eventually(&format!("server {} serves", place.node), serves).await?;
+                eventually(&format!("server {} is serving", place.node), serves).await?;
             }
             Ok(())
         }

@@ -209,7 +209,7 @@ impl Clients {
     where
         F: Future<Output = Reply<T>>,
     {
-        let mut last_err = RequestError::Failed("nobody was asked".into());
+        let mut last_err = RequestError::Failed("no request was sent".into());
         for _ in 0..ATTEMPTS {
             match request(self.client()).await {
                 Ok(response) => return Ok(response),
@@ -224,7 +224,7 @@ impl Clients {
 
 /// Formats the error for a workload whose setup failed.
 fn setup_error(err: RequestError) -> String {
-    format!("setting up: {err}")
+    format!("setup failed: {err}")
 }
 
 /// Waits for all client tasks of a workload. Fails if any of them fails.

@@ -36,7 +36,7 @@ pub(super) async fn run(world: World, log: Log, plan: Plan) -> Result<(), String
     world.clock.sleep_until_ms(plan.from_ms).await;
 
     let listener = TcpListener::bind(("127.0.0.1", 0)).await;
-    let listener = listener.map_err(|err| format!("a provider has no port: {err}"))?;
+    let listener = listener.map_err(|err| format!("cannot open a port for a provider: {err}"))?;
     let port = listener.local_addr().map_err(|err| err.to_string())?.port();
     let (mode, mode_rx) = watch::channel(Mode::Serving);
     let server = tokio::spawn(serve(listener, plan.id.clone(), mode_rx));

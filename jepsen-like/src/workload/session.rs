@@ -122,7 +122,7 @@ impl Owner {
             tokio::spawn(poll_znode(log.clone(), self.world.clients(site)?, path.to_owned()));
         self.keep_alive(&mut clients, &session, &log).await;
         drop(clients);
-        reader.await.map_err(|err| format!("an onlooker failed: {err}"))?;
+        reader.await.map_err(|err| format!("an observer failed: {err}"))?;
 
         let events = log.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let timeout_us = session.timeout_ms * 1_000;

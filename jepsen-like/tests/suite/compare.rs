@@ -134,11 +134,11 @@ fn invalid_arguments_fail_with_a_one_line_error() {
     let schedule = format!("--schedule={}", file.display());
 
     for (arguments, expected) in [
-        (vec!["run", "--target=zebra"], "\"zebra\" is no target"),
+        (vec!["run", "--target=zebra"], "unknown target \"zebra\""),
         (vec!["run", "--target=ap-careful", schedule.as_str()], "line 2: \"explode n1\""),
         (vec!["run", "--target=ap-careful", "--nodes=0"], "--nodes"),
-        (vec!["run", "--target=roost", "--roost=/nowhere/roost"], "is not there"),
-        (vec!["run", "--target=rnacos", "--rnacos=/nowhere/rnacos"], "is not there"),
+        (vec!["run", "--target=roost", "--roost=/nowhere/roost"], "does not exist"),
+        (vec!["run", "--target=rnacos", "--rnacos=/nowhere/rnacos"], "does not exist"),
     ] {
         let (code, output) = run(dir.path(), &arguments);
         assert_eq!(code, 2, "{output}");

@@ -104,7 +104,8 @@ pub(super) fn parse_error_response(endpoint: &str, status: StatusCode, body: &[u
     match serde_json::from_slice::<Refusal>(body) {
         Ok(refusal) => Error::Refused(Refusal { status: status.as_u16(), ..refusal }),
         Err(_) => Error::BadAnswer(format!(
-            "{endpoint} answered {status} and not in this API's JSON: it may not be the HTTP port of a node"
+            "{endpoint} returned {status} with a body that is not roost's JSON: check that \
+                 this is the HTTP port of a node"
         )),
     }
 }

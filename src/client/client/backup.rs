@@ -46,7 +46,7 @@ impl Backup {
     /// show whether the file is complete.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let chunk = next_chunk(&mut self.body).await.map_err(|reason| {
-            Error::Unreachable(format!("{} broke the backup off: {reason}", self.endpoint))
+            Error::Unreachable(format!("{} aborted the backup: {reason}", self.endpoint))
         })?;
         Ok(chunk.map(Vec::from))
     }

@@ -145,7 +145,7 @@ impl fmt::Debug for Credentials {
     /// Omits the password or token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Credentials::Password { name, .. } => write!(f, "Password of {name:?}"),
+            Credentials::Password { name, .. } => write!(f, "Password for {name:?}"),
             Credentials::Token(_) => f.write_str("Token"),
         }
     }

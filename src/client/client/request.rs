@@ -81,7 +81,7 @@ impl Endpoints {
         }
 
         if urls.is_empty() {
-            return Err(Error::Invalid("no endpoint is given".to_owned()));
+            return Err(Error::Invalid("no endpoints are configured".to_owned()));
         }
         Ok(Arc::new(Endpoints {
             urls,
@@ -311,7 +311,7 @@ impl Client {
         let bytes = self.send_for_bytes(call).await?;
         serde_json::from_slice(&bytes).map_err(|err| {
             Error::BadAnswer(format!(
-                "{} {}: the answer does not parse: {err}",
+                "{} {}: cannot parse the response: {err}",
                 call.method, call.path
             ))
         })
@@ -331,7 +331,7 @@ impl Client {
         // URL normalization would resolve `.` and `..`, so the call would target a different
         // resource.
         if let Some(name) = call.path.split('/').find(|name| [".", ".."].contains(name)) {
-            let reason = format!("\"{name}\" is not a name: write the path without it");
+            let reason = format!("\"{name}\" is not a valid name: remove it from the path");
             return Err(Error::Invalid(reason));
         }
 
@@ -413,7 +413,8 @@ impl Client {
                 Error::Unreachable(format!("cannot connect to {endpoint}: {reason}"))
             }
             Ok(Err(Error::Timeout(reason))) => Error::Timeout(format!(
-                "{endpoint} broke the connection: {reason}; if this happens each time, it is not the HTTP port of a node"
+                "{endpoint} closed the connection unexpectedly: {reason}; if this happens \
+                     every time, check that this is the HTTP port of a node"
             )),
             Ok(Err(invalid)) => invalid,
             Err(_) => {
@@ -421,7 +422,7 @@ impl Client {
                 // little time left.
                 let left = deadline.saturating_duration_since(Instant::now());
                 let ms = self.timeout.saturating_sub(left).as_millis();
-                Error::Timeout(format!("{endpoint} did not answer within {ms} ms"))
+                Error::Timeout(format!("{endpoint} did not respond within {ms} ms"))
             }
         };
 

@@ -35,7 +35,7 @@ impl Client {
         });
         let upload_error = |error: Error| {
             let reason = error.message();
-            Error::Unreachable(format!("{endpoint} did not take the whole backup: {reason}"))
+            Error::Unreachable(format!("{endpoint} did not accept the whole backup: {reason}"))
         };
 
         let sent = self.http.send(request, StreamBody::new(chunks).boxed_unsync()).await;

@@ -117,7 +117,7 @@ impl Servers {
     pub async fn post(&self, body: Value) -> Result<(), Error> {
         match self.call("POST", &[], &[], Some(body)).await? {
             (status, _) if status.is_success() => Ok(()),
-            (status, _) => Err(Error::BadAnswer(format!("it has answered {status}"))),
+            (status, _) => Err(Error::BadAnswer(format!("the server returned {status}"))),
         }
     }
 
@@ -154,9 +154,10 @@ impl Servers {
         let parsed = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
         parsed.ok_or_else(|| {
             let address = self.current_server().address();
-let path = path.join("/");
+            let path = path.join("/");
             Error::BadAnswer(format!(
-                "{address} has answered /{path} with {status} instead of JSON: is this the right port?"
+                "{address} returned {status} instead of JSON for /{path}: check that this is \
+                     the right port"
             ))
         })
     }
@@ -242,7 +243,7 @@ let path = path.join("/");
 
         let address = server.address();
         let body = full_body(body.unwrap_or_default());
-        let timed_out = |_| Error::Timeout(format!("{address} does not answer"));
+        let timed_out = |_| Error::Timeout(format!("{address} is not responding"));
         let unreachable =
             |error: Error| Error::Unreachable(format!("{address}: {}", error.message()));
         let response_timeout = if self.all.len() > 1 { FAILOVER_TIMEOUT } else { RESPONSE_TIMEOUT };

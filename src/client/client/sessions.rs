@@ -23,7 +23,9 @@ pub(crate) struct Renewal {
 fn token_path(token: &str) -> Result<String, Error> {
     match token.split_once('.') {
         Some((session, _)) => Ok(session_path(session)),
-        None => Err(Error::Invalid("a session's token is its id, a dot and a secret".to_owned())),
+        None => Err(Error::Invalid(
+            "invalid session token: expected the session id, a dot and the secret".to_owned(),
+        )),
     }
 }
 

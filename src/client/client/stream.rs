@@ -194,20 +194,20 @@ impl Connection {
 
         let messages = self.parser.push(&chunk);
         messages
-            .map_err(|_| Error::BadAnswer("a message of the watch stream is too large".to_owned()))
+            .map_err(|_| Error::BadAnswer("a message in the watch stream is too large".to_owned()))
     }
 }
 
 pub(super) fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<T, Error> {
     serde_json::from_slice(message.data.as_bytes()).map_err(|err| {
-        Error::BadAnswer(format!("a {} of the watch stream does not parse: {err}", message.event))
+        Error::BadAnswer(format!("cannot parse a {} in the watch stream: {err}", message.event))
     })
 }
 
 /// Returns the zxid of a `progress` message, which only reports the position of the stream.
 pub(super) fn parse_progress(message: &SseMessage) -> Result<u64, Error> {
     let id = message.id.as_deref().and_then(|id| id.parse().ok());
-    id.ok_or_else(|| Error::BadAnswer("progress without a zxid".to_owned()))
+    id.ok_or_else(|| Error::BadAnswer("a progress message has no zxid".to_owned()))
 }
 
 #[cfg(test)]

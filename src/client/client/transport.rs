@@ -55,7 +55,8 @@ pub(super) async fn read(response: Response<Incoming>) -> Result<Bytes, Error> {
 /// lost or stalls. Cancel safe.
 pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, String> {
     let frame = timeout(STREAM_IDLE_TIMEOUT, body.frame()).await;
-    let frame = frame.map_err(|_| format!("silent for {} s", STREAM_IDLE_TIMEOUT.as_secs()))?;
+    let frame =
+        frame.map_err(|_| format!("no data received for {} s", STREAM_IDLE_TIMEOUT.as_secs()))?;
     let frame = frame.transpose().map_err(|err| describe(&err))?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }

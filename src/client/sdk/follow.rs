@@ -189,7 +189,7 @@ impl RegistrySubscriber {
                 self.schedule_store(service, is_changed);
             }
             ServiceEvent::Refused(refusal) => {
-                let error = feed::forbidden(refusal.code, "it may not be read any more");
+                let error = feed::forbidden(refusal.code, "read permission was revoked");
                 self.exclude(is_up, refusal.service, error);
             }
             ServiceEvent::Progress { .. } => {

@@ -471,7 +471,7 @@ fn is_provider_error(refusal: &Refusal) -> bool {
 fn with_provider_context(provider: &ServiceProvider, refusal: Refusal) -> Refusal {
     let id = provider.id();
     let service = &provider.name;
-    let message = format!("cannot register {id} as a provider of {service}: {}", refusal.message);
+    let message = format!("cannot register {id} as an instance of {service}: {}", refusal.message);
     Refusal { message, ..refusal }
 }
 

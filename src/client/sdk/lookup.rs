@@ -29,16 +29,17 @@ impl fmt::Display for LookupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LookupError::NoKnownProviders { service, why: None } => {
-                write!(f, "the providers of {service} are not known yet: no registry has answered")
+                write!(f, "the instances of {service} are not known yet: no registry has responded")
             }
             LookupError::NoKnownProviders { service, why: Some(why) } => {
-                write!(f, "the providers of {service} are not known: {why}")
+                write!(f, "the instances of {service} are not known: {why}")
             }
-            LookupError::Empty { service } => write!(f, "the service {service} has no providers"),
+            LookupError::Empty { service } => write!(f, "the service {service} has no instances"),
             LookupError::NoneWanted { service } => {
                 write!(
                     f,
-                    "no provider of {service} accepts traffic now: all have weight 0, or are starting or draining"
+                    "no instance of {service} is accepting traffic: all have weight 0, or \
+                         are starting or draining"
                 )
             }
         }
@@ -54,7 +55,7 @@ pub struct NotReady(pub Vec<LookupError>);
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let first = self.0.first().map(ToString::to_string).unwrap_or_default();
-        write!(f, "the lists of {} services did not arrive in time; {first}", self.0.len())
+        write!(f, "timed out waiting for the instances of {} services; {first}", self.0.len())
     }
 }
 

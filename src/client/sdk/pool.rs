@@ -141,7 +141,7 @@ impl<E: fmt::Display> fmt::Display for RequestError<E> {
             }
             RequestError::TimedOut { addr, after } => {
                 let ms = after.as_millis();
-                write!(f, "all attempts failed: {addr} did not answer within {ms} ms")
+                write!(f, "all attempts failed: {addr} did not respond within {ms} ms")
             }
         }
     }

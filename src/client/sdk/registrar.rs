@@ -141,7 +141,8 @@ pub struct Left {
 /// Keeps providers registered at one or more registries until it is shut down. If it is dropped
 /// instead, the providers stay listed until their TTL expires.
 #[derive(Debug)]
-#[must_use = "dropping it ends the registration: keep it while the program serves, then call `shutdown`"]
+#[must_use = "dropping the registrar deregisters the instance: keep it while the application is serving, \
+     then call `shutdown`"]
 pub struct Registrar {
     states: watch::Receiver<States>,
     /// Signals the keepers to shut down. The value holds the drain options, or `None` to skip
@@ -275,7 +276,8 @@ impl Registrar {
         match timeout(TIMEOUT_DEFAULT, self.apply_update(service, change)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::Timeout(format!(
-                "not all registries have answered within {} s: they get the change of {service} later",
+                "some registries did not respond within {} s: they will receive the change \
+                     to {service} later",
                 TIMEOUT_DEFAULT.as_secs()
             ))),
         }
@@ -304,7 +306,7 @@ impl Registrar {
             changed.push((index, provider.registration.clone(), next.registration));
         }
         if changed.is_empty() {
-            return Err(Error::Invalid(format!("this registrar has no provider of {service}")));
+            return Err(Error::Invalid(format!("this registrar has no instance of {service}")));
         }
 
         let updates = self.updates.clone();
@@ -459,7 +461,7 @@ fn failure_reason(states: &[(Arc<str>, RegistrationState)], within: Duration) ->
     let error = states.iter().find_map(|(_, state)| state.error().cloned());
     error.unwrap_or_else(|| {
         Error::Timeout(format!(
-            "the registry did not answer within {} ms: check its addresses",
+            "the registry did not respond within {} ms: check its addresses",
             within.as_millis()
         ))
     })
@@ -480,7 +482,7 @@ async fn exit_unless_registered(
 
     let error = failure_reason(&states.borrow(), within);
     eprintln!(
-        "roost: this process exits, because it could not be registered within {} ms: {error}",
+        "roost: exiting because this process could not register within {} ms: {error}",
         within.as_millis()
     );
     std::process::exit(1);
@@ -500,7 +502,7 @@ async fn report_delay(
     let error = failure_reason(&states.borrow(), TIMEOUT_DEFAULT);
     report(format!("{service} is not registered yet, but the client keeps trying: {error}"));
     if states.wait_for(are_registered).await.is_ok() {
-        report(format!("{service} is registered now"));
+        report(format!("{service} is now registered"));
     }
 }
 

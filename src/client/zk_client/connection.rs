@@ -175,7 +175,11 @@ impl Connection {
             xids::PING => opcodes::PING,
             _ => match self.pending.pop_front() {
                 Some((expected_xid, opcode)) if expected_xid == xid => opcode,
-                _ => return Err(invalid(format!("the server answered {xid}, which was not next"))),
+                _ => {
+                    return Err(invalid(format!(
+                        "the server responded to request {xid} out of order"
+                    )));
+                }
             },
         };
 

@@ -133,7 +133,7 @@ impl Driver {
                 message = self.connection.next() => self.dispatch(message?)?,
                 _ = pings.tick(), if keep_alive => {
                     if self.connection.last_received_at.elapsed() > read_timeout {
-                        let reason = format!("no answer for {} s", read_timeout.as_secs_f64());
+                        let reason = format!("no response for {} s", read_timeout.as_secs_f64());
                         return Err(io::Error::new(ErrorKind::TimedOut, reason));
                     }
                     self.connection.push(&Request::Ping);
@@ -147,7 +147,7 @@ impl Driver {
             Message::Event { event, .. } => self
                 .events
                 .try_send(event)
-                .map_err(|_| io::Error::other("more changes than can be kept in memory")),
+                .map_err(|_| io::Error::other("too many pending changes to keep in memory")),
             Message::Reply { xid, zxid, result } => {
                 let index = self.in_flight.iter().position(|(request_xid, _)| *request_xid == xid);
                 if let Some((_, reply)) = index.and_then(|index| self.in_flight.remove(index)) {

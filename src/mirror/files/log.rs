@@ -35,7 +35,8 @@ pub(super) fn replay(
                 && next >> 32 == expected >> 32
             {
                 return Err(format!(
-                    "{}: it ends within transaction {expected:#x}, and the next log begins only with {next:#x}",
+                    "{}: the log is truncated in transaction {expected:#x}, and the next log \
+                         does not start until {next:#x}",
                     path.display()
                 ));
             }
@@ -63,14 +64,14 @@ fn replay_stream(path: &Path, contents: &mut Contents, position: &mut u64) -> io
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if end != END_OF_RECORD || u64::from(adler32_slice(&entry)) != expected_checksum {
-            return Err(corrupt("the checksum of a transaction is wrong, so the file is damaged"));
+            return Err(corrupt("a transaction has a checksum mismatch, so the file is corrupt"));
         }
 
         apply(&entry, contents).map_err(|error| match error {
             DecodeError::UnknownOp(kind) => corrupt(&format!(
-                "a newer version of ZooKeeper has written a transaction of the type {kind}"
+                "unknown transaction type {kind}, written by a newer version of ZooKeeper"
             )),
-            other => corrupt(&format!("a transaction cannot be decoded: {other}")),
+            other => corrupt(&format!("cannot decode a transaction: {other}")),
         })?;
     }
 }

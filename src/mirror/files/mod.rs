@@ -53,7 +53,9 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
         if paths.len() > 1 {
             // Only the name says which transactions the snapshot is missing.
             return Err(format!(
-                "{path} is a snapshot, but its name does not say which transactions complete it: call it `snapshot.<zxid>` as ZooKeeper did, or name only this file"
+                "cannot tell which transactions follow the snapshot {path}, because its name \
+                     has no zxid: restore its original name, `snapshot.<zxid>`, or specify only \
+                     this file"
             ));
         }
         let contents = snapshot::read(renamed)?;
@@ -78,11 +80,14 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
     let names = names.join(", ");
     ensure!(
         !snapshots.is_empty() || !logs.is_empty(),
-        "{names} has no snapshot.* and no log.* of ZooKeeper: use `dataDir` and `dataLogDir` of its configuration"
+        "{names} contains no ZooKeeper snapshot.* or log.* files: specify ZooKeeper's \
+             `dataDir` and `dataLogDir` directories"
     );
     ensure!(
         !logs.is_empty() || paths.iter().all(|place| place.is_file()),
-        "{names} has no log.*, so the latest changes would be missing: add the directory `dataLogDir` of the configuration, or name a single snapshot to copy only that"
+        "{names} contains no log.* files, so the latest changes would be missing: add \
+             ZooKeeper's `dataLogDir` directory, or specify a single snapshot file to copy only \
+             that"
     );
 
     // The newest snapshot may be incomplete if the server stopped while writing it. The log then
@@ -105,7 +110,8 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
     let is_log_complete = logs.first().is_some_and(|log| [1, 0x1_0000_0001].contains(&log.zxid));
     ensure!(
         used_snapshot.is_some() || is_log_complete,
-        "{names} has no snapshot.*, and its oldest log does not begin with the first transaction: add the directory `dataDir` of the configuration"
+        "{names} contains no snapshot.* files, and its oldest log does not start at the \
+             first transaction: add ZooKeeper's `dataDir` directory"
     );
 
     // Find the log that contains the snapshot's zxid, and check that there is no gap within the
@@ -118,7 +124,8 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
         && log.zxid >> 32 == snapshot_zxid >> 32
     {
         return Err(format!(
-            "the transactions {:#x} to {:#x} are missing, because {} is the oldest log: add the directory that has them",
+            "transactions {:#x} to {:#x} are missing, because {} is the oldest log: add the \
+                 directory that contains them",
             snapshot_zxid + 1,
             log.zxid - 1,
             log.path.display()

@@ -20,7 +20,7 @@ const END: &str = "/";
 pub(super) fn read(path: &Path) -> Result<Contents, String> {
     read_stream(path).map_err(|err| {
         let reason = match err.kind() {
-            io::ErrorKind::UnexpectedEof => "it is incomplete".to_owned(),
+            io::ErrorKind::UnexpectedEof => "the file is incomplete".to_owned(),
             _ => err.to_string(),
         };
         format!("{}: {reason}", path.display())
@@ -68,7 +68,7 @@ fn read_stream(path: &Path) -> io::Result<Contents> {
 
     let expected = stream.checksum();
     if stream.read_u64()? != expected {
-        return Err(corrupt("its checksum is wrong, so it is damaged"));
+        return Err(corrupt("the file has a checksum mismatch, so it is corrupt"));
     }
     Ok(contents)
 }

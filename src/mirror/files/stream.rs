@@ -48,13 +48,13 @@ impl Stream {
     pub(super) fn open_as(path: &Path, magic: &[u8; 4], kind: &str) -> io::Result<Stream> {
         let mut stream = Stream::open(path)?;
         if stream.read_i32()?.to_be_bytes() != *magic {
-            return Err(corrupt(&format!("it is not a {kind} of ZooKeeper")));
+            return Err(corrupt(&format!("the file is not a ZooKeeper {kind}")));
         }
 
         let version = stream.read_i32()?;
         if version != VERSION {
-            let hint = "which this version of roost does not know";
-            return Err(corrupt(&format!("it has the format {version}, {hint}")));
+            let hint = "which this version of roost does not support";
+            return Err(corrupt(&format!("the file has format version {version}, {hint}")));
         }
 
         // Skip the database id.
@@ -98,7 +98,7 @@ impl Stream {
             return Ok(None);
         }
         let length = usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX);
-        let length = length.ok_or_else(|| corrupt("a length is impossible"))?;
+        let length = length.ok_or_else(|| corrupt("a length field is invalid"))?;
 
         let mut bytes = Vec::new();
         // Grow the buffer as data arrives, instead of trusting the length.
@@ -126,7 +126,7 @@ impl Stream {
 
     pub(super) fn read_string(&mut self) -> io::Result<String> {
         let bytes = self.read_buffer()?.unwrap_or_default();
-        String::from_utf8(bytes).map_err(|_| corrupt("a text is not UTF-8"))
+        String::from_utf8(bytes).map_err(|_| corrupt("a string is not valid UTF-8"))
     }
 }
 
@@ -157,13 +157,13 @@ impl<R: Read> SnappyDecoder<R> {
 
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > BLOCK_BYTES_MAX {
-            return Err(corrupt("a compressed block is impossibly long"));
+            return Err(corrupt("a compressed block has an invalid length"));
         }
 
         let mut compressed = vec![0; length];
         self.reader.read_exact(&mut compressed)?;
         self.block =
-            decompress(&compressed).ok_or_else(|| corrupt("a compressed block is damaged"))?;
+            decompress(&compressed).ok_or_else(|| corrupt("a compressed block is corrupt"))?;
         self.used = 0;
         Ok(true)
     }

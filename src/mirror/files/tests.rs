@@ -142,7 +142,7 @@ fn the_log_completes_the_snapshot() {
     let unfinished = write_file(dir.path(), "snapshot.13", &snapshot()[..90]);
     let (contents, description) = read(&paths).unwrap();
     assert_final_state(&contents);
-    assert!(description.contains("snapshot.13: it is incomplete"), "{description}");
+    assert!(description.contains("snapshot.13: the file is incomplete"), "{description}");
     fs::remove_file(unfinished).unwrap();
 
     // The server was killed while writing the last transaction, which was never acknowledged. It is
@@ -202,7 +202,7 @@ fn acl_missing_from_the_snapshot_is_taken_from_the_log() {
     let (contents, description) = read(std::slice::from_ref(&renamed)).unwrap();
     assert!(contents.len() == 3 && description.contains("saved"), "{description}");
     let err = read(&[renamed, dir.path().to_owned()]).unwrap_err();
-    assert!(err.contains("call it `snapshot.<zxid>`"), "{err}");
+    assert!(err.contains("original name, `snapshot.<zxid>`"), "{err}");
 }
 
 /// See `tests/zookeeper-files/README.md` for the data that the servers were given.
@@ -274,7 +274,7 @@ fn errors_name_the_corrupt_or_missing_file() {
         assert!(texts.iter().all(|text| err.contains(text)), "{err}");
     };
 
-    assert_fails_with(&["no snapshot.* and no log.*", "dataDir"]);
+    assert_fails_with(&["no ZooKeeper snapshot.* or log.*", "dataDir"]);
     write_file(dir.path(), "snapshot.10", &snapshot());
     assert_fails_with(&["dataLogDir"]);
     write_file(dir.path(), "log.20", &log());
@@ -290,7 +290,7 @@ fn errors_name_the_corrupt_or_missing_file() {
     let mut bad = good.clone();
     bad[find(b"/a/x", &good)] = b'!';
     write_file(dir.path(), "log.f", &bad);
-    assert_fails_with(&["log.f", "byte", "damaged"]);
+    assert_fails_with(&["log.f", "byte", "corrupt"]);
 
     let mut newer = good[..16].to_vec();
     newer.extend(entry(0x11, 0, 99, Vec::new()));
@@ -298,17 +298,17 @@ fn errors_name_the_corrupt_or_missing_file() {
     assert_fails_with(&["newer version of ZooKeeper", "99"]);
     newer[7] = 3;
     write_file(dir.path(), "log.f", &newer);
-    assert_fails_with(&["log.f", "format 3"]);
+    assert_fails_with(&["log.f", "format version 3"]);
 
     write_file(dir.path(), "log.f", &good[..good.len() - 70]);
     write_file(dir.path(), "log.30", &good);
-    assert_fails_with(&["log.f", "ends within transaction 0x16", "0x30"]);
+    assert_fails_with(&["log.f", "truncated in transaction 0x16", "0x30"]);
 
     // A wrong length also makes a transaction look unterminated, but here more data follows.
     let mut bad = good.clone();
     bad[16 + 11] += 1;
     write_file(dir.path(), "log.f", &bad);
-    assert_fails_with(&["log.f", "byte 16", "damaged"]);
+    assert_fails_with(&["log.f", "byte 16", "corrupt"]);
 
     let mut bad = snapshot();
     let offset = find(b"/a/e", &bad);
@@ -316,5 +316,5 @@ fn errors_name_the_corrupt_or_missing_file() {
     write_file(dir.path(), "snapshot.10", &bad);
     assert_fails_with(&["snapshot.10", "checksum"]);
     write_file(dir.path(), "snapshot.10", b"Dear Ann, how are you?");
-    assert_fails_with(&["snapshot.10", "not a snapshot of ZooKeeper"]);
+    assert_fails_with(&["snapshot.10", "not a ZooKeeper snapshot"]);
 }

@@ -269,7 +269,8 @@ impl Gate {
             tracing::warn!(
                 served,
                 lost,
-                "overloaded: more clients come than this node can serve. They wait for {}, or leave and retry",
+                "overloaded: clients are arriving faster than this node can serve them; they \
+                     are waiting for {}, or disconnecting and retrying",
                 self.0.purpose
             );
         }

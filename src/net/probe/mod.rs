@@ -116,7 +116,7 @@ impl FromStr for Probe {
     fn from_str(text: &str) -> Result<Probe, String> {
         let invalid = || {
             let forms = "tcp://host:port, http://host:port/path or grpc://host:port[/service]";
-            format!("{text:?} is not a check: expected {forms}")
+            format!("{text:?} is not a valid health check: expected {forms}")
         };
 
         let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;

@@ -74,7 +74,9 @@ async fn find(is_zk: bool, addr: String, identity: TlsFiles) -> Result<FoundNode
         Err(error)
     };
 
-    timeout(FIND_TIMEOUT, attempts).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+    timeout(FIND_TIMEOUT, attempts)
+        .await
+        .unwrap_or_else(|_| Err("timed out waiting for a response".to_owned()))
 }
 
 async fn connect(addr: &str, tls: Option<&TlsFiles>) -> Result<Box<dyn Duplex>, String> {
@@ -97,7 +99,9 @@ async fn find_by_http(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, S
     let from_header = id.map(|id| FoundNode { node: Some(id), cluster: None });
     let from_body =
         parse_cluster_response(&read_prefix(response.into_body(), RESPONSE_BYTES_MAX).await);
-    from_body.or(from_header).ok_or_else(|| "another program answers there".to_owned())
+    from_body
+        .or(from_header)
+        .ok_or_else(|| "another application is listening on this port".to_owned())
 }
 
 /// The header in which a node includes its id in every response.
@@ -115,7 +119,7 @@ async fn find_by_zk(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, Str
     let version = send_command(addr, tls, "srvr").await?;
     let settings = send_command(addr, tls, "conf").await?;
     let found = parse_zk_responses(&version, &settings);
-    found.ok_or_else(|| "another program answers there, not the ZooKeeper port of a node".into())
+    found.ok_or_else(|| "another application is listening on this port: it is not the ZooKeeper port of a roost node".into())
 }
 
 /// Sends a ZooKeeper four-letter command and returns the response.

@@ -136,7 +136,7 @@ impl Prober for NetProber {
                 Some(secure) => match trust.connector(secure).await {
                     Ok(connector) => probe.run_over_tls(socket, &connector, &secure.server).await,
                     Err(why) => {
-                        tracing::debug!(why, "cannot check certificates of probed servers");
+                        tracing::debug!(why, "cannot verify the certificates of probed servers");
                         return (ProbeOutcome::Unasked, why);
                     }
                 },

@@ -140,15 +140,15 @@ impl NodeCredentials {
         let missing: Vec<String> =
             hosts.into_iter().filter(|host| !flaws::has_name(loaded.certificate(), host)).collect();
         if !missing.is_empty() {
-            problems.push(format!("its certificate lacks {}", missing.join(" and ")));
+            problems.push(format!("its certificate is not valid for {}", missing.join(" and ")));
         }
 
         if is_for_nodes
             && let Some(roots) = &loaded.roots
             && !flaws::is_trusted(&loaded.chain, roots)
         {
-            let problem =
-                "tls.ca lacks the authority of its certificate, so other nodes may refuse it";
+            let problem = "tls.ca does not contain the CA that issued its certificate, so other nodes \
+                     may reject it";
             problems.push(problem.to_owned());
         }
 
@@ -202,7 +202,10 @@ pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(),
     }
 
     let reason = credentials.flaws(is_for_nodes).join(", and ");
-    ensure!(reason.is_empty(), "tls.certificate: {path}: others would refuse this node: {reason}");
+    ensure!(
+        reason.is_empty(),
+        "tls.certificate: {path}: other nodes would reject this certificate: {reason}"
+    );
     Ok(())
 }
 
@@ -225,12 +228,14 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
             match left_s {
                 ..=0 => tracing::error!(
                     %file,
-                    "this node's TLS certificate has expired, and clients refuse it: replace the file, and the node loads it"
+                    "this node's TLS certificate has expired, so clients reject it: replace \
+                         the file, and the node will reload it"
                 ),
                 _ => tracing::warn!(
                     %file,
                     hours = left_s / 3_600,
-                    "this node's TLS certificate expires soon: replace the file, and the node loads it"
+                    "this node's TLS certificate expires soon: replace the file, and the \
+                         node will reload it"
                 ),
             }
         }
@@ -242,7 +247,7 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
         if let Some(why) = &missing
             && unreadable == UNREADABLE_ROUNDS
         {
-            tracing::warn!(why, "cannot read the TLS files: the earlier ones stay in use");
+            tracing::warn!(why, "cannot read the TLS files: keeping the previous certificates");
         }
 
         if let Ok(texts) = read {
@@ -258,13 +263,14 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
                 match credentials.replace(texts) {
                     Ok(()) => {
                         (candidate, refusal, remind_at_ms) = (None, None, 0);
-                        tracing::info!("loaded the changed TLS certificates");
+                        tracing::info!("reloaded the TLS certificates");
                     }
                     Err(why) => {
                         if is_requested || refusal.as_ref() != Some(&why) {
                             tracing::warn!(
                                 why,
-                                "the changed TLS certificates are not usable: the earlier ones stay in use"
+                                "cannot use the new TLS certificates: keeping the previous \
+                                     certificates"
                             );
                         }
                         refusal = Some(why);
@@ -304,7 +310,7 @@ impl Files {
         let key_mismatch = |err: rustls::Error| {
             let certificate = self.certificate.display();
             let key = self.key.display();
-            format!("tls.key: {key} does not fit the certificate in {certificate}: {err}")
+            format!("tls.key: {key} does not match the certificate in {certificate}: {err}")
         };
         let server_config = |verifier: Arc<dyn ClientCertVerifier>| {
             let is_verified = verifier.offer_client_auth();

@@ -58,8 +58,8 @@ pub(super) fn parse_certificates(
             Err(format!("{path} has no certificate in PEM format (-----BEGIN CERTIFICATE-----)"))
         }
         (read, total) if read < total => {
-            let hint =
-                "each is Base64 between -----BEGIN CERTIFICATE----- and -----END CERTIFICATE-----";
+            let hint = "each must be Base64 between -----BEGIN CERTIFICATE----- and -----END \
+                     CERTIFICATE-----";
             Err(format!("{path}: only {read} of {total} certificates can be read: {hint}"))
         }
         _ => Ok(found),

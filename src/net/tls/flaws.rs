@@ -27,7 +27,7 @@ pub(super) fn validity_problem(certificate: &[u8], now_s: i64) -> Option<&'stati
     if now_s >= until {
         Some("has expired")
     } else if now_s < from {
-        Some("is not valid yet: compare the clocks of the machines")
+        Some("is not valid yet: check that the clocks are synchronized")
     } else {
         None
     }
@@ -102,18 +102,20 @@ pub(super) fn replacement_problem(
     }
     if let Some(host) = hosts.iter().find(|host| has_name(old, host) && !has_name(leaf, host)) {
         return Some(format!(
-            "the new certificate lacks the name {host}, by which clients and other nodes reach this node: create one that has it"
+            "the new certificate is not valid for {host}, which clients and other nodes use \
+                 to reach this node: issue a certificate that includes this name"
         ));
     }
 
     match current.roots.filter(|roots| is_trusted(current.chain, roots)) {
         Some(roots) if !is_trusted(new.chain, roots) => Some(
-            "the new certificate comes from an authority that tls.ca does not contain yet: first append that authority to tls.ca of all \
-             nodes and to the files of all clients"
+            "the new certificate was issued by a CA that is not in tls.ca yet: first append \
+                 that CA to tls.ca on all nodes and to the CA files of all clients"
                 .to_owned(),
         ),
         Some(_) if new.roots.is_some_and(|roots| !is_trusted(new.chain, roots)) => Some(
-            "the new tls.ca lacks the authority of this node's certificate: append new authorities, and remove the old one last"
+            "the new tls.ca does not contain the CA that issued this node's certificate: \
+                 append new CAs first, and remove the old one last"
                 .to_owned(),
         ),
         Some(_) => None,
@@ -122,8 +124,9 @@ pub(super) fn replacement_problem(
             let is_other_ca = root_key_id(current.chain) != root_key_id(new.chain)
                 && !system_roots().is_ok_and(|roots| is_trusted(new.chain, &roots));
             is_other_ca.then(|| {
-                "the new certificate comes from another authority than the present one: if all clients trust it already, run `systemctl reload \
-                 roost`, or send SIGHUP to the node"
+                "the new certificate was issued by a different CA than the current one: if \
+                     all clients already trust that CA, run `systemctl reload roost`, or send \
+                     SIGHUP to the node"
                     .to_owned()
             })
         }
@@ -176,8 +179,8 @@ mod tests {
             for (new, expected) in [
                 (own.issue(&["roost-1"], now_s - 3 * DAY_S), "has expired"),
                 (own.issue(&["roost-1"], now_s + 3 * DAY_S), "not valid yet"),
-                (own.issue(&["roost-2"], now_s), "lacks the name roost-1"),
-                (other.issue(&["roost-1"], now_s), "authority"),
+                (own.issue(&["roost-2"], now_s), "is not valid for roost-1"),
+                (other.issue(&["roost-1"], now_s), "was issued by a"),
             ] {
                 let text =
                     problem_with(roots, &new).unwrap_or_else(|| panic!("{expected}: it is taken"));

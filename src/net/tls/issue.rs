@@ -66,18 +66,17 @@ impl Authority {
     /// Loads a CA that was made by [`create`](Authority::create). Fails if the certificate or key
     /// is invalid, or they do not match.
     pub fn read(certificate: &str, key: &str) -> Result<Authority, String> {
-        let key =
-            KeyPair::from_pem(key).map_err(|err| format!("the key is not readable: {err}"))?;
+        let key = KeyPair::from_pem(key).map_err(|err| format!("cannot parse the key: {err}"))?;
         let params = ca_params(&key);
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes())
-            .map_err(|err| format!("the certificate is not readable: {err}"))?;
-        let (_, expires_s) = validity(&certificate).ok_or("the certificate is not readable")?;
+            .map_err(|err| format!("cannot parse the certificate: {err}"))?;
+        let (_, expires_s) = validity(&certificate).ok_or("cannot parse the certificate")?;
 
         // The CA's name is derived from its key, so a matching name shows that the certificate
         // belongs to the key.
         ensure!(
             subjects(&certificate).contains(&format!("CN={}", authority_name(&key))),
-            "the certificate does not belong to the key, or `roost cert` did not create them"
+            "the certificate does not match the key, or they were not created by `roost cert`"
         );
 
         let expires_s = u64::try_from(expires_s).unwrap_or(0);
@@ -87,7 +86,7 @@ impl Authority {
     /// Issues a certificate that is valid for `days`, but never for longer than the CA. Fails if
     /// the CA has expired.
     pub fn issue(&self, subject: Subject<'_>, days: u32, now_s: u64) -> Result<Issued, String> {
-        ensure!(self.expires_s > now_s, "the authority has expired: create a new one");
+        ensure!(self.expires_s > now_s, "the CA has expired: create a new one");
 
         let key = new_key()?;
         let (names, name, purposes) = match subject {
@@ -160,7 +159,7 @@ pub fn check_name(text: &str) -> Result<String, String> {
     };
     ensure!(
         bare.len() <= 253 && host.split('.').all(is_label),
-        "expected a host name or an IP address, without scheme and port"
+        "expected a host name or an IP address, without a scheme or port"
     );
     Ok(bare.to_ascii_lowercase())
 }
@@ -232,7 +231,7 @@ mod tests {
     fn an_authority_needs_its_own_certificate() {
         let [first, other] = [(); 2].map(|()| Authority::create(10, NOW_S).unwrap());
         let err = Authority::read(&first.certificate, &other.key).unwrap_err();
-        assert!(err.contains("does not belong to the key"), "{err}");
+        assert!(err.contains("does not match the key"), "{err}");
         assert!(Authority::read(&first.key, &first.key).is_err());
         assert!(Authority::read(&first.certificate, &first.certificate).is_err());
         assert!(!format!("{first:?}").contains("PRIVATE"), "the key must not reach a log");

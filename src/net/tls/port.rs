@@ -52,10 +52,10 @@ const THREADS_MAX: usize = 4;
 
 const PEER_PORT: &str = "peer";
 
-const WITHOUT_TLS: &str = "the client does not use TLS, and this port requires it";
-const OLD_VERSION: &str = "the client does not speak TLS 1.2 or 1.3";
-const OTHER_NAME: &str =
-    "this node's certificate lacks the name that the client uses, so the client may refuse it";
+const WITHOUT_TLS: &str = "the client is not using TLS, which this port requires";
+const OLD_VERSION: &str = "the client does not support TLS 1.2 or 1.3";
+const OTHER_NAME: &str = "this node's certificate is not valid for the name that the client uses, so the client \
+         may reject it";
 
 /// Whether a listener uses TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -167,7 +167,7 @@ impl Tls {
             Ok(stream)
         };
         handshake.await.map_err(|err: io::Error| {
-            reason::for_client(&err).unwrap_or_else(|| format!("it does not use TLS ({err})"))
+            reason::for_client(&err).unwrap_or_else(|| format!("the peer is not using TLS ({err})"))
         })
     }
 
@@ -191,7 +191,7 @@ impl Tls {
         let now_ms = self.credentials.clock.now_ms();
         let clients = self.log_throttles.lock().entry(why).or_default().record(now_ms);
         if let Some(clients) = clients {
-            tracing::warn!(port, clients, %peer, name, why, "TLS with a client failed");
+            tracing::warn!(port, clients, %peer, name, why, "TLS handshake with a client failed");
         }
     }
 

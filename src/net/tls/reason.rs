@@ -6,8 +6,8 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// The explanation for a CA certificate that is used as a server certificate.
-pub(super) const CA_AS_LEAF: &str = "is that of an authority (CA:TRUE), as `openssl req -x509` creates it: use `roost cert`, or add \
-                                       `-addext basicConstraints=critical,CA:FALSE`";
+pub(super) const CA_AS_LEAF: &str = "is a CA certificate (CA:TRUE), which `openssl req -x509` creates by default: use `roost \
+     cert`, or add `-addext basicConstraints=critical,CA:FALSE`";
 
 /// Finds the rustls error in a chain of errors.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
@@ -35,19 +35,19 @@ pub fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
         Error::InvalidCertificate(err) => return Some(explain_server_certificate(err)),
         Error::InvalidMessage(_) => "the port does not speak TLS: use http://",
         Error::PeerIncompatible(_) | Error::AlertReceived(Alert::ProtocolVersion) => {
-            "the server does not speak TLS 1.2 or 1.3"
+            "the server does not support TLS 1.2 or 1.3"
         }
         Error::AlertReceived(Alert::CertificateRequired) => {
             "the server requires a client certificate"
         }
         Error::AlertReceived(Alert::UnknownCA) => {
-            "the server does not know the authority of the client certificate"
+            "the server does not trust the CA that issued the client certificate"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
             "the client certificate has expired or is not valid yet"
         }
         Error::AlertReceived(Alert::BadCertificate | Alert::CertificateUnknown) => {
-            "the server does not accept the client certificate"
+            "the server rejected the client certificate"
         }
         other => return Some(format!("TLS failed: {other}")),
     };
@@ -75,10 +75,13 @@ fn explain_server_certificate(err: &CertificateError) -> String {
             "the server's certificate has expired".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the server's certificate is not valid yet: compare the clocks of both machines".to_owned()
+            "the server's certificate is not valid yet: check that the clocks of both \
+                 machines are synchronized"
+                .to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the server's certificate is from an unknown authority: name the authority's file with --ca or ROOST_CA"
+            "the server's certificate is signed by an unknown authority: specify the CA file \
+                 with --ca or ROOST_CA"
                 .to_owned()
         }
         other => format!("the server's certificate is not valid: {other}"),
@@ -94,8 +97,10 @@ fn unwrap_name(name: &str) -> &str {
 /// The reasons for a handshake that the client never finished. Load balancers do this to check
 /// whether a port is open.
 #[cfg(feature = "server")]
-const DISCONNECT_REASONS: [&str; 2] =
-    ["the client did not complete the handshake in time", "the client left during the handshake"];
+const DISCONNECT_REASONS: [&str; 2] = [
+    "the client did not complete the handshake in time",
+    "the client disconnected during the handshake",
+];
 
 /// Returns whether `reason` only means that the client went away.
 #[cfg(feature = "server")]
@@ -117,15 +122,16 @@ pub(super) fn for_server(error: &io::Error) -> &'static str {
 
     match error {
         Error::AlertReceived(Alert::UnknownCA) => {
-            "the client does not know the authority of this node's certificate"
+            "the client does not trust the CA that issued this node's certificate"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
-            "to the client, this node's certificate has expired or is not valid yet"
+            "the client reports that this node's certificate has expired or is not valid yet"
         }
         Error::AlertReceived(Alert::BadCertificate | Alert::CertificateUnknown) => {
-            "the client does not accept this node's certificate, most likely because it lacks the name that the client uses, or is that of an authority (CA:TRUE)"
+            "the client rejected this node's certificate, most likely because it is not \
+                 valid for the name that the client uses, or is a CA certificate (CA:TRUE)"
         }
-        Error::AlertReceived(_) => "the client ended the handshake",
+        Error::AlertReceived(_) => "the client aborted the handshake",
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => "the client's certificate has expired",
@@ -134,11 +140,14 @@ pub(super) fn for_server(error: &io::Error) -> &'static str {
         ) => "the client's certificate is not valid yet",
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => "the client's certificate is from an authority that tls.ca does not contain",
+        ) => "the client's certificate was issued by a CA that is not in tls.ca",
         Error::InvalidCertificate(err) if is_ca_used_as_leaf(err) => {
-            "the client's certificate is that of an authority (CA:TRUE), as `openssl req -x509` creates it"
+            "the client's certificate is a CA certificate (CA:TRUE), which `openssl req \
+                 -x509` creates by default"
         }
-        Error::InvalidCertificate(_) => "the client's certificate is not valid for a client",
+        Error::InvalidCertificate(_) => {
+            "the client's certificate is not valid for client authentication"
+        }
         Error::NoCertificatesPresented => {
             "the client sent no certificate, but tls.client_certificate_required is set"
         }
@@ -146,7 +155,7 @@ pub(super) fn for_server(error: &io::Error) -> &'static str {
             Incompatible::Tls12NotOffered
             | Incompatible::Tls12NotOfferedOrEnabled
             | Incompatible::SupportedVersionsExtensionRequired,
-        ) => "the client does not speak TLS 1.2 or 1.3",
+        ) => "the client does not support TLS 1.2 or 1.3",
         Error::PeerIncompatible(_) => "the client and this node have no cipher in common",
         _ => "the client violated the protocol",
     }

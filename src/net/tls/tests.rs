@@ -141,7 +141,10 @@ fn key_that_does_not_match_the_certificate_is_rejected() {
     let fixture = Fixture::new();
     fs::write(fixture.path("node.key"), &fixture.root.key).unwrap();
     let err = NodeCredentials::load(fixture.files()).err().unwrap();
-    assert!(err.starts_with("tls.key: ") && err.contains("does not fit the certificate"), "{err}");
+    assert!(
+        err.starts_with("tls.key: ") && err.contains("does not match the certificate"),
+        "{err}"
+    );
 }
 
 #[tokio::test]
@@ -180,7 +183,7 @@ async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
         fs::copy(other.path(name), fixture.path(name)).unwrap();
     }
 
-    let is_rejected = || tls.examine(false).2.is_some_and(|err| err.contains("another authority"));
+    let is_rejected = || tls.examine(false).2.is_some_and(|err| err.contains("a different CA"));
     let rejected = async {
         while !is_rejected() {
             connect(&port, &fixture.client(None), "localhost").await.0.expect("the earlier one");
@@ -217,7 +220,7 @@ async fn rejected_clients_are_reported_but_disconnects_are_not() {
     assert!(connect(&port, &other_ca.client(None), "localhost").await.1.is_none());
     let (address, message) = reported.recv().await.unwrap();
     assert_eq!(address, "127.0.0.1");
-    assert!(message.contains("does not know the authority"), "{message}");
+    assert!(message.contains("does not trust the CA"), "{message}");
 }
 
 #[tokio::test]
@@ -353,7 +356,7 @@ async fn handshake_failures_are_explained() {
         (Some(&ann), None),
         (None, Some("requires a client certificate")),
         (Some(&expired), Some("has expired")),
-        (Some(&foreign), Some("authority of the client certificate")),
+        (Some(&foreign), Some("CA that issued the client certificate")),
     ] {
         let (client_end, server_end) = connect(&port, &fixture.client(identity), "localhost").await;
         assert_eq!(server_end.is_some(), expected_error.is_none(), "{expected_error:?}");

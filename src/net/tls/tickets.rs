@@ -109,7 +109,7 @@ impl Tickets {
             }
             None => {
                 let filled = SystemRandom::new().fill(&mut key);
-                filled.map_err(|_| "the system has no random numbers".to_owned())?;
+                filled.map_err(|_| "the system's random number generator failed".to_owned())?;
             }
         }
 

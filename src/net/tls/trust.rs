@@ -82,7 +82,9 @@ impl TlsFiles {
 
         let Some(path) = &self.certificate else {
             return match &self.key {
-                Some(key) => Err(format!("{}: a key needs its certificate", key.display())),
+                Some(key) => {
+                    Err(format!("{}: a client key requires a client certificate", key.display()))
+                }
                 None => Ok(builder.with_no_client_auth()),
             };
         };
@@ -92,7 +94,7 @@ impl TlsFiles {
         let key = files::parse_key(key_path, &files::read(key_path)?)?;
         builder.with_client_auth_cert(certificates, key).map_err(|err| {
             format!(
-                "{} does not fit the certificate in {}: {err}",
+                "{} does not match the certificate in {}: {err}",
                 key_path.display(),
                 path.display()
             )
@@ -114,7 +116,7 @@ pub(super) fn system_roots() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
-        Err("this system has no list of trusted authorities: name one with --ca or ROOST_CA"
+        Err("no trusted CAs were found on this system: specify a CA file with --ca or ROOST_CA"
             .to_owned())
     } else {
         Ok(roots)

@@ -59,7 +59,7 @@ fn going_back_in_zxid_order_is_a_violation_even_if_the_values_match() {
     // Only another key changed in between, so a value-based checker cannot detect this.
     let start = [create((0, 1), "/a", 1, 10), create((2, 3), "/b", 2, 11)];
     let read = read((4, 5), "/a", 10, saw(1, 0, 10, 10));
-    assert_violation(&[&start[..], &[read]].concat(), "had been answered before it began");
+    assert_violation(&[&start[..], &[read]].concat(), "had been returned before it started");
 
     let stale = stale((4, 5), "/a", 10, saw(1, 0, 10, 10));
     assert_eq!(check(&[&start[..], &[stale]].concat()), Verdict::Ok);
@@ -73,7 +73,10 @@ fn a_stale_state_may_be_old_but_not_wrong() {
 
 #[test]
 fn two_writes_with_one_zxid_are_a_violation() {
-    assert_violation(&[create((0, 5), "/a", 1, 10), create((0, 5), "/b", 2, 10)], "was given to");
+    assert_violation(
+        &[create((0, 5), "/a", 1, 10), create((0, 5), "/b", 2, 10)],
+        "was assigned to",
+    );
 }
 
 #[test]
@@ -133,14 +136,14 @@ fn a_key_can_be_set_after_a_create_with_an_unknown_outcome() {
     let read = |czxid| read((4, 5), "/a", 12, saw(2, 1, czxid, 12));
     assert_eq!(check(&[unknown(), set(1), read(10)]), Verdict::Ok);
     assert_violation(&[unknown(), set(1), read(10), read(11)], "saw Some");
-    assert_violation(&[unknown(), set(2)], "set what was not there");
-    assert_violation(&[set(1)], "set what was not there");
+    assert_violation(&[unknown(), set(2)], "updated a key that did not exist");
+    assert_violation(&[set(1)], "updated a key that did not exist");
 
     let rejected = created(0, Outcome::Ok(KvResponse::Refused(Rejection::NodeExists)));
-    assert_violation(&[rejected, set(1)], "set what was not there");
+    assert_violation(&[rejected, set(1)], "updated a key that did not exist");
     assert_violation(
         &[set(1), created(4, Outcome::Unknown("no answer".into()))],
-        "set what was not there",
+        "updated a key that did not exist",
     );
 }
 

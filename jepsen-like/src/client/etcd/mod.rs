@@ -226,7 +226,7 @@ impl EtcdClient {
         since: Option<u64>,
         sender: mpsc::Sender<Reply<Update>>,
     ) -> RequestError {
-        let dropped = || RequestError::Failed("nobody listens".into());
+        let dropped = || RequestError::Failed("connection refused".into());
 
         // Without a revision to resume from, start with a snapshot.
         let since = match since {
@@ -271,7 +271,7 @@ impl EtcdClient {
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
                 let Ok(message) = serde_json::from_slice::<Value>(&line) else {
-                    return RequestError::Failed("a line that is no JSON".into());
+                    return RequestError::Failed("a line is not valid JSON".into());
                 };
 
                 if int(&message["result"]["compact_revision"]) > 0 {

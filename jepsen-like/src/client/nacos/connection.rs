@@ -50,7 +50,7 @@ impl Connection {
         request_timeout: Duration,
     ) -> Reply<(Connection, mpsc::Receiver<Message>)> {
         let opened = timeout(request_timeout, Self::handshake(addr, request_timeout)).await;
-        opened.map_err(|_| RequestError::Failed(format!("no connection to {addr} in time")))?
+        opened.map_err(|_| RequestError::Failed(format!("timed out connecting to {addr}")))?
     }
 
     async fn handshake(
@@ -160,7 +160,7 @@ async fn call_unary(
             return parse_response(response, is_write);
         }
         if !receive(&mut body, &mut buffer).await {
-            return Err(no_response("no answer".into()));
+            return Err(no_response("no response".into()));
         }
     }
 }

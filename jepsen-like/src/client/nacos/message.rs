@@ -54,7 +54,7 @@ impl Message {
 
         let message = if flag == 0 { decode(&buffer[HEADER_LEN..end]) } else { None };
         buffer.drain(..end);
-        message.map(Some).ok_or_else(|| "a message that cannot be decoded".to_owned())
+        message.map(Some).ok_or_else(|| "cannot decode a message".to_owned())
     }
 }
 

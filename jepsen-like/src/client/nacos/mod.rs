@@ -159,7 +159,7 @@ async fn forward_pushes(
 
     loop {
         if sender.send(Ok(Update::Snapshot(parse_instances(&info)))).await.is_err() {
-            return RequestError::Failed("nobody listens".into());
+            return RequestError::Failed("connection refused".into());
         }
 
         // Wait for the next list, checking the server's health while idle.
@@ -171,7 +171,7 @@ async fn forward_pushes(
                         break push.body["serviceInfo"].take();
                     }
                 }
-                Ok(None) => return RequestError::Failed("the connection broke".into()),
+                Ok(None) => return RequestError::Failed("the connection was lost".into()),
                 Err(_) => {
                     if let Err(err) = connection.call("HealthCheckRequest", json!({}), false).await
                     {
@@ -184,7 +184,7 @@ async fn forward_pushes(
 }
 
 fn not_supported<T: Send + 'static>() -> BoxFuture<'static, Reply<T>> {
-    async { Err(RequestError::Denied("Nacos has no such thing".into())) }.boxed()
+    async { Err(RequestError::Denied("Nacos does not support this request".into())) }.boxed()
 }
 
 impl TargetClient for NacosClient {

@@ -63,7 +63,7 @@ impl Connection {
             opened.map_err(|err| failed(err.to_string()))
         };
         let opened = timeout(request_timeout, opening).await;
-        let connection = opened.map_err(|_| failed("no session in time".into()))??;
+        let connection = opened.map_err(|_| failed("timed out opening a session".into()))??;
 
         let response = &connection.session;
         if response.is_expired() {
@@ -92,12 +92,12 @@ impl Connection {
         is_write: bool,
     ) -> Reply<ZxidResponse> {
         if !self.shared.is_open() {
-            return Err(RequestError::Failed("the connection has ended".into()));
+            return Err(RequestError::Failed("the connection was closed".into()));
         }
 
         let opcodes: Vec<i32> = requests.iter().map(Request::opcode).collect();
         let sent = timeout(self.request_timeout, self.shared.ask_all(requests)).await;
-        let reply = match sent.unwrap_or_else(|_| Err("no answer in time".into())) {
+        let reply = match sent.unwrap_or_else(|_| Err("timed out waiting for a response".into())) {
             Ok(responses) => {
                 let replies = opcodes.into_iter().zip(responses).map(|(opcode, (zxid, result))| {
                     let mapped =

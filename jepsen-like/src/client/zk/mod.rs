@@ -236,7 +236,7 @@ fn done(zxid: u64, version: Option<i32>) -> Reply<KvResponse> {
 }
 
 fn unexpected(response: &ZxidResponse) -> RequestError {
-    RequestError::Unknown(format!("an answer of another kind: {response:?}"))
+    RequestError::Unknown(format!("unexpected response type: {response:?}"))
 }
 
 fn to_seen(data: Option<&[u8]>, stat: &Stat) -> Seen {
@@ -326,7 +326,7 @@ async fn read_children(connection: &Connection, parent: &str) -> Reply<ChildList
         }
     }
 
-    Err(RequestError::Failed(format!("{parent} changes all the time")))
+    Err(RequestError::Failed(format!("{parent} keeps changing")))
 }
 
 fn is_same_set(a: &[String], b: &[String]) -> bool {
@@ -373,7 +373,7 @@ async fn forward_watch(
             Err(err) => return err,
         };
         if sender.send(Ok(Update::Snapshot(state))).await.is_err() {
-            return RequestError::Failed("nobody listens".into());
+            return RequestError::Failed("connection refused".into());
         }
 
         // Wait for the next event, pinging the server while idle.

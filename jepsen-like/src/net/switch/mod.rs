@@ -77,7 +77,7 @@ impl Switch {
         let ports = interfaces.iter().map(|(port, name)| Ok((*port, open_port(name)?)));
         let ports = ports.collect::<Result<Vec<_>, String>>()?;
 
-        let failed = |err: std::io::Error| format!("no switch: {err}");
+        let failed = |err: std::io::Error| format!("cannot start the switch: {err}");
         let (stop, stopped) = UnixStream::pair().map_err(failed)?;
         let exchange = Exchange::new(links.clone());
 
@@ -98,7 +98,7 @@ impl Drop for Switch {
 
 /// Opens a raw packet socket on the interface `name`.
 fn open_port(name: &str) -> Result<OwnedFd, String> {
-    let failed = |err: nix::Error| format!("no port {name}: {err}");
+    let failed = |err: nix::Error| format!("cannot create port {name}: {err}");
     let mut interfaces = getifaddrs().map_err(failed)?;
     let addr = interfaces.find_map(|interface| {
         if interface.interface_name != name {

@@ -50,7 +50,7 @@ struct Proxies {
 impl Endpoints {
     /// Collects the addresses of a cluster. Fails if its nodes do not serve all three protocols.
     pub fn new(cluster: &Cluster) -> Result<Endpoints, String> {
-        let unsupported = || format!("{} does not serve all protocols", cluster.system().name());
+        let unsupported = || format!("{} does not support all protocols", cluster.system().name());
 
         let mut proxies = BTreeMap::new();
         for site in 1..=cluster.nodes() {
@@ -63,7 +63,8 @@ impl Endpoints {
 
         let program = cluster.system().operator_program().ok_or_else(unsupported)?;
         let program = std::path::absolute(program).map_err(|err| err.to_string())?;
-        let work_dir = TempDir::new().map_err(|err| format!("no directory for backups: {err}"))?;
+        let work_dir = TempDir::new()
+            .map_err(|err| format!("cannot create a directory for backups: {err}"))?;
 
         let places = cluster.places().to_vec();
         let data_dirs = places.iter().map(|place| cluster.system().data_dir(place)).collect();

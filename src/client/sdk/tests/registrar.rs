@@ -227,7 +227,7 @@ async fn rejected_provider_is_reported_immediately_and_delays_no_other() {
 
     // If the rejection were not reported immediately, this would wait for an hour.
     let error = registrar.registered(Duration::from_secs(3_600)).await.unwrap_err();
-    assert!(error.is("no_auth") && error.message().contains("provider of closed"), "{error}");
+    assert!(error.is("no_auth") && error.message().contains("instance of closed"), "{error}");
 
     // The other provider is registered and can be updated.
     registrar.update("web", |web| web.weight = Some(7)).await.unwrap();
