@@ -151,9 +151,8 @@ pub struct ReasonArgs {
 pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result<(), CliError> {
     let client = &context.client;
     let output = &context.output;
-    let not_found = |what: String| {
-        move |error| explain::not_found(error, &what, "`roost access show` lists all")
-    };
+    let not_found =
+        |what: String| move |error| explain::not_found(error, &what, "see `roost access show`");
 
     match command {
         AccessCommand::Show => {
@@ -249,7 +248,8 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
                     None => format!("no: no grant allows {who} to {permission} {path}\n"),
                 };
                 if !verdict.logins_required {
-                    text += "At present everybody may do everything: see `roost access require`\n";
+                    text += "Authentication is not required, so everyone has full access: see `roost \
+                         access require`\n";
                 }
                 text
             })
@@ -258,9 +258,10 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
 }
 
 /// The advice for clients that still use the old password.
-const KEEP_OLD_ADVICE: &str = "With --keep-old 7d, the old password also works for this time";
+const KEEP_OLD_ADVICE: &str =
+    "Add --keep-old 7d to keep the old password valid while clients switch over";
 /// The advice for clients that would lose a user or a permission.
-const REPLACE_FIRST_ADVICE: &str = "Give each another login or permission first";
+const REPLACE_FIRST_ADVICE: &str = "Give these clients other credentials or permissions first";
 
 /// Rejects a change to a grant or user that connected clients depend on. `target` is the grant's
 /// name or `user:NAME`, and `replacement` is its new definition.
@@ -288,13 +289,16 @@ fn advice_for_anonymous_clients(clients: &AccessClients) -> String {
     let paths = at_risk.flat_map(|client| &client.ephemerals);
     let folders: BTreeSet<&str> = paths.filter_map(|path| path.split('/').nth(1)).collect();
     if folders.is_empty() {
-        return "Give each a login".to_owned();
+        return "Give these clients credentials first".to_owned();
     }
 
     let grants = folders
         .iter()
         .map(|folder| format!("`roost access grant register '/{folder}/**' --to anyone`"));
-    format!("Give each a login, or first run {}", grants.collect::<Vec<_>>().join(" and "))
+    format!(
+        "Give these clients credentials, or first run {}",
+        grants.collect::<Vec<_>>().join(" and ")
+    )
 }
 
 /// Rejects a change that would cut off connected clients, unless `force` is set.
@@ -327,7 +331,7 @@ async fn reject_if_clients_at_risk(
         eprintln!("roost: warning: {message}");
         return Ok(());
     }
-    Err(local(format!("{message} (docs/SECURITY.md). --force goes on nevertheless")))
+    Err(local(format!("{message} (docs/SECURITY.md). Rerun with --force to proceed")))
 }
 
 /// Describes the nodes whose clients are unknown.
@@ -335,7 +339,10 @@ fn describe_unknown_nodes(clients: &AccessClients) -> String {
     let nodes: Vec<String> = clients.unknown.iter().map(ToString::to_string).collect();
     let nodes = nodes.join(", ");
     let after_s = clients.known_after_ms.div_ceil(1_000);
-    format!("No answer from node {nodes}: a node knows its clients {after_s} s after its start")
+    format!(
+        "No client list from node {nodes}: the node is unreachable or started less than \
+         {after_s} s ago"
+    )
 }
 
 /// Formats the clients that pass `is_shown` as a table, and notes if the list may be incomplete.
@@ -353,16 +360,16 @@ fn format_clients(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> b
         });
 
     let mut text = match (shown.is_empty(), clients.unknown.is_empty()) {
-        (true, true) => "No client is connected without a login.\n".to_owned(),
+        (true, true) => "No unauthenticated clients are connected.\n".to_owned(),
         (true, false) => String::new(),
         (false, _) => table_with_heading(["ADDRESS", "SESSION", "AT RISK", "REGISTERED"], rows),
     };
 
     if clients.more {
-        text += "There are more.\n";
+        text += "The list is truncated.\n";
     }
     if !clients.unknown.is_empty() {
-        text += &format!("Clients may be missing. {}.\n", describe_unknown_nodes(clients));
+        text += &format!("The list may be incomplete. {}.\n", describe_unknown_nodes(clients));
     }
     text
 }
@@ -415,9 +422,9 @@ fn format_access(access: &Access) -> String {
         .map(|token| vec![token.id.clone(), token.user.clone(), format_time(token.expires_at_ms)]);
 
     let mut text = if access.logins_required {
-        "Logins are required.\n".to_owned()
+        "Authentication is required.\n".to_owned()
     } else {
-        "Logins are not required: everybody may do everything.\n".to_owned()
+        "Authentication is not required: everyone has full access.\n".to_owned()
     };
     for (is_empty, table) in [
         (access.users.is_empty(), table_with_heading(["USER", "GROUPS", "SASL"], users)),
@@ -470,6 +477,6 @@ mod tests {
         assert!(!advice.contains("/services"), "{advice}");
 
         clients.clients.retain(|client| !client.at_risk);
-        assert_eq!(advice_for_anonymous_clients(&clients), "Give each a login");
+        assert_eq!(advice_for_anonymous_clients(&clients), "Give these clients credentials first");
     }
 }

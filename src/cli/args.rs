@@ -21,6 +21,7 @@ use super::cluster::{AddressArgs, JoinArgs};
 use super::dev::DevArgs;
 use super::drain::DrainArgs;
 use super::dump::DumpArgs;
+use super::examples;
 use super::guess;
 use super::incidents::IncidentCommand;
 use super::manual::ManualArgs;
@@ -41,14 +42,14 @@ use super::znode::{CreateArgs, GetArgs, LsArgs, RmArgs, SetAclArgs, SetArgs};
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  refused by the cluster (the code is printed), or a local failure
-  2  wrong usage
-  3  the cluster cannot be reached, did not answer in time, or accepts no writes (status)
+  0  success
+  1  the cluster rejected the request (the error code is printed), or a local error occurred
+  2  invalid usage
+  3  the cluster is unreachable, timed out, or is not accepting writes (status)
   4  no such znode, service, policy or registration (no_node)
-  5  the version is not the expected one (bad_version)
+  5  version mismatch (bad_version)
   78 under systemd: `roost serve` cannot run with this configuration, or its node was removed
-`roost run` exits with its child's code, or 128 + the signal that ended the child.";
+`roost run` exits with the status of its command, or 128 + the signal that killed the command.";
 
 /// The command line of `roost`.
 #[derive(Debug, Parser)]
@@ -75,7 +76,7 @@ impl Args {
             .action(ArgAction::Append)
             .help_heading(GLOBAL_OPTIONS_HEADING)
             .help("Addresses of one or more nodes (`-e` means --ephemeral here)");
-        let tree = without_empty_variables(Args::command());
+        let tree = examples::attach(without_empty_variables(Args::command()));
         guess::with_groups(tree.mut_subcommand("create", |create| create.arg(endpoint)))
     }
 
@@ -227,10 +228,10 @@ pub enum Command {
     Backup(BackupArgs),
     /// Start a new cluster from a backup, or restore one path into a running cluster.
     Restore(RestoreArgs),
-    /// Mirror data between roost and ZooKeeper, Eureka, Consul or Nacos.
+    /// Mirror data between roost and ZooKeeper, etcd, Consul, Eureka or Nacos.
     ///
-    /// Copies a tree between ZooKeeper and roost, or service instances between roost and Eureka,
-    /// Consul or Nacos, in either direction.
+    /// Copies a tree between ZooKeeper and roost, or service instances between roost and etcd,
+    /// Consul, Eureka or Nacos, in either direction.
     ///
     /// With --follow, the mirror prints its status every minute:
     /// `current: lag 0.2 s, 0 changes to copy` or `behind: …` (with --json: {"state", "lag_ms",
@@ -297,8 +298,10 @@ pub enum Verb {
     ///
     /// The cluster remembers these changes for 12 hours, up to 32 MiB, as long as at least one node
     /// keeps running. The last line of the list shows how far back it goes. A + after the number of
-    /// znodes means that only part of that deletion is remembered. Sequential znodes are never
-    /// remembered, because queues delete them constantly.
+    /// znodes means that only part of that deletion is remembered. A persistent sequential
+    /// znode that is deleted on its own or within a session counts as a consumed queue message and
+    /// is not remembered, unless it is a service instance. Sequential znodes that `roost rm -r`
+    /// deletes in a batch are remembered.
     ///
     /// Znodes are restored with their data, lifetimes and ACLs, but their versions and zxids start
     /// over. A znode that has been recreated is left unchanged, whereas policies and overrides
@@ -440,8 +443,8 @@ pub enum Verb {
     History {
         #[command(flatten)]
         of: ServiceFilter,
-        /// How far back to look, e.g. 10m or 3d. Defaults to one hour.
-        #[arg(long, value_name = "TIME", value_parser = parse::duration)]
+        /// How far back to look, e.g. 10m or 3d. At most 7d. Defaults to one hour.
+        #[arg(long, value_name = "TIME", value_parser = parse::history_period)]
         last: Option<Duration>,
     },
     /// Show your identity and permissions.
@@ -556,6 +559,15 @@ mod tests {
     }
 
     #[test]
+    fn the_overview_lists_every_registry_that_can_be_mirrored() {
+        let help = Args::command_tree().render_help().to_string();
+        let line = help.lines().find(|line| line.starts_with("  mirror ")).unwrap();
+        for name in ["ZooKeeper", "etcd", "Consul", "Eureka", "Nacos"] {
+            assert!(line.contains(name), "{line}");
+        }
+    }
+
+    #[test]
     fn each_default_is_a_valid_value() {
         fn check(command: &clap::Command) -> usize {
             let own = command.get_arguments().filter(|arg| !arg.get_default_values().is_empty());
@@ -650,6 +662,7 @@ mod tests {
         "departures web",
         "restart-check --node 2",
         "history",
+        "history --last 3d",
         "whoami",
         "run --service web --addr a:1 -- true",
         "render template -o file",

@@ -165,7 +165,7 @@ pub(super) fn issue(
         let path = dir.join(AUTHORITY).with_extension(extension);
         fs::read_to_string(&path).map_err(|err| match err.kind() {
             io::ErrorKind::NotFound => local(format!(
-                "{} does not exist: create an authority with `roost cert ca --dir {}`",
+                "{} does not exist: create a CA with `roost cert ca --dir {}`",
                 path.display(),
                 dir.display()
             )),

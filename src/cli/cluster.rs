@@ -87,7 +87,8 @@ pub(super) async fn join(context: &Context, args: &JoinArgs) -> Result<(), CliEr
     }
     joined.map_err(|error| match error {
         Error::Timeout(reason) => Error::Timeout(format!(
-            "{reason}; node {} may still be catching up: check `roost status`, then repeat the command to continue",
+            "{reason}; node {} may still be catching up: check `roost status`, then run the \
+                 command again to continue",
             args.node
         )),
         other => other,
@@ -102,7 +103,7 @@ pub(super) async fn address(context: &Context, args: AddressArgs) -> Result<(), 
     let AddressArgs { node, peer, http, zk } = args;
     let addresses = NewAddresses { node, peer_addr: peer, http_addr: http, zk_addr: zk };
     let response = context.client.set_addresses(&addresses).await?;
-    context.output.result(&response, || format!("node {node} has new addresses\n"))
+    context.output.result(&response, || format!("updated the addresses of node {node}\n"))
 }
 
 /// Prints the cluster's status. Fails if the cluster does not accept writes.
@@ -135,7 +136,7 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
             .collect();
         let mut text = status_table(&cluster, no_writes_reason.as_deref(), &digests);
         if cluster.cluster_id.is_some() && cluster.logins_required == Some(false) {
-            text = text.replacen('\n', ", no login required\n", 1);
+            text = text.replacen('\n', ", no authentication required\n", 1);
         }
         text
     })?;
@@ -166,7 +167,7 @@ pub(super) async fn restart_check(context: &Context, node: Option<u64>) -> Resul
 
     match nodes.iter().filter(|entry| entry["restart"]["safe"] != true).count() {
         0 => Ok(()),
-        _ => Err(local("do not restart a node now")),
+        _ => Err(local("it is not safe to restart a node now")),
     }
 }
 
@@ -217,8 +218,8 @@ pub(super) async fn doctor(context: &Context) -> Result<(), CliError> {
     let critical = checkup.findings.iter().filter(|finding| finding.urgency == Urgency::Critical);
     match critical.count() {
         0 => Ok(()),
-        1 => Err(local("there is a critical problem")),
-        count => Err(local(format!("there are {count} critical problems"))),
+        1 => Err(local("found 1 critical problem")),
+        count => Err(local(format!("found {count} critical problems"))),
     }
 }
 
@@ -249,7 +250,7 @@ fn format_checkup(checkup: &Checkup) -> String {
         count => format!("{count} nodes"),
     };
     if findings.is_empty() {
-        return format!("no problems; {nodes} answered\n");
+        return format!("no problems; {nodes} responded\n");
     }
 
     let format_finding = |finding: &Finding| {
@@ -261,5 +262,5 @@ fn format_checkup(checkup: &Checkup) -> String {
         format!("{urgency}  {}\n          → {}\n", finding.message, finding.remedy)
     };
     let all: String = findings.iter().map(format_finding).collect();
-    format!("{all}\n{nodes} answered\n")
+    format!("{all}\n{nodes} responded\n")
 }

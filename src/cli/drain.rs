@@ -101,7 +101,7 @@ async fn drain_one(context: &Context, args: &DrainArgs, instance: &str) -> Resul
     let client = args.client(context);
     let warning = client.drain_warning(service, instance).await;
     if let Ok(Some(warning)) = warning {
-        confirm::confirm(&warning, "Drain it nevertheless?", args.force)?;
+        confirm::confirm(&warning, "Drain it anyway?", args.force)?;
     }
 
     let drain = args.to_request();
@@ -125,15 +125,17 @@ fn long_poll_client(client: &Client, wait: Duration) -> Client {
 /// Explains the failure of a command on one instance.
 fn instance_error(error: Error, service: Option<&str>, instance: &str) -> CliError {
     let hint = match service {
-        Some(service) => format!("`roost service get {service}` lists all"),
-        None if instance.starts_with('/') => "`roost ls -R /services` lists all".to_owned(),
+        Some(service) => format!("list the instances with `roost service get {service}`"),
+        None if instance.starts_with('/') => {
+            "list the instances with `roost ls -R /services`".to_owned()
+        }
         None => return not_a_path_error(instance),
     };
     explain::not_found(error, &format!("the instance {instance}"), &hint)
 }
 
 fn not_a_path_error(instance: &str) -> CliError {
-    CliError::Usage(format!("{instance} is not a path: add --service"))
+    CliError::Usage(format!("{instance} is not a path: add --service to drain an instance by id"))
 }
 
 fn format_progress(progress: &Drained) -> String {
@@ -152,8 +154,9 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     // Do a dry run first, to warn about services that would be left without traffic.
     let dry_run = client.drain_all(&args.to_bulk_request(true)).await?;
     if !dry_run.unserved.is_empty() {
-        let warning = format!("no other instance of {} gets traffic", dry_run.unserved.join(", "));
-        confirm::confirm(&warning, "Drain them nevertheless?", args.force)?;
+        let warning =
+            format!("no other instance of {} receives traffic", dry_run.unserved.join(", "));
+        confirm::confirm(&warning, "Drain them anyway?", args.force)?;
     }
 
     let start = Instant::now();
@@ -196,7 +199,7 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     if refused.is_empty() {
         Ok(())
     } else {
-        Err(local(format!("not drained: {}", refused.join("; "))))
+        Err(local(format!("failed to drain {}", refused.join("; "))))
     }
 }
 
@@ -233,6 +236,6 @@ async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliErr
         eprintln!("roost: warning: no draining instance matches, so nothing was changed");
     }
     context.output.result(&json!({ "ended": ended }), || {
-        ended.iter().map(|path| format!("{path} gets traffic again\n")).collect::<String>()
+        ended.iter().map(|path| format!("{path} receives traffic again\n")).collect::<String>()
     })
 }

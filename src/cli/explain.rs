@@ -12,14 +12,17 @@ pub(super) fn znode(error: Error, path: &str) -> CliError {
 
     explain(error, path, &|code| {
         Some(match code {
-            "no_node" => format!("{path} does not exist: `roost ls {parent}` lists its siblings"),
-            "node_exists" => format!("{path} already exists: `roost set` changes its data"),
-            "not_empty" => format!("{path} has children: `roost rm -r` deletes them too"),
+            "no_node" => format!("{path} does not exist: run `roost ls {parent}` to see what does"),
+            "node_exists" => format!("{path} already exists: use `roost set` to change its data"),
+            "not_empty" => format!("{path} has children: use `roost rm -r` to delete them too"),
             "bad_version" => {
-                format!("{path} has another version: `roost stat {path}` prints the current one")
+                format!(
+                    "{path} has a different version: run `roost stat {path}` to see the current one"
+                )
             }
             "no_auth" => format!(
-                "the access control list of {path} or its parent denies this: log in with ROOST_AUTH=NAME:PASSWORD or --auth-file"
+                "permission denied by the access control list of {path} or its parent: \
+                     authenticate with ROOST_AUTH=NAME:PASSWORD or --auth-file"
             ),
             "no_children_for_ephemerals" => {
                 format!(
@@ -43,7 +46,7 @@ pub(super) fn check_deletable(path: &str) -> Result<(), CliError> {
         return Ok(());
     }
 
-    let message = format!("{path} belongs to the system and cannot be deleted");
+    let message = format!("{path} is a system znode and cannot be deleted");
     let code = "bad_arguments".to_owned();
     Err(CliError::Client(Error::Refused(Refusal { code, message, ..Refusal::default() })))
 }
@@ -51,7 +54,9 @@ pub(super) fn check_deletable(path: &str) -> Result<(), CliError> {
 /// Explains a recursive delete that failed because another client created a child concurrently.
 pub(super) fn concurrent_create(error: Error, path: &str) -> CliError {
     explain(error, path, &|_| {
-        Some(format!("another client has created a child of {path} meanwhile: repeat the command"))
+        Some(format!(
+            "another client created a child of {path} during the deletion: run the command again"
+        ))
     })
 }
 
@@ -70,10 +75,15 @@ pub(super) fn session(error: Error, session: &str) -> CliError {
     explain(error, id, &|code| {
         Some(match code {
             "auth_failed" => {
-                format!("this is not the token of session {id}: `roost session open` prints one")
+                format!(
+                    "invalid token for session {id}: use the token that `roost session open` printed"
+                )
             }
             "session_expired" => {
-                format!("session {id} does not exist or has ended: `roost session ls` lists all")
+                format!(
+                    "session {id} does not exist or has expired: list the sessions with `roost \
+                     session ls`"
+                )
             }
             _ => return None,
         })
@@ -94,8 +104,8 @@ pub(super) fn already_registered(
     };
     explain(error, &id, &|_| {
         Some(format!(
-            "another session has registered {id} as an instance of {service}: \
-             `roost service deregister {service} {id} --force{namespace_flag}` removes it"
+            "another session has registered {id} as an instance of {service}: remove it with \
+                 `roost service deregister {service} {id} --force{namespace_flag}`"
         ))
     })
 }
@@ -129,7 +139,7 @@ pub(super) fn warn_no_match(services: &[String], namespace: &str) {
         ([service], _) => format!("roost service get {service} --namespace {namespace}"),
         _ => "roost services".to_owned(),
     };
-    eprintln!("roost: warning: no instance matches: `{command}` lists what is registered");
+    eprintln!("roost: warning: no instance matches: run `{command}` to see what is registered");
 }
 
 #[cfg(test)]
@@ -145,8 +155,8 @@ mod tests {
     #[test]
     fn errors_name_the_object_and_a_fix_unless_already_specific() {
         for (code, message, expected) in [
-            ("no_node", "no such znode", "/a/b does not exist: `roost ls /a`"),
-            ("not_empty", "the znode has children", "/a/b has children: `roost rm -r`"),
+            ("no_node", "no such znode", "/a/b does not exist: run `roost ls /a`"),
+            ("not_empty", "the znode has children", "/a/b has children: use `roost rm -r`"),
             ("bad_arguments", "bad arguments", "/a/b: bad arguments"),
             ("no_auth", "the policy admission/x forbids it: why", "the policy admission/x forbids"),
             ("no_auth", "the block /x of /a/b ends by itself", "no_auth: the block /x of /a/b"),
@@ -160,13 +170,13 @@ mod tests {
         }
 
         let text = check_deletable("/zookeeper").unwrap_err().to_string();
-        assert_eq!(text, "bad_arguments: /zookeeper belongs to the system and cannot be deleted");
+        assert_eq!(text, "bad_arguments: /zookeeper is a system znode and cannot be deleted");
         assert!(check_deletable("/a").is_ok());
 
         let text =
             session(refused("auth_failed", "Roost-Session is wrong"), "0x1.secret").to_string();
         assert!(
-            text.contains("not the token of session 0x1:") && !text.contains("secret"),
+            text.contains("invalid token for session 0x1:") && !text.contains("secret"),
             "{text}"
         );
 

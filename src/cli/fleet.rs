@@ -79,7 +79,11 @@ pub(super) async fn subscribers(
     let path = format!("/v1/services/{}/subscribers", encode_element(service));
     let parameters = [("namespace", Some(namespace)), context.consistency()];
     let response = context.client.ask(&path, &parameters).await.map_err(|error| {
-        explain::not_found(error, &format!("the service {service}"), "`roost services` lists all")
+        explain::not_found(
+            error,
+            &format!("the service {service}"),
+            "list the services with `roost services`",
+        )
     })?;
 
     let heading = ["RUNS", "CLIENT", "NODE", "LIST", "STILL HAS"];

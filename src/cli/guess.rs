@@ -7,14 +7,14 @@ use clap::Command;
 
 /// The commands, grouped by task.
 const GROUPS: [(&str, &str); 6] = [
-    ("Begin here", "dev run services service manual"),
+    ("Getting started", "dev run services service manual"),
     ("Services", "search watch render drain override deregister undo history departures incidents"),
     ("Znodes, as in zkCli", "ls get set create rm stat getacl setacl session shell"),
     (
-        "The cluster",
+        "Cluster",
         "status doctor prepare init serve join leave promote transfer address restart-check backup restore dump mirror cert",
     ),
-    ("Logins and rules", "access whoami audit policy protection"),
+    ("Access and policies", "access whoami audit policy protection"),
     ("Others", "xds bench completions"),
 ];
 
@@ -113,7 +113,10 @@ pub(super) fn with_groups(tree: Command) -> Command {
 /// Returns the overview that `roost` prints when it has no arguments.
 pub(super) fn overview(tree: &Command) -> String {
     let about = tree.get_about().map(ToString::to_string).unwrap_or_default();
-    format!("{about}\n{}\n`roost COMMAND --help` explains a command.", format_groups(tree))
+    format!(
+        "{about}\n{}\nRun `roost COMMAND --help` for options and examples.",
+        format_groups(tree)
+    )
 }
 
 fn format_groups(tree: &Command) -> String {

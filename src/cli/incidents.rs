@@ -125,7 +125,7 @@ fn format_incident(incident: &Value) -> String {
     let assignee = &incident["acknowledged"];
     if !assignee.is_null() {
         lines.push(format!(
-            "{} takes care of it ({})",
+            "acknowledged by {} ({})",
             cell(assignee, "by"),
             cell(assignee, "note")
         ));

@@ -36,8 +36,7 @@ pub(super) fn completions(shell: Shell) -> Result<(), CliError> {
 
 pub(super) fn man(dir: &Path) -> Result<(), CliError> {
     let written = man_pages().and_then(|pages| write_files(dir, pages.into_iter()));
-    written
-        .map_err(|err| local(format!("cannot write the manual pages to {}: {err}", dir.display())))
+    written.map_err(|err| local(format!("cannot write the man pages to {}: {err}", dir.display())))
 }
 
 /// Builds the manual, including its generated reference pages.
@@ -57,7 +56,7 @@ pub(super) fn manual(args: &ManualArgs) -> Result<(), CliError> {
             format!("{}\n", dir.join("index.html").display())
         }
         (None, Some(page)) => manual.markdown(page).ok_or_else(|| {
-            local(format!("the manual has no page {page}: `roost manual` lists all"))
+            local(format!("the manual has no page {page}: list the pages with `roost manual`"))
         })?,
         (None, None) => {
             manual.pages().map(|(name, title)| format!("{name:<16} {title}\n")).collect()
@@ -90,7 +89,21 @@ fn describe(command: &clap::Command, text: &mut String) {
         let about = about.map(ToString::to_string).unwrap_or_default();
         *text += &format!("\n## {name}\n\n{about}\n\n");
         *text += &arguments_table(command.get_arguments().filter(|arg| !arg.is_global_set()));
+        *text += &examples_block(command);
         describe(command, text);
+    }
+}
+
+/// Renders the examples of `command` as an indented code block. Skips a command that only groups
+/// others, because its examples appear in their sections.
+fn examples_block(command: &clap::Command) -> String {
+    let help = command.get_after_help().filter(|_| !command.is_subcommand_required_set());
+    match help {
+        Some(help) => {
+            let help = help.to_string().replace("\n  ", "\n    ");
+            format!("\n{}\n", help.replacen('\n', "\n\n", 1))
+        }
+        None => String::new(),
     }
 }
 
@@ -262,7 +275,8 @@ mod tests {
 
         let read = |name: &str| fs::read_to_string(pages.join(name)).unwrap();
         assert!(read("roost-serve.1").contains("\\-\\-config"));
-        assert!(read("roost.1").contains("\n.SH \"EXIT CODES\"\n.nf\n  0  done\n"));
+        assert!(read("roost-serve.1").contains("\n.SH EXAMPLES\n.nf\n"));
+        assert!(read("roost.1").contains("\n.SH \"EXIT CODES\"\n.nf\n  0  success\n"));
 
         // A second run replaces the pages.
         man(&pages).unwrap();
@@ -273,9 +287,10 @@ mod tests {
     fn the_manual_describes_each_command_with_its_options() {
         let text = all().markdown("commands").unwrap();
         for known in [
-            "- 0  done",
+            "- 0  success",
             "| `--stale` | Allow stale reads from a single node",
             "## roost service get\n\n",
+            "\nExamples:\n\n    # List the instances of web\n    roost service get web\n",
             "| `--config <FILE>` | Path to the node's configuration file",
             "| `--nodes <NODES>` | Number of nodes. Default: `3`. |",
         ] {

@@ -28,6 +28,7 @@ mod confirm;
 mod dev;
 mod drain;
 mod dump;
+mod examples;
 mod explain;
 mod fleet;
 mod guess;
@@ -124,7 +125,8 @@ impl GlobalArgs {
 /// Warns that a long-running command has a secret in its arguments, and suggests `alternative`.
 fn warn_secret_in_args(alternative: &str) {
     eprintln!(
-        "roost: other users of this machine can see the login in the arguments of this command: use {alternative}"
+        "roost: other users of this machine can see credentials in command-line arguments: \
+             use {alternative} instead"
     );
 }
 
@@ -153,7 +155,8 @@ impl Context {
     async fn session(&mut self) -> Result<&str, CliError> {
         if self.held.as_ref().is_some_and(HeldSession::is_expired) {
             eprintln!(
-                "roost: the session has expired and its ephemeral znodes are deleted; opening a new session"
+                "roost: the session has expired and its ephemeral znodes were deleted; \
+                     opening a new session"
             );
             self.held = None;
         }
@@ -192,7 +195,7 @@ impl Context {
         let Some(held) = &mut self.held else { return Ok(()) };
         tokio::select! {
             () = signal::interrupted() => self.close_session().await,
-            () = held.expired() => Err(local("the session has expired and its ephemeral znodes are deleted: run the command again")),
+            () = held.expired() => Err(local("the session has expired and its ephemeral znodes were deleted: run the command again")),
         }
     }
 
@@ -333,7 +336,8 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
             let id = node.to_string();
             confirm::confirm_impact(
                 context.client.ask("/v1/emptied", &[("node", Some(id.as_str()))]),
-                "This happens unless these programs know another node. Remove it nevertheless?",
+                "This will happen unless these clients can connect to another node. Remove \
+                     the node anyway?",
                 force,
             )
             .await?;

@@ -42,7 +42,9 @@ impl fmt::Display for CliError {
         match self {
             CliError::Client(error) => error.fmt(f),
             CliError::Usage(text) | CliError::Local(text) => f.write_str(text),
-            CliError::NoWrites(reason) => write!(f, "the cluster accepts no writes: {reason}"),
+            CliError::NoWrites(reason) => {
+                write!(f, "the cluster is not accepting writes: {reason}")
+            }
             CliError::Pipe => f.write_str("stdout is closed"),
         }
     }
@@ -88,12 +90,18 @@ pub(super) fn local(reason: impl ToString) -> CliError {
     CliError::Local(reason.to_string())
 }
 
+/// Formats `count` with `noun`, which gets an "s" unless the count is 1.
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    let suffix = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{suffix}")
+}
+
 /// Returns a function that converts an I/O error on the file or directory `name`, for use with
 /// `map_err`.
 pub(super) fn path_error(name: impl fmt::Display) -> impl FnOnce(io::Error) -> CliError {
     move |err| match err.kind() {
         io::ErrorKind::AlreadyExists => {
-            local(format!("{name} exists and is not changed: move it away, or use another --dir"))
+            local(format!("{name} already exists: move it away, or use another --dir"))
         }
         _ => local(format!("{name}: {err}")),
     }
@@ -321,7 +329,7 @@ pub(super) fn status_table(
                 unresponsive.map(|(status, _)| status.member.node.to_string()).collect();
             let unresponsive = match &unresponsive[..] {
                 [] => String::new(),
-                nodes => format!("no answer from node {}, ", nodes.join(", ")),
+                nodes => format!("no response from node {}, ", nodes.join(", ")),
             };
             format!(
                 "ACCEPTS NO WRITES: {reason}\n{unresponsive}last known leader {leader}, {facts}\n"
@@ -387,7 +395,8 @@ fn status_warnings(cluster: &Cluster) -> String {
             && status.feature_level.is_none_or(|level| level < next)
         {
             remarks += &format!(
-                "feature level {next} waits for node {node}: start the node with the same version as the others\n"
+                "feature level {next} is waiting for node {node}: run the same version on it \
+                     as on the other nodes\n"
             );
         }
 
@@ -396,7 +405,8 @@ fn status_warnings(cluster: &Cluster) -> String {
             let offset_s = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
             remarks += &format!(
-                "the clock of node {node} is {offset_s:.0} s {side} the leader's: correct the wrong one\n"
+                "the clock of node {node} is {offset_s:.0} s {side} the leader's: \
+                     synchronize the clocks\n"
             );
         }
     }
@@ -427,8 +437,8 @@ mod tests {
             status_warnings(&serde_json::from_value(cluster).unwrap())
         };
 
-        let clock = "the clock of node 3 is 172800 s behind the leader's: correct the wrong one\n";
-        let level = "feature level 2 waits for node 2: start the node with the same version as the others\n";
+        let clock = "the clock of node 3 is 172800 s behind the leader's: synchronize the clocks\n";
+        let level = "feature level 2 is waiting for node 2: run the same version on it as on the other nodes\n";
         assert_eq!(remarks(1), format!("{level}{clock}"));
         assert_eq!(remarks(2), clock);
     }

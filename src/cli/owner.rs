@@ -52,7 +52,8 @@ pub(super) fn explain(failure: CliError) -> CliError {
             if ["auth_failed", "no_auth"].contains(&refusal.code.as_str()) =>
         {
             let message = format!(
-                "{}. On the machine of a node, root and the node's user need no login: if its data are not in {}, set {DATA_DIR} to its `node.data_dir`",
+                "{}. On a node's machine, root and the node's user need no credentials: if \
+                     the data directory is not {}, set {DATA_DIR} to the node's `node.data_dir`",
                 refusal.message, DATA_DIR_DEFAULT
             );
             CliError::Client(Error::Refused(Refusal { message, ..refusal }))

@@ -16,6 +16,14 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses how far back `roost history` looks. Nodes keep a week of history.
+pub(super) fn history_period(text: &str) -> Result<Duration, String> {
+    match milliseconds(text)? {
+        ms @ 1..=WEEK_MS => Ok(Duration::from_millis(ms)),
+        _ => Err("expected between 1ms and 7d".to_owned()),
+    }
+}
+
 /// Parses a TTL such as `90s`, `2h` or `7d` into seconds. It must be a whole number of seconds,
 /// between 1 and the maximum TTL of a znode.
 pub(super) fn ttl(text: &str) -> Result<u64, String> {
@@ -48,6 +56,7 @@ pub(super) fn acl(text: &str) -> Result<AclRules, String> {
 }
 
 const DAY_MS: u64 = 86_400_000;
+const WEEK_MS: u64 = 7 * DAY_MS;
 
 /// Parses a number with a time unit into milliseconds, saturating at `u64::MAX`.
 fn milliseconds(text: &str) -> Result<u64, String> {
@@ -137,7 +146,7 @@ pub(super) fn host_port(text: &str) -> Result<(String, u16), String> {
 mod tests {
     use std::time::Duration;
 
-    use super::{acl, duration, host_port, member, path, secret, ttl};
+    use super::{acl, duration, history_period, host_port, member, path, secret, ttl};
 
     #[test]
     fn an_access_control_list_can_name_certificates_whose_subjects_have_commas() {
@@ -178,6 +187,20 @@ mod tests {
         let long = ["0s", "25h", "2d", "999999999999999999d", "99999999999999999999999ms"];
         for text in long {
             assert_eq!(duration(text).unwrap_err(), "expected between 1ms and 1d", "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_history_period_is_at_most_a_week() {
+        for (text, seconds) in [("10m", 600), ("3d", 259_200), ("7d", 604_800)] {
+            assert_eq!(history_period(text), Ok(Duration::from_secs(seconds)), "{text:?}");
+        }
+        for text in ["0s", "169h", "8d"] {
+            assert_eq!(
+                history_period(text).unwrap_err(),
+                "expected between 1ms and 7d",
+                "{text:?}"
+            );
         }
     }
 

@@ -10,6 +10,9 @@ use super::output::{CliError, cell, cells, items, local};
 use super::parse;
 use super::{Context, confirm, explain};
 
+const MISSING_TTL: &str =
+    "a policy of this kind or mode must expire: add --ttl, for example --ttl 2h";
+
 #[derive(Debug, Subcommand)]
 pub enum PolicyCommand {
     /// List all policies, including the built-in ones.
@@ -93,8 +96,7 @@ impl PolicyArgs {
                 .map_err(|err| local(format!("cannot read the policy from {file}: {err}")))?,
         };
         let parsed: Result<Map<String, Value>, _> = serde_json::from_slice(text.as_bytes());
-        let mut fields = parsed
-            .map_err(|err| CliError::Usage(format!("the policy is not a JSON object: {err}")))?;
+        let mut fields = parsed.map_err(|err| self.syntax_error(&err))?;
 
         if let Some(reason) = &self.reason {
             fields.insert("reason".to_owned(), json!(reason));
@@ -103,6 +105,18 @@ impl PolicyArgs {
             fields.insert("ttl_s".to_owned(), json!(ttl_s));
         }
         Ok(Value::Object(fields))
+    }
+
+    /// Explains a policy that does not parse. An argument that does not even start like JSON is
+    /// probably a file name without its `@`.
+    fn syntax_error(&self, err: &serde_json::Error) -> CliError {
+        let text = self.text.trim();
+        let is_file_name = !text.is_empty() && !text.starts_with(['@', '{', '[', '"', '\'']);
+        CliError::Usage(if is_file_name {
+            format!("the policy is not a JSON object: to read it from a file, write @{text}")
+        } else {
+            format!("the policy is not a JSON object: {err}")
+        })
     }
 }
 
@@ -129,7 +143,8 @@ pub(super) async fn execute(context: &Context, command: &PolicyCommand) -> Resul
             let policy = policy.policy()?;
             let request =
                 json!({ "kind": kind, "policy": policy, "write": write, "follow": follow });
-            let response = context.client.test_policy(&request).await?;
+            let response = context.client.test_policy(&request).await;
+            let response = response.map_err(|error| explain_missing_ttl(error, &policy))?;
             context.output.result(&response, || pretty(&response))
         }
     }
@@ -144,14 +159,29 @@ pub(super) async fn set(
 ) -> Result<(), CliError> {
     let request = json!({ "kind": kind, "name": name, "policy": policy });
     let preview = context.client.test_policy(&request);
-    confirm::confirm_impact(preview, "Set it nevertheless?", force).await?;
-    let response = context.client.set_policy(kind, name, policy).await?;
+    confirm::confirm_impact(preview, "Set it anyway?", force).await?;
+    let response = context.client.set_policy(kind, name, policy).await;
+    let response = response.map_err(|error| explain_missing_ttl(error, policy))?;
     context.output.result(&response, || response.text())
+}
+
+/// Suggests `--ttl` if `policy` was rejected for having no TTL. The node's own advice is meant for
+/// users of the HTTP API.
+fn explain_missing_ttl(error: Error, policy: &Value) -> Error {
+    match error {
+        Error::Refused(mut refusal)
+            if refusal.message.starts_with("ttl_s:") && policy["ttl_s"].is_null() =>
+        {
+            refusal.message = MISSING_TTL.to_owned();
+            Error::Refused(refusal)
+        }
+        other => other,
+    }
 }
 
 /// Explains the failure of a command on a policy that may not exist.
 fn policy_error(error: Error, kind: &str, name: &str) -> CliError {
-    let hint = format!("`roost policy ls {kind}` lists all");
+    let hint = format!("list the policies with `roost policy ls {kind}`");
     explain::not_found(error, &format!("the policy {kind}/{name}"), &hint)
 }
 

@@ -54,7 +54,9 @@ fn parse_node_names(text: &str) -> Result<NodeNames, String> {
     let parsed: Vec<String> =
         text.split(',').map(|name| check_name(name.trim())).collect::<Result<_, String>>()?;
     if parsed[0].contains('*') {
-        return Err("the first name is the node's address: write it without *".to_owned());
+        return Err(
+            "the first name is the node's address and cannot contain a wildcard (*)".to_owned()
+        );
     }
     Ok(NodeNames(parsed))
 }
@@ -65,7 +67,7 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
     addresses.sort_unstable();
     addresses.dedup();
     if addresses.len() < nodes.len() || nodes.len() > NODES_MAX {
-        let message = format!("expected up to {NODES_MAX} nodes with different names");
+        let message = format!("expected up to {NODES_MAX} nodes with distinct names");
         return Err(CliError::Usage(message));
     }
 
@@ -198,7 +200,8 @@ fn next_steps(args: &PrepareArgs) -> String {
         format!("  scp {dir}/{name}/* root@{}:{config_dir}/\n", url_host(name))
     });
     format!(
-        "{dir} has a directory for each node, and what you need as the administrator. Keep it secret.\n\n\
+        "{dir} contains a directory for each node, and the administrator's credentials. \
+         Keep it secret.\n\n\
          Copy each directory to its machine:\n{}\n\
          Start the nodes, and create the cluster:\n  . {dir}/env\n  roost init\n",
         copies.collect::<String>()

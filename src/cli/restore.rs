@@ -63,7 +63,8 @@ pub(super) async fn execute(args: RestoreArgs, global: &GlobalArgs) -> Result<()
     tokio::select! {
         biased;
         () = interrupted() => Err(local(
-            "interrupted: `roost status` says whether the cluster has begun; if it has not, repeat the command"
+            "interrupted: check with `roost status` whether the cluster has started; if not, \
+                 run the command again"
         )),
         result = restore(args, global) => result,
     }
@@ -86,12 +87,15 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
     };
     if member.is_empty() && head.voters.is_empty() {
         return Err(CliError::Usage(
-            "this backup does not name the voters of its cluster: name those of the new one with --member".to_owned(),
+            "the backup does not list its cluster's voters: specify the voters of the new \
+                 cluster with --member"
+                .to_owned(),
         ));
     }
 
     eprintln!(
-        "restoring {}Later writes are lost. Clients that have seen any of them get new sessions and register again.",
+        "restoring {}Writes made after the backup are lost. Clients that have seen any of \
+             them will get new sessions and register again.",
         describe_backup(&head)
     );
     let members = (!member.is_empty()).then_some(member.as_slice());
@@ -156,7 +160,7 @@ fn stream_backup(
 }
 
 async fn wait_until_writable(client: &Client, deadline: Instant) -> Result<(), CliError> {
-    eprintln!("Stored on the first node. Waiting until a majority of the nodes has the state.");
+    eprintln!("Stored on the first node. Waiting for the state to replicate to a quorum.");
     loop {
         let reason = match client.cluster().await {
             Ok(cluster) if cluster.accepts_writes == Some(true) => return Ok(()),
@@ -175,7 +179,8 @@ async fn wait_until_writable(client: &Client, deadline: Instant) -> Result<(), C
 
         if Instant::now() >= deadline {
             return Err(CliError::NoWrites(format!(
-                "{reason}; the state is restored on {}: start the other nodes, and see `roost status`",
+                "{reason}; the state was restored on {}: start the other nodes, then check \
+                     `roost status`",
                 client.address()
             )));
         }

@@ -18,7 +18,7 @@ use super::Context;
 use super::backup::{IdentityArgs, load};
 use super::confirm::prompt_yes_no;
 use super::dump::mode_of;
-use super::output::{CliError, local};
+use super::output::{CliError, counted, local};
 use super::restore::RestoreArgs;
 use super::undo::check_complete;
 use super::znode::visit_descendants;
@@ -69,11 +69,16 @@ impl Difference {
         let refused = self.refused.iter().map(|entry| format!("{}: {}", entry.path, entry.message));
         push_list(&mut text, "!", refused);
 
-        let effect = if overwrite { "gets its old data" } else { "has changed since: it stays" };
+        let effect = if overwrite {
+            "will be reset to the backup's data"
+        } else {
+            "has changed since the backup and will be kept"
+        };
         push_list(&mut text, "~", self.changed.iter().map(|path| format!("{path} {effect}")));
 
         if self.newer > 0 {
-            text += &format!("znodes that are newer than the backup, and stay: {}\n", self.newer);
+            text +=
+                &format!("znodes created after the backup, which will be kept: {}\n", self.newer);
         }
         text
     }
@@ -101,7 +106,7 @@ pub(super) async fn execute(
     let (head, tree) = load_backup(file, identity).await?;
     let root = ZnodePath::parse(path).map_err(|err| local(err.reason))?;
     if tree.get(path).is_none() {
-        return Err(local(format!("the backup has no {path}")));
+        return Err(local(format!("the backup does not contain {path}")));
     }
 
     let present = fetch_live_znodes(&context.client, &tree, &root).await?;
@@ -128,7 +133,7 @@ pub(super) async fn execute(
         if let Some(Some((_, stat))) = present.get(&update.0)
             && stat.ephemeral_owner.is_some()
         {
-            let message = "it belongs to a session or lease now, so it may be a lock".to_owned();
+            let message = "it now belongs to a session or lease, so it may be a lock".to_owned();
             skipped.push(NotRestored { path: update.0, message, failed: false });
         } else {
             changes.push(update);
@@ -147,7 +152,7 @@ pub(super) async fn execute(
     eprintln!("the backup is from {}", super::output::format_time(head.last_write_ms));
     if head.plain && !missing.is_empty() {
         eprintln!(
-            "roost: warning: the backup is without secrets: access control lists that name users permit nobody"
+            "roost: warning: the backup omits secrets: ACL entries for users will match no one"
         );
     }
     eprint!("{}", difference.text(overwrite));
@@ -156,9 +161,11 @@ pub(super) async fn execute(
         || !difference.counters.is_empty()
         || overwrite && !changes.is_empty();
     if has_work {
-        let is_approved = force || stdin().is_terminal() && prompt_yes_no("Restore this?")?;
+        let is_approved = force || stdin().is_terminal() && prompt_yes_no("Restore these znodes?")?;
         if !is_approved {
-            return Err(local("nothing was restored: confirm it on the terminal, or add --force"));
+            return Err(local(
+                "nothing was restored: confirm at the prompt, or rerun with --force",
+            ));
         }
 
         difference.missing.clear();
@@ -186,10 +193,10 @@ pub(super) async fn execute(
     context.output.result(&difference, || {
         let restored = if difference.restored { difference.missing.len() } else { 0 };
         let reset = if difference.overwritten { difference.changed.len() } else { 0 };
-        let mut summary = match (has_work, reset) {
-            (false, _) => "nothing to restore\n".to_owned(),
-            (true, 0) => format!("restored {restored} znodes\n"),
-            (true, _) => format!("restored {restored} znodes, and the data of {reset}\n"),
+        let mut summary = if has_work {
+            format_restored(restored, reset)
+        } else {
+            "nothing to restore\n".to_owned()
         };
         for NotRestored { path, message, .. } in &difference.refused {
             summary += &format!("cannot restore {path}: {message}\n");
@@ -197,6 +204,15 @@ pub(super) async fn execute(
         summary
     })?;
     check_complete(&difference.refused)
+}
+
+/// Formats how many missing znodes were `restored`, and how many changed ones were `reset`.
+fn format_restored(restored: usize, reset: usize) -> String {
+    let restored = counted(restored, "znode");
+    match reset {
+        0 => format!("restored {restored}\n"),
+        _ => format!("restored {restored} and reset the data of {}\n", counted(reset, "znode")),
+    }
 }
 
 async fn load_backup(
@@ -356,4 +372,15 @@ fn batches<T>(mut items: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item
         items = rest;
         (!batch.is_empty()).then_some(batch)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::format_restored;
+
+    #[test]
+    fn the_summary_uses_the_singular_for_one_znode() {
+        assert_eq!(format_restored(1, 0), "restored 1 znode\n");
+        assert_eq!(format_restored(2, 1), "restored 2 znodes and reset the data of 1 znode\n");
+    }
 }

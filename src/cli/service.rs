@@ -81,7 +81,7 @@ fn local_address(node: &str) -> Result<String, CliError> {
 
     find_route().map_err(|err: io::Error| {
         CliError::Usage(format!(
-            "no way to {authority} is found ({err}): use --addr HOST:PORT instead of --port"
+            "cannot find a route to {authority} ({err}): use --addr HOST:PORT instead of --port"
         ))
     })
 }
@@ -93,7 +93,7 @@ pub(super) async fn execute(
     match command {
         ServiceCommand::Get { name, of } => {
             let service = context.client.in_namespace(&of.namespace).service(name).await;
-            let hint = "`roost services` lists all";
+            let hint = "list the services with `roost services`";
             let service = service
                 .map_err(|error| explain::not_found(error, &format!("the service {name}"), hint))?;
             context.output.result(&service, || service_table(&service))
@@ -110,10 +110,11 @@ pub(super) async fn execute(
             let response = client.deregister(name, id, *force).await.map_err(|error| {
                 if error.is("bad_arguments") && token.is_none() && !force {
                     return CliError::Usage(format!(
-                        "{id} belongs to a session: give its token with --session, or use --force"
+                        "{id} belongs to a session: pass the session's token with --session, \
+                             or use --force"
                     ));
                 }
-                let hint = format!("`roost service get {name}` lists all");
+                let hint = format!("list the instances with `roost service get {name}`");
                 explain::not_found(error, &format!("the instance {id} of {name}"), &hint)
             })?;
             context.output.result(&response, String::new)

@@ -47,7 +47,7 @@ enum LineVerb {
 /// Splits and parses a line. Returns `None` if it is empty. The error is ready to print, and may be
 /// a help text.
 fn parse(line: &str) -> Result<Option<Line>, String> {
-    let words = shlex::split(line).ok_or_else(|| "a quote is not closed\n".to_owned())?;
+    let words = shlex::split(line).ok_or_else(|| "unterminated quote\n".to_owned())?;
     if words.is_empty() {
         return Ok(None);
     }
@@ -190,8 +190,8 @@ impl Completer for Completion {
 
 /// Returns the offset and text of the word before the cursor.
 fn last_word(line: &str) -> (usize, &str) {
-    let start = line.rfind(char::is_whitespace).map_or(0, |index| index + 1);
-    (start, &line[start..])
+    let word = line.rsplit(char::is_whitespace).next().unwrap_or(line);
+    (line.len() - word.len(), word)
 }
 
 /// Returns the parent of the partial path `word`, or `None` if `word` is not a path.
@@ -246,6 +246,13 @@ mod tests {
         assert!(parse("get '").unwrap_err().contains("quote"));
         assert!(parse("fly /").unwrap_err().contains("fly"));
         assert!(parse("help").unwrap_err().contains("watch"));
+    }
+
+    #[test]
+    fn the_last_word_may_follow_multi_byte_whitespace() {
+        assert_eq!(last_word("ls\u{a0}/a"), (4, "/a"));
+        assert_eq!(last_word("ls\u{3000}"), (5, ""));
+        assert_eq!(last_word("ls"), (0, "ls"));
     }
 
     #[test]

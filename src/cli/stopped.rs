@@ -83,7 +83,8 @@ impl StoppedNode {
         if !dir.join("raft").is_dir() {
             let dir = dir.display();
             return Err(local(format!(
-                "{dir} is not the data directory of a node, because it has no raft/: use `node.data_dir` of the configuration"
+                "{dir} is not a node's data directory because it has no raft/ subdirectory: \
+                     use `node.data_dir` from the configuration"
             )));
         }
 

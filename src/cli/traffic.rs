@@ -78,7 +78,7 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
             let result = client.deregister_all(&dry_run_request).await;
             result.map(|result| json!(result))
         };
-        confirm::confirm_impact(preview, "Remove them nevertheless?", args.force).await?;
+        confirm::confirm_impact(preview, "Remove them anyway?", args.force).await?;
     }
 
     // A session can have more registrations than one request removes, so repeat until it is closed.

@@ -25,13 +25,14 @@ pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), Cli
         Some(path) if path.starts_with('/') => latest_deletion_at(context, &path).await?,
         Some(number) => number.parse().map_err(|_| {
             let problem = format!("{number:?} is neither a path nor the number of a deletion");
-            CliError::Usage(format!("{problem}: `roost undo` lists the deletions"))
+            CliError::Usage(format!("{problem}: list the deletions with `roost undo`"))
         })?,
     };
 
     let request = Undo { deletion: Some(deletion), dry_run, reason, ..Undo::default() };
     let response = context.client.undo(&request).await.map_err(|error| {
-        let hint = "`roost undo` lists what this node remembers. `roost restore FILE --path PATH` restores from a backup";
+        let hint = "list recent deletions with `roost undo`, or restore from a backup with `roost \
+             restore FILE --path PATH`";
         explain::not_found(error, &format!("the deletion {deletion}"), hint)
     })?;
     context.output.result(&response, || format_undone(&response))?;
@@ -69,7 +70,8 @@ async fn latest_deletion_at(context: &Context, path: &str) -> Result<u64, CliErr
     let found: Deletions = context.client.ask("/v1/deletions", &[("path", Some(path))]).await?;
     let Some(latest) = found.deletions.first() else {
         return Err(local(format!(
-            "nothing that was deleted at {path} since {} can be restored: `roost restore FILE --path {path}` restores it from a backup",
+            "found no restorable deletion at {path} since {}: restore it from a backup with \
+                 `roost restore FILE --path {path}`",
             format_time(found.since_ms)
         )));
     };
@@ -83,7 +85,7 @@ async fn latest_deletion_at(context: &Context, path: &str) -> Result<u64, CliErr
     let request = Undo { deletion: Some(latest.deletion), dry_run: true, ..Undo::default() };
     let refused = context.client.undo(&request).await?.refused;
     Err(local(refused.first().map_or_else(
-        || format!("everything that was deleted last at {path} exists again"),
+        || format!("nothing to restore: everything from the last deletion at {path} exists again"),
         |znode| format!("cannot restore {}: {}", znode.path, znode.message),
     )))
 }
@@ -110,7 +112,8 @@ async fn list(context: &Context) -> Result<(), CliError> {
         // was deleted.
         let table = table_with_heading(heading, found.deletions.iter().map(row));
         let since = format_time(found.since_ms);
-        let hint = "are not known here: `roost restore FILE --path PATH` restores from a backup";
+        let hint = "are not available on this node: restore them from a backup with `roost restore FILE \
+             --path PATH`";
         format!("{table}Deletions before {since} {hint}.\n")
     })
 }

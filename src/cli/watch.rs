@@ -32,7 +32,7 @@ fn kinds() -> impl TypedValueParser<Value = WatchKind> {
         let help = match kind {
             WatchKind::Children => "Children that are created or deleted",
             WatchKind::Data => "The data of the znode",
-            WatchKind::Subtree => "The znode and everything below it",
+            WatchKind::Subtree => "The znode and all its descendants",
             WatchKind::ChildrenData => "Children and their data",
         };
         PossibleValue::new(kind.name()).help(help)
@@ -129,7 +129,7 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
         has_connected = true;
         if is_disconnected {
             is_disconnected = false;
-            eprintln!("roost: reconnected, no change was missed");
+            eprintln!("roost: reconnected, no changes were missed");
         }
 
         if let WatchEvent::Reset(reset) = &event

@@ -164,7 +164,9 @@ async fn ls_recursive(context: &Context, root: &str) -> Result<(), CliError> {
 
     match forbidden {
         0 => Ok(()),
-        _ => Err(local(format!("the list lacks what is below {forbidden} znodes"))),
+        _ => Err(local(format!(
+            "the list is incomplete: permission denied for the children of {forbidden} znodes"
+        ))),
     }
 }
 
@@ -225,7 +227,7 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
     explain::check_deletable(path)?;
     confirm::confirm_impact(
         context.client.ask("/v1/emptied", &[("path", Some(path))]),
-        "Remove them nevertheless?",
+        "Remove them anyway?",
         args.force,
     )
     .await?;

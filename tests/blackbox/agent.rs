@@ -44,7 +44,7 @@ async fn a_command_is_registered_only_while_its_check_passes() {
 
     let mut process =
         Process::roost(&args, &cluster.endpoints(), &create_log(cluster.dir.path(), "run"));
-    process.wait_for_output("the check fails").await;
+    process.wait_for_output("health check failed").await;
     assert_eq!(provider_count(&in_namespace, "web").await, 0, "nobody listens yet");
 
     for round in 1..=2 {
@@ -183,7 +183,7 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
     ];
 
     let result = roost(&cluster.endpoints(), &once).await;
-    result.assert_one_line_error(3, &["no registry has listed all services"]);
+    result.assert_one_line_error(3, &["services have not been loaded"]);
     once.extend(["--cache", args[13]]);
     assert_eq!(roost(&cluster.endpoints(), &once).await.code, 0);
     assert_eq!(fs::read_to_string(&output).unwrap(), "10.0.0.1:100\n");

@@ -84,7 +84,7 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
     assert!(older.exists());
 
     let nothing = cluster.dir.path().join("nothing").display().to_string();
-    roost("", &["dump", &nothing]).await.assert_one_line_error(1, &["not the data directory"]);
+    roost("", &["dump", &nothing]).await.assert_one_line_error(1, &["not a node's data directory"]);
     let was_created = cluster.dir.path().join("nothing").exists();
     assert!(!was_created, "looking at it must not make it");
 

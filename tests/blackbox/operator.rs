@@ -95,7 +95,7 @@ async fn check_drain(shell: &Shell) {
 
     // End the drain, then drain a whole host and end that too.
     let status = async || find_provider(shell, "10.0.0.6").await.unwrap()["status"].clone();
-    let ended = format!("{path} gets traffic again\n");
+    let ended = format!("{path} receives traffic again\n");
     assert_eq!(shell.ok("drain --service web 10.0.0.6:80 --end").await, ended);
     eventually("its traffic", async || (status().await == "up").then_some(())).await;
     shell.fails(4, &format!("drain {path} --end"), &["no_node", "not draining"]).await;
@@ -131,6 +131,7 @@ async fn check_deregister(shell: &Shell, token: &str) {
     let done = shell.json(by_label).await;
     assert_eq!(done["removed"], json!(["/services/web/providers/10.0.0.6:80"]), "{done}");
     assert_matches_nothing(shell, &format!("{by_label} --dry-run")).await;
+    assert_matches_nothing(shell, "deregister --ip 10.0.0.99").await;
 
     let opened = shell.json("session open --timeout-ms 600000").await;
     let session = opened["session"].as_str().unwrap();

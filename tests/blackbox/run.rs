@@ -217,7 +217,7 @@ async fn exit_if_cannot_register_terminates_the_command() {
         Process::roost(&args, "127.255.255.254:1", &create_log(dir.path(), "keeper.log"));
     assert_eq!(wrapper.wait_for_exit().await.code(), Some(1), "{}", wrapper.output());
     let expected =
-        "the command was terminated, because it could not be registered within 300 ms: unreachable";
+        "terminated the command because it could not be registered within 300 ms: unreachable";
     assert!(wrapper.output().contains(expected), "{}", wrapper.output());
     assert!(wrapper.output().contains("told to end"), "{}", wrapper.output());
 }

@@ -50,7 +50,7 @@ impl Check {
             }
             Check::Command(command) => timeout(limit, shell::run(command, true)).await,
         };
-        result.unwrap_or_else(|_| Err(format!("no answer within {} ms", limit.as_millis())))
+        result.unwrap_or_else(|_| Err(format!("no response within {} ms", limit.as_millis())))
     }
 }
 
@@ -142,13 +142,14 @@ pub(super) async fn run_checks(
         }
         last_logged = Some(is_healthy);
         match (is_healthy, result) {
-            (true, _) => log(&json!({ "event": "check_passes" }), "the check passes"),
+            (true, _) => log(&json!({ "event": "check_passes" }), "health check passed"),
             (false, Err(reason)) => {
                 let line = json!({ "event": "check_fails", "message": reason });
-                log(&line, &format!("the check fails: {reason}"));
+                log(&line, &format!("health check failed: {reason}"));
             }
             (false, Ok(())) => {
-                let text = "the check passed, but not often enough yet (--check-pass)";
+                let text =
+                    "health check passed, but has not reached the --check-pass threshold yet";
                 log(&json!({ "event": "check_not_yet" }), text);
             }
         }

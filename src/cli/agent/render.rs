@@ -194,11 +194,11 @@ impl Renderer {
             tokio::select! {
                 () = changed(&mut changes, &mut names) => {}
                 () = sleep_until(deadline), if self.args.once || !has_warned => {
-                    let reason = "no registry has listed all services of the template yet";
+                    let reason = "the template's services have not been loaded from the registry yet";
                     if self.args.once {
                         return Err(CliError::Client(Error::Unreachable(reason.to_owned())));
                     }
-                    eprintln!("roost: {reason}; the file is written as soon as they are known");
+                    eprintln!("roost: {reason}; the file will be written as soon as they have been loaded");
                     has_warned = true;
                 }
             }
@@ -238,7 +238,7 @@ impl Renderer {
             retry_at = None;
             if let Err(reason) = result {
             retry_at = Some(Instant::now() + RETRY_AFTER);
-            eprintln!("roost: {reason}; trying again in {} s", RETRY_AFTER.as_secs());
+            eprintln!("roost: {reason}; retrying in {} s", RETRY_AFTER.as_secs());
             }
                             }
                         }
@@ -351,7 +351,7 @@ fn is_not_replaceable(err: &io::Error) -> bool {
 fn replace_atomically(path: &Path, text: &str) -> io::Result<()> {
     let dir = parent_dir(path);
     if !dir.exists() {
-        let message = format!("there is no directory {}", dir.display());
+        let message = format!("directory {} does not exist", dir.display());
         return Err(io::Error::new(ErrorKind::NotFound, message));
     }
 

@@ -63,7 +63,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
         stop: CancellationToken::new(),
         is_terminating: watch::Sender::new(false),
         is_registered: watch::Sender::new(false),
-        outcome: watch::Sender::new(Err("the registry has not answered".to_owned())),
+        outcome: watch::Sender::new(Err("the registry has not responded".to_owned())),
     });
     let ttl = Duration::from_millis(args.timeout_ms);
     let options = RegistrarOptions { ttl, sessions, ..RegistrarOptions::default() };
@@ -157,7 +157,7 @@ async fn registration_deadline(
     let reason = registered.borrow().clone().err().unwrap_or_default();
     let limit = limit.as_millis();
     local(format!(
-        "the command was terminated, because it could not be registered within {limit} ms: {reason}"
+        "terminated the command because it could not be registered within {limit} ms: {reason}"
     ))
 }
 
@@ -293,8 +293,9 @@ impl RegisteredCommand {
                     | RegistrationState::Late(error)
                     | RegistrationState::Lost(error),
                 ) if reported.as_deref() != Some(error.code()) => {
-                    let text =
-                        format!("cannot keep the command registered: {error}; it continues to run");
+                    let text = format!(
+                        "cannot keep the command registered: {error}; the command keeps running"
+                    );
                     self.log_event("failed", Some(&error), &text);
                     if self.outcome.borrow().is_err() {
                         self.outcome.send_modify(|outcome| *outcome = Err(error.to_string()));

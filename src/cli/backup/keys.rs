@@ -36,18 +36,23 @@ impl IdentityArgs {
     pub(super) fn read(&self) -> Result<Vec<Identity>, String> {
         let Some(path) = &self.identity else { return Ok(Vec::new()) };
         if is_secret(&path.to_string_lossy()) {
-            return Err("--identity needs the name of the key file. Do not write the key itself in the command line or the environment, where others may see it".to_owned());
+            return Err(
+                "--identity takes the path of a key file, not the key itself, because other \
+                 users may be able to see the command line and the environment"
+                    .to_owned(),
+            );
         }
 
         parse_lines(path, "key", |line| {
             Identity::parse(line).ok_or_else(|| {
                 if line.starts_with("age1") {
-                    "this is a recipient, which only encrypts: give the file with its secret key"
+                    "this is a recipient (public key), which can only encrypt: specify the \
+                         file that contains the secret key"
                 } else if line.starts_with("AGE-PLUGIN-") || line.starts_with("AGE-SECRET-KEY-PQ-")
                 {
-                    "only age supports keys of this type: decrypt the backup with `age -d`"
+                    "unsupported key type: decrypt the backup with `age -d` instead"
                 } else {
-                    "this is not a key (AGE-SECRET-KEY-1…), or it is damaged"
+                    "invalid or damaged key: expected AGE-SECRET-KEY-1…"
                 }
                 .to_owned()
             })
@@ -65,7 +70,7 @@ pub(super) fn resolve_recipients(given: &[String]) -> Result<Vec<Recipient>, Cli
         } else if Path::new(text).exists() {
             parse_lines(Path::new(text), "recipient", parse_recipient)
         } else {
-            Err(format!("{text} is neither a recipient (age1…) nor a file with recipients"))
+            Err(format!("{text} is neither a recipient (age1…) nor a recipients file"))
         };
         all.extend(result.map_err(|reason| CliError::Usage(format!("--encrypt-to: {reason}")))?);
     }
@@ -94,11 +99,13 @@ fn parse_lines<T>(
 fn parse_recipient(text: &str) -> Result<Recipient, String> {
     Recipient::parse(text).ok_or_else(|| {
         if is_secret(text) {
-            "this is a secret key: give its recipient (age1…), which the key file contains as a comment"
+            "this is a secret key: specify its recipient (age1…), which is in a comment in \
+                 the key file"
         } else if text.starts_with("age1") && text.len() == RECIPIENT_CHARS {
-            "the recipient contains a typing mistake: copy it again"
+            "the recipient has a typo (checksum mismatch): copy it again"
         } else {
-            "this is not a recipient of the type that `roost backup key` and age-keygen create: age1 and 58 more characters"
+            "unsupported recipient: expected age1 followed by 58 characters, as created by \
+                 `roost backup key` or age-keygen"
         }
         .to_owned()
     })
@@ -117,14 +124,14 @@ fn read_text(path: &Path) -> Result<String, String> {
         .map_err(|err| format!("cannot read {name}: {err}"))?;
 
     let is_plain = !bytes.starts_with(MAGIC);
-    ensure!(is_plain, "{name} is encrypted itself: decrypt it with `age -d`, and use the result");
+    ensure!(is_plain, "{name} is itself encrypted: decrypt it with `age -d` first");
     String::from_utf8(bytes).map_err(|_| format!("{name} is not a text file"))
 }
 
 /// Generates a key, writes it to a file that only its owner can read, and prints its recipient.
 pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
     if is_stdio(path) {
-        let message = "name a file for the key: it is not printed, so that nobody else sees it";
+        let message = "refusing to print a secret key: specify a file to write it to";
         return Err(CliError::Usage(message.to_owned()));
     }
 
@@ -138,7 +145,7 @@ pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
         .map_err(|err| local(format!("cannot create {name}: {err}")))?;
 
     eprintln!(
-        "created {name}: keep copies of it in safe places. Without it, nobody can read the backups."
+        "created {name}: keep copies in a safe place. The backups cannot be decrypted without it."
     );
     let value = json!({ "file": name, "recipient": recipient });
     output.result(&value, || format!("{recipient}\n"))
@@ -180,17 +187,17 @@ mod tests {
             (resolve_recipients(&[key]).unwrap_err().to_string(), "line 2"),
             (
                 resolve_recipients(&["age1x".to_owned()]).unwrap_err().to_string(),
-                "58 more characters",
+                "followed by 58 characters",
             ),
             (
                 resolve_recipients(&["none".to_owned()]).unwrap_err().to_string(),
                 "neither a recipient",
             ),
             (resolve_recipients(&[file("empty", "#\n")]).unwrap_err().to_string(), "no recipient"),
-            (read(&secret).unwrap_err(), "name of the key file"),
+            (read(&secret).unwrap_err(), "path of a key file"),
             (read(&damaged).unwrap_err(), "line 1"),
             (read(&file("empty", "#\n")).unwrap_err(), "no key"),
-            (read(&file("locked", "age-encryption.org/v1\n")).unwrap_err(), "encrypted itself"),
+            (read(&file("locked", "age-encryption.org/v1\n")).unwrap_err(), "itself encrypted"),
         ] {
             assert!(message.contains(expected), "{message}");
             assert!(!message.to_uppercase().contains(&secret[..40]), "{message}");

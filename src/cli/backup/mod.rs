@@ -84,7 +84,7 @@ pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(),
         None => {}
     }
 
-    let file = file.ok_or_else(|| CliError::Usage("name the file to write".to_owned()))?;
+    let file = file.ok_or_else(|| CliError::Usage("specify the file to write".to_owned()))?;
     let recipients = keys::resolve_recipients(&encrypt_to)?;
     let saving = async {
         let target = BackupOutput::create(&file, &recipients)?;
@@ -122,7 +122,9 @@ async fn record(client: &Client, head: &Head) {
     };
 
     if let Err(reason) = recorded {
-        eprintln!("roost: the backup is complete, but the cluster has not recorded it: {reason}");
+        eprintln!(
+            "roost: the backup is complete, but could not be recorded in the cluster: {reason}"
+        );
     }
 }
 
@@ -143,7 +145,7 @@ fn report(saved: &Saved, output: Output) -> Result<(), CliError> {
 }
 
 fn backup_failed(reason: impl Display) -> CliError {
-    local(format!("{reason}; nothing was written: repeat the command"))
+    local(format!("{reason}; nothing was written: run the command again"))
 }
 
 async fn save_running(
@@ -228,7 +230,9 @@ fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
 
     let Some((term, index)) = last else {
         let dir = dir.display();
-        return Err(local(format!("{dir} contains no state, because its node was in no cluster")));
+        return Err(local(format!(
+            "{dir} contains no state because its node never joined a cluster"
+        )));
     };
     let identity = stopped.identity.as_deref().map(Identity::decode).transpose().map_err(local)?;
     let cluster_id = identity.map(|identity| identity.cluster_id);
@@ -286,7 +290,8 @@ pub(super) fn describe_backup(head: &Head) -> String {
         text += &format!("voters: {}\n", voters.join(", "));
     }
     if head.plain {
-        text += "without secrets: clients get new sessions, and access control lists that name users permit nobody\n";
+        text += "secrets omitted: clients will get new sessions, and ACL entries for users will \
+             match no one\n";
     }
 
     if let Some(LogEnd { term, index, uncommitted }) = head.log {

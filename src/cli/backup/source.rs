@@ -38,7 +38,11 @@ impl BackupSource {
         let mut prefix = Vec::new();
         file.by_ref().take(ARMOR.len() as u64).read_to_end(&mut prefix).map_err(unreadable)?;
         if prefix == ARMOR {
-            return Err("the file is encrypted and stored as text: decrypt it with `age -d -i KEY_FILE FILE`, and pipe the output to this command with - in place of the file".to_owned());
+            return Err(
+                "the file is encrypted and ASCII-armored: decrypt it with `age -d -i KEY_FILE \
+                 FILE` and pipe the output to this command, with - as the file name"
+                    .to_owned(),
+            );
         }
         let decryptor =
             if prefix.starts_with(MAGIC) { Some(Decryptor::new(identity.read()?)) } else { None };
@@ -78,7 +82,7 @@ impl BackupSource {
 }
 
 fn unreadable(err: io::Error) -> String {
-    format!("cannot read it: {err}")
+    format!("cannot read the file: {err}")
 }
 
 /// Calls `visit` with each chunk of a backup until it returns `false`, and shows a progress bar.

@@ -123,10 +123,10 @@ fn check_replaceable(path: &Path) -> Result<(), CliError> {
     }
 
     let problem = if prefix.starts_with(age::MAGIC) {
-        "was encrypted by another program, so it may be something else than a backup"
+        "was encrypted by another tool, so it may not be a backup"
     } else {
         "is not a backup"
     };
     let name = path.display();
-    Err(local(format!("{name} exists and {problem}, and is not replaced: choose another name")))
+    Err(local(format!("refusing to overwrite {name}: the file {problem}; choose another name")))
 }

@@ -11,8 +11,10 @@ use super::{PEER_PORT_OFFSET, ports};
 fn about_ports() -> String {
     let others = INTERFACES.iter().map(|about| format!("{} for {}", about.dev_offset, about.title));
     format!(
-        "HTTP port of the first node. The other nodes use the next ports. Those for clients of other registries are higher: {}; between \
-         nodes {PEER_PORT_OFFSET}. Without this option, a new cluster begins at {}, or if these ports are taken, at the next free ones",
+        "HTTP port of the first node. The other nodes use consecutive ports. The ports for \
+             other protocols are offset from it: {}, and {PEER_PORT_OFFSET} for peer traffic. By \
+             default, a new cluster starts at {}, or at the next free range if those ports are \
+             in use",
         others.collect::<Vec<_>>().join(", "),
         ports::BASE
     )

@@ -153,7 +153,7 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
         result = bring_up(&nodes, &phase, global) => result,
         () = interrupted() => Ok(()),
         _ = supervisors.join_next() => {
-            Err(local("the cluster cannot start, because a node fails repeatedly: its log has the reason"))
+            Err(local("cannot start the cluster because a node keeps failing: see the node's log"))
         }
     };
 
@@ -187,7 +187,7 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
         let (kind, how) = if is_secure { ("an open", "without") } else { ("a secure", "with") };
         let dir = dir.display();
         return Err(CliError::Usage(format!(
-            "{dir} has {kind} cluster: start it {how} --secure, or use another --dir"
+            "{dir} contains {kind} cluster: start it {how} --secure, or use another --dir"
         )));
     }
 
@@ -201,7 +201,8 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
         let is_same = |(number, planned)| matches_plan(&file(number), planned);
         if !(1..).zip(&planned).all(is_same) || dir.join((count + 1).to_string()).exists() {
             return Err(CliError::Usage(format!(
-                "{} has a cluster with another number of nodes or other ports: use its --nodes and --base-port, or another --dir",
+                "{} contains a cluster with a different number of nodes or different ports: \
+                     pass the same --nodes and --base-port as before, or use another --dir",
                 dir.display()
             )));
         }
@@ -433,7 +434,7 @@ fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result
         for (about, addresses) in interfaces.iter().filter(|(_, addresses)| !addresses.is_empty()) {
             text += &format!("{} {addresses}\n", about.invitation);
         }
-        text + "Ctrl-C stops the cluster.\n"
+        text + "Press Ctrl-C to stop the cluster.\n"
     };
 
     super::Output { json: global.json }.result(&value, text)
@@ -462,18 +463,18 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
     while !phase.stop.is_cancelled() {
         let started = Instant::now();
         let reason = match spawn_node(&node) {
-            Err(err) => format!("cannot be started: {err}"),
+            Err(err) => format!("failed to start: {err}"),
             Ok((mut child, stdin)) => {
                 let status = tokio::select! {
                     status = child.wait() => status,
                     () = phase.stop.cancelled() => return stop_node(child, stdin, id).await,
                 };
-                status.map_or_else(|err| err.to_string(), |status| format!("ended ({status})"))
+                status.map_or_else(|err| err.to_string(), |status| format!("exited ({status})"))
             }
         };
 
         if !phase.stop.is_cancelled() && is_removed(&node, &nodes).await {
-            eprintln!("roost: node {id} was removed from the cluster, so it stays stopped");
+            eprintln!("roost: node {id} was removed from the cluster and will not be restarted");
             return phase.stop.cancelled().await;
         }
 

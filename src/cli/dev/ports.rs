@@ -32,8 +32,9 @@ pub(super) fn check(nodes: &mut [DevNode]) -> Result<(), CliError> {
             TcpListener::bind(listen).map_err(|err| {
                 let port = listen.port();
                 local(format!(
-                    "cannot listen on port {port} ({err}): stop the program that uses it, or start another cluster with --ephemeral or \
-                     another --dir, and without --base-port if that names this port"
+                    "cannot listen on port {port} ({err}): stop the process that uses it, or \
+                         start a separate cluster with --ephemeral or another --dir, and omit or \
+                         change --base-port"
                 ))
             })?;
         }
@@ -50,7 +51,7 @@ pub(super) fn check(nodes: &mut [DevNode]) -> Result<(), CliError> {
     if !taken.is_empty() {
         let taken = taken.join(", ");
         eprintln!(
-            "roost: other programs use these ports, so the cluster starts without them: {taken}"
+            "roost: starting without these listeners because their ports are in use: {taken}"
         );
     }
     Ok(())

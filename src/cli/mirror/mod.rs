@@ -188,7 +188,11 @@ fn read_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<S
 
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let all: Vec<String> = lines.map(str::to_owned).collect();
-    if all.is_empty() { Err(file_error(&"it has no NAME:PASSWORD")) } else { Ok(all) }
+    if all.is_empty() {
+        Err(file_error(&"the file is empty: expected NAME:PASSWORD"))
+    } else {
+        Ok(all)
+    }
 }
 
 /// Like `read_credentials`, but rejects tokens, which the ZooKeeper protocol does not support.
@@ -200,7 +204,9 @@ fn read_zk_credentials(
     if all.iter().all(|login| login.contains(':')) {
         Ok(all)
     } else {
-        Err(CliError::Usage("the login of a server must be NAME:PASSWORD".to_owned()))
+        Err(CliError::Usage(
+            "credentials for the ZooKeeper protocol must be NAME:PASSWORD".to_owned(),
+        ))
     }
 }
 
@@ -247,7 +253,7 @@ async fn mirror_registry(
         external.addresses().find(|address| roost.addresses().any(|other| other == *address))
     {
         return Err(CliError::Usage(format!(
-            "{both} is on both sides: --to must name nodes of roost"
+            "{both} is both a source and a target: --to must specify roost nodes"
         )));
     }
 
@@ -295,7 +301,8 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
 
     if args.follow && matches!(args.existing, ExistingArg::Replace) {
         // Every restart would delete what clients have created in the target in the meantime.
-        let message = "--existing replace is for a single copy: run the command once without --follow, and then with --follow only";
+        let message = "cannot combine --existing replace with --follow: run the command once with \
+             --existing replace, and then again with --follow";
         return Err(CliError::Usage(message.to_owned()));
     }
 
@@ -319,7 +326,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
 
     if args.finish {
         let summary = mirror.finish().await.map_err(to_cli_error)?;
-        let text = format!("finished: {} copies of ephemeral znodes deleted\n", summary.deleted);
+        let text = format!("finished: deleted {} copies of ephemeral znodes\n", summary.deleted);
         return report(&summary, text, output);
     }
 
@@ -340,7 +347,8 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     let summary = match summary {
         Err(MirrorError::Interrupted) if task == Task::Follow => {
             eprintln!(
-                "roost: stopped; copies of ephemeral znodes stay in the target until the mirror runs again, or until --finish"
+                "roost: stopped; copies of ephemeral znodes remain in the target until you \
+                     run the mirror again or use --finish"
             );
             return Ok(());
         }
@@ -363,7 +371,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
 
 fn to_cli_error(err: MirrorError) -> CliError {
     match err {
-        MirrorError::Interrupted => local("interrupted: repeat the command to continue"),
+        MirrorError::Interrupted => local("interrupted: run the command again to continue"),
         MirrorError::Lost(reason) => CliError::Client(client::Error::Unreachable(reason)),
         MirrorError::Fatal(reason) => local(reason),
     }

@@ -207,14 +207,17 @@ fn state_report(name: &str, state: &Result<(Copied, Copied), String>) -> (Value,
             value[format!("from_{}", name.to_lowercase())] = json!(to_roost);
 
             let mut text = format!(
-                "current: {to_roost} instances of {name} are in roost, {from_roost} of roost in {name}\n"
+                "current: {to_roost} instances mirrored from {name} to roost, {from_roost} \
+                     from roost to {name}\n"
             );
             text.extend(refused.iter().map(|reason| format!("not copied: {reason}\n")));
             (value, text)
         }
         Err(reason) => (
             json!({"state": "failing", "reason": reason}),
-            format!("failing, copies stay for {LEASE_S} s unless they can be renewed: {reason}\n"),
+            format!(
+                "failing, copies expire after {LEASE_S} s unless they can be renewed: {reason}\n"
+            ),
         ),
     }
 }
