@@ -78,7 +78,7 @@ async fn a_prepared_cluster_is_never_open() {
         .then_some(result)
     });
     let rejection = text(&rejection.await.stderr);
-    assert!(rejection.contains("login"), "{rejection}");
+    assert!(rejection.contains("requires authentication"), "{rejection}");
     let created = run(&dir, "", "init");
     assert!(created.status.success(), "{created:?}");
 
@@ -93,7 +93,7 @@ async fn a_prepared_cluster_is_never_open() {
     assert!(!checkup.contains("is not using TLS"), "{checkup}");
 
     for (changes, reason) in [
-        (no_credentials, "login"),
+        (no_credentials, "requires authentication"),
         ("export ROOST_ENDPOINTS=$(echo $ROOST_ENDPOINTS | sed s/https/http/g);", "TLS"),
     ] {
         let result = run(&dir, changes, "get /a");
@@ -133,7 +133,7 @@ async fn a_prepared_cluster_is_never_open() {
         let stderr = text(&run(&dir, "", &restore).stderr);
         stderr.contains("access.administrator").then_some(stderr)
     });
-    assert!(rejection.await.contains("root needs no login"));
+    assert!(rejection.await.contains("root can restore without credentials"));
     let restored = run(&dir, &as_root, &restore);
     assert!(restored.status.success(), "{restored:?}");
     assert!(run(&dir, "", "get /a").status.success(), "the present password works again");
