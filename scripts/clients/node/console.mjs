@@ -294,7 +294,7 @@ const tests = {
       await page.getByRole('link', { name: 'Services', exact: true }).click();
       await serviceRow(page, 'single').getByText('down', { exact: true }).waitFor();
       await serviceRow(page, 'single').getByRole('link').click();
-      await row(page, '10.0.0.10').getByRole('button', { name: 'End now' }).click();
+      await row(page, '10.0.0.10').getByRole('button', { name: 'Remove override…' }).click();
       await page.locator('#action input[name=reason]').fill('it works again');
       await submit(page.locator('#action'), 'Remove override');
       await row(page, '10.0.0.10').getByText('up', { exact: true }).waitFor();
@@ -324,7 +324,7 @@ const tests = {
       await page.keyboard.type('zone=z9');
       await page.keyboard.press('Enter');
       await page.getByText('2 matching instances, plus 1 no longer registered').waitFor();
-      await row(page, '10.0.9.4').getByText('stopped sending heartbeats').waitFor();
+      await row(page, '10.0.9.4').getByText('session expired').waitFor();
       const window = await act(page, 'Drain…', 'the zone is rebuilt');
       await window.getByText('This will affect 2 instances').waitFor();
       await window.getByRole('button', { name: 'Cancel' }).click();
@@ -410,7 +410,7 @@ const tests = {
     await ask('DELETE', '/v1/services/shrinking/providers/10.0.6.2:8080', undefined, { 'Roost-Session': token });
     await visit('ui/service?name=shrinking', async (page) => {
       await page.getByText('1 of 2 instances is receiving traffic (1 lost)').waitFor();
-      await row(page, '10.0.6.3').getByText('stopped sending heartbeats').waitFor();
+      await row(page, '10.0.6.3').getByText('session expired').waitFor();
       await row(page, '10.0.6.2').getByText('deregistered itself').waitFor();
     });
   },
@@ -891,7 +891,8 @@ async function draw(folder) {
         await page.waitForFunction(() => !document.querySelector('main .waiting'));
         await page.screenshot({ path: `${folder}/${name}-${look}.png`, fullPage: true });
       };
-      await visit(`ui/${path.replace('shop', 'storefront')}`, save, options);
+      // overview-light.png is docs/console.png.
+      await visit(`ui/${path.replace('shop', 'storefront') || '?incident=payments'}`, save, options);
     }
   }
   close();

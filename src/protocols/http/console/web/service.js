@@ -107,7 +107,7 @@ const reasonsOf = (one, reasons, me) =>
     const end = () => (reason.policy ? endOverride(reason.policy) : endDrain([one]));
     return html`<div class="reason">
       ${author(reason)}${reason.ends_at_ms ? html` · ${words.ends(ago(reason.ends_at_ms))}` : ''} ·
-      ${button(words.endNow, end, { me, right: 'steer', at: one.path, isPlain: true })}
+      ${button(text.actions[reason.policy ? 'endOverride' : 'endDrain'].button, end, { me, right: 'steer', at: one.path, isPlain: true })}
     </div>`;
   });
 

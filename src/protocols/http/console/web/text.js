@@ -149,7 +149,7 @@ export const text = {
   cancel: 'Cancel',
 
   status: {
-    fresh: (node, age) => `Node ${node}, updated ${age} ago`,
+    fresh: (node, age) => `Node ${node} · ${age} ago`,
     silent: (age) => `No response for ${age}`,
     lost: 'Showing the last known state. Retrying…',
     noContact: 'This node is not responding',
@@ -292,12 +292,12 @@ export const text = {
     down: (value) => `${number(value)} down`,
     affected: 'affected',
     notice: 'notice',
-    gone: (value, left) => `${number(value)} gone, ${left ? number(left) : 'none'} remaining`,
-    of: instances,
+    gone: (value, left) => `(${number(value)} gone, ${left ? number(left) : 'none'} remaining)`,
+    of: (value) => `(${instances(value)})`,
     services: 'Affected services',
     hosts: 'Affected hosts',
     advice: 'What to do',
-    retiring: 'Decommissioned services',
+    retiring: 'If a service has been decommissioned',
     aboutRetiring: 'Retire a service only if it was shut down on purpose. Retiring stops the alert, but does not bring the service back.',
     more: (value) => `and ${number(value)} more`,
     acknowledged: (who) => `Acknowledged by ${own(who)}:`,
@@ -354,18 +354,17 @@ export const text = {
       if (!all) return 'No subscribers.';
       if (all === 1) return told ? 'The only subscriber is up to date.' : 'The only subscriber has a stale instance list.';
       return told === all
-        ? `All ${count(all, 'subscriber')} are up to date.`
+        ? `${all === 2 ? 'Both' : `All ${number(all)}`} subscribers are up to date.`
         : `${number(told)} of ${count(all, 'subscriber')} ${told === 1 ? 'is' : 'are'} up to date.`;
     },
     gone: 'This service does not exist.',
     noInstances: 'No instances are registered. Instances appear here when the application starts and registers them.',
     ended: {
-      expired: 'stopped sending heartbeats',
+      expired: 'session expired',
       died: 'its port refused connections',
       left: 'deregistered itself',
       removed: 'removed',
     },
-    endNow: 'End now',
     ends: (time) => `ends ${time}`,
     silent: (since, left) => `no heartbeat for ${duration(since)}, expires within ${duration(left)}`,
     tabs: { instances: 'Instances', subscribers: 'Subscribers', history: 'History', json: 'JSON' },
@@ -434,7 +433,7 @@ export const text = {
     if (names) return `${instances(count)} of ${listed(names)} ${deeds[what]}${what === 'removed' ? ' by an operator' : ''}`;
     const who = by ? ` by ${plainName(by)}` : what === 'removed' ? ' by an operator' : '';
     const rest = ['suspect', 'unhealthy', 'recovered'].includes(what) ? '' : `; ${number(left)} ${what === 'registered' ? 'in total' : left === 1 ? 'remains' : 'remain'}`;
-    return `${instances(count)} ${deeds[what]}${who}${ago ? ` ${ago}` : ''}${rest}`;
+    return `${instances(count)} ${deeds[what]}${ago ? ` ${ago}` : ''}${who}${rest}`;
   },
 
   /** Says what somebody did, from a line of the audit; undefined for what only prepares something. Several lines say the same of several
@@ -469,7 +468,7 @@ export const text = {
     hiddenAccess: 'Only administrators can see changes to users, permissions and authentication settings.',
     noneFound: 'No changes match the filter.',
     because: (reason) => `“${own(reason)}”`,
-    noReason: 'no reason given',
+    noReason: '(no reason given)',
     lasts: (time) => `(expires ${time})`,
     revert: 'Revert…',
     reverted: 'Change reverted.',
@@ -683,6 +682,7 @@ export const text = {
       done: (name) => `Policy ${name} was saved.`,
     },
     endOverride: {
+      button: 'Remove override…',
       title: (name) => `Remove override ${own(name)}`,
       about: 'Consumers will see the original values again within a second.',
       send: 'Remove override',
