@@ -264,8 +264,8 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     saving.ok(&format!("backup {backup}")).await;
     for (user, command, reason) in [
         (&reading, format!("backup {backup}"), "backup-credential"),
-        (&reading, "create /not-by-this x".to_owned(), "permits only to read"),
-        (&saving, "ls /".to_owned(), "permits only to make and restore backups"),
+        (&reading, "create /not-by-this x".to_owned(), "is read-only"),
+        (&saving, "ls /".to_owned(), "may only make and restore backups"),
     ] {
         let result = user.run(&command).await;
         assert!(result.code == 1 && result.err.contains(reason), "{result:?}");

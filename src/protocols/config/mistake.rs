@@ -26,10 +26,10 @@ pub(super) fn format_error(text: &str, err: &toml::de::Error) -> String {
 fn humanize_type_name(message: &str) -> String {
     let Some((rest, name)) = message.rsplit_once(", expected ") else { return message.to_owned() };
     let expected = match name {
-        "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number without quotes, such as 100",
-        "a string" => "a text in quotes",
+        "u8" | "u16" | "u32" | "u64" | "usize" => "an integer without quotes, such as 100",
+        "a string" => "a quoted string",
         "a boolean" => "true or false",
-        "a sequence" => "a list of texts, such as [\"a\", \"b\"]",
+        "a sequence" => "a list of strings, such as [\"a\", \"b\"]",
         other => other,
     };
     format!("{rest}, expected {expected}")

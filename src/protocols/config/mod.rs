@@ -483,7 +483,11 @@ mod tests {
             ("\"127.0.0.1:8081\"", "8081", "expected a quoted string"),
             ("data_dir", "data_dri", "data_dri"),
             ("0123456789abcdef", "short", "cluster.secret"),
-            ("[cluster]", "[cluster]\nother_secret = \"short\"", "cluster.other_secret: must have"),
+            (
+                "[cluster]",
+                "[cluster]\nother_secret = \"short\"",
+                "cluster.other_secret: must be at least",
+            ),
             (
                 "[cluster]",
                 "[cluster]\nother_secret = \"0123456789abcdef\"",

@@ -40,7 +40,7 @@ impl ConsulError {
     }
 
     pub(super) fn busy() -> ConsulError {
-        let message = "this node has too many requests at a time: use another node, or retry";
+        let message = "this node has too many concurrent requests: retry, or use another node";
         ConsulError::from(ServiceError::busy(message, RETRY_AFTER_MS))
     }
 

@@ -81,7 +81,7 @@ impl ObjectFields {
     fn take_u64(&mut self, name: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
-        number.map(Some).ok_or_else(|| format!("{name} is {value}: expected a whole number"))
+        number.map(Some).ok_or_else(|| format!("{name} is {value}: expected an integer"))
     }
 
     fn take_bool(&mut self, name: &str) -> Result<bool, String> {
@@ -105,7 +105,8 @@ impl ObjectFields {
 
     fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, String> {
         let Some(value) = self.take(name) else { return Ok(BTreeMap::new()) };
-        serde_json::from_value(value).map_err(|_| format!("{name} must be an object with strings"))
+        serde_json::from_value(value)
+            .map_err(|_| format!("{name} must be an object with string values"))
     }
 }
 
@@ -130,7 +131,10 @@ impl ServiceDefinition {
         let host = fields.take_string("Address")?.unwrap_or_else(|| context.node.to_owned());
         let port = fields.take_u64("Port")?.unwrap_or(0);
         let port = u16::try_from(port).ok().filter(|port| *port != 0).ok_or_else(|| {
-            format!("Port is {port}: it must be 1 to 65535, because consumers could not call the instance")
+            format!(
+                "Port is {port}: it must be between 1 and 65535, so that consumers can reach the \
+                 instance"
+            )
         })?;
 
         let tags = serde_json::from_value(fields.take("Tags").unwrap_or_else(|| json!([])));
@@ -153,7 +157,7 @@ impl ServiceDefinition {
         let count = definitions.len();
         ensure!(
             count <= CONSUL_CHECKS_MAX,
-            "Checks has {count} checks: at most {CONSUL_CHECKS_MAX}"
+            "Checks has {count} entries: the limit is {CONSUL_CHECKS_MAX}"
         );
 
         // Fill in the default IDs and names that Consul would assign.
@@ -188,7 +192,7 @@ impl ServiceDefinition {
 /// Returns the `ServiceID` of a check definition.
 pub(super) fn parse_check_service_id(body: Value) -> Result<String, String> {
     let id = ObjectFields::from_value(body, "the body")?.take_string("ServiceID")?;
-    Ok(id.ok_or("ServiceID is missing: only instances of services can have checks")?)
+    Ok(id.ok_or("ServiceID is missing: roost supports only service checks, not node checks")?)
 }
 
 /// Parses a check that is being added to an existing instance at `host`.
@@ -237,7 +241,8 @@ fn parse_tagged_addresses(
 
         let mut fields = ObjectFields::from_value(value, &format!("TaggedAddresses.{name}"))?;
         let port = u16::try_from(fields.take_u64("Port")?.unwrap_or(0));
-        let port = port.map_err(|_| format!("TaggedAddresses.{name}.Port must be 0 to 65535"))?;
+        let port =
+            port.map_err(|_| format!("TaggedAddresses.{name}.Port must be between 0 and 65535"))?;
         addresses.insert(name, (fields.take_string("Address")?.unwrap_or_default(), port));
     }
     Ok(addresses)
@@ -296,7 +301,7 @@ fn parse_check_settings(
     let ttl_ms = ttl_ms.map(|ttl_ms| u32::try_from(ttl_ms).unwrap_or(u32::MAX));
     ensure!(
         ttl_ms.is_none_or(|ttl_ms| ttl_ms <= context.ttl_ms_max),
-        "TTL: at most {}s (sessions.timeout_ms_max)",
+        "TTL must be at most {}s (sessions.timeout_ms_max)",
         context.ttl_ms_max / 1_000
     );
     let status = match fields.take_string("Status")? {
@@ -330,8 +335,8 @@ fn parse_check_settings(
     let (kind, target) = match (ttl_ms, probes.pop()) {
         (Some(_), None) => return Ok(base),
         (None, Some(probe)) if probes.is_empty() => probe,
-        (None, None) => return Err("one of TTL, HTTP, TCP and GRPC is missing".to_owned()),
-        _ => return Err("only one of TTL, HTTP, TCP and GRPC is allowed".to_owned()),
+        (None, None) => return Err("one of TTL, HTTP, TCP or GRPC is required".to_owned()),
+        _ => return Err("only one of TTL, HTTP, TCP or GRPC may be set".to_owned()),
     };
 
     let (probe, tls_server) = resolve_probe(kind, &target, host, &mut fields, context)?;
@@ -358,7 +363,9 @@ fn parse_http_request(fields: &mut ObjectFields) -> Result<CheckRequest, String>
     let header_fields = match fields.take("Header") {
         None => Map::new(),
         Some(Value::Object(header_fields)) => header_fields,
-        Some(_) => return Err("Header must be an object with lists of strings".to_owned()),
+        Some(_) => {
+            return Err("Header must be an object whose values are lists of strings".to_owned());
+        }
     };
 
     for (name, values) in header_fields {
@@ -371,7 +378,7 @@ fn parse_http_request(fields: &mut ObjectFields) -> Result<CheckRequest, String>
         let is_valid = |value: &String| value.chars().all(|c| c == '\t' || !c.is_control());
         ensure!(
             HeaderName::from_bytes(name.as_bytes()).is_ok() && values.iter().all(is_valid),
-            "Header.{name:?} is not a valid header of HTTP"
+            "Header.{name:?} is not a valid HTTP header"
         );
         headers.insert(name, values);
     }
@@ -380,7 +387,7 @@ fn parse_http_request(fields: &mut ObjectFields) -> Result<CheckRequest, String>
     let is_valid = method.is_empty() || Method::from_bytes(method.as_bytes()).is_ok();
     ensure!(
         is_valid && method != "CONNECT",
-        "Method is {method:?}: expected a method of HTTP, such as GET"
+        "Method is {method:?}: expected an HTTP method, such as GET"
     );
 
     Ok(CheckRequest {
@@ -409,14 +416,18 @@ fn resolve_probe(
         _ if !is_http => fields.take_bool(&format!("{kind}UseTLS"))?,
         "https" => true,
         "http" => false,
-        _ => return Err(format!("HTTP is {target:?}: expected a URL with http:// or https://")),
+        _ => {
+            return Err(format!(
+                "HTTP is {target:?}: expected a URL that starts with http:// or https://"
+            ));
+        }
     };
 
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(end);
     if authority.contains('@') {
-        let hint = "write it to the field Header, such as {\"Authorization\": [\"Basic …\"]}";
-        return Err(format!("{kind} contains a login, which is not supported: {hint}"));
+        let hint = "put them in the Header field, such as {\"Authorization\": [\"Basic …\"]}";
+        return Err(format!("{kind} contains credentials, which are not supported there: {hint}"));
     }
     let (target_host, port) = match authority.rsplit_once(':') {
         Some((target_host, port)) if !port.ends_with(']') => {
@@ -425,7 +436,7 @@ fn resolve_probe(
         _ => (authority, is_http.then_some(if is_secure { 443 } else { 80 })),
     };
     let port = port.filter(|port| *port != 0);
-    let port = port.ok_or_else(|| format!("{kind} is {target:?}: it has no port"))?;
+    let port = port.ok_or_else(|| format!("{kind} is {target:?}: the port is missing"))?;
 
     let normalize = |host: &str| bare_host(host).to_ascii_lowercase();
     // If the instance registered a host name, assume that it resolves to the client's address.
@@ -443,14 +454,16 @@ fn resolve_probe(
         }
         _ => {
             return Err(format!(
-                "{kind} is {target:?}: checks may only be of the host that registers, {}, or of the Address of the instance",
+                "{kind} is {target:?}: a check may only target the registering host ({}) or \
+                     the instance's Address",
                 context.client
             ));
         }
     };
     ensure!(
         (context.may_probe)(ip),
-        "this registry may not probe {ip}: its operator can allow that by the setting networks in [probe] of the configuration"
+        "this registry is not allowed to probe {ip}: an operator can add the address to \
+             networks in the [probe] section of the configuration"
     );
 
     let probe_addr = addr(&ip.to_string(), port);
@@ -638,7 +651,7 @@ mod tests {
                 "Connect",
             ),
             (json!({"Name": "web", "Port": 80, "Kind": "connect-proxy"}), "Connect"),
-            (check(json!({"Name": "a"})), "missing"),
+            (check(json!({"Name": "a"})), "is required"),
             (
                 check(
                     json!({"HTTP": "http://10.0.0.7/", "Interval": "1s", "Header": {"a b": ["x"]}}),

@@ -208,12 +208,12 @@ fn read_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
             c => content.push(c),
         }
     }
-    Err("a quote is not closed".to_owned())
+    Err("missing closing quote".to_owned())
 }
 
 fn compile_regex(text: &str) -> Result<Regex, String> {
     let parsed = RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build();
-    parsed.map_err(|err| format!("{text:?} is not a regular expression: {err}"))
+    parsed.map_err(|err| format!("{text:?} is not a valid regular expression: {err}"))
 }
 
 /// A recursive descent parser.
@@ -252,7 +252,7 @@ impl Parser {
             return if self.consume(")") {
                 Ok(filter)
             } else {
-                Err("a parenthesis is not closed".to_owned())
+                Err("missing closing parenthesis".to_owned())
             };
         }
 
@@ -280,7 +280,7 @@ impl Parser {
 
         let negated = self.consume("not");
         let Some(token) = self.tokens.pop() else {
-            return Err(format!("{} is not compared with anything", field.join(".")));
+            return Err(format!("expected a comparison after {}", field.join(".")));
         };
         let (test, negated) = match &*token.text {
             "==" | "!=" if token.is_symbol() && !negated => {
@@ -300,7 +300,7 @@ impl Parser {
         let mut field = vec![match self.tokens.pop() {
             Some(token) if !token.is_quoted && !token.is_symbol() => token.text,
             Some(token) => return Err(format!("expected a field, found {:?}", token.text)),
-            None => return Err("a field is missing".to_owned()),
+            None => return Err("expected a field".to_owned()),
         }];
 
         loop {
@@ -310,7 +310,7 @@ impl Parser {
             }
             field.push(self.parse_value()?);
             let is_closed = !is_index || self.consume("]");
-            ensure!(is_closed, "a bracket is not closed");
+            ensure!(is_closed, "missing closing bracket");
         }
     }
 
@@ -318,7 +318,7 @@ impl Parser {
         match self.tokens.pop() {
             Some(token) if !token.is_symbol() => Ok(token.text),
             Some(token) => Err(format!("expected a value, found {:?}", token.text)),
-            None => Err("a value is missing".to_owned()),
+            None => Err("expected a value".to_owned()),
         }
     }
 
@@ -338,7 +338,10 @@ impl Parser {
         &mut self,
         parse: impl Fn(&mut Parser) -> Result<Filter, String>,
     ) -> Result<Filter, String> {
-        ensure!(self.depth < DEPTH_MAX, "it is nested more than {DEPTH_MAX} times");
+        ensure!(
+            self.depth < DEPTH_MAX,
+            "the expression is nested more than {DEPTH_MAX} levels deep"
+        );
         self.depth += 1;
         let filter = parse(self);
         self.depth -= 1;
@@ -397,8 +400,8 @@ mod tests {
     #[test]
     fn invalid_expressions_are_rejected_with_a_reason() {
         for (text, expected) in [
-            ("", "missing"),
-            ("Service.ID", "compared"),
+            ("", "expected a field"),
+            ("Service.ID", "expected a comparison"),
             ("Service.ID == ", "value"),
             (r#"Service.ID == "x"#, "quote"),
             ("(Service.ID == x", "parenthesis"),

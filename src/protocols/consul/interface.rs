@@ -41,7 +41,7 @@ impl Interface for Section {
         let is_label_char = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
         if self.datacenter.is_empty() || !self.datacenter.chars().all(is_label_char) {
             return Err(format!(
-                "datacenter: {:?} must have only letters, digits, - and _",
+                "datacenter: {:?} may only contain letters, digits, - and _",
                 self.datacenter
             ));
         }

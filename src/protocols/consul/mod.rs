@@ -226,16 +226,18 @@ fn unsupported_endpoint(path: &str) -> ConsulError {
         }
         ("acl", _) => (StatusCode::UNAUTHORIZED, "ACL support disabled"),
         ("kv" | "txn", _) => {
-            (unsupported, "roost has no key-value store: use another server for it")
+            (unsupported, "roost does not support the Consul KV store: use another server for it")
         }
-        ("session", _) => (unsupported, "roost has no sessions of Consul"),
-        ("query", _) => (unsupported, "roost has no prepared queries"),
-        ("event", _) => (unsupported, "roost has no events of Consul"),
-        ("agent", "maintenance") => {
-            (unsupported, "roost has no maintenance mode of hosts: use that of the services")
-        }
+        ("session", _) => (unsupported, "roost does not support Consul sessions"),
+        ("query", _) => (unsupported, "roost does not support prepared queries"),
+        ("event", _) => (unsupported, "roost does not support Consul events"),
+        ("agent", "maintenance") => (
+            unsupported,
+            "roost does not support node maintenance mode: use service maintenance mode instead",
+        ),
         ("catalog", "register" | "deregister") => {
-            let message = "the catalogue is read-only: register instances with PUT /v1/agent/service/register";
+            let message =
+                "the catalog is read-only: register instances with PUT /v1/agent/service/register";
             (unsupported, message)
         }
         _ => (StatusCode::NOT_FOUND, "Invalid URL path: not a recognized HTTP API endpoint"),

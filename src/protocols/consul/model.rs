@@ -243,7 +243,7 @@ fn visible_checks(
             },
             (status, _) => Check {
                 id: format!("status:{id}"),
-                name: "Status of the instance".to_owned(),
+                name: "Instance status".to_owned(),
                 output: format!("the instance is {status}"),
                 ..Check::default()
             },
@@ -255,12 +255,12 @@ fn visible_checks(
         // Clients such as Fabio only use instances that have a passing check, and some recognize
         // service checks by their ID.
         let (status, output) = if is_failing {
-            (CheckStatus::Critical, "the probes of the registry fail")
+            (CheckStatus::Critical, "the registry's health probes are failing")
         } else {
             (CheckStatus::Passing, "the instance is registered")
         };
         let id = format!("service:{id}");
-        let name = "Health in the registry".to_owned();
+        let name = "Registry health check".to_owned();
         let check = Check { id, name, status, output: output.to_owned(), ..Check::default() };
         checks.insert(0, check);
     }

@@ -199,7 +199,7 @@ pub(super) async fn health_state(request: ConsulRequest) -> Result<Response, Con
         "any" => None,
         name => Some(CheckStatus::parse(name).ok_or_else(|| {
             ConsulError::bad_request(format!(
-                "{name:?} is not a state: expected any, passing, warning or critical"
+                "{name:?} is not a valid state: expected any, passing, warning or critical"
             ))
         })?),
     };

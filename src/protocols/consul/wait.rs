@@ -198,7 +198,8 @@ impl<'a> Query<'a> {
                 }
 
                 if caller.login.has_ended(&server.node) {
-                    let message = "the login has ended while the query was waiting";
+                    let message =
+                        "the credentials expired or were revoked while the query was blocking";
                     return Err(ServiceError::with_message(Code::AuthFailed, message).into());
                 }
 

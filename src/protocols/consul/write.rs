@@ -39,7 +39,7 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
         mut request: Request,
         server: &Arc<ConsulServer>,
     ) -> Result<JsonBody, ConsulError> {
-        let label = "the request, in bytes,";
+        let label = "the request size in bytes";
         let budget = BodyBudget::new(request.extensions().get());
         request.extensions_mut().insert(budget.clone());
 

@@ -40,7 +40,8 @@ pub(super) struct Zone {
 /// Parses a domain into a lowercase, fully qualified name. Fails if it is invalid or the root.
 pub fn parse_domain(text: &str) -> Result<Name, String> {
     let name = Name::from_ascii(text).ok().filter(|name| !name.is_root());
-    let mut name = name.ok_or_else(|| format!("{text:?} is not a domain name, such as consul"))?;
+    let mut name =
+        name.ok_or_else(|| format!("{text:?} is not a valid domain name, such as consul"))?;
     name.set_fqdn(true);
     Ok(name.to_lowercase())
 }

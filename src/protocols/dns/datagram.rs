@@ -61,7 +61,8 @@ fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<(usize, QuerySend
         let v4 = from.as_sockaddr_in().map(|from| SocketAddrV4::from(*from).into());
         v4.or_else(|| from.as_sockaddr_in6().map(|from| SocketAddrV6::from(*from).into()))
     });
-    let address = address.ok_or_else(|| io::Error::other("a datagram has no sender"))?;
+    let address =
+        address.ok_or_else(|| io::Error::other("received a datagram without a sender address"))?;
 
     // Clear the interface index, so that the kernel routes the response.
     let local = received.cmsgs()?.find_map(|message| match message {

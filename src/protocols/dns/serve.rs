@@ -69,7 +69,7 @@ async fn serve_udp(server: &DnsServer, socket: UdpSocket) {
         if let Some(response) = server.handle_query(&query[..length], client, Transport::Udp).await
             && let Err(error) = socket.send(&response, sender).await
         {
-            tracing::debug!(%error, %client, "cannot send a DNS answer");
+            tracing::debug!(%error, %client, "cannot send a DNS response");
         }
     }
 }
@@ -96,7 +96,7 @@ async fn serve_tcp(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &Ca
             let result =
                 shutdown.run_until_cancelled(serve_connection(&server, stream, peer)).await;
             if let Some(Err(error)) = result {
-                tracing::debug!(%error, %peer, "a DNS connection ended");
+                tracing::debug!(%error, %peer, "DNS connection closed");
             }
             drop((permit, descriptor));
         });
@@ -187,7 +187,8 @@ impl DnsServer {
             tracing::warn!(
                 %client,
                 queries,
-                "refusing DNS queries from a host outside dns.networks: add its network to this setting"
+                "rejecting DNS queries from a host outside dns.networks: add its network to \
+                     that setting to allow them"
             );
         }
     }

@@ -197,7 +197,7 @@ async fn read_json(
     check_client(&parts).map_err(service_error_status)?;
     let request = Request::from_parts(parts, body);
 
-    let label = "the body of the request";
+    let label = "the request body";
     let body = read_body(request, &server.0.bodies, label, ETCD_BODY_BYTES_MAX).await;
     let messages = gateway::from_json(fields(), &body.map_err(service_error_status)?);
     let messages = messages.map_err(|reason| Status::new(Code::InvalidArgument, reason))?;

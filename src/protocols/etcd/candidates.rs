@@ -270,7 +270,7 @@ impl Drop for Candidate {
         let task = async move {
             let deletion = Txn::new(SessionId::NONE, authority, Op::Keys(txn));
             if let Err(error) = node.submit(deletion).await {
-                tracing::debug!(%error, "the key of a candidate stays until its lease ends");
+                tracing::debug!(%error, "cannot delete a candidate's key: it remains until its lease expires");
             }
         };
         tokio::spawn(task.boxed());

@@ -46,7 +46,7 @@ pub(super) async fn fallback(uri: Uri, headers: HeaderMap) -> Response {
         .find(|(name, route, _)| grpc.starts_with(name) || json.starts_with(route));
 
     let remedy = unsupported.map_or_else(String::new, |(.., remedy)| format!(": {remedy}"));
-    let status = Status::new(Code::Unimplemented, format!("roost has no {path}{remedy}"));
+    let status = Status::new(Code::Unimplemented, format!("roost does not support {path}{remedy}"));
 
     let is_grpc = headers
         .get(CONTENT_TYPE)

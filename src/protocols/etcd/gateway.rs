@@ -56,7 +56,7 @@ pub(super) fn from_json(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<
         let value = value.map_err(|err| err.to_string())?;
         object_count += count_objects(&value);
         if object_count > JSON_OBJECTS_MAX {
-            return Err(format!("the body has more than {JSON_OBJECTS_MAX} objects"));
+            return Err(format!("the request body contains more than {JSON_OBJECTS_MAX} objects"));
         }
         messages.push(encode_message(
             fields,
@@ -133,13 +133,13 @@ impl MessageField {
             }
             FieldKind::Int => {
                 let parsed: Option<i64> = value.as_i64().or_else(|| text?.parse().ok());
-                (parsed.map(|value| varint(value as u64)), &["a whole number"])
+                (parsed.map(|value| varint(value as u64)), &["an integer"])
             }
             FieldKind::Uint => {
                 let parsed = value.as_u64().or_else(|| text?.parse().ok());
-                (parsed.map(varint), &["a whole number"])
+                (parsed.map(varint), &["an integer"])
             }
-            FieldKind::String => (text.map(|text| delimited(text.into())), &["a text"]),
+            FieldKind::String => (text.map(|text| delimited(text.into())), &["a string"]),
             FieldKind::Bytes => {
                 (text.and_then(|text| BASE64.decode(text).ok()).map(delimited), &["base64"])
             }

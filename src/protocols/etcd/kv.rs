@@ -26,12 +26,13 @@ use crate::http_server::grpc::{Code as GrpcCode, Status};
 use crate::services::ServiceError;
 
 const RESPONSE_TOO_LARGE: &str =
-    "etcdserver: the keys have more than 128 MiB: read them in pages, with a limit";
+    "etcdserver: the response would exceed 128 MiB: set a limit and read the keys in pages";
 /// The hints for a client that tries to modify a key that exposes a service instance, or to use one
 /// in a transaction.
-const HINT_REGISTER: &str = "register with another prefix";
-const HINT_READ_ALONE: &str = "read them without a transaction";
-const MIXED_REVISIONS: &str = "etcdserver: a transaction with a revision can only read, and only at this one: send the range by itself";
+const HINT_REGISTER: &str = "register under a different prefix";
+const HINT_READ_ALONE: &str = "read them outside a transaction";
+const MIXED_REVISIONS: &str = "etcdserver: a transaction that specifies a revision must be read-only and use only that \
+     revision: send the range request separately";
 /// The values of `RangeRequest.SortTarget`, by number.
 const SORT_TARGETS: [KeyOrder; 5] =
     [KeyOrder::Key, KeyOrder::Version, KeyOrder::Created, KeyOrder::Modified, KeyOrder::Value];

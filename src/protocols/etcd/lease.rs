@@ -80,7 +80,7 @@ pub(super) async fn grant_lease(
         (Ok(_), _) => EtcdError::TimedOut,
         (Err(Code::NodeExists), _) => EtcdError::LeaseExists,
         (Err(Code::BadArguments), _) => {
-            let message = "etcdserver: the ID of a lease must not be negative";
+            let message = "etcdserver: lease ID must not be negative";
             return Err(Status::new(GrpcCode::InvalidArgument, message));
         }
         // The quota frees up as other sessions end, so let the client retry.

@@ -53,7 +53,8 @@ pub(super) fn reject_service_key(key: &[u8], hint: &str) -> Result<(), Status> {
     if !key.starts_with(ROOT) {
         return Ok(());
     }
-    let message = "etcdserver: keys below roost/ show the services of all protocols";
+    let message =
+        "etcdserver: keys under roost/ are a read-only view of the services of all protocols";
     Err(Status::new(Code::InvalidArgument, format!("{message}: {hint}")))
 }
 

@@ -115,7 +115,7 @@ impl ActiveTokens {
                 // A token was deleted meanwhile, which fails its whole batch. Retry without it.
                 Ok(response) if is_missing_token(&response.result) => self.urgent.notify_one(),
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "cannot extend the tokens of etcd clients"),
+                Err(error) => tracing::debug!(%error, "cannot renew etcd auth tokens"),
             }
         }
     }

@@ -38,7 +38,7 @@ impl Format {
 /// Parses the instance in a registration body, in either format. Fails with a description of the
 /// problem.
 pub(super) fn parse_instance(body: &[u8]) -> Result<Map<String, Value>, String> {
-    let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8".to_owned())?;
+    let text = std::str::from_utf8(body).map_err(|_| "the body is not valid UTF-8".to_owned())?;
     let text = text.trim_start_matches('\u{feff}').trim();
 
     let value = if text.starts_with('<') {
@@ -46,7 +46,7 @@ pub(super) fn parse_instance(body: &[u8]) -> Result<Map<String, Value>, String> 
             Document::parse(text).map_err(|err| format!("the body is not valid XML: {err}"))?;
         let root = document.root_element();
         let name = root.tag_name().name();
-        ensure!(name == "instance", "the body has the element {name}: expected instance");
+        ensure!(name == "instance", "the body's root element is {name}: expected instance");
         element_to_json(root, 0)?
     } else {
         let mut value: Value = serde_json::from_str(text)
@@ -62,7 +62,7 @@ pub(super) fn parse_instance(body: &[u8]) -> Result<Map<String, Value>, String> 
 
 /// Converts an XML element to its JSON equivalent. Fails if it is nested too deeply.
 fn element_to_json(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
-    ensure!(depth <= DEPTH_MAX, "the body has more than {DEPTH_MAX} levels of elements");
+    ensure!(depth <= DEPTH_MAX, "the body is nested more than {DEPTH_MAX} levels deep");
 
     let mut fields = Map::new();
     for attribute in element.attributes() {
@@ -236,12 +236,12 @@ mod tests {
 
         for (body, expected) in [
             (&b""[..], "neither JSON nor XML"),
-            (b"\xff", "not UTF-8"),
+            (b"\xff", "not valid UTF-8"),
             (b"{}", "no instance"),
             (b"[]", "no instance"),
             (br#"{"instance":[]}"#, "no instance"),
             (b"<instance>", "not valid XML"),
-            (b"<application/>", "the element application"),
+            (b"<application/>", "root element is application"),
             (b"<instance>text</instance>", "no instance"),
             (deep.as_bytes(), "8 levels"),
             (entity.as_bytes(), "not valid XML"),

@@ -157,21 +157,20 @@ pub(super) fn parse_registration(
     app: &str,
     fields: &InstanceFields,
 ) -> Result<(Registration, u32), String> {
-    let required =
-        |name: &str| string_field(fields, name).ok_or(format!("the field {name} is missing"));
+    let required = |name: &str| string_field(fields, name).ok_or(format!("missing field {name}"));
     let body_app = required("app")?;
     let is_same = service_name(&body_app) == service_name(app);
-    ensure!(is_same, "app is {body_app:?}, but the URL names {app:?}");
+    ensure!(is_same, "app is {body_app:?}, but the URL specifies {app:?}");
 
     let host_name = required("hostName")?;
     let ip = required("ipAddr")?;
     let host = callable_host(&ip).map_err(|reason| format!("ipAddr {ip:?} {reason}"))?;
 
     let center = fields.get("dataCenterInfo").and_then(Value::as_object);
-    let center = center.ok_or("the field dataCenterInfo is missing")?;
+    let center = center.ok_or("missing field dataCenterInfo")?;
     let center_name = string_field(center, "name").unwrap_or_default();
     let data_center = serde_json::from_value(center_name.as_str().into()).map_err(|_| {
-        format!("dataCenterInfo has the name {center_name:?}: expected MyOwn, Amazon or Netflix")
+        format!("dataCenterInfo.name is {center_name:?}: expected MyOwn, Amazon or Netflix")
     })?;
     let data_center_metadata = string_map(center.get("metadata"));
     let machine_id = data_center_metadata.get("instance-id").cloned();
@@ -182,7 +181,8 @@ pub(super) fn parse_registration(
     let (number, _) = enabled.or(port).unwrap_or_default();
     ensure!(
         number != 0,
-        "port is 0 or missing: an instance needs an enabled port or securePort, 1 to 65535"
+        "port is 0 or missing: an instance needs an enabled port or securePort between 1 and \
+             65535"
     );
 
     let status = string_field(fields, "status").unwrap_or_default();

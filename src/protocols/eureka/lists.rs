@@ -84,10 +84,11 @@ pub(super) async fn read(
     // Do not cache misses, because there is no limit to the number of unknown names.
     let listed = listed.ok_or_else(|| match query {
         // After a 403, clients fetch the full list instead.
-        Query::Delta => {
-            ServiceError::with_message(Code::NoAuth, "too much has changed: read /eureka/apps")
-        }
-        _ => ServiceError::with_message(Code::NoNode, "there is no such application or instance"),
+        Query::Delta => ServiceError::with_message(
+            Code::NoAuth,
+            "too many changes for a delta: fetch the full registry from /eureka/apps",
+        ),
+        _ => ServiceError::with_message(Code::NoNode, "application or instance not found"),
     })?;
 
     let instances = listed.iter().map(|(_, instances)| instances.len()).sum();

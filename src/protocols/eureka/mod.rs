@@ -170,11 +170,11 @@ async fn handle(State(server): State<Arc<EurekaServer>>, request: Request) -> Re
     let operation = match route_request(request.method().as_str(), request.uri().path()) {
         Ok(operation) => operation,
         Err(RouteError::Path) => {
-            let message = "this server has no such URL: the URLs of Eureka begin with /eureka/apps";
+            let message = "unknown URL: the Eureka API is under /eureka/apps";
             return text_response(StatusCode::NOT_FOUND, message.to_owned());
         }
         Err(RouteError::Method) => {
-            let message = "this URL does not support this method";
+            let message = "method not allowed for this URL";
             return text_response(StatusCode::METHOD_NOT_ALLOWED, message.to_owned());
         }
     };

@@ -30,7 +30,7 @@ async fn find(
     let is_match = |data: &[u8]| is_current(data, dirty);
     let result =
         services::find(node, caller, (&service_name(app), id), sets_status, is_match).await;
-    let message = || format!("the instance {id} of {app} is not registered: register it");
+    let message = || format!("instance {id} of {app} is not registered: register it");
     result.map_err(|err| err.with_message_for(Code::NoNode, message))
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn register(
     // Keep the body's memory reserved until the instance is registered.
     let budget = BodyBudget::new(request.extensions().get());
     request.extensions_mut().insert(budget.clone());
-    let label = "the registration, in bytes,";
+    let label = "the registration size in bytes";
     let body = read_body(request, &server.bodies, label, EUREKA_BODY_BYTES_MAX).await?;
 
     let fields = parse_instance(&body).map_err(ServiceError::bad_request)?;
@@ -103,7 +103,10 @@ pub(super) async fn renew(
     if Box::pin(services::renew(node, caller, &path)).await? {
         Ok(())
     } else {
-        Err(ServiceError::with_message(Code::NoNode, "the instance has left: register it"))
+        Err(ServiceError::with_message(
+            Code::NoNode,
+            "the instance is no longer registered: register it again",
+        ))
     }
 }
 

@@ -28,7 +28,8 @@ use super::{
 use crate::services::write;
 
 /// The error for an idempotency key on a request that generates a secret.
-const SECRET_NOT_IDEMPOTENT: &str = "this request does not support Idempotency-Key, because its answer has a secret that is shown only once: repeat it without the key, which creates another secret";
+const SECRET_NOT_IDEMPOTENT: &str = "this request does not support Idempotency-Key, because its response contains a secret that \
+     is shown only once: retry without the key, which creates a new secret";
 /// The default lifetime of a token in seconds (90 days).
 const DEFAULT_TOKEN_TTL_S: u64 = 90 * 86_400;
 
@@ -85,7 +86,7 @@ pub(crate) struct ClientsParams {
 /// Lists the unauthenticated clients that have a session or an open stream, and what they have
 /// registered.
 #[utoipa::path(get, path = "/v1/access/clients", tag = "access", params(ClientsParams),
-    responses((status = 200, description = "The clients", body = AccessClients)))]
+    responses((status = 200, description = "The connected clients", body = AccessClients)))]
 pub(crate) async fn get_clients(
     QueryRequest { server, params, .. }: QueryRequest<ClientsParams>,
 ) -> HttpResult {
@@ -159,7 +160,7 @@ fn check_lockout(
         return Ok(());
     }
 
-    let message = "you would lock yourself out: log in as another user who may administer / and repeat the request";
+    let message = "this change would lock you out: authenticate as another user who may administer / and retry";
     Err(Error::Refused(message.to_owned()).into())
 }
 
@@ -219,7 +220,7 @@ async fn remove_record(
     let settle = |failure: &Failure, _: &Tree| match (failure.code, failure.multi_index) {
         // The first op deletes the record itself.
         (Code::NoNode, None | Some(0)) => {
-            Some(ServiceError::with_message(Code::NoNode, format!("there is no {kind} {name}")))
+            Some(ServiceError::with_message(Code::NoNode, format!("{kind} {name} does not exist")))
         }
         (Code::NoNode | Code::BadVersion, _) => None,
         (code, _) => Some(ServiceError::from_code(code)),
@@ -231,12 +232,12 @@ async fn remove_record(
 
 fn validate_name(name: &str, kind: &str) -> Result<(), ServiceError> {
     check_name(name)
-        .map_err(|reason| ServiceError::bad_arguments(format!("the name of the {kind}: {reason}")))
+        .map_err(|reason| ServiceError::bad_arguments(format!("invalid {kind} name: {reason}")))
 }
 
 /// Creates or updates a user.
 #[utoipa::path(put, path = "/v1/access/users/{name}", tag = "access", request_body = SetUser,
-    responses((status = 200, description = "The user is set", body = UserSet)))]
+    responses((status = 200, description = "The user was created or updated", body = UserSet)))]
 pub(crate) async fn set_user(
     PathParam(name): PathParam<String>,
     BodyRequest { server, caller, body }: BodyRequest<SetUser>,
@@ -245,19 +246,24 @@ pub(crate) async fn set_user(
     let caller = caller.with_reason(body.reason.as_deref())?;
 
     if body.new_password && body.password.is_some() {
-        return Err(ServiceError::bad_arguments("write either password or new_password"));
+        return Err(ServiceError::bad_arguments(
+            "specify either password or new_password, not both",
+        ));
     }
     if let Some(password) = &body.password
         && (password.chars().count() < PASSWORD_CHARS_MIN || password.len() > PASSWORD_BYTES_MAX)
     {
         return Err(ServiceError::bad_arguments(format!(
-            "password: it must have at least {PASSWORD_CHARS_MIN} characters and at most {PASSWORD_BYTES_MAX} bytes"
+            "password: must be at least {PASSWORD_CHARS_MIN} characters and at most \
+                 {PASSWORD_BYTES_MAX} bytes long"
         )));
     }
     if let Some(keep_s) = body.keep_old_s {
         in_range("keep_old_s", keep_s, 1..=TTL_MS_MAX / 1_000)?;
         if !body.new_password && body.password.is_none() {
-            return Err(ServiceError::bad_arguments("keep_old_s needs password or new_password"));
+            return Err(ServiceError::bad_arguments(
+                "keep_old_s requires password or new_password",
+            ));
         }
         server.node().cluster().require(Feature::FormerPasswords).await?;
     }
@@ -309,7 +315,10 @@ pub(crate) async fn set_user(
             .filter(|stored| stored.until_ms > now_ms);
         let former: Vec<StoredPassword> = former.collect();
         if former.len() > FORMER_PASSWORDS_MAX {
-            let reason = format!("keep_old_s: {name} has {FORMER_PASSWORDS_MAX} old passwords that still work: leave it out");
+            let reason = format!(
+                "keep_old_s: {name} already has {FORMER_PASSWORDS_MAX} old passwords that are \
+                 still valid: omit keep_old_s"
+            );
             return Err(ServiceError::bad_arguments(reason));
         }
 
@@ -323,7 +332,7 @@ pub(crate) async fn set_user(
 
 /// Removes a user and invalidates their tokens.
 #[utoipa::path(delete, path = "/v1/access/users/{name}", tag = "access", params(RemoveParams),
-    responses((status = 200, description = "The user is removed", body = Done)))]
+    responses((status = 200, description = "The user was removed", body = Done)))]
 pub(crate) async fn remove_user(
     PathParam(name): PathParam<String>,
     request: QueryRequest<RemoveParams>,
@@ -379,7 +388,7 @@ pub(crate) async fn create_token(
     let path = format!("{}/{}", access::TOKENS, new_token.id);
     let zxid = put_record(&server, caller, &path, CreateMode::Ttl(ttl_s * 1_000), |tree| {
         if tree.access().user(&body.user).is_none() {
-            let message = format!("there is no user {:?}: create it first", body.user);
+            let message = format!("user {:?} does not exist: create it first", body.user);
             return Err(ServiceError::with_message(Code::NoNode, message).with_zxid(tree.zxid()));
         }
         Ok(json!({ "user": body.user, "hash": new_token.hash, "expires_at_ms": expires_at_ms }))
@@ -393,14 +402,14 @@ pub(crate) async fn create_token(
 
 /// Revokes a token.
 #[utoipa::path(delete, path = "/v1/access/tokens/{id}", tag = "access", params(RemoveParams),
-    responses((status = 200, description = "The token is no longer valid", body = Done)))]
+    responses((status = 200, description = "The token was revoked", body = Done)))]
 pub(crate) async fn revoke_token(
     PathParam(id): PathParam<String>,
     request: QueryRequest<RemoveParams>,
 ) -> HttpResult {
     if !is_valid_token_id(&id) {
         return Err(ServiceError::bad_arguments(
-            "this is not the id of a token: `roost access show` lists all ids, which have 16 hex digits",
+            "invalid token ID: expected 16 hex digits, as listed by `roost access show`",
         ));
     }
     remove_record(request, (access::TOKENS, "token"), &id).await
@@ -408,7 +417,7 @@ pub(crate) async fn revoke_token(
 
 /// Creates or updates a grant.
 #[utoipa::path(put, path = "/v1/access/grants/{name}", tag = "access", request_body = SetGrant,
-    responses((status = 200, description = "The permission is granted", body = Done)))]
+    responses((status = 200, description = "The permission was granted", body = Done)))]
 pub(crate) async fn set_grant(
     PathParam(name): PathParam<String>,
     BodyRequest { server, caller, body }: BodyRequest<SetGrant>,
@@ -438,7 +447,7 @@ pub(crate) async fn set_grant(
 
 /// Revokes a grant.
 #[utoipa::path(delete, path = "/v1/access/grants/{name}", tag = "access", params(RemoveParams),
-    responses((status = 200, description = "The permission is revoked", body = Done)))]
+    responses((status = 200, description = "The permission was revoked", body = Done)))]
 pub(crate) async fn remove_grant(
     PathParam(name): PathParam<String>,
     request: QueryRequest<RemoveParams>,
@@ -449,13 +458,14 @@ pub(crate) async fn remove_grant(
 
 /// Turns mandatory authentication on or off. While it is off, the cluster is open to all clients.
 #[utoipa::path(put, path = "/v1/access/logins", tag = "access", request_body = SetLogins,
-    responses((status = 200, description = "The switch is set", body = Done)))]
+    responses((status = 200, description = "The setting was changed", body = Done)))]
 pub(crate) async fn set_logins(
     BodyRequest { server, caller, body }: BodyRequest<SetLogins>,
 ) -> HttpResult {
     let caller = caller.with_reason(body.reason.as_deref())?;
     if body.required && !server.node().cluster().wait_for_feature(Feature::Users).await {
-        let message = "some members run a version that does not know logins: upgrade them first (`roost status`)";
+        let message = "some members run a version that does not support authentication: upgrade them first \
+             (see `roost status`)";
         return Err(Error::Refused(message.to_owned()).into());
     }
 
@@ -467,7 +477,7 @@ pub(crate) async fn set_logins(
 
 /// Tests whether a client has a permission on a path, and reports the grant that allows it.
 #[utoipa::path(post, path = "/v1/access/test", tag = "access", request_body = TestAccess,
-    responses((status = 200, description = "The answer", body = AccessTested)))]
+    responses((status = 200, description = "The result of the check", body = AccessTested)))]
 pub(crate) async fn test_access(
     BodyRequest { server, body, .. }: BodyRequest<TestAccess>,
 ) -> HttpResult {

@@ -103,14 +103,14 @@ pub(crate) struct LineBody {
 /// The log records changes by operators, registrations, changes to what other clients own, and
 /// denied requests.
 #[utoipa::path(get, path = "/v1/audit", tag = "policies", params(AuditParams),
-    responses((status = 200, description = "One page of the audit", body = Audit)))]
+    responses((status = 200, description = "One page of the audit log", body = Audit)))]
 pub(crate) async fn get_audit(
     QueryRequest { server, caller, params }: QueryRequest<AuditParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let tree = server.node().local();
     if params.before.is_some() && !params.latest {
-        return Err(ServiceError::bad_arguments("before needs latest=true"));
+        return Err(ServiceError::bad_arguments("before requires latest=true"));
     }
 
     let mut found = server.node().access().audit_after(params.after, usize::MAX);

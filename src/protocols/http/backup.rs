@@ -57,14 +57,15 @@ pub(crate) async fn get_backup(
 ) -> HttpResult {
     check_permission(&server, &caller)?;
     if !params.plain && is_read_only_superuser(&caller.authority) {
-        let message = "a backup contains secrets, which this credential does not permit to read: use the file backup-credential from the data \
-                   directory of a node, or make a backup without secrets (--plain)";
+        let message = "this credential may not read the secrets that a backup contains: use the \
+             backup-credential file in a node's data directory, or make a backup without secrets \
+             (--plain)";
         return Err(ServiceError::with_message(Code::NoAuth, message));
     }
 
     let permit = server.0.backups.clone().try_acquire_owned().map_err(|_| {
         ServiceError::busy(
-            "this node is making other backups already: retry, or use another node",
+            "this node is busy with other backups: retry, or use another node",
             RETRY_AFTER_MS,
         )
     })?;
@@ -99,15 +100,16 @@ fn check_permission(server: &HttpServer, caller: &Caller) -> Result<(), ServiceE
         return Ok(());
     }
 
-    let message = "a backup contains secrets, so only the superuser, administrators and users with access to the data directory of a node can make one: run the command \
-               on the machine of a node, as root or as the user of the node, or log in as the superuser (ROOST_AUTH or --auth-file)";
+    let message = "a backup contains secrets, so only the superuser, administrators and users with access \
+         to a node's data directory can make one: run the command on a node's machine as root or \
+         as the node's user, or authenticate as the superuser (ROOST_AUTH or --auth-file)";
     Err(ServiceError::with_message(Code::NoAuth, message))
 }
 
 /// Records that a backup has been completed and stored, so that the cluster can report the time of
 /// its last backup. Restricted to the superuser and administrators.
 #[utoipa::path(post, path = "/v1/cluster/backup", tag = "cluster", request_body = RecordBackup,
-    responses((status = 200, description = "The backup is recorded", body = Done)))]
+    responses((status = 200, description = "The backup was recorded", body = Done)))]
 pub(crate) async fn record_backup(
     BodyRequest { server, mut caller, body }: BodyRequest<RecordBackup>,
 ) -> HttpResult {
@@ -119,7 +121,8 @@ pub(crate) async fn record_backup(
     let now = view.tree.zxid();
     if zxid > now.0 {
         return Err(ServiceError::bad_arguments(format!(
-            "zxid is {zxid}, but this cluster has only reached {now}: send the Roost-Zxid of the answer that contained the backup"
+            "zxid is {zxid}, but this cluster has only reached {now}: send the Roost-Zxid \
+                 header of the response that contained the backup"
         ))
         .with_zxid(now));
     }
@@ -170,7 +173,7 @@ async fn send_chunks(
             // The client has closed the connection.
             Ok(Err(_)) => return,
             Err(_) => {
-                tracing::warn!(%zxid, "broke off a backup, because its client does not read it");
+                tracing::warn!(%zxid, "aborted a backup because the client stopped reading it");
                 return;
             }
         }
@@ -185,7 +188,7 @@ fn chunked_body(receiver: mpsc::Receiver<Option<Bytes>>) -> Body {
         match receiver.recv().await {
             Some(Some(chunk)) => Some((Ok(chunk), Some(receiver))),
             Some(None) => None,
-            None => Some((Err(io::Error::other("the backup was broken off")), None)),
+            None => Some((Err(io::Error::other("the backup was aborted")), None)),
         }
     }))
 }
@@ -204,7 +207,7 @@ pub(crate) struct RestoreParams {
 /// state yet, so the request needs no credentials.
 #[utoipa::path(post, path = "/v1/cluster/restore", tag = "cluster", params(RestoreParams),
     request_body(content = Vec<u8>, content_type = "application/octet-stream", description = "The backup file"),
-    responses((status = 200, description = "The cluster is initialised", body = ClusterInitialized)))]
+    responses((status = 200, description = "The cluster was initialised", body = ClusterInitialized)))]
 pub(crate) async fn restore_cluster(
     QueryRequest { server, params, .. }: QueryRequest<RestoreParams>,
     body: Body,
@@ -213,12 +216,17 @@ pub(crate) async fn restore_cluster(
     // because the node may still be processing the upload of a client that has disconnected.
     let all_permits = server.0.backups.clone().acquire_many_owned(BACKUPS_AT_ONCE_MAX as u32);
     let _permits = tokio::time::timeout(RESTORE_WAIT_TIMEOUT, all_permits).await.map_err(|_| {
-        ServiceError::busy("this node is restoring or making another backup: retry", RETRY_AFTER_MS)
+        ServiceError::busy(
+            "this node is busy making or restoring another backup: retry later",
+            RETRY_AFTER_MS,
+        )
     })?;
 
     if server.node().cluster().local_status().last_log.is_some() {
         return Err(ServiceError::from(Error::Refused(
-            "this node belongs to a cluster, which has data: restore a backup on new nodes with empty data directories".into(),
+            "this node already belongs to a cluster and has data: restore the backup on new \
+                 nodes with empty data directories"
+                .into(),
         )));
     }
 
@@ -243,8 +251,8 @@ async fn receive_backup(body: Body) -> Result<(Head, Tree), ServiceError> {
     let mut restorer = Ok(Restorer::default());
     let mut chunks = body.into_data_stream();
     let chunk_timeout = Duration::from_millis(BACKUP_PIECE_SENT_MS_MAX);
-    let timed_out = |_| ServiceError::bad_request("the backup did not arrive in time");
-    let truncated = "the connection ended before the backup was complete: nothing was changed";
+    let timed_out = |_| ServiceError::bad_request("timed out receiving the backup");
+    let truncated = "the connection closed before the backup was complete: nothing was changed";
 
     while let Some(chunk) =
         tokio::time::timeout(chunk_timeout, chunks.next()).await.map_err(timed_out)?

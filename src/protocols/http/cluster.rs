@@ -42,7 +42,7 @@ pub(crate) struct ClusterParams {
 
 /// Returns the cluster's status, as seen by this node and its leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", params(ClusterParams),
-    responses((status = 200, description = "The cluster", body = Cluster)))]
+    responses((status = 200, description = "The cluster's status", body = Cluster)))]
 pub(crate) async fn get_cluster(
     QueryRequest { server, params, .. }: QueryRequest<ClusterParams>,
 ) -> HttpResult {
@@ -105,7 +105,7 @@ pub(super) struct ClusterInitialized {
 /// Initialises a new cluster with the given voters. The node that receives the request must be one
 /// of them.
 #[utoipa::path(post, path = "/v1/cluster/init", tag = "cluster", request_body = InitCluster,
-    responses((status = 200, description = "The cluster is initialised", body = ClusterInitialized)))]
+    responses((status = 200, description = "The cluster was initialised", body = ClusterInitialized)))]
 pub(crate) async fn init_cluster(server: HttpServer, Json(body): Json<InitCluster>) -> HttpResult {
     let members = validate_founders(&server, body.members)?;
     let id = server.node().cluster().init(members).await?;
@@ -126,13 +126,14 @@ pub(super) fn validate_founders(
     let id = server.node().id();
     if !members.iter().any(|member| member.node == id) {
         return Err(ServiceError::bad_arguments(format!(
-            "this is node {id}, which is not in the list of members: send the request to one of them"
+            "this is node {id}, which is not in the member list: send the request to one of \
+                 the listed members"
         )));
     }
 
     members.sort_by_key(|member| member.node);
     if members.windows(2).any(|pair| pair[0].node == pair[1].node) {
-        return Err(ServiceError::bad_arguments("two members have the same id (node)"));
+        return Err(ServiceError::bad_arguments("two members have the same node ID"));
     }
     Ok(members)
 }
@@ -176,7 +177,7 @@ pub(crate) async fn add_learner(
 
 /// Changes a member's addresses. The member must be reachable at the new addresses.
 #[utoipa::path(post, path = "/v1/cluster/addresses", tag = "cluster", request_body = NewAddresses,
-    responses((status = 200, description = "The addresses are changed", body = MemberDone)))]
+    responses((status = 200, description = "The addresses were changed", body = MemberDone)))]
 pub(crate) async fn set_addresses(
     server: HttpServer,
     Json(body): Json<NewAddresses>,
@@ -220,7 +221,7 @@ pub(crate) async fn transfer_leadership(
 
 /// Runs diagnostics on all nodes, and lists the cluster's problems and how to fix them.
 #[utoipa::path(get, path = "/v1/cluster/checkup", tag = "cluster",
-    responses((status = 200, description = "The problems, the most urgent first", body = Checkup)))]
+    responses((status = 200, description = "The problems, most urgent first", body = Checkup)))]
 pub(crate) async fn get_checkup(server: HttpServer, caller: Caller) -> HttpResult {
     let checkup = server.node().monitoring().checkup(caller.authority.clone()).await?;
     let body = server.with_incidents(caller, checkup).await?;

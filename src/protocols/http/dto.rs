@@ -49,7 +49,7 @@ pub(crate) fn decode_data(
         Encoding::Utf8 => text.as_bytes(),
         Encoding::Base64 => {
             let invalid =
-                |err| ServiceError::bad_arguments(format!("the data are not base64: {err}"));
+                |err| ServiceError::bad_arguments(format!("the data is not valid base64: {err}"));
             decoded = BASE64_STANDARD.decode(&text).map_err(invalid)?;
             &decoded
         }
@@ -57,7 +57,7 @@ pub(crate) fn decode_data(
 
     if bytes.len() > DATA_BYTES_MAX {
         let limit = DATA_BYTES_MAX as u64;
-        return Err(Error::TooLarge { what: "the data, in bytes,", limit }.into());
+        return Err(Error::TooLarge { what: "the data size in bytes", limit }.into());
     }
     Ok(Some(Data::new(bytes)))
 }
@@ -77,12 +77,14 @@ impl CreateOptions {
     fn create_mode(self) -> Result<CreateMode, ServiceError> {
         let reject = |message: String| Err(ServiceError::bad_arguments(message));
         if self.ttl_ms.is_some() != (self.mode == Mode::Ttl) {
-            return reject("the mode ttl needs ttl_ms, and no other mode takes it".to_owned());
+            return reject("mode ttl requires ttl_ms, and no other mode accepts it".to_owned());
         }
         let ttl_ms = in_range("ttl_ms", self.ttl_ms.unwrap_or(TTL_MS_MAX), 1..=TTL_MS_MAX)?;
         if self.mode == Mode::Ephemeral && !self.has_session {
             return reject(
-                "an ephemeral znode needs a session: open one with POST /v1/sessions, and send its token as Roost-Session".to_owned(),
+                "an ephemeral znode requires a session: open one with POST /v1/sessions and \
+                     send its token in the Roost-Session header"
+                    .to_owned(),
             );
         }
 
@@ -139,7 +141,10 @@ pub fn acl_out(acl: &[Acl]) -> Vec<AclRule> {
 pub(crate) fn acl_from_rules(rules: Vec<AclRule>) -> Result<Vec<Acl>, ServiceError> {
     let rule = |AclRule { perms, scheme, id }| {
         let perms = Perms::parse(&perms).map_err(|letter| {
-            format!("perms contains {letter:?}: expected letters of cdrwa (create, delete, read, write, admin)")
+            format!(
+                "perms contains {letter:?}: expected letters from cdrwa (create, delete, read, \
+                 write, admin)"
+            )
         })?;
         Ok(Acl { perms, id: AclId { scheme, id } })
     };
@@ -163,7 +168,8 @@ fn validate_acl(acl: Result<Vec<Acl>, String>) -> Result<Vec<Acl>, ServiceError>
     let count = acl.len();
     if !(1..=ACL_RULES_MAX).contains(&count) {
         return Err(invalid(format!(
-            "the access control list has {count} rules: it must have 1 to {ACL_RULES_MAX}"
+            "the access control list has {count} rules: it must have between 1 and \
+                 {ACL_RULES_MAX}"
         )));
     }
 

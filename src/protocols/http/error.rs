@@ -74,14 +74,13 @@ const RETRY_AFTER_MS: u64 = 200;
 
 pub(crate) fn not_found(path: &str) -> Response {
     let path: String = path.chars().take(200).collect();
-    let hint = if path.ends_with('/') { "leave out the / at its end, or see" } else { "see" };
-    let message = format!("there is no route {path}: {hint} /openapi.json, which lists all routes");
+    let hint = if path.ends_with('/') { "remove the trailing slash, or see" } else { "see" };
+    let message = format!("unknown route {path}: {hint} /openapi.json for a list of all routes");
     answer::json(StatusCode::NOT_FOUND, &ErrorBody::new("not_found", message))
 }
 
 pub(crate) fn method_not_allowed() -> Response {
-    let message =
-        "this URL does not support this method: the header Allow lists the supported ones";
+    let message = "method not allowed for this URL: the Allow header lists the supported methods";
     let body = ErrorBody::new("method_not_allowed", message);
     answer::json(StatusCode::METHOD_NOT_ALLOWED, &body)
 }
@@ -94,7 +93,8 @@ impl ServiceError {
             return self;
         }
 
-        let message = format!("{path} exists, and If-None-Match: * allows only to create it");
+        let message =
+            format!("{path} already exists, and If-None-Match: * only allows creating it");
         let err = ServiceError::with_message(Code::BadVersion, message);
         match self.details().zxid {
             Some(zxid) => err.with_zxid(zxid),
@@ -172,27 +172,46 @@ pub fn codes() -> Vec<ErrorCode> {
         entry(status_for_code(code).as_u16(), code.name(), Some(code.number()), code.to_string())
     });
 
-    let busy_meaning = "a limit of the node is reached, and nothing was done: the message names it";
+    let busy_meaning =
+        "the node has reached the limit given in the message, and the request had no effect";
     let node_codes = [
         (Error::Busy { what: "", retry_after_ms: 0 }, busy_meaning.to_owned()),
         (Error::NoLeader, Error::NoLeader.to_string()),
-        (Error::Timeout(""), "a read took too long: retry".to_owned()),
+        (Error::Timeout(""), "a read timed out: retry".to_owned()),
         (Error::NotInitialized, Error::NotInitialized.to_string()),
-        (Error::Stopping, "the node is stopping: use another one".to_owned()),
-        (Error::Refused(String::new()), "the message says what to change first".to_owned()),
-        (Error::TooLarge { what: "", limit: 0 }, "the message names the limit".to_owned()),
+        (Error::Stopping, "the node is shutting down: use another node".to_owned()),
+        (
+            Error::Refused(String::new()),
+            "the request was rejected: the message explains what to change first".to_owned(),
+        ),
+        (
+            Error::TooLarge { what: "", limit: 0 },
+            "the request exceeds the limit given in the message".to_owned(),
+        ),
         (Error::OutcomeUnknown, Error::OutcomeUnknown.to_string()),
-        (Error::Io(String::new()), "the store of the node failed: see its log".to_owned()),
+        (Error::Io(String::new()), "the node's storage failed: see the node's log".to_owned()),
     ];
     let node_codes = node_codes.map(|(error, meaning)| {
         entry(status_for_error(&error).as_u16(), error.name(), None, meaning)
     });
 
     let http_codes = [
-        (400, "bad_request", "the request cannot be read: the message says what and where"),
-        (404, "not_found", "there is no such route"),
-        (405, "method_not_allowed", "the header `Allow` lists the methods of this URL"),
-        (503, "not_ready", "only `/readyz`: the message has the reason"),
+        (
+            400,
+            "bad_request",
+            "the request is malformed: the message explains what is wrong and where",
+        ),
+        (404, "not_found", "the route does not exist"),
+        (
+            405,
+            "method_not_allowed",
+            "the URL does not support this method: the `Allow` header lists the supported methods",
+        ),
+        (
+            503,
+            "not_ready",
+            "the node is not ready (only from `/readyz`): the message gives the reason",
+        ),
     ];
     let http_codes =
         http_codes.map(|(status, name, meaning)| entry(status, name, None, meaning.to_owned()));

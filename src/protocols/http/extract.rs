@@ -87,7 +87,7 @@ pub(crate) fn parse_query<T>(
     uri: &Uri,
     parse: impl FnOnce(Vec<(String, String)>) -> Result<T, FieldError>,
 ) -> Result<T, ServiceError> {
-    parse(parameters(uri)).map_err(|err| ServiceError::bad_request(format!("in the query: {err}")))
+    parse(parameters(uri)).map_err(|err| ServiceError::bad_request(format!("invalid query: {err}")))
 }
 
 /// Extracts the caller and the query parameters. For operations without parameters, `front` rejects
@@ -213,7 +213,7 @@ impl IfNoneMatch {
             None => Ok(false),
             Some("*") => Ok(true),
             Some(tags) => Err(ServiceError::bad_arguments(format!(
-                "If-None-Match is {tags:?}: for a write it can only be *"
+                "If-None-Match is {tags:?}: writes only support *"
             ))),
         }
     }
@@ -272,7 +272,7 @@ fn header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a st
 
 fn not_ascii(name: &HeaderName) -> ServiceError {
     ServiceError::bad_arguments(format!(
-        "the header {name} contains characters other than visible ASCII"
+        "the {name} header may only contain visible ASCII characters"
     ))
 }
 
@@ -318,7 +318,7 @@ impl FromRequest<HttpServer> for RawData {
 
     async fn from_request(request: Request, server: &HttpServer) -> Result<RawData, ServiceError> {
         let bytes =
-            read_body(request, &server.0.bodies, "the data, in bytes,", DATA_BYTES_MAX).await?;
+            read_body(request, &server.0.bodies, "the data size in bytes", DATA_BYTES_MAX).await?;
         Ok(RawData(Data::new(&bytes)))
     }
 }
@@ -344,7 +344,8 @@ async fn read_json_body(request: Request, server: &HttpServer) -> Result<Value, 
         .and_then(|content_type| content_type.to_str().ok());
     let is_form = content_type
         .is_some_and(|content_type| content_type.trim().to_ascii_lowercase().starts_with(FORM));
-    let bytes = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX).await?;
+    let bytes =
+        read_body(request, &server.0.bodies, "the body size in bytes", BODY_BYTES_MAX).await?;
     parse_body(&bytes, is_form)
 }
 
@@ -367,17 +368,18 @@ pub(crate) fn parse_body(bytes: &[u8], is_form: bool) -> Result<Value, ServiceEr
     } else if b"/#`'<@".contains(&text[0]) {
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
         Err(format!(
-            "expected only JSON or a form, got {}: leave out comments, the fence of a Markdown block, and quotes around it",
+            "expected JSON or a form, got {}: remove any comments, Markdown code fences or \
+                 surrounding quotes",
             fields::quoted(String::from_utf8_lossy(line).trim_end())
         ))
     } else if is_form && !b"{[\"".contains(&text[0]) {
-        let text = std::str::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned());
+        let text = std::str::from_utf8(text).map_err(|_| "not valid UTF-8".to_owned());
         text.and_then(syntax::parse_form)
     } else {
         syntax::parse_json(text)
     };
 
-    value.map_err(|reason| ServiceError::bad_request(format!("in the body: {reason}")))
+    value.map_err(|reason| ServiceError::bad_request(format!("invalid body: {reason}")))
 }
 
 /// Distinguishes requests that a client sends with the same idempotency key.
@@ -398,7 +400,8 @@ pub(crate) async fn with_fingerprint(
     // The handler charges the memory budget when it reads the body again.
     let mut request = Request::new(body);
     request.extensions_mut().insert(BodyBudget::new(parts.extensions.get()));
-    let bytes = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX).await?;
+    let bytes =
+        read_body(request, &server.0.bodies, "the body size in bytes", BODY_BYTES_MAX).await?;
 
     let mut hash = Sha256::new();
     // Leave out the host, because a client may retry its request on another node.
@@ -560,7 +563,7 @@ mod tests {
             for is_form in [false, true] {
                 let body = format!("{prefix}\r\n{{\"a\":\"b\"}}");
                 let message = parse::<Fields>(body.as_bytes(), is_form).unwrap_err().into_message();
-                let expected = format!("expected only JSON or a form, got \"{prefix}\": leave out");
+                let expected = format!("expected JSON or a form, got \"{prefix}\": remove");
                 assert!(message.contains(&expected), "{message}");
             }
         }

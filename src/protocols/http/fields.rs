@@ -131,7 +131,7 @@ pub(crate) fn merge_query_and_body(
             {
                 Value::Object(in_body.into_iter().chain(in_query).collect())
             }
-            _ => return Err(format!("{name} is both in the query and in the body")),
+            _ => return Err(format!("{name} is set in both the query and the body")),
         };
         fields.insert(name, value);
     }
@@ -157,7 +157,7 @@ impl FieldError {
     fn no_such_field(field: &str, expected: &[&str]) -> FieldError {
         let expected: Vec<&str> = expected.iter().copied().filter(|name| *name != MORE).collect();
         let expected = if expected.is_empty() { "none".to_owned() } else { expected.join(", ") };
-        de::Error::custom(format_args!("there is no field {}: expected {expected}", quoted(field)))
+        de::Error::custom(format_args!("unknown field {}: expected {expected}", quoted(field)))
     }
 
     /// Prefixes the error's path with the enclosing field or index.
@@ -185,7 +185,7 @@ impl de::Error for FieldError {
     }
 
     fn missing_field(field: &'static str) -> FieldError {
-        FieldError::custom(format_args!("the field {field} is missing"))
+        FieldError::custom(format_args!("missing field {field}"))
     }
 
     fn unknown_field(field: &str, expected: &'static [&'static str]) -> FieldError {
@@ -275,9 +275,9 @@ impl Field {
 
 fn describe_integer_range(min: i128, max: i128) -> String {
     match (min, max) {
-        (0, max) if max > u32::MAX.into() => "a whole number from 0".to_owned(),
-        (_, max) if max > u32::MAX.into() => "a whole number".to_owned(),
-        _ => format!("a whole number from {min} to {max}"),
+        (0, max) if max > u32::MAX.into() => "a non-negative integer".to_owned(),
+        (_, max) if max > u32::MAX.into() => "an integer".to_owned(),
+        _ => format!("an integer from {min} to {max}"),
     }
 }
 
@@ -328,8 +328,8 @@ impl<'de> Deserializer<'de> for Field {
             Value::Bool(value) => visitor.visit_string(value.to_string()),
             // A float may have lost digits: 1.10 parses as 1.1, which is a different string.
             Value::Number(value) if !value.is_f64() => visitor.visit_string(value.to_string()),
-            Value::Number(_) => Err(self.type_error("a text in quotes")),
-            _ => Err(self.type_error("a text")),
+            Value::Number(_) => Err(self.type_error("a quoted string")),
+            _ => Err(self.type_error("a string")),
         }
     }
 
@@ -516,20 +516,17 @@ mod tests {
     #[test]
     fn an_error_names_the_field_and_what_it_must_contain() {
         for (value, message) in [
-            (
-                json!({"port": "http"}),
-                r#"port: expected a whole number from 0 to 65535, got "http""#,
-            ),
-            (json!({"port": 70000}), "port: expected a whole number from 0 to 65535, got 70000"),
-            (json!({"port": 80.5}), "port: expected a whole number from 0 to 65535, got 80.5"),
-            (json!({"since": -1}), "since: expected a whole number from 0, got -1"),
-            (json!({"port": ""}), r#"port: expected a whole number from 0 to 65535, got """#),
+            (json!({"port": "http"}), r#"port: expected an integer from 0 to 65535, got "http""#),
+            (json!({"port": 70000}), "port: expected an integer from 0 to 65535, got 70000"),
+            (json!({"port": 80.5}), "port: expected an integer from 0 to 65535, got 80.5"),
+            (json!({"since": -1}), "since: expected a non-negative integer, got -1"),
+            (json!({"port": ""}), r#"port: expected an integer from 0 to 65535, got """#),
             (
                 json!({"inner": [{}, {"port": []}]}),
-                "inner[1].port: expected a whole number from 0 to 65535, got a list",
+                "inner[1].port: expected an integer from 0 to 65535, got a list",
             ),
-            (json!({"host": ["a"]}), "host: expected a text, got a list"),
-            (json!({"metadata": {"v": 1.1}}), "metadata.v: expected a text in quotes, got 1.1"),
+            (json!({"host": ["a"]}), "host: expected a string, got a list"),
+            (json!({"metadata": {"v": 1.1}}), "metadata.v: expected a quoted string, got 1.1"),
             (json!({"metadata": "a=b"}), r#"metadata: expected an object, got "a=b""#),
             (json!({"force": "maybe"}), r#"force: expected true or false, got "maybe""#),
             (json!({"kind": "some"}), r#"kind: expected all_of_it, none, got "some""#),
@@ -540,7 +537,7 @@ mod tests {
 
         let unknown = sample(json!({"inner": [{"prot": 80}]})).unwrap_err();
         assert!(
-            unknown.starts_with(r#"inner[0]: there is no field "prot": expected host, port"#),
+            unknown.starts_with(r#"inner[0]: unknown field "prot": expected host, port"#),
             "{unknown}"
         );
 
@@ -634,7 +631,7 @@ mod tests {
             ("metadata", json!({"metadata": {"zone": "a"}})),
         ] {
             let err = merged(&[(name, "1")], body).unwrap_err();
-            assert!(err.contains("both in the query and in the body"), "{err}");
+            assert!(err.contains("both the query and the body"), "{err}");
         }
         assert_eq!(merged(&[], json!([1])).unwrap_err(), "expected an object, got a list");
     }
@@ -652,7 +649,7 @@ mod tests {
         assert!(from_value::<Open>(json!({"port": 80})).unwrap().more.is_empty());
         assert_eq!(
             unknown_field_error::<Open>("prio").to_string(),
-            r#"there is no field "prio": expected port"#
+            r#"unknown field "prio": expected port"#
         );
     }
 
@@ -662,7 +659,7 @@ mod tests {
         assert_eq!(take::<Option<u32>>(&mut fields, "timeout_ms").unwrap(), None);
         fields.insert("timeout_ms".to_owned(), json!("soon"));
         let err = take::<Option<u32>>(&mut fields, "timeout_ms").unwrap_err().to_string();
-        assert!(err.starts_with("timeout_ms: expected a whole number"), "{err}");
+        assert!(err.starts_with("timeout_ms: expected an integer"), "{err}");
         assert!(fields.is_empty());
     }
 }

@@ -116,10 +116,11 @@ fn authenticate_owner(
         let Some(purpose) = token_purpose else { return Ok(None) };
         let message = match purpose {
             Purpose::Read => {
-                "the credential from the data directory of a node permits only to read: log in as a user for changes"
+                "the credential in a node's data directory is read-only: authenticate as a \
+                     user to make changes"
             }
-            Purpose::Backup => "this credential permits only to make and restore backups",
-            Purpose::Metrics => "this credential permits only to read /metrics",
+            Purpose::Backup => "this credential may only make and restore backups",
+            Purpose::Metrics => "this credential may only read /metrics",
         };
         return Err(ServiceError::with_message(Code::NoAuth, message));
     };
@@ -283,10 +284,10 @@ pub(crate) async fn front(
         (_, _, Some(err)) => err.into_response(),
         (_, Some(preflight), _) => preflight,
         _ if is_reserved_connection && !front.is_operator_route => {
-            busy("this node has no room for further clients: use another node, or retry")
+            busy("this node cannot accept more clients: retry, or use another node")
         }
         (Some(None), ..) => {
-            busy("this node has too many requests at a time: use another node, or retry")
+            busy("this node has too many concurrent requests: retry, or use another node")
         }
         _ => {
             request.extensions_mut().insert(budget.clone());

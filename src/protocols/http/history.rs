@@ -109,7 +109,7 @@ pub(crate) struct HistoryChange {
 /// Returns the history of instance changes: individual changes for the last hour, and counts for
 /// the last week.
 #[utoipa::path(get, path = "/v1/history", tag = "services", params(HistoryParams),
-    responses((status = 200, description = "The changes that this node remembers", body = History)))]
+    responses((status = 200, description = "The changes that this node retains", body = History)))]
 pub(crate) async fn get_history(
     QueryRequest { server, caller, params }: QueryRequest<HistoryParams>,
 ) -> HttpResult {

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use roost_cluster::node::{AuditLine, Node};
 use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
+use roost_core::checkup::join_with_and;
 use roost_core::policy::{self, Kind, Pattern};
 use roost_core::traffic::{Drain, Remark};
 use roost_core::types::{NodeId, ZnodePath, parse_address};
@@ -24,6 +25,8 @@ const LISTED_MAX: usize = 500;
 
 /// The maximum number of services named in a checkup finding.
 const SERVICES_MAX: usize = 100;
+/// The maximum number of hosts named in a checkup finding.
+const NAMED_HOSTS_MAX: usize = 5;
 
 /// The codes of the checkup findings that an incident can replace.
 const SERVICE_FINDING_CODES: [&str; 4] =
@@ -154,6 +157,7 @@ impl<'a> IncidentBody<'a> {
         let lost = fleet.lost_node(incident, unresponsive);
         let mut actions = fleet.actions(node, incident, lost);
         actions.extend(revert.flatten());
+        actions.extend(fleet.retire_actions(incident));
 
         let acknowledged =
             incident.acknowledged.as_ref().map(|(Remark { set_by, reason, .. }, at_ms)| Carer {
@@ -205,7 +209,7 @@ impl<'a> IncidentBody<'a> {
             return self.message.clone();
         };
         let reason_suffix = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
-        format!("{}. Before, {by} {what}{reason_suffix}", self.message)
+        format!("{}. Before that, {by} {what}{reason_suffix}", self.message)
     }
 
     /// Converts the incident into a finding for `roost doctor`. `services` are the names of the
@@ -225,12 +229,47 @@ impl<'a> IncidentBody<'a> {
         };
 
         let minutes = now_ms.saturating_sub(self.from_ms) / 60_000;
-        let message = format!("{}. It began {minutes} min ago", self.summary());
-        let mut remedy = self.advice.clone();
-        for action in &self.actions {
-            remedy += &format!(". {}: `{}`", action.about, action.command);
+        let message = format!("{}. Started {minutes} min ago", self.summary());
+        Finding::new(urgency, code, message, &self.remedy()).of_services(services)
+    }
+
+    /// Returns the steps that `roost doctor` suggests, in the order in which to take them.
+    fn remedy(&self) -> String {
+        let mut steps = Vec::new();
+
+        // During an outage, others need to know that someone is responding, and the responder needs
+        // to know where to look.
+        if self.down > 0 {
+            if self.acknowledged.is_none() {
+                let command =
+                    format!("roost incidents acknowledge {} --reason 'investigating'", self.id);
+                steps.push(format!("acknowledge the incident: `{command}`"));
+            }
+            if !self.hosts.is_empty() {
+                steps.push(format!("affected hosts: {}", self.list_hosts()));
+            }
         }
-        Finding::new(urgency, code, message, &remedy).of_services(services)
+
+        steps.push(self.advice.clone());
+        for action in &self.actions {
+            steps.push(format!("{}: `{}`", action.about, action.command));
+        }
+
+        // Like every remedy, this one starts in lowercase, but its later sentences do not.
+        for step in &mut steps[1..] {
+            if let Some(initial) = step.get_mut(..1) {
+                initial.make_ascii_uppercase();
+            }
+        }
+        steps.join(". ")
+    }
+
+    /// Lists the affected hosts, abbreviating a long list.
+    fn list_hosts(&self) -> String {
+        let named = self.hosts.iter().take(NAMED_HOSTS_MAX).map(|host| host.address.to_owned());
+        let omitted = self.host_count.saturating_sub(NAMED_HOSTS_MAX);
+        let more = (omitted > 0).then(|| format!("{omitted} more"));
+        join_with_and(named.chain(more))
     }
 }
 
@@ -471,7 +510,7 @@ fn describe_change(line: &AuditLine) -> String {
     let verb = match line.op {
         "create" => "set",
         "set" | "set_acl" => "changed",
-        "expire" => "had limited the time of",
+        "expire" => "had set the expiry of",
         _ => "removed",
     };
 

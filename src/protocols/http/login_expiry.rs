@@ -91,7 +91,7 @@ async fn run_while_authenticated(front: &RouteState, request: Request, next: Nex
     let Some(mut expiry) = expiry else { return response };
 
     if expiry.gate.is_some() && expiry.has_expired() {
-        let message = "the login has ended while the request was waiting";
+        let message = "the credentials expired or were revoked while the request was waiting";
         return ServiceError::with_message(Code::AuthFailed, message).into_response();
     }
 

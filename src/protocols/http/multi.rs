@@ -114,7 +114,7 @@ impl TryFrom<AnyOp> for OpBody {
         ];
         if let Some((field, _)) = misplaced.iter().find(|(_, is_misplaced)| *is_misplaced) {
             let op = format!("{op:?}").to_lowercase();
-            return Err(format!("the op {op} has no field {field}"));
+            return Err(format!("the {op} op does not accept the field {field}"));
         }
 
         let encoding = encoding.unwrap_or_default();
@@ -236,7 +236,7 @@ mod tests {
             (
                 r#"{"ops":[{"op":"delete","path":"/a","mode":"ttl"}]}"#,
                 "bad_request",
-                "ops[0]: the op delete has no field mode",
+                "ops[0]: the delete op does not accept the field mode",
             ),
             (r#"{"ops":[{"op":"delete","path":"a"}]}"#, "bad_arguments", "slash"),
         ] {

@@ -23,16 +23,16 @@ pub(crate) const WILDCARD: &str = "{*path}";
 /// may provide its own.
 const SEGMENTS: [(&str, &str); 11] = [
     ("ns/{namespace}", "The namespace"),
-    (WILDCARD, "The path of the znode"),
-    ("services/{name}", "The name of the service"),
-    ("providers/{id}", "The id of the instance"),
-    ("consumers/{id}", "The id of the consumer"),
-    ("sessions/{session}", "The id of the session"),
-    ("policies/{kind}", "The kind of the policy"),
-    ("{kind}/{name}", "The name of the policy"),
-    ("users/{name}", "The name of the user"),
-    ("grants/{name}", "The name of the grant"),
-    ("tokens/{id}", "The id of the token"),
+    (WILDCARD, "The znode path"),
+    ("services/{name}", "The service name"),
+    ("providers/{id}", "The instance ID"),
+    ("consumers/{id}", "The consumer ID"),
+    ("sessions/{session}", "The session ID"),
+    ("policies/{kind}", "The policy kind"),
+    ("{kind}/{name}", "The policy name"),
+    ("users/{name}", "The user name"),
+    ("grants/{name}", "The grant name"),
+    ("tokens/{id}", "The token ID"),
 ];
 
 /// Converts a route template to OpenAPI syntax, which has no wildcards.
@@ -46,7 +46,8 @@ pub(crate) fn base_document() -> OpenApi {
         .title("roost")
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(
-            "The HTTP interface of roost, a replicated service registry. docs/HTTP.md describes the conventions of all requests.",
+            "The HTTP API of roost, a replicated service registry. docs/HTTP.md describes \
+                 the conventions that apply to all requests.",
         ))
         .license(Some(License::new("Apache-2.0")))
         .build();
@@ -60,11 +61,15 @@ pub(crate) fn complete(mut api: OpenApi) -> OpenApi {
     components.schemas.insert(ErrorBody::name().into_owned(), ErrorBody::schema());
 
     let mut password = Http::new(HttpAuthScheme::Basic);
-    password.description = Some("A name and a password. Together they are the `digest` identity that access control lists name".to_owned());
+    password.description = Some(
+        "A user name and password. Together they form the `digest` identity used in access \
+         control lists"
+            .to_owned(),
+    );
     components.add_security_scheme(PASSWORD, SecurityScheme::Http(password));
 
     let mut token = Http::new(HttpAuthScheme::Bearer);
-    token.description = Some("A token of a user".to_owned());
+    token.description = Some("A user's token".to_owned());
     components.add_security_scheme(TOKEN, SecurityScheme::Http(token));
 
     let paths = std::mem::take(&mut api.paths.paths);
@@ -148,7 +153,7 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
         let authenticated =
             [PASSWORD, TOKEN].map(|scheme| SecurityRequirement::new(scheme, Vec::<String>::new()));
         operation.security = Some([anonymous].into_iter().chain(authenticated).collect());
-        add_header("Roost-Session", "The token of a session. The request also renews the session");
+        add_header("Roost-Session", "A session token. The request also renews the session");
     }
 
     let takes_no_key = ["renew_session", "create_token"];
@@ -156,7 +161,8 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
     if is_client_route && is_write && operation.operation_id.as_deref().is_none_or(takes_key) {
         add_header(
             "Idempotency-Key",
-            "Makes the request safe to repeat: a retry with the same key gets the first answer. 1 to 128 bytes",
+            "Makes the request safe to retry: a retry with the same key gets the original \
+                 response. 1 to 128 bytes",
         );
     }
 
@@ -187,13 +193,13 @@ fn string_parameter(location: ParameterIn, name: &str, description: &str) -> Par
 
 fn add_response_headers(response: &mut Response, allows_stale: bool) {
     let age =
-        "Only for stale reads: the time since the node was last known to be up to date, in ms";
+        "For stale reads only: the time since the node was last known to be up to date, in ms";
     let common = [
         (
             "Roost-Zxid",
-            "The zxid of the state that the answer shows, or of the write that it confirms",
+            "The zxid of the state that the response reflects, or of the write that it confirms",
         ),
-        ("Roost-Node", "The node that answered"),
+        ("Roost-Node", "The node that served the request"),
     ];
 
     for (name, description) in

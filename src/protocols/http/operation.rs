@@ -45,7 +45,7 @@ fn healthy_response(server: &HttpServer) -> HttpResult {
 
 /// Liveness check: succeeds if the process is running.
 #[utoipa::path(get, path = "/healthz", tag = "operation",
-    responses((status = 200, description = "The process works", body = Health)))]
+    responses((status = 200, description = "The process is alive", body = Health)))]
 pub(crate) async fn healthz(server: HttpServer) -> HttpResult {
     healthy_response(&server)
 }
@@ -100,7 +100,7 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
 /// Lists the supported ZooKeeper AdminServer commands. As with ZooKeeper, browsers get a page of
 /// links.
 #[utoipa::path(get, path = "/commands", tag = "operation",
-    responses((status = 200, description = "The names of the commands", body = serde_json::Value)))]
+    responses((status = 200, description = "The command names", body = serde_json::Value)))]
 pub(crate) async fn commands(server: HttpServer, headers: HeaderMap) -> HttpResult {
     if is_browser(&headers) {
         let commands = server.0.extras.commands.iter();
@@ -116,15 +116,15 @@ pub(crate) async fn commands(server: HttpServer, headers: HeaderMap) -> HttpResu
 
 /// Runs a read-only ZooKeeper AdminServer command.
 #[utoipa::path(get, path = "/commands/{name}", tag = "operation",
-    params(("name" = String, Path, description = "The name of the command or its four-letter word, such as `monitor` or `mntr`")),
-    responses((status = 200, description = "The answer of the command", body = serde_json::Value)))]
+    params(("name" = String, Path, description = "The command name or its four-letter word, such as `monitor` or `mntr`")),
+    responses((status = 200, description = "The command's output", body = serde_json::Value)))]
 pub(crate) async fn command(
     server: HttpServer,
     PathParam(name): PathParam<String>,
     caller: Caller,
 ) -> HttpResult {
     if server.0.extras.commands.as_ref().is_some_and(|admin| admin.is_change(&name)) {
-        let message = format!("{name} changes something: send it with POST");
+        let message = format!("{name} modifies state: send it with POST");
         return Err(ServiceError::bad_request(message));
     }
 
@@ -134,8 +134,8 @@ pub(crate) async fn command(
 
 /// Runs a ZooKeeper AdminServer command that changes state, such as `stat_reset`.
 #[utoipa::path(post, path = "/commands/{name}", tag = "operation",
-    params(("name" = String, Path, description = "The name of the command or its four-letter word")),
-    responses((status = 200, description = "The answer of the command", body = serde_json::Value)))]
+    params(("name" = String, Path, description = "The command name or its four-letter word")),
+    responses((status = 200, description = "The command's output", body = serde_json::Value)))]
 pub(crate) async fn run_command(
     server: HttpServer,
     PathParam(name): PathParam<String>,
@@ -160,7 +160,7 @@ fn command_response(server: &HttpServer, name: &str, authority: &[AclId]) -> Htt
 
 /// Returns this OpenAPI document.
 #[utoipa::path(get, path = "/openapi.json", tag = "operation",
-    responses((status = 200, description = "The document, in OpenAPI 3.1", body = serde_json::Value)))]
+    responses((status = 200, description = "The OpenAPI 3.1 document", body = serde_json::Value)))]
 pub(crate) async fn openapi_json(server: HttpServer) -> HttpResult {
     let text = server.0.document.get().cloned().unwrap_or_default();
     Ok(answer::with_content_type(answer::JSON, text))

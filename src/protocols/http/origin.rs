@@ -145,7 +145,8 @@ pub(super) fn trusted_origin(
         Some(_) if [Method::GET, Method::HEAD].contains(method) => Ok(None),
         Some(text) => {
             let message = format!(
-                "web pages from {text:?} may not change this cluster: to allow it, add the origin to http.origins in the configuration"
+                "web pages from {text:?} may not modify this cluster: to allow this, add the \
+                     origin to http.origins in the configuration"
             );
             Err(ServiceError::with_message(Code::NoAuth, message))
         }

@@ -53,7 +53,7 @@ pub(crate) struct EffectBody {
 
 /// Lists the changes that overrides have made, with the values before and after.
 #[utoipa::path(get, path = "/v1/overrides", tag = "services", params(EffectsParams, ReadParams),
-    responses((status = 200, description = "One page of the effects", body = Effects)))]
+    responses((status = 200, description = "One page of effects", body = Effects)))]
 pub(crate) async fn list_effects(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<EffectsParams>,
 ) -> HttpResult {

@@ -137,16 +137,16 @@ impl ServiceTotals {
 /// Lists all services with their problems, worst first.
 #[utoipa::path(get, path = "/v1/overview", tag = "services",
     params(OverviewParams, ReadParams,
-        ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier answer")),
+        ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier response")),
     responses((status = 200, description = "The services", body = Overview),
-        (status = 304, description = "Nothing has changed since the earlier answer")))]
+        (status = 304, description = "Nothing has changed since the earlier response")))]
 pub(crate) async fn get_overview(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<OverviewParams>,
     if_none_match: IfNoneMatch,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     if params.after.is_some() && params.namespace.is_none() {
-        return Err(ServiceError::bad_arguments("after needs a namespace; it may be empty"));
+        return Err(ServiceError::bad_arguments("after requires namespace, which may be empty"));
     }
     if let Some(by) = params.by.as_deref().filter(|by| !LABELS.contains(by)) {
         let message = format!("by is {by:?}: expected {}", LABELS.join(", "));

@@ -85,7 +85,7 @@ fn policy_entry(tree: &Tree, authority: &[AclId], kind: Kind, name: &str) -> Opt
 }
 
 fn no_such_policy(kind: Kind, name: &str) -> String {
-    format!("there is no policy {}/{name}", kind.name())
+    format!("policy {}/{name} does not exist", kind.name())
 }
 
 /// Lists the policies, including the built-in ones.
@@ -187,14 +187,16 @@ pub(super) fn preview_effect(
             effect.harmed = visible_impact(&tree, authority, &rejected).harmed;
             let warning = |service: &HarmedService| {
                 format!(
-                    "the policy refuses instances that are registered now, judged by their addresses: {service}"
+                    "the policy would reject currently registered instances, based on their \
+                         addresses: {service}"
                 )
             };
             effect.warnings.extend(effect.harmed.iter().map(warning));
         }
         PolicySpec::Probe(probing) if !server.node().instances().may_probe(&probing.networks) => {
             effect.warnings.push(format!(
-                "networks: while node {} is the leader, it does not probe these networks, because [probe] networks in its configuration does not include them",
+                "networks: these networks are not probed while node {} is the leader, \
+                     because [probe] networks in its configuration does not include them",
                 server.node().id()
             ));
         }
@@ -228,12 +230,14 @@ fn preview_override_effect(
     let mut effect = PolicyTested::default();
     effect.instances = Some(paths.len());
     if paths.is_empty() {
-        let warning = "the override applies to no registered instance: GET /v1/services/{name} shows the paths of all";
+        let warning = "the override matches no registered instance: GET /v1/services/{name} lists the \
+             instances' paths";
         effect.warnings.push(warning.to_owned());
     }
     if let Some(path) = paths.iter().find(|path| has_fixed_format(&tree, path)) {
         effect.warnings.push(format!(
-            "the override cannot change {path}, because its layout has no status, weight or labels: use `roost deregister`"
+            "the override cannot change {path}, because its layout has no status, weight or \
+                 labels: use `roost deregister` instead"
         ));
     }
 
@@ -329,9 +333,11 @@ fn prepare_draft(
     let wall_ms = server.node().wall_ms();
     for reserved in ["set_at_ms", "expires_at_ms"] {
         if fields.contains_key(reserved) {
-            return Err(
-                FieldError::new(reserved, "the node sets this field: write ttl_s instead").into()
-            );
+            return Err(FieldError::new(
+                reserved,
+                "this field is set by the node: use ttl_s instead",
+            )
+            .into());
         }
     }
 
@@ -340,7 +346,7 @@ fn prepare_draft(
         Ok(None) => None,
         Ok(Some(seconds @ 1..=TTL_S_MAX)) => Some(seconds * 1000),
         _ => {
-            let message = format!("expected a whole number from 1 to {TTL_S_MAX}, got {ttl}");
+            let message = format!("expected an integer from 1 to {TTL_S_MAX}, got {ttl}");
             return Err(FieldError::new("ttl_s", message).into());
         }
     };
@@ -404,16 +410,17 @@ fn normalize_value(value: &Value) -> Option<Value> {
 /// Set `ttl_s` to make it expire. The policy is in force on every node as of the zxid in the
 /// response.
 #[utoipa::path(put, path = "/v1/policies/{kind}/{name}", tag = "policies",
-    params(("If-None-Match" = Option<String>, Header, description = "`*`: only if no policy of this name is set")),
-    request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields. An override can have `service` and `namespace` instead of `pattern`"),
-    responses((status = 200, description = "The policy is in force", body = PolicySet)))]
+    params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if no policy with this name exists")),
+    request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields. An override can specify `service` \
+         and `namespace` instead of `pattern`"),
+    responses((status = 200, description = "The policy is in effect", body = PolicySet)))]
 pub(crate) async fn set_policy(
     PathParam((kind, name)): PathParam<(String, String)>,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
-    if_match.ensure_absent("write the znode of the policy with PUT /v1/znodes instead")?;
+    if_match.ensure_absent("write the policy's znode with PUT /v1/znodes instead")?;
     let create_only = if_none_match.is_create_only()?;
     let kind = Kind::parse(&kind)?;
     let path = ZnodePath::parse(policy::ROOT)?.child(kind.name())?.child(&name)?;
@@ -453,17 +460,18 @@ pub(crate) async fn set_policy(
 
 /// Removes a policy. If a built-in policy has the same name, it takes effect again.
 #[utoipa::path(delete, path = "/v1/policies/{kind}/{name}", tag = "policies", params(RemoveParams),
-    responses((status = 200, description = "The policy is removed", body = Done)))]
+    responses((status = 200, description = "The policy was removed", body = Done)))]
 pub(crate) async fn remove_policy(
     PathParam((kind, name)): PathParam<(String, String)>,
     if_match: IfMatch,
     QueryRequest { server, caller, params }: QueryRequest<RemoveParams>,
 ) -> HttpResult {
-    if_match.ensure_absent("delete the znode of the policy with DELETE /v1/znodes instead")?;
+    if_match.ensure_absent("delete the policy's znode with DELETE /v1/znodes instead")?;
     let kind = Kind::parse(&kind)?;
     if server.node().local().policies().get(kind, &name).is_some_and(|stored| stored.is_built_in) {
         let message = format!(
-            "{name} is a built-in policy and cannot be removed: set a policy of the same name with the max_ratio 1, or with the mode off for a limited time"
+            "{name} is a built-in policy and cannot be removed: to disable it, set a policy \
+                 of the same name with max_ratio 1, or with mode off for a limited time"
         );
         return Err(Error::Refused(message).into());
     }

@@ -130,7 +130,7 @@ pub(crate) struct DenialBody {
 /// Tests a policy without setting it, or checks whether the current policies allow a write or a
 /// subscription.
 #[utoipa::path(post, path = "/v1/policies/test", tag = "policies", request_body = PolicyTest,
-    responses((status = 200, description = "The result of the test", body = PolicyTested)))]
+    responses((status = 200, description = "The test result", body = PolicyTested)))]
 pub(crate) async fn test_policy(
     BodyRequest { server, caller, body }: BodyRequest<PolicyTest>,
 ) -> HttpResult {
@@ -445,7 +445,7 @@ fn parse_entry(layouts: &Layouts, path: &ZnodePath, data: Option<&[u8]>) -> Layo
     let list = layouts.entry_at(path).map(|(list, _)| list);
     let parsed = match &list {
         Some(list) => registry::parse_instance(list, path.name(), data),
-        None => Err("its path does not match the pattern of the layout".to_owned()),
+        None => Err("its path does not match the layout's pattern".to_owned()),
     };
     let (instance, reason) = match parsed {
         Ok(instance) => (Some(instance), None),

@@ -85,7 +85,7 @@ impl ProtectedService {
 
 /// Lists the suspect sessions, and the services affected by removal protection.
 #[utoipa::path(get, path = "/v1/protection", tag = "services", params(PageParams, ReadParams),
-    responses((status = 200, description = "One page of the sessions", body = Protection)))]
+    responses((status = 200, description = "One page of sessions", body = Protection)))]
 pub(crate) async fn get_protection(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PageParams>,
 ) -> HttpResult {
@@ -166,19 +166,19 @@ pub(crate) struct ConfirmedRemoval {
 
 /// Closes suspect sessions. Use this when you know that their instances are gone.
 #[utoipa::path(post, path = "/v1/protection/confirm", tag = "services", request_body = ConfirmRemoval,
-    responses((status = 200, description = "The sessions have ended", body = ConfirmedRemoval)))]
+    responses((status = 200, description = "The sessions were expired", body = ConfirmedRemoval)))]
 pub(crate) async fn confirm_removal(
     BodyRequest { server, caller, body }: BodyRequest<ConfirmRemoval>,
 ) -> HttpResult {
     let selectors =
         [body.session.is_some(), body.service.is_some(), body.incident.is_some(), body.all];
     if selectors.iter().filter(|is_set| **is_set).count() != 1 {
-        let message = "write exactly one of session, service, incident and all";
+        let message = "specify exactly one of session, service, incident or all";
         return Err(ServiceError::bad_arguments(message));
     }
     if body.reason.trim().is_empty() {
         return Err(ServiceError::bad_arguments(
-            "reason is empty: write why the sessions may end, for the audit",
+            "reason is empty: explain for the audit log why the sessions can be expired",
         ));
     }
 
@@ -213,7 +213,7 @@ pub(crate) async fn confirm_removal(
     let more = suspects.next().is_some();
 
     if session.is_some() && selected.is_empty() {
-        let message = "this session is not suspect: it has ended, or it is alive";
+        let message = "this session is not suspect: it is either alive or already closed";
         return Err(ServiceError::with_message(Code::NoNode, message).with_zxid(tree.zxid()));
     }
 
@@ -223,7 +223,7 @@ pub(crate) async fn confirm_removal(
     tracing::info!(
         sessions = ended.len(),
         who = identity_label(&caller.authority),
-        "an operator ended suspect sessions"
+        "an operator expired suspect sessions"
     );
     let ended = ended.iter().map(SessionId::to_string).collect();
     answer::ok(zxid, &ConfirmedRemoval { ended, more, zxid: zxid.0 })

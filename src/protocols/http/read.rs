@@ -106,7 +106,7 @@ impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for ReadRequest<P>
 }
 
 /// Appended to the `NoLeader` error of a read.
-const STALE_READ_HINT: &str = "; consistency=stale (--stale) reads what this node has";
+const STALE_READ_HINT: &str = "; use consistency=stale (--stale) to read this node's local state";
 
 /// Returns the znode at `path`. Fails if it does not exist or the caller may not read it.
 pub(crate) fn get_readable<'a>(
@@ -160,7 +160,9 @@ pub(crate) fn in_range<T: Copy + PartialOrd + Display>(
     }
     let min = range.start();
     let max = range.end();
-    Err(ServiceError::bad_arguments(format!("{name} is {value}: it must be {min} to {max}")))
+    Err(ServiceError::bad_arguments(format!(
+        "{name} is {value}: it must be between {min} and {max}"
+    )))
 }
 
 /// Collects one page of at most `limit` items and roughly [`PAGE_BYTES_MAX`] bytes. The first item

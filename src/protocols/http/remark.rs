@@ -47,7 +47,8 @@ impl HttpServer {
         };
         self.with_fleet(caller, find).await?.ok_or_else(|| {
             let message = format!(
-                "there is no incident {id}, or it is over: `roost incidents` lists the present ones"
+                "incident {id} does not exist or is resolved: `roost incidents` lists the \
+                     ongoing incidents"
             );
             ServiceError::with_message(Code::NoNode, message)
         })
@@ -76,11 +77,13 @@ impl HttpServer {
         match self.with_fleet(caller, find).await? {
             Some((0, lost)) if !lost.is_empty() => Ok(lost),
             Some((providers @ 1.., _)) => Err(ServiceError::bad_arguments(format!(
-                "{name} has {providers} registered instances: remove them with `roost deregister` or, if they are silent, `roost protection confirm`"
+                "{name} still has {providers} registered instances: remove them with `roost \
+                     deregister` or, if they have stopped sending heartbeats, with `roost \
+                     protection confirm`"
             ))),
             _ => Err(ServiceError::with_message(
                 Code::NoNode,
-                format!("no service {name} has lost its instances"),
+                format!("{name} is not a service that has lost its instances"),
             )),
         }
     }
@@ -107,13 +110,13 @@ pub(crate) struct NewRemark {
 /// Acknowledges an incident, or retires a service. Requires the `steer` permission on one of the
 /// affected instances.
 #[utoipa::path(post, path = "/v1/incidents", tag = "services", request_body = NewRemark,
-    responses((status = 200, description = "All nodes know it", body = Done)))]
+    responses((status = 200, description = "The change was recorded", body = Done)))]
 pub(crate) async fn remark(
     BodyRequest { server, caller, body }: BodyRequest<NewRemark>,
 ) -> HttpResult {
     let NewRemark { incident, service, namespace, reason, undo } = body;
     if reason.trim().is_empty() {
-        return Err(ServiceError::bad_arguments("reason is empty: write what others have to know"));
+        return Err(ServiceError::bad_arguments("reason is empty: add a note for other operators"));
     }
 
     let caller = caller.with_reason(Some(&reason))?;
@@ -123,7 +126,7 @@ pub(crate) async fn remark(
     let record_path = match (&incident, &service) {
         (Some(id), None) => Remark::incident_path(id)?,
         (None, Some(name)) => Remark::service_path(&namespace, name)?,
-        _ => return Err(ServiceError::bad_arguments("write exactly one of incident and service")),
+        _ => return Err(ServiceError::bad_arguments("specify exactly one of incident or service")),
     };
 
     // The remark is tied to an affected instance that the caller may steer.
@@ -136,7 +139,7 @@ pub(crate) async fn remark(
             let existing = existing.ok_or_else(|| {
                 ServiceError::with_message(
                     Code::NoNode,
-                    "nobody has said this, or it was taken back",
+                    "nothing to undo: there is no such acknowledgement or retirement",
                 )
             })?;
             vec![ZnodePath::parse(&existing.at)?]

@@ -79,7 +79,7 @@ impl HttpServer {
             if !self.node().is_leading() {
                 reporter = Reporter::default();
             } else if let Err(error) = reporter.scan(&self, &send).await {
-                tracing::debug!(?error, "cannot note the incidents: trying again");
+                tracing::debug!(?error, "cannot record incidents: retrying");
             }
         }
     }
@@ -204,7 +204,7 @@ impl Reporter {
         let failures = 1 + self.retries.remove(id).map_or(0, |retry| retry.failures);
         let Err(error) = result else { return true };
 
-        tracing::warn!(id, error, failures, "the webhook has refused a message about an incident");
+        tracing::warn!(id, error, failures, "the webhook rejected an incident notification");
         if failures >= REPORT_ATTEMPTS_MAX {
             return true;
         }

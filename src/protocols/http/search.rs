@@ -79,7 +79,7 @@ impl SearchTerms {
         let text = text.to_lowercase();
         let all: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         if all.is_empty() {
-            return Err(ServiceError::bad_arguments("text is empty: write what to search for"));
+            return Err(ServiceError::bad_arguments("text is empty: specify what to search for"));
         }
 
         let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
@@ -170,7 +170,7 @@ impl Cursor<'_> {
 
 /// Searches services and instances by name, address and metadata.
 #[utoipa::path(get, path = "/v1/search", tag = "services", params(SearchParams, ReadParams),
-    responses((status = 200, description = "One page of the results", body = Found)))]
+    responses((status = 200, description = "One page of results", body = Found)))]
 pub(crate) async fn search(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<SearchParams>,
 ) -> HttpResult {
@@ -178,7 +178,7 @@ pub(crate) async fn search(
     let words = SearchTerms::new(&params.text)?;
     let next = params.after;
     if let Some(next) = next.as_deref().filter(|next| Cursor::parse(next).is_none()) {
-        let message = format!("after is {next:?}: expected the `next` of a page");
+        let message = format!("after is {next:?}: expected the `next` value of a previous page");
         return Err(ServiceError::bad_arguments(message));
     }
 
@@ -386,7 +386,7 @@ pub(crate) struct FoundZnode<'a> {
 
 /// Searches znodes by path and data.
 #[utoipa::path(get, path = "/v1/search/znodes", tag = "znodes", params(ZnodeSearchParams, ReadParams),
-    responses((status = 200, description = "One page of the results", body = FoundZnodes)))]
+    responses((status = 200, description = "One page of results", body = FoundZnodes)))]
 pub(crate) async fn search_znodes(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ZnodeSearchParams>,
 ) -> HttpResult {
@@ -397,7 +397,7 @@ pub(crate) async fn search_znodes(
     let after = after.unwrap_or_else(|| below.clone());
     if !below.contains(after.as_str()) {
         return Err(ServiceError::bad_arguments(format!(
-            "after is {after}: it must be below {below}"
+            "after is {after}: it must be under {below}"
         )));
     }
 

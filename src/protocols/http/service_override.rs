@@ -36,7 +36,9 @@ pub(super) async fn expand(
         return Ok(vec![(name.to_owned(), fields)]);
     };
     if fields.contains_key("pattern") {
-        return Err(FieldError::new("service", "only one of service and pattern can be set").into());
+        return Err(
+            FieldError::new("service", "specify either service or pattern, not both").into()
+        );
     }
     let namespace = take_string(&mut fields, "namespace")?.unwrap_or_default();
 

@@ -39,7 +39,7 @@ impl OpenBody {
         match (self.timeout_ms, self.interval_ms) {
             (Some(timeout_ms), None) => Ok((timeout_ms, misses)),
             (None, Some(interval_ms)) => Ok((interval_ms.saturating_mul(misses), misses)),
-            _ => Err(ServiceError::bad_arguments("write either timeout_ms or interval_ms")),
+            _ => Err(ServiceError::bad_arguments("specify either timeout_ms or interval_ms")),
         }
     }
 }
@@ -58,7 +58,7 @@ pub(crate) struct SessionOpened {
 
 /// Opens a session.
 #[utoipa::path(post, path = "/v1/sessions", tag = "sessions", request_body = OpenBody,
-    responses((status = 201, description = "The session is open", body = SessionOpened)))]
+    responses((status = 201, description = "The session was opened", body = SessionOpened)))]
 pub(crate) async fn open_session(
     BodyRequest { server, caller, body }: BodyRequest<OpenBody>,
 ) -> HttpResult {
@@ -95,7 +95,7 @@ pub(crate) async fn open_session(
 fn own_session(id: &str, caller: &Caller) -> Result<SessionId, ServiceError> {
     let session = SessionId::from_str(id).map_err(ServiceError::bad_arguments)?;
     if caller.require_session()? != session {
-        let message = "Roost-Session is the token of another session than the one in the URL";
+        let message = "the Roost-Session token does not belong to the session in the URL";
         return Err(ServiceError::with_message(Code::AuthFailed, message));
     }
     Ok(session)
@@ -121,8 +121,8 @@ pub(crate) struct RenewParams {
 /// Renews a session.
 #[utoipa::path(put, path = "/v1/sessions/{session}", tag = "sessions",
     params(RenewParams,
-        ("Roost-Session" = String, Header, description = "The token of the session")),
-    responses((status = 200, description = "The session is renewed", body = SessionRenewed)))]
+        ("Roost-Session" = String, Header, description = "The session's token")),
+    responses((status = 200, description = "The session was renewed", body = SessionRenewed)))]
 pub(crate) async fn renew_session(
     PathParam(id): PathParam<String>,
     QueryRequest { server, caller, params }: QueryRequest<RenewParams>,
@@ -152,8 +152,8 @@ pub(crate) async fn renew_session(
 /// Its ephemeral znodes are deleted before the response is sent. A retry may return 410, which also
 /// means that the session is closed.
 #[utoipa::path(delete, path = "/v1/sessions/{session}", tag = "sessions",
-    params(("Roost-Session" = String, Header, description = "The token of the session")),
-    responses((status = 200, description = "The session is closed", body = ClosedSession)))]
+    params(("Roost-Session" = String, Header, description = "The session's token")),
+    responses((status = 200, description = "The session was closed", body = ClosedSession)))]
 pub(crate) async fn close_session(
     server: HttpServer,
     PathParam(id): PathParam<String>,
@@ -166,7 +166,7 @@ pub(crate) async fn close_session(
 
 /// Lists all sessions.
 #[utoipa::path(get, path = "/v1/sessions", tag = "sessions", params(PageParams, ReadParams),
-    responses((status = 200, description = "One page of the sessions", body = Sessions)))]
+    responses((status = 200, description = "One page of sessions", body = Sessions)))]
 pub(crate) async fn list_sessions(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PageParams>,
 ) -> HttpResult {

@@ -85,7 +85,7 @@ impl<'de> Visitor<'de> for StrictJson<'_> {
         self.objects.set(count);
         if count > JSON_OBJECTS_MAX {
             let message =
-                format!("there are more than {JSON_OBJECTS_MAX} objects: send several requests");
+                format!("more than {JSON_OBJECTS_MAX} objects: split them across several requests");
             return Err(A::Error::custom(message));
         }
 
@@ -93,10 +93,7 @@ impl<'de> Visitor<'de> for StrictJson<'_> {
         while let Some(name) = fields.next_key::<String>()? {
             let value = fields.next_value_seed(self)?;
             if object.contains_key(&name) {
-                return Err(A::Error::custom(format_args!(
-                    "there are two fields {}",
-                    quoted(&name)
-                )));
+                return Err(A::Error::custom(format_args!("duplicate field {}", quoted(&name))));
             }
             object.insert(name, value);
         }
@@ -129,7 +126,9 @@ pub(super) fn insert_nested(
         Some((outer, name)) => {
             let object = fields.entry(outer).or_insert_with(|| Value::Object(Map::new()));
             let Value::Object(object) = object else {
-                return Err(format!("{outer} is written both as one value and as an object"));
+                return Err(format!(
+                    "{outer} is specified both as a single value and as an object"
+                ));
             };
             (object, name)
         }
@@ -154,5 +153,5 @@ pub(super) fn insert_field(fields: &mut Map<String, Value>, name: &str, value: S
 fn percent_decode(text: &str) -> Result<String, String> {
     let text = text.replace('+', " ");
     let decoded = percent_encoding::percent_decode_str(&text).decode_utf8();
-    decoded.map(|text| text.into_owned()).map_err(|_| "the form is not UTF-8".to_owned())
+    decoded.map(|text| text.into_owned()).map_err(|_| "the form is not valid UTF-8".to_owned())
 }

@@ -33,7 +33,7 @@ pub(crate) struct DeletionsParams {
 
 /// Lists what clients have deleted in the last 12 hours, and how much of it can be restored.
 #[utoipa::path(get, path = "/v1/deletions", tag = "znodes", params(DeletionsParams),
-    responses((status = 200, description = "The deletions that this node remembers", body = Deletions)))]
+    responses((status = 200, description = "The deletions that this node retains", body = Deletions)))]
 pub(crate) async fn get_deletions(
     QueryRequest { server, caller, params }: QueryRequest<DeletionsParams>,
 ) -> HttpResult {
@@ -98,7 +98,7 @@ fn describe(
 /// are still open. Sequence counters never move backwards, and locks are never restored from a
 /// backup.
 #[utoipa::path(post, path = "/v1/undo", tag = "znodes", request_body = Undo,
-    responses((status = 200, description = "What has been restored", body = Undone)))]
+    responses((status = 200, description = "What was restored", body = Undone)))]
 pub(crate) async fn undo(BodyRequest { server, caller, body }: BodyRequest<Undo>) -> HttpResult {
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Register)?;
@@ -107,7 +107,7 @@ pub(crate) async fn undo(BodyRequest { server, caller, body }: BodyRequest<Undo>
         (Some(zxid), None) if body.counters.is_empty() => from_deletion(node, &caller, zxid)?,
         (Some(_), None) => return Err(ServiceError::bad_arguments("counters requires znodes")),
         (None, Some(znodes)) => (from_backup(node, &caller, znodes, body.counters)?, Vec::new()),
-        _ => return Err(ServiceError::bad_arguments("write exactly one of deletion and znodes")),
+        _ => return Err(ServiceError::bad_arguments("specify exactly one of deletion or znodes")),
     };
 
     let caller = caller.with_reason(body.reason.as_deref())?;
@@ -126,7 +126,8 @@ fn from_deletion(
 ) -> Result<(RestoreRequest, Vec<NotRestored>), ServiceError> {
     let deletion = node.monitoring().deletion(zxid).ok_or_else(|| {
         let message = format!(
-            "this node does not remember the deletion {zxid}: ask another node, or restore the path from a backup"
+            "this node has no record of deletion {zxid}: try another node, or restore the \
+                 path from a backup"
         );
         ServiceError::with_message(Code::NoNode, message)
     })?;
@@ -140,7 +141,7 @@ fn from_deletion(
 
     let mut reasons = Vec::new();
     if deletion.is_partial {
-        reasons.push("this node has forgotten a part of the deletion: restore it from a backup");
+        reasons.push("this node retains only part of the deletion: restore it from a backup");
     }
     if znodes.len() < deletion.znodes().count() {
         reasons.push("the deletion includes znodes that you may not read");
@@ -199,7 +200,7 @@ fn from_backup(
 fn parse_former_znode(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
     let FormerZnode { path, data, encoding, acl, mode, ttl_ms, session } = znode;
     if (mode == Mode::Ephemeral) != session.is_some() {
-        let message = "the mode ephemeral needs the id of a session, and no other mode takes it";
+        let message = "mode ephemeral requires a session ID, and no other mode accepts one";
         return Err(ServiceError::bad_arguments(message));
     }
 
@@ -239,7 +240,7 @@ pub(crate) async fn get_emptied(
 ) -> HttpResult {
     let path = params.path.as_deref().map(ZnodePath::parse).transpose()?;
     if path.is_some() == params.node.is_some() {
-        return Err(ServiceError::bad_arguments("write exactly one of path and node"));
+        return Err(ServiceError::bad_arguments("specify exactly one of path or node"));
     }
 
     let view = server.latest().await?;

@@ -62,9 +62,7 @@ fn parse_filters(watches: &[String]) -> Result<Vec<Filter>, ServiceError> {
 
 fn parse_filter(text: &str) -> Result<Filter, ServiceError> {
     let (name, path) = text.split_once(':').ok_or_else(|| {
-        ServiceError::bad_arguments(format!(
-            "watch is {text:?}: expected a kind, a colon and a path"
-        ))
+        ServiceError::bad_arguments(format!("watch is {text:?}: expected KIND:PATH"))
     })?;
     Ok(Filter { kind: parse_kind(name)?, path: ZnodePath::parse(path)? })
 }
@@ -115,7 +113,7 @@ fn open_stream(
 
 /// Watches znodes, and streams their changes as server-sent events.
 #[utoipa::path(get, path = "/v1/watch", tag = "watch",
-    params(WatchParams, ("Last-Event-ID" = Option<u64>, Header, description = "The last received zxid. It takes precedence over `since`")),
+    params(WatchParams, ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since`")),
     responses((status = 200, description = "Events `snapshot`, `change`, `reset` and `progress`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch(
@@ -129,7 +127,7 @@ pub(crate) async fn watch(
 /// Watches a service's providers and their data, and streams the changes as server-sent events.
 #[utoipa::path(get, path = "/v1/services/{name}/subscribe", tag = "services",
     params(SinceParams,
-        ("Last-Event-ID" = Option<u64>, Header, description = "The last received zxid. It takes precedence over `since`")),
+        ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since`")),
     responses((status = 200, description = "Events `snapshot`, `change`, `reset` and `progress`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn subscribe_service(
@@ -157,7 +155,7 @@ pub(crate) struct Polled {
 
 /// Watches znodes by long polling: waits for a change, then returns a single response.
 #[utoipa::path(get, path = "/v1/poll", tag = "watch", params(WatchParams, PollParams),
-    responses((status = 200, description = "The changes; none if the wait ended without one", body = Polled)))]
+    responses((status = 200, description = "The changes. Empty if the wait timed out", body = Polled)))]
 pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpResult {
     let (WatchParams { watch, since }, PollParams { wait_ms }) =
         parse_query(&url, fields::from_shared_query)?;
@@ -245,7 +243,7 @@ fn snapshot_response(tree: Arc<Tree>, reset: bool, viewer: Viewer) -> Response {
             // Abort the connection, so that the client does not mistake a truncated response for a
             // complete one.
             Err(TooSlow) => {
-                Some((Err(std::io::Error::other("the client reads too slowly")), (out, None)))
+                Some((Err(std::io::Error::other("the client is reading too slowly")), (out, None)))
             }
         }
     });

@@ -63,10 +63,10 @@ fn check_etag(
 /// Reads a znode.
 #[utoipa::path(get, path = "/v1/znodes/{*path}", tag = "znodes",
     params(GetParams, ReadParams,
-        ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier answer")),
-    responses((status = 200, description = "The znode; the header ETag is its version", content(
+        ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier response")),
+    responses((status = 200, description = "The znode. The ETag header contains its version", content(
         (Znode = "application/json"), (Vec<u8> = "application/octet-stream"))),
-        (status = 304, description = "The data are the same as in the earlier answer")))]
+        (status = 304, description = "The data has not changed since the earlier response")))]
 pub(crate) async fn get_znode(
     ZnodeParam(path): ZnodeParam,
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<GetParams>,
@@ -97,9 +97,9 @@ pub(crate) async fn get_znode(
 /// Checks whether a znode exists.
 #[utoipa::path(head, path = "/v1/znodes/{*path}", tag = "znodes",
     params(ReadParams,
-        ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier answer")),
-    responses((status = 200, description = "The znode exists; the header ETag is its version"),
-        (status = 304, description = "The data are the same as in the earlier answer")))]
+        ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier response")),
+    responses((status = 200, description = "The znode exists. The ETag header contains its version"),
+        (status = 304, description = "The data has not changed since the earlier response")))]
 pub(crate) async fn head_znode(
     ZnodeParam(path): ZnodeParam,
     ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
@@ -139,11 +139,11 @@ pub(crate) struct CreateParams {
 
 /// Creates a znode.
 #[utoipa::path(post, path = "/v1/znodes/{*path}", tag = "znodes",
-    params(("path" = String, Path, description = "The path; for a sequential znode its prefix"),
+    params(("path" = String, Path, description = "The path, or the prefix of a sequential znode"),
         CreateParams),
     request_body(content = Vec<u8>, content_type = "application/octet-stream",
         description = "The data"),
-    responses((status = 201, description = "The znode has been created", body = Created)))]
+    responses((status = 201, description = "The znode was created", body = Created)))]
 pub(crate) async fn create_znode(
     url: Uri,
     QueryRequest { server, caller, params }: QueryRequest<CreateParams>,
@@ -186,12 +186,12 @@ pub(crate) async fn create_znode(
 ///
 /// With `If-None-Match: *`, creates the znode instead, and fails if it already exists.
 #[utoipa::path(put, path = "/v1/znodes/{*path}", tag = "znodes",
-    params(("If-Match" = Option<String>, Header, description = "Only if the znode has this version"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: only if the znode does not exist")),
+    params(("If-Match" = Option<String>, Header, description = "Succeed only if the znode has this version"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if the znode does not exist")),
     request_body(content = Vec<u8>, content_type = "application/octet-stream",
         description = "The data"),
-    responses((status = 200, description = "The data have been replaced", body = Changed),
-        (status = 201, description = "The znode has been created", body = Changed)))]
+    responses((status = 200, description = "The data was replaced", body = Changed),
+        (status = 201, description = "The znode was created", body = Changed)))]
 pub(crate) async fn set_data(
     server: HttpServer,
     ZnodeParam(path): ZnodeParam,
@@ -203,8 +203,8 @@ pub(crate) async fn set_data(
     let create_only = if_none_match.is_create_only()?;
     let submitted = if create_only {
         if version.is_some() {
-            let message =
-                "If-Match needs a znode that exists, and If-None-Match: * one that does not";
+            let message = "If-Match cannot be combined with If-None-Match: *, because one requires the \
+                     znode to exist and the other requires it not to";
             return Err(ServiceError::bad_arguments(message));
         }
         let op = CreateOptions::default().into_op(path.as_str(), Some(data), Vec::new());
@@ -226,8 +226,8 @@ pub(crate) async fn set_data(
 
 /// Deletes a znode that has no children.
 #[utoipa::path(delete, path = "/v1/znodes/{*path}", tag = "znodes",
-    params(("If-Match" = Option<String>, Header, description = "Only if the znode has this version")),
-    responses((status = 200, description = "The znode has been deleted", body = Done)))]
+    params(("If-Match" = Option<String>, Header, description = "Succeed only if the znode has this version")),
+    responses((status = 200, description = "The znode was deleted", body = Done)))]
 pub(crate) async fn delete_znode(
     server: HttpServer,
     ZnodeParam(path): ZnodeParam,
@@ -288,7 +288,7 @@ pub(crate) struct ChildrenBody<'a> {
 
 /// Lists the children of a znode.
 #[utoipa::path(get, path = "/v1/children/{*path}", tag = "znodes", params(ChildrenParams, ReadParams),
-    responses((status = 200, description = "One page of the children", body = ChildrenBody)))]
+    responses((status = 200, description = "One page of children", body = ChildrenBody)))]
 pub(crate) async fn get_children(
     ZnodeParam(path): ZnodeParam,
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ChildrenParams>,
@@ -356,17 +356,17 @@ pub(crate) struct SetAclBody {
 /// Replaces the ACL of a znode.
 #[utoipa::path(put, path = "/v1/acl/{*path}", tag = "znodes",
     request_body = SetAclBody,
-    responses((status = 200, description = "The list has been replaced", body = Changed)))]
+    responses((status = 200, description = "The access control list was replaced", body = Changed)))]
 pub(crate) async fn set_acl(
     ZnodeParam(path): ZnodeParam,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<SetAclBody>,
 ) -> HttpResult {
-    if_match.ensure_absent("write the version of the list as aversion in the body")?;
+    if_match.ensure_absent("send the ACL version as aversion in the body")?;
     if if_none_match.is_create_only()? {
-        let message =
-            "a znode always has an access control list, so If-None-Match: * cannot be met";
+        let message = "If-None-Match: * can never succeed, because a znode always has an access \
+                 control list";
         return Err(ServiceError::with_message(Code::BadVersion, message));
     }
 

@@ -16,7 +16,7 @@ use crate::services::ServiceError;
 /// and writes from web pages.
 pub(crate) fn check_client(parts: &Parts) -> Result<(), ServiceError> {
     if parts.extensions.get() == Some(&ConnectionClass::Operator) {
-        let message = "this node has no room for further clients: use another node, or retry";
+        let message = "this node cannot accept more clients: retry, or use another node";
         return Err(ServiceError::busy(message, 1_000));
     }
 
@@ -24,7 +24,7 @@ pub(crate) fn check_client(parts: &Parts) -> Result<(), ServiceError> {
     if ![Method::GET, Method::HEAD].contains(&parts.method) && parts.headers.contains_key(ORIGIN) {
         return Err(ServiceError::with_message(
             Code::NoAuth,
-            "web pages may not change the registry",
+            "web pages may not modify the registry",
         ));
     }
     Ok(())
@@ -38,7 +38,8 @@ pub(crate) fn authorization(headers: &HeaderMap) -> Result<Option<Credentials>, 
         Some(credentials) => Ok(Some(credentials)),
         None => Err(ServiceError::with_message(
             Code::AuthFailed,
-            "the header Authorization is malformed: expected `Basic` and the base64 of name:password, or `Bearer` and a token",
+            "malformed Authorization header: expected `Basic` with base64-encoded \
+                 name:password, or `Bearer` with a token",
         )),
     }
 }

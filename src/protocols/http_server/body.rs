@@ -45,7 +45,7 @@ impl BodyBudget {
         if taken.grow(bytes) {
             Ok(())
         } else if taken.units().saturating_add(bytes) > limit {
-            Err(too_large("the request in memory, in bytes,", limit))
+            Err(too_large("the request's memory use in bytes", limit))
         } else {
             Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS }.into())
         }
@@ -74,7 +74,7 @@ pub(crate) async fn read_body(
 }
 
 /// The message for [`BodyError::TimedOut`].
-pub(crate) const BODY_TIMED_OUT: &str = "the body did not arrive in time";
+pub(crate) const BODY_TIMED_OUT: &str = "timed out reading the request body";
 
 /// Why a request body could not be read.
 pub(crate) enum BodyError {
@@ -102,8 +102,11 @@ pub(crate) async fn try_read_body(
         }
 
         while let Some(frame) = body.frame().await {
-            let truncated =
-                |_| ServiceError::bad_request("the connection ended before the body was complete");
+            let truncated = |_| {
+                ServiceError::bad_request(
+                    "the connection closed before the request body was complete",
+                )
+            };
             // Skip trailers.
             let Ok(chunk) = frame.map_err(truncated)?.into_data() else { continue };
 

@@ -72,8 +72,9 @@ pub(super) fn reject_rebinding(
     }
 
     let message = format!(
-        "browsers may not use the name {name} for this node, because a web page could let it point here: use the IP address of the node \
-         or https, or add http://{host} to http.origins in the configuration of the node\n"
+        "browsers may not access this node as {name}, to prevent DNS rebinding attacks: use \
+             the node's IP address or https, or add http://{host} to http.origins in the node's \
+             configuration\n"
     );
     let mut response = Response::new(Body::from(message));
     *response.status_mut() = StatusCode::FORBIDDEN;

@@ -94,7 +94,7 @@ impl From<FrameError> for Status {
     fn from(error: FrameError) -> Status {
         match error {
             FrameError::TooLong { length, max } => {
-                let reason = format!("the message has {length} bytes: at most {max}");
+                let reason = format!("the message is {length} bytes long: the limit is {max}");
                 Status::new(Code::ResourceExhausted, reason)
             }
         }
@@ -155,8 +155,7 @@ impl Messages {
     /// for a message to start, but times out if it is not completed. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.is_grpc {
-            let reason =
-                "this is a method of gRPC: its requests have the content type application/grpc";
+            let reason = "this is a gRPC method: use the content type application/grpc";
             return Err(Status::new(Code::InvalidArgument, reason));
         }
 
@@ -181,7 +180,7 @@ impl Messages {
             let chunk = match self.deadline {
                 None => self.body.next().await,
                 Some(deadline) => timeout_at(deadline, self.body.next()).await.map_err(|_| {
-                    Status::new(Code::DeadlineExceeded, "the message did not arrive in time")
+                    Status::new(Code::DeadlineExceeded, "timed out reading the message")
                 })?,
             };
 
@@ -213,7 +212,7 @@ impl Messages {
             return Err(Status::new(Code::InvalidArgument, reason));
         }
         if message.len() > max {
-            let reason = format!("the decompressed message has more than {max} bytes");
+            let reason = format!("the decompressed message exceeds {max} bytes");
             return Err(Status::new(Code::ResourceExhausted, reason));
         }
 
@@ -246,7 +245,7 @@ fn read_failure(error: axum::Error) -> Status {
 }
 
 fn client_left() -> Status {
-    Status::new(Code::Cancelled, "the client has left")
+    Status::new(Code::Cancelled, "the client disconnected")
 }
 
 /// Builds the response to a unary call: one message, or only a status if the call failed.
@@ -284,7 +283,7 @@ pub(crate) fn stream<M: Into<Parts> + Send>(
 /// The fallback handler for methods that do not exist. Requests without a content type are not
 /// gRPC, and get a plain 404.
 pub(crate) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
-    let reason = format!("there is no {}", uri.path());
+    let reason = format!("unknown method {}", uri.path());
     if headers.contains_key(CONTENT_TYPE) {
         unary(Err(Status::new(Code::Unimplemented, reason)))
     } else {
@@ -427,11 +426,11 @@ mod tests {
         oversized[1] = 0xff;
         let compressed = vec![1, 0, 0, 0, 0];
         for (method, body, expected) in [
-            ("Echo", truncated.clone(), "1 the client has left"),
-            ("Upper", truncated, "1 the client has left"),
-            ("Echo", oversized, "8 the message has 4278190080 bytes: at most 4194304"),
+            ("Echo", truncated.clone(), "1 the client disconnected"),
+            ("Upper", truncated, "1 the client disconnected"),
+            ("Echo", oversized, "8 the message is 4278190080 bytes long: the limit is 4194304"),
             ("Upper", compressed, "12 unsupported message encoding: use gzip or no compression"),
-            ("Lower", vec![], "12 there is no /test.Words/Lower"),
+            ("Lower", vec![], "12 unknown method /test.Words/Lower"),
         ] {
             assert_eq!(call(method, body).await, (vec![], expected.to_owned()));
         }

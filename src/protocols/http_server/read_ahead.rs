@@ -37,7 +37,9 @@ pub(super) enum ReadAheadError {
 impl fmt::Display for ReadAheadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReadAheadError::OutOfMemory => f.write_str("there is no memory left for gRPC messages"),
+            ReadAheadError::OutOfMemory => {
+                f.write_str("the memory limit for gRPC messages has been reached")
+            }
             ReadAheadError::Transport(error) => error.fmt(f),
         }
     }

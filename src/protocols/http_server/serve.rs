@@ -141,7 +141,7 @@ pub(crate) async fn serve(
 
         let log_rejection = |throttle: &LogThrottle, limit: u64, reason: &str| {
             if let Some(clients) = throttle.record(node.now_micros() / 1_000) {
-                tracing::warn!(clients, limit, "refusing {name} clients: {reason}");
+                tracing::warn!(clients, limit, "rejecting {name} clients: {reason}");
             }
         };
 
@@ -417,7 +417,7 @@ fn route_prefix(path: &str) -> &str {
 /// Returns whether a connection ended because the client closed it.
 fn was_closed_by_client(result: &hyper::Result<()>, peer: SocketAddr) -> bool {
     let Err(error) = result else { return true };
-    tracing::debug!(%error, %peer, "HTTP connection ended");
+    tracing::debug!(%error, %peer, "HTTP connection closed");
     // After a timeout, it was this node that closed the connection. If the host is unreachable, the
     // client may still be running.
     !error.is_timeout() && !is_unreachable(error)

@@ -125,7 +125,7 @@ impl Socket {
         ready!(timer.as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "the client does not read its answer",
+            "the client is not reading the response",
         )))
     }
 }

@@ -269,7 +269,7 @@ impl CountedBody {
         if self.is_grpc {
             Ok(Frame::trailers(Status::out_of_memory().to_headers()))
         } else {
-            Err(axum::Error::new("there is no memory for the rest of the answer"))
+            Err(axum::Error::new("not enough memory to buffer the rest of the response"))
         }
     }
 }
@@ -401,7 +401,7 @@ mod tests {
             }
         };
 
-        assert!(err.to_string().contains("no memory"), "{err}");
+        assert!(err.to_string().contains("not enough memory"), "{err}");
         let length: usize = unread.iter().map(|chunk| chunk.data_ref().unwrap().len()).sum();
         assert_eq!(length, 50_000);
         assert!(body.frame().await.is_none());

@@ -69,7 +69,7 @@ pub(super) fn configuration() -> String {
         if let Some(section) = line.strip_prefix('[') {
             finish_table(&mut table, &mut sections);
             sections += &format!("\n## [{section}\n\n");
-            table = Some(Table::new(&["key", "default", "meaning"]));
+            table = Some(Table::new(&["key", "default", "description"]));
             description.clear();
             continue;
         }
@@ -101,7 +101,8 @@ pub(super) fn limits() -> String {
 
     let mut text = String::new();
     for (heading, limits) in LISTED.into_iter().chain(per_protocol) {
-        let mut table = Table::new(&["name", "value", "meaning, and what happens beyond"]);
+        let mut table =
+            Table::new(&["name", "value", "description, and what happens at the limit"]);
         for limit in limits {
             let description = limit.about.replace("[`", "`").replace("`]", "`");
             table.add_row(&[
@@ -141,7 +142,7 @@ fn group_thousands(value: u64) -> String {
 
 /// Renders the table of all metrics.
 pub(super) fn metrics() -> String {
-    let mut table = Table::new(&["metric", "meaning"]);
+    let mut table = Table::new(&["metric", "description"]);
     for (name, description) in crate::metrics::all() {
         table.add_row(&[&format!("`{name}`"), description]);
     }
@@ -178,7 +179,7 @@ pub(super) fn all_requests(document: &str) -> String {
     for (group, heading, operation) in operations(&document) {
         let page = group.to_uppercase();
         let link = format!("[{heading}](REQUESTS_{page}.md#{})", html::anchor(&heading));
-        let table = groups.entry(group).or_insert_with(|| Table::new(&["request", "does"]));
+        let table = groups.entry(group).or_insert_with(|| Table::new(&["request", "description"]));
         table.add_row(&[&link, operation["summary"].as_str().unwrap_or_default()]);
     }
 
@@ -203,14 +204,14 @@ pub(super) fn requests(document: &str, group: &str) -> String {
 
 /// The headers that nearly every operation accepts, identified by the start of their descriptions.
 /// They are left out of the tables, because `docs/HTTP.md` explains them.
-const COMMON_HEADERS: [&str; 2] = ["The token of a session.", "Makes the request safe to repeat"];
+const COMMON_HEADERS: [&str; 2] = ["A session token.", "Makes the request safe to retry"];
 
 /// Renders one operation: its description, and the fields of its request and responses.
 fn render_operation(document: &Value, operation: &Value) -> String {
     let text_of = |value: &Value| link_pages(value.as_str().unwrap_or_default());
     let mut text =
         format!("{} {}\n", text_of(&operation["summary"]), text_of(&operation["description"]));
-    let mut table = Table::new(&["field", "in", "meaning"]);
+    let mut table = Table::new(&["field", "in", "description"]);
 
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let description = text_of(&parameter["description"]);
@@ -333,7 +334,7 @@ fn visit_fields(
         let description = parts.iter().find_map(|part| part["description"].as_str());
         let description = match name.as_str() {
             _ if is_tag(field) => schema["description"].as_str(),
-            "zxid" => description.or(Some("The same as the header `Roost-Zxid`.")),
+            "zxid" => description.or(Some("Same as the `Roost-Zxid` header.")),
             _ => description,
         };
         let description = with_values(document, description.unwrap_or_default(), &parts);

@@ -5,8 +5,8 @@
 //! lists the pages in order.
 //!
 //! A page can end with a `<!-- generated: NAME -->` line, which `known` replaces with text
-//! generated from the source code, so that nothing is written twice. Anything after that line
-//! appears only in the file itself, where it tells readers how to get the complete page.
+//! generated from the source code, so that nothing is written twice. The file itself has a copy of
+//! that text after the line, which `tests/blackbox/reference_pages.rs` keeps up to date.
 //!
 //! `html` converts Markdown to HTML, and escapes raw HTML. The stylesheet and the search script are
 //! in `web/`.

@@ -121,7 +121,7 @@ fn reference_pages_contain_the_generated_content() {
         ("ERRORS", "## no_node\n\n404, -101: no such znode"),
         (
             "REQUESTS",
-            "## Znodes\n\n| request | does |\n|---|---|\n| [GET /v1/a](REQUESTS_ZNODES.md#get-v1a) | Reads a. |",
+            "## Znodes\n\n| request | description |\n|---|---|\n| [GET /v1/a](REQUESTS_ZNODES.md#get-v1a) | Reads a. |",
         ),
         ("REQUESTS_ZNODES", "## GET /v1/a\n\nReads a."),
         (
@@ -145,7 +145,7 @@ fn the_request_reference_lists_required_fields_and_allowed_values() {
     };
     let document = serde_json::json!({
         "paths": { "/v1/b": { "post": {
-            "parameters": [{ "name": "Key", "in": "header", "description": "Makes the request safe to repeat" }],
+            "parameters": [{ "name": "Key", "in": "header", "description": "Makes the request safe to retry" }],
             "requestBody": { "description": "Default for `host`: yours", "content": { "json": { "schema": {
                 "required": ["host", "port"],
                 "properties": { "host": text("Its host"), "ops": { "items": { "oneOf": [kind("set"), kind("get")] } },

@@ -227,11 +227,11 @@ impl NacosClient {
         let (what, limit, names) = match &**topic {
             Topic::Instances(ServiceName { namespace, service, group, .. }, clusters) => {
                 let names = [namespace, service, group, clusters];
-                ("the number of followed services", NACOS_SERVICES_FOLLOWED_MAX, names)
+                ("the number of subscribed services", NACOS_SERVICES_FOLLOWED_MAX, names)
             }
             Topic::Config(config::ConfigName { tenant, group, data_id, .. }) => {
                 let names = [tenant, group, data_id, data_id];
-                ("the number of entries to listen to", NACOS_ENTRIES_HEARD_MAX, names)
+                ("the number of watched configuration entries", NACOS_ENTRIES_HEARD_MAX, names)
             }
             Topic::Reconnect | Topic::Detection => return Ok(()),
         };
@@ -243,7 +243,7 @@ impl NacosClient {
 
         let bytes = SUBSCRIPTION_BYTES + names.iter().map(|name| name.len()).sum::<usize>();
         let message =
-            "the clients of this node follow too many services and entries: use another node";
+            "this node has too many service and configuration subscriptions: use another node";
         let permit = self.server.0.subscriptions.take(self.site, bytes);
         let permit = permit.ok_or_else(|| ServiceError::busy(message, 1_000))?;
 

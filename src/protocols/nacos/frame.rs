@@ -69,19 +69,21 @@ impl ClientMessage {
         let malformed = MessageError::Malformed;
         let length = message.len();
         let Payload { metadata, body } = Payload::decode(message)
-            .map_err(|err| malformed(format!("the message is no Payload: {err}")))?;
+            .map_err(|err| malformed(format!("the message is not a valid Payload: {err}")))?;
         let (Metadata { kind, headers }, json) =
             (metadata.unwrap_or_default(), body.unwrap_or_default().value);
         if length - json.len() > SMALL_BYTES_MAX {
-            return Err(malformed(format!("the headers have more than {SMALL_BYTES_MAX} bytes")));
+            return Err(malformed(format!("the headers exceed {SMALL_BYTES_MAX} bytes")));
         }
 
         // Reserve the memory before parsing.
         let bytes = estimate_memory(&json);
         let is_small = bytes <= SMALL_BYTES_MAX;
         if !is_small && bytes > budget.share_max() {
-            let reason =
-                format!("the {kind} takes {bytes} bytes of memory: at most {}", budget.share_max());
+            let reason = format!(
+                "the {kind} needs {bytes} bytes of memory: the limit is {}",
+                budget.share_max()
+            );
             return Err(malformed(reason));
         }
         let permit = if is_small {
@@ -94,7 +96,7 @@ impl ClientMessage {
             Parameters::new()
         } else {
             serde_json::from_slice(&json)
-                .map_err(|err| malformed(format!("the {kind} is no JSON object: {err}")))?
+                .map_err(|err| malformed(format!("the {kind} is not a JSON object: {err}")))?
         };
         Ok(ClientMessage { kind, headers, fields, _permit: permit })
     }

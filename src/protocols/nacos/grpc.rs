@@ -78,7 +78,7 @@ struct GrpcClient {
 
 impl GrpcClient {
     fn from_request(request: &Request) -> Result<GrpcClient, Status> {
-        let message = "clients of Nacos use gRPC over HTTP/2";
+        let message = "Nacos clients must use gRPC over HTTP/2";
         let connection = request.extensions().get::<Connection>().cloned();
         let connection = connection.ok_or_else(|| Status::new(Code::InvalidArgument, message))?;
         Ok(GrpcClient { connection, peer: request.extensions().get().cloned() })
@@ -296,7 +296,7 @@ impl NacosServer {
         let values = single.or(batch).unwrap_or_default();
         if values.len() > NACOS_BATCH_MAX {
             let message =
-                format!("instances has {} instances: at most {NACOS_BATCH_MAX}", values.len());
+                format!("instances has {} entries: the limit is {NACOS_BATCH_MAX}", values.len());
             return Err(ServiceError::bad_arguments(message));
         }
 
@@ -349,9 +349,10 @@ impl NacosServer {
 fn no_handler(kind: &str) -> NacosError {
     let message = match kind {
         _ if kind.starts_with("ConfigFuzzy") => {
-            "roost has no patterns for configuration: listen to each entry"
+            "roost does not support fuzzy watches on configuration: listen to each entry \
+                 separately"
         }
-        _ if kind.starts_with("Lock") => "roost has no locks of Nacos",
+        _ if kind.starts_with("Lock") => "roost does not support Nacos locks",
         _ => "RequestHandler Not Found",
     };
     (code::NO_HANDLER, ServiceError::not_ready(format!("{message} ({kind})")))
@@ -404,7 +405,7 @@ impl PushStream {
 
             let reason = tokio::select! {
                 biased;
-                () = server.closing() => "this node stops, or has no leader: use another one",
+                () = server.closing() => "this node is shutting down or has no leader: use another node",
                 message = messages.next() => match message? {
                     Some(message) => {
                         let decoded = ClientMessage::decode(message, self.origin.site(), &server.0.messages)?;
@@ -418,7 +419,7 @@ impl PushStream {
                         changed.extend(update.topics);
                         continue;
                     }
-                    Some(Err(_)) | None => "this node stops, or its clients follow too much",
+                    Some(Err(_)) | None => "this node is shutting down or has too many subscriptions",
                 },
                 () = std::future::ready(()), if !changed.is_empty() => {
                     let next = client.as_ref().zip(changed.pop_first());
@@ -426,7 +427,7 @@ impl PushStream {
                     match client.build_push(&topic).await {
                         Some(message) => return Ok(message),
                         None if *topic != Topic::Reconnect => continue,
-                        None => "the registrations of this client have ended: register again",
+                        None => "this client's registrations have expired or were removed: register again",
                     }
                 }
             };

@@ -28,10 +28,10 @@ use crate::http_server::{
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{self, Caller, ServiceError};
 
-const UNKNOWN_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "this server has no such URL");
+const UNKNOWN_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "unknown URL");
 pub(super) const UNSUPPORTED_REQUEST: (StatusCode, &str) = (
     StatusCode::NOT_IMPLEMENTED,
-    "roost has no such request of Nacos: use `roost` or its HTTP interface",
+    "roost does not support this Nacos request: use the `roost` CLI or roost's HTTP API",
 );
 
 /// How long an access token is valid, in seconds. Clients refresh it after nine tenths of that
@@ -107,7 +107,9 @@ fn url_decode(text: &[u8]) -> Result<String, ServiceError> {
         text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
     let text = percent_decode(&spaced).decode_utf8().map(Cow::into_owned);
     text.map_err(|_| {
-        ServiceError::bad_request("the parameters are not UTF-8: let the client use UTF-8")
+        ServiceError::bad_request(
+            "the parameters are not valid UTF-8: configure the client to use UTF-8",
+        )
     })
 }
 
@@ -123,7 +125,7 @@ async fn read_parameters(
         parts.headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok());
     let mut request = Request::new(body);
     request.extensions_mut().insert(budget.clone());
-    let label = "the parameters, in bytes,";
+    let label = "the size of the parameters in bytes";
     let body = read_body(request, &server.0.bodies, label, NACOS_BODY_BYTES_MAX).await?;
 
     let is_form = content_type
@@ -316,9 +318,7 @@ impl NacosRequest<'_> {
         let mut beat_fields = match &*full_beat {
             "" => fields.clone(),
             full_beat => serde_json::from_str(full_beat).map_err(|err| {
-                ServiceError::bad_arguments(format!(
-                    "beat: expected the JSON of an instance: {err}"
-                ))
+                ServiceError::bad_arguments(format!("beat: expected an instance as JSON: {err}"))
             })?,
         };
         for field in ["clusterName", "cluster"] {

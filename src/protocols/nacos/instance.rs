@@ -72,7 +72,8 @@ fn parse_metadata(fields: &Parameters) -> Result<BTreeMap<String, String>, Param
         let (key, value) = pair.split_once('=')?;
         Some((key.trim().to_owned(), value.to_owned()))
     };
-    let message = "metadata: expected a JSON object with texts, or key=value separated by commas";
+    let message =
+        "metadata: expected a JSON object with string values, or comma-separated key=value pairs";
     let pairs: Option<Vec<(String, String)>> = raw.split(',').map(parse_pair).collect();
     pairs.map(map_of).ok_or_else(|| ParameterError(message.to_owned()))
 }
@@ -88,7 +89,7 @@ impl InstanceParams {
         let weight: Option<f64> = parse_param(fields, "weight")?;
         if let Some(weight) = weight.filter(|weight| !(0.0..=WEIGHT_MAX).contains(weight)) {
             return Err(ParameterError(format!(
-                "weight is {weight}: it must be 0 to {WEIGHT_MAX}"
+                "weight is {weight}: it must be between 0 and {WEIGHT_MAX}"
             )));
         }
 

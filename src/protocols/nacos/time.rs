@@ -48,7 +48,7 @@ pub(super) async fn catch_up(node: &Node) {
         Ok(tree.put_ops(&path, Data::new(offset.to_string().as_bytes())))
     };
     if let Err(err) = services::change(node, &caller, plan).await {
-        tracing::debug!(why = err.into_message(), "cannot set the time for clients of Nacos");
+        tracing::debug!(why = err.into_message(), "cannot update the timestamp for Nacos clients");
     }
 }
 

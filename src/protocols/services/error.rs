@@ -99,7 +99,9 @@ impl ServiceError {
         right: Right,
     ) -> ServiceError {
         let message = if tree.access().may(authority, path, right) {
-            format!("you may not do this with {path}: its access control list does not allow it")
+            format!(
+                "you may not perform this operation on {path}: denied by its access control list"
+            )
         } else {
             tree.access().denial_message(authority, path, right)
         };
@@ -135,7 +137,7 @@ impl ServiceError {
     /// Turns this into the error for a new session when the cluster has reached its session limit.
     /// Unlike an exceeded quota, this is temporary, because other sessions will end.
     pub(crate) fn into_session_limit(mut self) -> ServiceError {
-        self.0.message = "the cluster has the maximum number of sessions: retry".into();
+        self.0.message = "the cluster has reached its session limit: retry later".into();
         self.retry_after(SESSION_LIMIT_RETRY_MS)
     }
 

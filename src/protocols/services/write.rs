@@ -68,31 +68,29 @@ fn explain_failure(op: &Op, failure: &Failure) -> Option<String> {
         }
         (Code::NoNode, _) => format!("{path} does not exist"),
         (Code::NodeExists, Op::Create { name, .. }) => {
-            format!("{} exists already", path.child(name).ok()?)
+            format!("{} already exists", path.child(name).ok()?)
         }
         (Code::NotEmpty, _) => format!("{path} has children: delete them first"),
-        (Code::BadVersion, _) => format!("{path} has another version: read it again"),
+        (Code::BadVersion, _) => format!("{path} has a different version: read it again"),
         (Code::NoChildrenForEphemerals, _) => {
             format!("{path} is ephemeral, so it cannot have children")
         }
         (Code::NoAuth, Op::Delete { .. }) => {
-            format!(
-                "you may not delete {path}: the access control list of its parent does not allow it"
-            )
+            format!("you may not delete {path}: denied by its parent's access control list")
         }
         (Code::NoAuth, _) if is_create => {
-            format!(
-                "you may not create children of {path}: its access control list does not allow it"
-            )
+            format!("you may not create children of {path}: denied by its access control list")
         }
         (Code::NoAuth, _) => {
-            format!("you may not do this with {path}: its access control list does not allow it")
+            format!(
+                "you may not perform this operation on {path}: denied by its access control list"
+            )
         }
         (Code::BadArguments, Op::Delete { .. }) => {
-            format!("{path} belongs to the system and cannot be deleted")
+            format!("{path} is a system znode and cannot be deleted")
         }
         (Code::QuotaExceeded, _) => {
-            format!("{path} would exceed a quota: see the znodes below /zookeeper/quota")
+            format!("{path} would exceed a quota: see the znodes under /zookeeper/quota")
         }
         _ => return None,
     })
@@ -134,7 +132,7 @@ pub(crate) async fn submit_planned(
         }
     }
 
-    let message = "other clients keep changing the same znodes: retry";
+    let message = "other clients are modifying the same znodes concurrently: retry";
     Err(ServiceError::busy(message, RETRY_AFTER_MS))
 }
 
@@ -240,7 +238,8 @@ pub(crate) fn last_reply(reply: Reply) -> Reply {
 /// request.
 pub(crate) fn idempotency_key_mismatch(zxid: Zxid) -> ServiceError {
     ServiceError::bad_arguments(
-        "this Idempotency-Key was used for another kind of request: use a new key for each request",
+        "this Idempotency-Key was already used for a different kind of request: use a new \
+             key for each request",
     )
     .with_zxid(zxid)
 }
@@ -268,9 +267,9 @@ mod tests {
 
         for (op, code, expected) in [
             (create("/a", "b"), Code::NoNode, "the parent /a does not exist: create it first"),
-            (create("/a", "b"), Code::NodeExists, "/a/b exists already"),
+            (create("/a", "b"), Code::NodeExists, "/a/b already exists"),
             (delete("/a"), Code::NotEmpty, "/a has children: delete them first"),
-            (delete("/a"), Code::BadVersion, "/a has another version: read it again"),
+            (delete("/a"), Code::BadVersion, "/a has a different version: read it again"),
         ] {
             assert_eq!(explain_failure(&op, &Failure::from(code)).as_deref(), Some(expected));
             let multi = Op::Multi(vec![create("/x", "y"), op]);

@@ -18,7 +18,7 @@ pub const ABOUT: ProtocolInfo = ProtocolInfo {
     dev_offset: 60,
     sockets: &[Socket::Tcp(0)],
     has_tls: true,
-    invitation: "gRPC programs follow services if they are started with",
+    invitation: "gRPC applications discover services when started with",
     addresses: bootstrap_env,
 };
 

@@ -189,7 +189,7 @@ impl XdsServer {
                 // Record the rejection for `roost doctor`.
                 let reason = "it asks for services by xDS without a certificate, but its network is not in xds.networks";
                 node.access().record_login_rejection(&ip.to_string(), reason);
-                tracing::warn!(%ip, requests, "refusing xDS clients outside xds.networks that have no certificate");
+                tracing::warn!(%ip, requests, "rejecting xDS clients that are outside xds.networks and have no certificate");
             }
             let reason = format!("{ip} is not in xds.networks, and the client has no certificate");
             return Err(ServiceError::with_message(Code::NoAuth, reason));
@@ -247,7 +247,7 @@ impl XdsServer {
                 ?kind,
                 lists,
                 why = reason,
-                "an xDS client refuses a list, and keeps the earlier one"
+                "an xDS client rejected an update and is keeping the previous version"
             );
         }
     }
@@ -264,7 +264,7 @@ impl XdsServer {
                 count,
                 first,
                 why = reason,
-                "leaving instances out of the lists for xDS"
+                "omitting instances from xDS responses"
             );
         }
     }
@@ -300,8 +300,9 @@ fn restrict_to_networks(networks: Vec<Network>, router: Router) -> Router {
             if is_admitted {
                 return next.run(request).await;
             }
-            let message = "this port requires TLS: use https://, or channel credentials of the type tls. For a client that has none, an \
-                       operator can permit its network in xds.plain_networks";
+            let message = "this port requires TLS: use https://, or channel credentials of type tls. To \
+                 allow a client without TLS, an operator can add its network to \
+                 xds.plain_networks";
             grpc::unary(Err(Status::new(grpc::Code::Unavailable, message)))
         }
     };

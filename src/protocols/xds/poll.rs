@@ -60,14 +60,16 @@ async fn fetch_endpoints(
         XDS_BODY_BYTES_MAX,
     );
     let poll: PollRequest = serde_json::from_slice(&body.await?).map_err(|err| {
-        ServiceError::bad_request(format!("the request is no DiscoveryRequest: {err}"))
+        ServiceError::bad_request(format!("the request is not a valid DiscoveryRequest: {err}"))
     })?;
 
     // Ignore duplicate names.
     let names: BTreeSet<String> = poll.resource_names.into_iter().collect();
     if names.is_empty() || names.len() > XDS_SERVICES_MAX {
-        let message =
-            format!("resource_names has {} names: expected 1 to {XDS_SERVICES_MAX}", names.len());
+        let message = format!(
+            "resource_names has {} entries: expected between 1 and {XDS_SERVICES_MAX}",
+            names.len()
+        );
         return Err(ServiceError::bad_arguments(message));
     }
 

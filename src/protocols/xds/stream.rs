@@ -149,7 +149,7 @@ impl ResourceStream {
         let authority = server.authenticate(request.extensions()).map_err(to_status)?;
         let site = Peer::client_network(request.extensions().get());
         let permit = server.0.streams.take(site, 1).ok_or_else(|| {
-            let message = "this node, or your address, has the maximum number of streams";
+            let message = "the stream limit of this node or of your address has been reached";
             Status::new(Code::ResourceExhausted, message)
         })?;
         let stream_guard = server.node().access().track_stream(&authority);
@@ -205,7 +205,7 @@ impl ResourceStream {
             tokio::select! {
                 biased;
                 () = server.closing() => {
-                    return Err(Status::new(Code::Unavailable, "this node stops or has no leader: use another one"));
+                    return Err(Status::new(Code::Unavailable, "this node is shutting down or has no leader: use another node"));
                 }
                 request = messages.next() => match request? {
                     Some(request) => self.handle_request(request).await?,
@@ -218,7 +218,7 @@ impl ResourceStream {
                     Some(Ok(update)) if update.topics.contains(&None) => self.read_change_logs().await?,
                     Some(Ok(update)) => self.endpoints.mark_changed(update.topics.into_iter().flatten()),
                     Some(Err(err)) => return Err(to_status(err)),
-                    None => return Err(Status::new(Code::Unavailable, "this node stops")),
+                    None => return Err(Status::new(Code::Unavailable, "this node is shutting down")),
                 },
                 () = sleep_until(self.next_all_clusters_at), if self.clusters.is_due => {}
             }
@@ -323,7 +323,8 @@ impl ResourceStream {
     fn reserve_memory(&mut self, kind: ResourceKind) -> Result<(), Status> {
         let names = self.subscription_mut(kind).len();
         if names > XDS_NAMES_MAX {
-            let message = format!("the client follows {names} services: at most {XDS_NAMES_MAX}");
+            let message =
+                format!("the client subscribes to {names} services: the limit is {XDS_NAMES_MAX}");
             return Err(Status::new(Code::ResourceExhausted, message));
         }
 
@@ -348,8 +349,9 @@ impl ResourceStream {
         } else if !self.memory.grow(bytes - reserved) {
             let capacity = self.server.0.names.max();
             let message = format!(
-                "the names of the services that this client follows need {bytes} bytes, and this node has {capacity} for all clients, of \
-                 which one address gets a part: follow fewer, or use another node"
+                "this client's subscriptions need {bytes} bytes, but this node has \
+                     {capacity} for all clients, and each address gets only a share: subscribe \
+                     to fewer services, or use another node"
             );
             return Err(Status::new(Code::ResourceExhausted, message));
         }
@@ -413,7 +415,7 @@ impl ResourceStream {
             }
             None if previous.is_some() && self.variant == Variant::Incremental => {
                 let message =
-                    "the client has missed changes, or its permissions have changed: connect again";
+                    "the client has missed changes, or its permissions have changed: reconnect";
                 return Err(Status::new(Code::Unavailable, message));
             }
             None => {
@@ -567,9 +569,9 @@ impl ResourceStream {
 /// Decodes resource names as UTF-8.
 fn decode_names(names: &[Bytes]) -> Result<Vec<&str>, Status> {
     let names = names.iter().map(|name| std::str::from_utf8(name));
-    names
-        .collect::<Result<_, _>>()
-        .map_err(|err| Status::new(Code::InvalidArgument, format!("a name is no text: {err}")))
+    names.collect::<Result<_, _>>().map_err(|err| {
+        Status::new(Code::InvalidArgument, format!("a resource name is not valid UTF-8: {err}"))
+    })
 }
 
 /// Converts a service error to a gRPC status.

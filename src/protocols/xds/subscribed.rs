@@ -160,11 +160,13 @@ impl Subscription {
             self.initial_versions = initial_versions;
         }
 
+        // A client may repeat a name, which must be removed and reported only once.
+        let unsubscribe: BTreeSet<&str> = unsubscribe.iter().copied().collect();
         let mut removed = Vec::new();
         for name in unsubscribe {
-            if *name == "*" {
+            if name == "*" {
                 self.is_wildcard = false;
-            } else if let Some((name, _)) = self.names.get_key_value(*name) {
+            } else if let Some((name, _)) = self.names.get_key_value(name) {
                 removed.push(name.clone());
             }
         }
@@ -280,5 +282,15 @@ mod tests {
 
         sub.apply_delta_request(&[], &["*"], none());
         assert!(!sub.is_wildcard && sub.memory(1, 1) == 0);
+    }
+
+    #[test]
+    fn repeated_name_is_unsubscribed_once() {
+        let mut sub = Subscription::default();
+        sub.apply_delta_request(&["a", "web"], &[], BTreeMap::new());
+
+        let removed = sub.apply_delta_request(&[], &["web", "web"], BTreeMap::new());
+        assert_eq!(removed, [Arc::<str>::from("web")]);
+        assert_eq!(sub.memory(0, 1), "a".len());
     }
 }

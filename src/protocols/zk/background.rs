@@ -38,7 +38,7 @@ pub(super) fn authenticate(node: Node, peer: String, identity: ClaimedIdentity) 
         };
 
         let is_valid = result.map_err(|err| match err {
-            Error::Busy { .. } => "too many clients log in",
+            Error::Busy { .. } => "too many concurrent authentication attempts",
             _ => NOT_SERVING,
         })?;
         Ok(Box::new(move |state: &mut ConnectionState| state.complete_auth(is_valid))

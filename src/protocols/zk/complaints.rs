@@ -26,7 +26,8 @@ impl ClientWarnings {
             tracing::warn!(
                 clients,
                 limit,
-                "refusing ZooKeeper clients, because too few file descriptors are left for their address: raise the hard limit of open files"
+                "rejecting ZooKeeper clients because too few file descriptors are left for \
+                     their address: raise the hard limit on open files"
             );
         }
     }
@@ -38,8 +39,9 @@ impl ClientWarnings {
             tracing::warn!(
                 clients,
                 %peer,
-                "refusing ZooKeeper clients, because there are too many connections: at most {ZK_CONNECTIONS_MAX}, and \
-                 {per_address} from one address (zk.connections_per_address_max, 0 for any number)"
+                "rejecting ZooKeeper clients because there are too many connections: the \
+                     limit is {ZK_CONNECTIONS_MAX} in total and {per_address} per address \
+                     (zk.connections_per_address_max, 0 for no limit)"
             );
         }
     }
@@ -52,7 +54,8 @@ impl ClientWarnings {
                 clients,
                 %peer,
                 protocol,
-                "disconnected a client of the ZooKeeper port that uses another protocol: check the port in its configuration"
+                "disconnected a client that sent another protocol to the ZooKeeper port: \
+                     check the port in the client's configuration"
             );
         }
     }
@@ -66,7 +69,8 @@ impl ClientWarnings {
                 clients,
                 %peer,
                 bytes,
-                "disconnected a ZooKeeper client, because its request is longer than {bytes_max} bytes (zk.frame_bytes_max)"
+                "disconnected a ZooKeeper client because its request exceeds {bytes_max} \
+                     bytes (zk.frame_bytes_max)"
             );
         }
     }
@@ -84,7 +88,7 @@ fn detect_protocol(first_bytes: &[u8]) -> &'static str {
         | [b'P', b'U', b'T', b' ', ..]
         | [b'H', b'E', b'A', b'D', ..]
         | [b'P', b'R', b'I', b' ', ..] => "HTTP",
-        [b'P', b'R', b'O', b'X', ..] => "the PROXY protocol of load balancers",
+        [b'P', b'R', b'O', b'X', ..] => "PROXY protocol (load balancer)",
         [0x16, 3, ..] => "TLS",
         [b'S', b'S', b'H', b'-', ..] => "SSH",
         _ => "unknown",

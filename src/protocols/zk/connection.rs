@@ -49,9 +49,9 @@ const MEMORY_BACKOFF: Duration = Duration::from_millis(200);
 /// The capacity to which the output buffer shrinks after a burst.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 /// The reasons for closing a connection that are also logged as warnings.
-const NOT_ZOOKEEPER: &str = "its first message is not a request of ZooKeeper's protocol";
-const BAD_LENGTH: &str = "the length of its request is invalid";
-pub(super) const NOT_SERVING: &str = "this node does not serve";
+const NOT_ZOOKEEPER: &str = "the first message is not a ZooKeeper request";
+const BAD_LENGTH: &str = "invalid request length";
+pub(super) const NOT_SERVING: &str = "this node is not serving requests";
 
 /// Serves one connection until it must be closed, and returns the reason. `pending` counts the
 /// client as pending until its first request arrives.
@@ -64,7 +64,7 @@ pub(super) async fn serve_connection(
 ) -> &'static str {
     // Replies are already combined here, so waiting for a full packet would only add latency.
     if stream.set_nodelay(true).is_err() {
-        return "the socket is gone";
+        return "the socket was closed";
     }
 
     // Set up TLS, and read the first message.
@@ -73,11 +73,11 @@ pub(super) async fn serve_connection(
     let opening = async {
         let mut stream = port.open(stream, slot.stats.peer, limit).await?;
         let first = tokio::time::timeout(limit, read_first_message(&mut stream, &mut input)).await;
-        Some((stream, first.unwrap_or(Err("it has sent no request in time"))))
+        Some((stream, first.unwrap_or(Err("timed out waiting for a request"))))
     };
     let Some((mut stream, first)) = await_first_message(pending, opening).await else {
         server.metrics.sessionless.fetch_add(1, Relaxed);
-        return "it said nothing, or TLS failed";
+        return "the client sent nothing, or the TLS handshake failed";
     };
 
     let connect = match first {
@@ -88,7 +88,7 @@ pub(super) async fn serve_connection(
             let authority = [address_identity(slot.stats.peer.ip()), guest()];
             flush_and_close(&mut stream, words::run_word(server, word, &authority).as_bytes())
                 .await;
-            return "it has the answer to its four-letter word";
+            return "the four-letter word was answered";
         }
         Err(reason) => {
             server.metrics.sessionless.fetch_add(1, Relaxed);
@@ -104,7 +104,7 @@ pub(super) async fn serve_connection(
     let outcome = tokio::select! {
         // Check this first, so that the node does no work for a client that has disconnected.
         biased;
-        () = wait_for_disconnect(&mut stream, &mut input) => Err("it left before it had a session"),
+        () = wait_for_disconnect(&mut stream, &mut input) => Err("the client disconnected before establishing a session"),
         // Box the future, or every connection would keep the memory of its handshake.
         outcome = Box::pin(perform_handshake(&server.node, peer, connect)) => outcome,
     };
@@ -114,7 +114,7 @@ pub(super) async fn serve_connection(
         }
         Ok(HandshakeOutcome::Expired(reply)) => {
             flush_and_close(&mut stream, &reply).await;
-            return "its session has expired";
+            return "the session has expired";
         }
         Err(reason) => return reason,
     };
@@ -208,10 +208,10 @@ async fn read_more(
     input: &mut BytesMut,
 ) -> Result<(), &'static str> {
     input.reserve(ZK_HANDSHAKE_BYTES_MAX);
-    stream.readable().await.map_err(|_| "the socket is gone")?;
+    stream.readable().await.map_err(|_| "the socket was closed")?;
     match stream.try_read_buf(input) {
-        Ok(0) => Err("it left before it had a session"),
-        Err(err) if err.kind() != io::ErrorKind::WouldBlock => Err("the socket is gone"),
+        Ok(0) => Err("the client disconnected before establishing a session"),
+        Err(err) if err.kind() != io::ErrorKind::WouldBlock => Err("the socket was closed"),
         _ => Ok(()),
     }
 }
@@ -287,7 +287,7 @@ impl ClientSocket {
 
         loop {
             if state.has_deleted_user() {
-                return Err("its user was removed");
+                return Err("the client's user was removed");
             }
 
             // Parse the buffered requests, and process them and any notifications.
@@ -374,14 +374,14 @@ impl ClientSocket {
                 () = tokio::time::sleep(RESUBMIT_DELAY), if state.has_unsubmitted_write() => {}
                 () = tokio::time::sleep(MEMORY_BACKOFF), if waits_for_memory => {}
                 Some(()) = OptionFuture::from(stall_timer) => {
-                    return Err("its client does not read, or does not complete its request");
+                    return Err("the client is not reading responses, or did not complete its request");
                 }
                 () = next_check.as_mut() => {
                     // After a whole session timeout without a leader, the session's locks may have
                     // been given to others.
                     let leaderless = Duration::from_millis(node.cluster().leaderless_ms());
                     let remaining = timeout.checked_sub(leaderless).ok_or(
-                        "this node has been without a leader for longer than its session's timeout",
+                        "this node has had no leader for longer than the session timeout",
                     )?;
                     let pause = if is_reading { remaining } else { remaining.min(touch_interval) };
                     next_check.as_mut().reset(Instant::now() + pause + CLOCK_STEP);
@@ -453,7 +453,7 @@ impl ClientSocket {
                 None => break,
                 Some(Ok(0)) => {
                     self.closed_by_client = true;
-                    return Err("its client has closed it");
+                    return Err("the client closed the connection");
                 }
                 Some(Ok(count)) => {
                     received += count;
@@ -470,7 +470,7 @@ impl ClientSocket {
     fn on_socket_error(&mut self, err: &io::Error) -> &'static str {
         self.closed_by_client =
             matches!(err.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
-        "the socket is gone"
+        "the socket was closed"
     }
 
     /// Writes as much of `output` as the socket accepts.

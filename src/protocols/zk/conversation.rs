@@ -228,7 +228,7 @@ impl ConnectionState {
     pub(super) fn handle_frame(&mut self, frame: &[u8], now_us: u64) -> Result<(), &'static str> {
         let mut reader = Reader::new(frame);
         let RequestHeader { xid, opcode } =
-            reader.read().map_err(|_| "a frame without a header")?;
+            reader.read().map_err(|_| "received a frame without a header")?;
         let request = Request::decode(opcode, reader.rest());
         self.stats.record_request(xid, opcode);
         self.server.metrics.received_bytes.fetch_add(frame.len() as u64, Relaxed);
@@ -368,11 +368,13 @@ impl ConnectionState {
         }
 
         match self.inbox.ended {
-            Some(CloseReason::Closed) => Err("its session has ended"),
-            Some(CloseReason::Moved) => Err("its session has moved"),
-            Some(CloseReason::Overrun) => Err("it does not take its events"),
-            Some(CloseReason::Skipped) => Err("this node took over a snapshot of the state"),
-            Some(CloseReason::Readmitted) => Err("its client may watch again what it was refused"),
+            Some(CloseReason::Closed) => Err("the session has ended"),
+            Some(CloseReason::Moved) => Err("the session has moved"),
+            Some(CloseReason::Overrun) => Err("the client is not reading its watch events"),
+            Some(CloseReason::Skipped) => Err("this node installed a snapshot"),
+            Some(CloseReason::Readmitted) => {
+                Err("the client may now set a watch that was denied earlier")
+            }
             Some(CloseReason::Leaderless) => Err("this node has no leader"),
             None => Ok(plan.made_progress),
         }
@@ -405,7 +407,7 @@ impl ConnectionState {
         let is_auth = xid == xids::AUTH;
         if let PendingWork::Fatal(err, response) = task {
             self.append(xid, if is_auth { 0 } else { -1 }, err, Some(response.into()));
-            return Err("it asked for what there is not");
+            return Err("the client sent an unsupported request");
         }
 
         let at = match &task {
@@ -442,7 +444,7 @@ impl ConnectionState {
         if let Err(failure) = &result
             && matches!(failure.code, Code::SessionMoved | Code::SessionExpired)
         {
-            return Err("its session has moved or ended");
+            return Err("the session has moved or ended");
         }
 
         self.send_events(zxid);
@@ -452,7 +454,7 @@ impl ConnectionState {
             writes::to_response(shape, result).map(ReadResult::from),
         );
         match shape {
-            ReplyKind::Close => Err("the client has closed its session"),
+            ReplyKind::Close => Err("the client closed its session"),
             _ => Ok(()),
         }
     }

@@ -25,7 +25,7 @@ const LEADERLESS_MS_MIN: u64 = 2_000;
 
 /// The reason for closing a connection when the cluster, or the client's address, has too many
 /// sessions.
-const TOO_MANY_SESSIONS: &str = "there are too many sessions";
+const TOO_MANY_SESSIONS: &str = "too many sessions";
 
 /// The outcome of a connect request.
 pub(super) enum HandshakeOutcome {
@@ -62,7 +62,7 @@ pub(super) async fn perform_handshake(
         biased;
         () = wait_until_leaderless(node) => Err("this node has no leader"),
         outcome = attach(node, address, &request) => outcome,
-        () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err("its session could not be opened in time"),
+        () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err("timed out opening the session"),
     }
 }
 
@@ -86,22 +86,20 @@ async fn attach(
     // it. If the cluster never reached that state, the client has connected to the wrong cluster.
     if last_seen > node.local().zxid() {
         let latest = node.read(Consistency::Linearizable, Zxid(0)).await;
-        let latest = latest.map_err(|_| "no leader can say whether it has seen too much")?;
+        let latest =
+            latest.map_err(|_| "no leader is available to verify the client's last seen zxid")?;
         if latest.tree.zxid() < last_seen {
-            return Err("it has seen what this cluster has not reached");
+            return Err("the client has seen a zxid that this cluster has not reached");
         }
     }
 
     let expired = || Ok(HandshakeOutcome::Expired(encode(&ConnectResponse::expired(request))));
-    if end_if_outdated(node, request, last_seen)
-        .await
-        .map_err(|_| "its session could not be ended")?
-    {
+    if end_if_outdated(node, request, last_seen).await.map_err(|_| "cannot close the session")? {
         return expired();
     }
 
     let channel = node.open_channel(vec![address_identity(address)]);
-    let mut channel = channel.map_err(|_| "there are too many connections")?;
+    let mut channel = channel.map_err(|_| "too many connections")?;
     let session = request.session;
     let owner = Some(channel.owner());
     let timeout_ms =
@@ -174,10 +172,10 @@ async fn submit(channel: &mut Channel, mut op: Box<Op>) -> Result<TxnResult, &'s
         channel.notified().await;
         channel.poll(&mut inbox, true, |_, _, _| ((), true));
         if let Some(result) = inbox.answers.pop_front() {
-            return result.ok_or("the outcome of its handshake is unknown");
+            return result.ok_or("the outcome of the handshake is unknown");
         }
         if inbox.ended.is_some() {
-            return Err("this node took over a snapshot of the state");
+            return Err("this node installed a snapshot");
         }
     }
 }

@@ -76,7 +76,7 @@ fn describe(request: &Request) -> String {
             format!("getChildren {}", body.path)
         }
         Request::Read(ReadOp::GetData(body)) => format!("getData {}", body.path),
-        other => format!("ZooKeeper's request {}", other.opcode()),
+        other => format!("ZooKeeper request {}", other.opcode()),
     }
 }
 

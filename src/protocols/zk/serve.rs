@@ -83,7 +83,7 @@ pub async fn serve(
             let span = tracing::debug_span!("connection", protocol = "ZooKeeper", %peer);
 let future = Box::pin(serve_connection(&server, &port, stream, &slot, pending).instrument(span));
             let reason = for_one_client(future).await;
-            tracing::debug!(%peer, session = %slot.stats.session(), why = reason, "a ZooKeeper connection ended");
+            tracing::debug!(%peer, session = %slot.stats.session(), why = reason, "ZooKeeper connection closed");
             drop(descriptor);
         });
     }

@@ -48,9 +48,7 @@ pub fn parse_words(list: &[String]) -> Result<Vec<FourLetterWord>, String> {
             None if text == "*" => words.extend(all_words()),
             None => {
                 let known = all_words().map(|word| word.0).collect::<Vec<_>>().join(", ");
-                return Err(format!(
-                    "there is no four-letter word {text:?}: use *, or some of {known}"
-                ));
+                return Err(format!("unknown four-letter word {text:?}: use *, or any of {known}"));
             }
         }
     }

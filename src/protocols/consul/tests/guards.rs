@@ -14,9 +14,9 @@ use crate::consul::limits::CONSUL_WRITES_MAX;
 async fn unsupported_features_fail_instead_of_returning_empty_results() {
     let bed = TestBed::new().await;
     for (request_line, status, expected) in [
-        ("GET /v1/kv/config", 501, "key-value"),
-        ("GET /v1/kv/?recurse", 501, "key-value"),
-        ("DELETE /v1/kv/config", 501, "key-value"),
+        ("GET /v1/kv/config", 501, "KV store"),
+        ("GET /v1/kv/?recurse", 501, "KV store"),
+        ("DELETE /v1/kv/config", 501, "KV store"),
         ("PUT /v1/catalog/register", 501, "read-only"),
         ("PUT /v1/session/create", 501, "sessions"),
         ("GET /v1/connect/ca/roots", 500, "Connect must be enabled"),

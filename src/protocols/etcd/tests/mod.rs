@@ -191,7 +191,10 @@ async fn transaction_can_read_several_keys_at_a_past_revision() {
     ] {
         let (status, error) = post(&router, "kv/txn", request).await;
         let message = error["message"].as_str().unwrap();
-        assert!(status == 400 && message.contains("a transaction with a revision"), "{error}");
+        assert!(
+            status == 400 && message.contains("a transaction that specifies a revision"),
+            "{error}"
+        );
     }
 }
 

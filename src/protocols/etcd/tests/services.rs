@@ -163,10 +163,10 @@ async fn services_of_all_protocols_are_found_as_keys() {
     let read = json!({"request_range": {"key": base64(key)}});
     let compare = json!([{"key": base64(key), "target": "CREATE"}]);
     for (path, request, hint) in [
-        ("kv/put", json!({"key": base64(key)}), "another prefix"),
-        ("kv/txn", json!({"success": [change]}), "another prefix"),
-        ("kv/txn", json!({"success": [read]}), "without a transaction"),
-        ("kv/txn", json!({"compare": compare}), "without a transaction"),
+        ("kv/put", json!({"key": base64(key)}), "a different prefix"),
+        ("kv/txn", json!({"success": [change]}), "a different prefix"),
+        ("kv/txn", json!({"success": [read]}), "outside a transaction"),
+        ("kv/txn", json!({"compare": compare}), "outside a transaction"),
     ] {
         let (status, error) = post(&router, path, request).await;
         assert!(status == 400 && error["message"].as_str().unwrap().contains(hint));

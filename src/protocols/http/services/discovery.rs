@@ -71,7 +71,7 @@ pub(crate) struct TargetGroup {
 
 /// Returns the instances of one or more services as Prometheus targets (`http_sd_configs`).
 #[utoipa::path(get, path = "/v1/sd/prometheus", tag = "services", params(PrometheusParams),
-    responses((status = 200, description = "A group of targets for each instance", body = Vec<TargetGroup>)))]
+    responses((status = 200, description = "One target group per instance", body = Vec<TargetGroup>)))]
 pub(crate) async fn prometheus_targets(
     QueryRequest { server, caller, params }: QueryRequest<PrometheusParams>,
 ) -> HttpResult {
@@ -117,14 +117,15 @@ pub(crate) async fn prometheus_targets(
 /// probes fail are omitted, unless all of them fail. An instance that nginx could not use appears
 /// as a comment, with the reason.
 #[utoipa::path(get, path = "/v1/sd/nginx", tag = "services", params(NginxParams),
-    responses((status = 200, description = "The block", body = String, content_type = "text/plain")))]
+    responses((status = 200, description = "The nginx upstream block", body = String, content_type = "text/plain")))]
 pub(crate) async fn nginx_upstream(
     QueryRequest { server, caller, params }: QueryRequest<NginxParams>,
 ) -> HttpResult {
     let name = params.name.as_deref().unwrap_or(&params.upstream);
     if name.is_empty() || !name.chars().all(is_upstream_name_char) {
         let message = format!(
-            "{name:?} cannot be the name of an upstream: write a name of letters, digits and `_.-` as the parameter name"
+            "{name:?} is not a valid upstream name: set the name parameter, using only \
+                 letters, digits and `_.-`"
         );
         return Err(ServiceError::bad_arguments(message));
     }
@@ -191,7 +192,7 @@ fn usable_address(instance: &Instance) -> Result<String, String> {
     let host = callable_host(&instance.host);
     let host = host.map_err(|reason| format!("host {:?} {reason}", instance.host))?;
     if !host.is_ascii() {
-        return Err(format!("host {host:?} contains letters that are not ASCII"));
+        return Err(format!("host {host:?} contains non-ASCII characters"));
     }
     Ok(addr(&host, instance.port))
 }

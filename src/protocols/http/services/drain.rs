@@ -88,7 +88,7 @@ pub(crate) async fn drain_instance(
     Json(mut body): Json<Map<String, Value>>,
 ) -> HttpResult {
     let Some(Value::String(instance)) = body.remove("instance") else {
-        let message = "the field instance is missing: expected the path of a registration";
+        let message = "missing field instance: expected the path of a registration";
         return Err(ServiceError::bad_request(message));
     };
     let body = extract::deserialize_body(Value::Object(body))?;
@@ -160,7 +160,7 @@ pub(crate) struct DrainInNamespace {
 
 /// Drains all selected instances, in any layout.
 #[utoipa::path(post, path = "/v1/drains", tag = "services", request_body = DrainInNamespace,
-    responses((status = 200, description = "The instances that are draining, and the refused ones", body = DrainedMany)))]
+    responses((status = 200, description = "The instances that are draining, and those that were rejected", body = DrainedMany)))]
 pub(crate) async fn drain_many(
     BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
@@ -181,7 +181,7 @@ pub(crate) struct EndDrainParams {
 /// Cancels a drain before its deadline. The instance stays registered, and receives traffic again
 /// within a second.
 #[utoipa::path(delete, path = "/v1/drains", tag = "services", params(EndDrainParams),
-    responses((status = 200, description = "The drain has ended", body = Done)))]
+    responses((status = 200, description = "The drain was cancelled", body = Done)))]
 pub(crate) async fn end_drain(
     QueryRequest { server, caller, params }: QueryRequest<EndDrainParams>,
 ) -> HttpResult {

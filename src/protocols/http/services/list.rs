@@ -83,7 +83,7 @@ pub(crate) struct ServiceSummaryBody<'a> {
 
 /// Lists services across all layouts.
 #[utoipa::path(get, path = "/v1/services", tag = "services", params(ServicesParams, ReadParams),
-    responses((status = 200, description = "One page of the services", body = Services)))]
+    responses((status = 200, description = "One page of services", body = Services)))]
 pub(crate) async fn list_services(
     PathParam(url): PathParam<ServiceUrl>,
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ServicesParams>,
@@ -179,11 +179,12 @@ pub(crate) enum ServiceAnswer<'a> {
 /// Returns a service with its instances and consumers, across all layouts.
 #[utoipa::path(get, path = "/v1/services/{name}", tag = "services",
     params(ServiceParams, ReadParams,
-        ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier answer"),
-        ("Last-Event-ID" = Option<u64>, Header, description = "Only with `watch`: the first list is not older than this zxid")),
-    responses((status = 200, description = "The service; with `since`, the changes of its instances; with `watch`, an event with the service after every change",
+        ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier response"),
+        ("Last-Event-ID" = Option<u64>, Header, description = "With `watch` only: the first list is at least as recent as this zxid")),
+    responses((status = 200, description = "The service. With `since`, the changes to its instances. With `watch`, an event that \
+         contains the service after every change",
             content((ServiceAnswer = "application/json"), (String = "text/event-stream"))),
-        (status = 304, description = "Nothing has changed since the earlier answer")))]
+        (status = 304, description = "Nothing has changed since the earlier response")))]
 pub(crate) async fn get_service(
     PathParam(url): PathParam<ServiceUrl>,
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ServiceParams>,
@@ -193,12 +194,12 @@ pub(crate) async fn get_service(
 ) -> HttpResult {
     let is_watched = params.watch || list_stream::wants_events(&accept);
     if is_watched && params.since.is_some() {
-        let message =
-            "watch cannot be combined with since: it sends whole lists. /v1/watch sends changes";
+        let message = "watch cannot be combined with since, because it sends complete lists: use \
+                 /v1/watch to receive changes";
         return Err(ServiceError::bad_arguments(message));
     }
     if params.healthy_only && params.since.is_some() {
-        let message = "healthy_only cannot be combined with since: the changes contain the health of each instance";
+        let message = "healthy_only cannot be combined with since: each change includes the instance's health";
         return Err(ServiceError::bad_arguments(message));
     }
 
@@ -298,7 +299,7 @@ pub(crate) struct ConflictOf<'a> {
 /// Lists address conflicts: registrations that are hidden because another session registered the
 /// same address later.
 #[utoipa::path(get, path = "/v1/conflicts", tag = "services", params(ConflictsParams, ReadParams),
-    responses((status = 200, description = "One page of the conflicts", body = Conflicts)))]
+    responses((status = 200, description = "One page of conflicts", body = Conflicts)))]
 pub(crate) async fn list_conflicts(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ConflictsParams>,
 ) -> HttpResult {

@@ -60,7 +60,7 @@ pub(super) async fn catch_up(
     } else if consistency.is_none() && min_zxid.is_none() && seen.is_none() {
         let confirmation = node.read(Consistency::Linearizable, Zxid(0));
         if !matches!(timeout(QUORUM_TIMEOUT, confirmation).await, Ok(Ok(_))) {
-            tracing::debug!("a client follows a service, and no majority confirms the first list");
+            tracing::debug!("cannot confirm the initial list of a service watch without a quorum");
         }
     }
     Ok(())

@@ -53,9 +53,10 @@ const TIMEOUT_MS_DEFAULT: u32 = 15_000;
 ///   rejected.
 #[utoipa::path(post, path = "/v1/services/{name}/live", tag = "services",
     params(("timeout_ms" = Option<u32>, Query, description = "How long the registration outlives the request, in ms. Default: 15000"),
-        ("Idempotency-Key" = Option<String>, Header, description = "A random text. The same request with the same key continues the registration, on any node"),
-        ("Roost-Session" = Option<String>, Header, description = "The session that owns the registration. Default: a new one")),
-    request_body(content = Registration, description = "As JSON, as a form, or in the query. Default for `host`: the address of the client"),
+        ("Idempotency-Key" = Option<String>, Header, description = "A random string. Repeating the request with the same key resumes the registration, \
+             on any node"),
+        ("Roost-Session" = Option<String>, Header, description = "The session that owns the registration. Default: a new session")),
+    request_body(content = Registration, description = "As JSON, as a form, or in the query. Default for `host`: the client's address"),
     responses((status = 200, description = "Events `registered`, `alive`, `waiting`, `problem` and `ended`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn register_live(
@@ -349,7 +350,7 @@ impl LiveRegistration {
 
         match owner {
             Some(owner) if !self.is_own_session(&tree, owner) => {
-                self.finish("replaced", &format!("{path} belongs to session {owner} now"));
+                self.finish("replaced", &format!("{path} now belongs to session {owner}"));
             }
             _ if removal == Removal::Expired || owner.is_some() => {
                 self.incarnation = None;
@@ -413,8 +414,9 @@ impl LiveRegistration {
         let Some(owner) = self.blocking_session() else { return false };
         let path = &self.entry.path;
         let message = format!(
-            "{path} is registered by session {owner}. If that is an earlier run of this program, this request replaces it as soon as \
-             the session has been silent for its timeout. To replace it at once, deregister it with ?force=true"
+            "{path} is registered by session {owner}. If that is an earlier run of this \
+                 application, this request replaces it as soon as that session times out. To \
+                 replace it immediately, deregister it with ?force=true"
         );
         let code = Code::NodeExists.name();
         self.emit("waiting", &json!({ "id": self.entry.id, "code": code, "message": message }));
@@ -453,7 +455,7 @@ impl LiveRegistration {
         if age_ms <= u64::from(self.timeout_ms) / 2 {
             return None;
         }
-        Some(format!("this node has not heard from a majority for {age_ms} ms"))
+        Some(format!("this node has not heard from a quorum for {age_ms} ms"))
     }
 }
 

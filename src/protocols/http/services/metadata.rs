@@ -54,12 +54,12 @@ fn metadata_path(namespace: &str, name: &str, revision: &str) -> Result<ZnodePat
 
 /// Stores a revision of a service's shared metadata. Revisions are permanent and immutable.
 #[utoipa::path(put, path = "/v1/services/{name}/metadata/{revision}", tag = "services",
-    params(("revision" = String, Path, description = "The name of the revision, such as a hash of the content"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: only if the revision does not exist, even with this content"),
+    params(("revision" = String, Path, description = "The revision name, such as a hash of the content"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: fail if the revision already exists, even with the same content"),
         NamespaceParams),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "The revision has been stored", body = MetadataKept),
-        (status = 200, description = "The revision exists already with this content", body = MetadataKept)))]
+    responses((status = 201, description = "The revision was stored", body = MetadataKept),
+        (status = 200, description = "The revision already exists with the same content", body = MetadataKept)))]
 pub(crate) async fn put_metadata(
     PathParam((name, revision)): PathParam<(String, String)>,
     QueryRequest { server, caller, params }: QueryRequest<NamespaceParams>,
@@ -77,7 +77,8 @@ pub(crate) async fn put_metadata(
         }
         Some(_) => {
             let message = format!(
-                "{path} exists with other content, and a revision never changes: store this content as a new revision"
+                "{path} already exists with different content, and revisions are immutable: \
+                     store this content as a new revision"
             );
             Err(ServiceError::with_message(Code::NodeExists, message))
         }

@@ -75,7 +75,7 @@ impl ServiceUrl {
     /// specifies different ones.
     fn apply_to(self, registration: Registration) -> Result<Registration, ServiceError> {
         if let Some(service) = registration.service.filter(|service| *service != self.name) {
-            let message = format!("service is {service:?}, but the URL names {:?}", self.name);
+            let message = format!("service is {service:?}, but the URL specifies {:?}", self.name);
             return Err(ServiceError::bad_arguments(message));
         }
         let namespace = Some(resolve_namespace(self.namespace, registration.namespace)?);
@@ -130,7 +130,7 @@ fn split_namespace<T: DeserializeOwned>(
 fn resolve_namespace(url: String, requested: Option<String>) -> Result<String, ServiceError> {
     match requested.filter(|requested| !requested.is_empty()) {
         Some(requested) if !url.is_empty() && url != requested => {
-            let message = format!("namespace is {requested:?}, but the URL names {url:?}");
+            let message = format!("namespace is {requested:?}, but the URL specifies {url:?}");
             Err(ServiceError::bad_arguments(message))
         }
         requested => Ok(requested.unwrap_or(url)),

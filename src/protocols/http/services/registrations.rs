@@ -81,15 +81,15 @@ async fn register_one(
 }
 
 /// The hint for a client that sends `If-Match` with a registration request.
-const IF_MATCH_HINT: &str = "a registration belongs to its session, so nobody else replaces it";
+const IF_MATCH_HINT: &str = "only the session that owns a registration can replace it";
 
 /// Registers an instance. If the session has already registered it, its data is replaced.
 #[utoipa::path(post, path = "/v1/services/{name}/providers", tag = "services",
-    params(("If-None-Match" = Option<String>, Header, description = "`*`: only if no instance has this id"),
+    params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if no instance has this ID"),
         ("Roost-Session" = String, Header, description = "The session that owns the registration")),
     request_body = Registration,
-    responses((status = 201, description = "The instance is registered", body = Registered),
-        (status = 200, description = "The data of the registration have been replaced", body = Registered)))]
+    responses((status = 201, description = "The instance was registered", body = Registered),
+        (status = 200, description = "The registration's data was replaced", body = Registered)))]
 pub(crate) async fn register_provider(
     PathParam(url): PathParam<ServiceUrl>,
     if_match: IfMatch,
@@ -106,12 +106,12 @@ pub(crate) async fn register_provider(
 
 /// Registers a consumer. If the session has already registered it, its data is replaced.
 #[utoipa::path(put, path = "/v1/services/{name}/consumers/{id}", tag = "services",
-    params(("id" = String, Path, description = "The id of the consumer, unique within the service"),
-        ("If-None-Match" = Option<String>, Header, description = "`*`: only if no consumer has this id"),
+    params(("id" = String, Path, description = "The consumer ID, unique within the service"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if no consumer has this ID"),
         ("Roost-Session" = String, Header, description = "The session that owns the registration")),
     request_body = RegisterConsumer,
-    responses((status = 201, description = "The consumer is registered", body = Registered),
-        (status = 200, description = "The data of the registration have been replaced", body = Registered)))]
+    responses((status = 201, description = "The consumer was registered", body = Registered),
+        (status = 200, description = "The registration's data was replaced", body = Registered)))]
 pub(crate) async fn register_consumer(
     PathParam(url): PathParam<ServiceUrl>,
     if_match: IfMatch,
@@ -131,7 +131,7 @@ pub(crate) async fn register_consumer(
 #[utoipa::path(post, path = "/v1/register", tag = "services",
     params(("Roost-Session" = String, Header, description = "The session that owns the registrations")),
     request_body = Register,
-    responses((status = 200, description = "All instances are registered", body = AllRegisteredBody)))]
+    responses((status = 200, description = "All instances were registered", body = AllRegisteredBody)))]
 pub(crate) async fn register(
     BodyRequest { server, caller, body }: BodyRequest<Register>,
 ) -> HttpResult {
@@ -142,13 +142,13 @@ pub(crate) async fn register(
         let entry = NewRegistration::for_provider(server.node(), registration).await;
         let entry = entry.map_err(|err| err.with_index(index))?;
         if !paths.insert(entry.path.clone()) {
-            let message = format!("{} is in this request twice", entry.path);
+            let message = format!("{} appears twice in this request", entry.path);
             return Err(ServiceError::bad_arguments(message).with_index(index));
         }
         entries.push(entry);
     }
     if entries.is_empty() {
-        return Err(ServiceError::bad_arguments("the list providers is empty"));
+        return Err(ServiceError::bad_arguments("providers must not be empty"));
     }
 
     let RegistrationResult { entries: outcomes, zxid, .. } =
@@ -175,7 +175,7 @@ pub(crate) struct DeregisterParams {
 /// Deregisters an instance.
 #[utoipa::path(delete, path = "/v1/services/{name}/providers/{id}", tag = "services",
     params(DeregisterParams),
-    responses((status = 200, description = "The registration has been removed", body = Done)))]
+    responses((status = 200, description = "The registration was removed", body = Done)))]
 pub(crate) async fn deregister_provider(
     PathParam(url): PathParam<ServiceUrl>,
     request: QueryRequest<DeregisterParams>,
@@ -188,7 +188,7 @@ pub(crate) async fn deregister_provider(
 /// Deregisters a consumer.
 #[utoipa::path(delete, path = "/v1/services/{name}/consumers/{id}", tag = "services",
     params(DeregisterParams),
-    responses((status = 200, description = "The registration has been removed", body = Done)))]
+    responses((status = 200, description = "The registration was removed", body = Done)))]
 pub(crate) async fn deregister_consumer(
     PathParam(url): PathParam<ServiceUrl>,
     request: QueryRequest<DeregisterParams>,
@@ -219,7 +219,7 @@ pub(crate) struct DeregisterInNamespace {
 /// Removes several registrations in one transaction: either the session's own, or a selection from
 /// any session.
 #[utoipa::path(post, path = "/v1/deregister", tag = "services", request_body = DeregisterInNamespace,
-    responses((status = 200, description = "The registrations have been removed", body = Deregistered)))]
+    responses((status = 200, description = "The registrations were removed", body = Deregistered)))]
 pub(crate) async fn deregister(
     BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {

@@ -56,7 +56,7 @@ pub(crate) struct WatchedService {
 ///   `Last-Event-ID`. Never use a zxid from another cluster.
 /// - Changing an ACL does not produce an event.
 #[utoipa::path(post, path = "/v1/watch", tag = "services", request_body = WatchServices,
-    params(("Last-Event-ID" = Option<u64>, Header, description = "The last received zxid. For all services, it takes precedence over `since`")),
+    params(("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since` for all services")),
     responses((status = 200, description = "Events `snapshot`, `delta`, `reset`, `error` and `progress`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch_services(

@@ -46,7 +46,7 @@ pub(crate) async fn get_version(server: HttpServer, uri: Uri) -> HttpResult {
 /// Streams the version of the entire state as server-sent events. Changes in quick succession may
 /// share one event.
 #[utoipa::path(get, path = "/v1/version/watch", tag = "services",
-    responses((status = 200, description = "Events `version` with the data `{\"zxid\": …}`",
+    responses((status = 200, description = "`version` events with the data `{\"zxid\": …}`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch_version(server: HttpServer) -> HttpResult {
     let events = VersionEvents { zxids: server.node().watching().zxids(), last: Zxid(0) };
@@ -86,7 +86,7 @@ pub(crate) struct AskVersions {
 /// Returns the revision and checksum of each of several services.
 #[utoipa::path(post, path = "/v1/versions", tag = "services", params(ReadParams),
     request_body = AskVersions,
-    responses((status = 200, description = "The revision and sign of each service", body = Versions)))]
+    responses((status = 200, description = "The revision and checksum of each service", body = Versions)))]
 pub(crate) async fn versions(
     ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
     Json(body): Json<AskVersions>,

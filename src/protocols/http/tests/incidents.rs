@@ -130,7 +130,7 @@ async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_k
     );
 
     let found = no_traffic_finding(&api).await;
-    for text in ["ann took web out of traffic (INC-4211)", "`roost override rm 'out'"] {
+    for text in ["ann took web out of service (INC-4211)", "`roost override rm 'out'"] {
         assert!(found.contains(text), "{text}: {found}");
     }
 
@@ -165,8 +165,7 @@ async fn problems_with_different_causes_are_different_incidents() {
     assert_eq!(causes, [(&json!("silent"), &Value::Null), removed], "{body}");
 
     let found = no_traffic_finding(&api).await;
-    for text in ["removed 1 instance of web, and none is left (wrong data centre)", "`roost undo "]
-    {
+    for text in ["removed 1 instance of web, and none remain (wrong data centre)", "`roost undo "] {
         assert!(found.contains(text), "{text}: {found}");
     }
 }
@@ -213,8 +212,7 @@ async fn an_incident_reports_shared_labels_and_the_prior_change() {
     let incident = &api.get("/v1/incidents").await.json()["incidents"][0];
     // The unaffected instances have the same version, so that label is not reported.
     assert_eq!(incident["shared"], json!({"zone": "3"}));
-    let message =
-        "1 program fell silent: 2 instances of db and web, all with zone=3, all on 10.0.3.0/24";
+    let message = "1 client stopped sending heartbeats: 2 instances of db and web, all with zone=3, all on 10.0.3.0/24";
     assert_eq!(incident["message"], message);
     let change = &incident["change"];
     assert_eq!((&change["by"], &change["reason"]), (&json!("ann"), &json!("INC-7")));
@@ -229,6 +227,40 @@ async fn an_incident_reports_shared_labels_and_the_prior_change() {
         checkup["findings"].as_array().unwrap().iter().filter(is_about_both).collect();
     assert_eq!(found.len(), 1, "{checkup}");
     assert!(found[0]["message"].as_str().unwrap().starts_with(message), "{checkup}");
+}
+
+#[tokio::test]
+async fn advice_for_an_outage_starts_with_acknowledging_and_ends_with_retiring() {
+    let api = TestApi::new().await;
+    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.2")]).await;
+    register(&api, 40_000, &[("web", "10.0.4.2")]).await;
+
+    // Reverting a prior change is suggested too, and must also come before retiring.
+    let policy =
+        json!({"pattern": "/services/db/**", "grace_ms": 500, "reason": "INC-7", "set_by": "ann"});
+    let set = api.send("PUT /v1/policies/disconnect/db", &[], policy.to_string()).await;
+    assert_eq!(set.status, 200, "{}", set.json());
+    let is_gone = || api.node.monitoring().departures().len() == 2;
+    advance_until(&api.node, "a zone is gone", is_gone).await;
+
+    let incidents = api.get("/v1/incidents").await.json();
+    let id = incidents["incidents"][0]["id"].as_str().unwrap();
+    let checkup = api.get("/v1/cluster/checkup").await.json();
+    let mut findings = checkup["findings"].as_array().unwrap().iter();
+    let finding = findings.find(|finding| finding["code"] == "no_providers");
+    let remedy = finding.unwrap_or_else(|| panic!("{checkup}"))["remedy"].as_str().unwrap();
+
+    let start = format!("acknowledge the incident: `roost incidents acknowledge {id} ");
+    assert!(remedy.starts_with(&start), "{remedy}");
+    let steps = [
+        "Affected hosts: 10.0.3.1 and 10.0.3.2",
+        "Check the affected hosts",
+        "`roost policy rm disconnect 'db'",
+    ];
+    let positions = steps.map(|step| remedy.find(step).unwrap_or_else(|| panic!("{remedy}")));
+    assert!(positions.is_sorted(), "{remedy}");
+    let end = "`roost incidents retire 'db' --reason 'decommissioned'`";
+    assert!(remedy.ends_with(end), "{remedy}");
 }
 
 #[tokio::test]
@@ -314,7 +346,10 @@ async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
     assert_eq!((&firing["status"], &firing["groupKey"]), (&json!("firing"), &id));
     assert_eq!(firing["alerts"][0]["labels"]["severity"], "critical");
     let text = firing["text"].as_str().unwrap();
-    assert!(text.starts_with("CRITICAL: An instance of db fell silent, on 10.0.3.1"), "{text}");
+    assert!(
+        text.starts_with("CRITICAL: An instance of db stopped sending heartbeats, on 10.0.3.1"),
+        "{text}"
+    );
 
     register(&api, 600_000, &[("db", "10.0.3.1")]).await;
     let mut leader = Reporter::default();

@@ -115,7 +115,8 @@ pub(super) fn reject_unsupported(fields: &Parameters) -> Result<(), ServiceError
 /// Returns the error for the unsupported parameter `name`.
 pub(super) fn unsupported_param(name: &str) -> ServiceError {
     ServiceError::bad_arguments(format!(
-        "{name}: roost has no beta releases and no search for clients of Nacos: use another namespace, or `roost search --below {ROOT} WORD`"
+        "{name}: roost does not support Nacos beta releases or configuration search: use a \
+             separate namespace, or `roost search --below {ROOT} WORD`"
     ))
 }
 
@@ -226,7 +227,7 @@ impl NacosServer {
         }
         if content.len() > DATA_BYTES_MAX {
             let limit = DATA_BYTES_MAX as u64;
-            return Err(Error::TooLarge { what: "the content, in bytes,", limit }.into());
+            return Err(Error::TooLarge { what: "the content size in bytes", limit }.into());
         }
 
         let authority = &caller.authority;
@@ -247,7 +248,10 @@ impl NacosServer {
             let current = tree.get(name.path.as_str()).filter(|_| !cas_md5.is_empty());
             let current_md5 = current.and_then(|znode| entry_content(znode)).map(content_md5);
             if current_md5.is_some_and(|current| current != cas_md5) {
-                let message = format!("the MD5 of {} is not {cas_md5}: read it again", name.path);
+                let message = format!(
+                    "the MD5 of {} does not match {cas_md5}: read the entry again",
+                    name.path
+                );
                 return Err(ServiceError::with_message(Code::BadVersion, message));
             }
 

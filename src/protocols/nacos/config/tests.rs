@@ -100,8 +100,8 @@ async fn invalid_and_unsupported_requests_are_rejected() {
     let fixture = NacosFixture::new().await;
     for (what, extra, status, expected) in [
         ("POST", &[("content", " ")][..], 400, "content is missing"),
-        ("POST", &[("content", "a"), ("tag", "b")], 400, "tag: roost has no"),
-        ("GET", &[("search", "blur")], 400, "search: roost has no"),
+        ("POST", &[("content", "a"), ("tag", "b")], 400, "tag: roost does not support"),
+        ("GET", &[("search", "blur")], 400, "search: roost does not support"),
         ("GET", &[("dataId", "a/b")], 400, "slash"),
     ] {
         let response = fixture.request(&format!("{what} {V1}"), &entry_with(extra)).await;

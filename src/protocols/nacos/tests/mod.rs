@@ -276,11 +276,16 @@ async fn client_authenticates_once_or_sends_its_password_each_time() {
 async fn unsupported_requests_and_missing_parameters_are_named_in_the_error() {
     let fixture = NacosFixture::new().await;
     for (request_line, fields, status, expected) in [
-        ("GET /nacos/v1/cs/history", &SHOP[..], 501, "no such request"),
-        ("PUT /nacos/v1/ns/operator/switches", &SHOP[..], 501, "no such request"),
+        ("GET /nacos/v1/cs/history", &SHOP[..], 501, "does not support this Nacos request"),
+        (
+            "PUT /nacos/v1/ns/operator/switches",
+            &SHOP[..],
+            501,
+            "does not support this Nacos request",
+        ),
         ("GET /nacos/v1/ns/instance/list", &[][..], 400, "serviceName is missing"),
         ("POST /nacos/v1/ns/instance", &SHOP[..2], 400, "port"),
-        ("GET /index.html", &[][..], 404, "no such URL"),
+        ("GET /index.html", &[][..], 404, "unknown URL"),
     ] {
         let response = fixture.request(request_line, fields).await;
         assert_eq!(response.status, status, "{request_line}: {}", response.text());

@@ -42,7 +42,7 @@ pub(crate) async fn deregister_many(
         body.selector.is_some(),
     ];
     if selectors.iter().filter(|is_set| **is_set).count() != 1 {
-        let message = "write exactly one of providers, instance, session, ip and selector";
+        let message = "specify exactly one of providers, instance, session, ip or selector";
         return Err(ServiceError::bad_arguments(message));
     }
 
@@ -62,8 +62,8 @@ async fn deregister_own(
 ) -> Result<Deregistered, ServiceError> {
     let session = caller.require_session()?;
     if body.services.is_some() || body.pattern.is_some() {
-        let message =
-            "services and pattern cannot be combined with providers, which names each registration";
+        let message = "services and pattern cannot be combined with providers, which lists the \
+                 registrations explicitly";
         return Err(ServiceError::bad_arguments(message));
     }
 
@@ -155,7 +155,7 @@ fn provider_paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceE
     let count = providers.len();
     if count == 0 || count > MULTI_OPS_MAX {
         let reason =
-            format!("the list providers has {count} items: it must have 1 to {MULTI_OPS_MAX}");
+            format!("providers has {count} entries: it must have between 1 and {MULTI_OPS_MAX}");
         return Err(ServiceError::bad_arguments(reason));
     }
 
@@ -169,7 +169,7 @@ fn provider_paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceE
 }
 
 fn contention_error() -> ServiceError {
-    ServiceError::busy("other clients keep changing the same tombstones: retry", 50)
+    ServiceError::busy("other clients are modifying the same tombstones concurrently: retry", 50)
 }
 
 /// Returns the registrations that a request would remove, limited to those that the caller may

@@ -65,7 +65,8 @@ pub(super) async fn start_drain(
     let deadline_ms = check_range("deadline_ms", deadline_ms, DRAIN_MS_MAX)?;
     let reason = reason.unwrap_or_else(|| "leaving".to_owned());
     if reason.len() > REASON_BYTES_MAX {
-        let message = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
+        let message =
+            format!("reason is {} bytes long: the limit is {REASON_BYTES_MAX}", reason.len());
         return Err(ServiceError::bad_arguments(message));
     }
 
@@ -90,10 +91,11 @@ fn describe_failure(code: Code, path: &ZnodePath) -> String {
     match code {
         Code::NoNode => format!("nothing is registered at {path}"),
         Code::Unimplemented => format!(
-            "{path} cannot be drained, because its layout has no status for it: remove it with POST /v1/deregister (roost \
-             deregister --instance), and let the instance serve until its consumers have stopped calling it"
+            "cannot drain {path}, because its layout has no draining status: remove it with \
+                 POST /v1/deregister (roost deregister --instance), and keep the instance \
+                 running until its consumers have stopped calling it"
         ),
-        Code::BadArguments => format!("{path} is not the registration of an instance"),
+        Code::BadArguments => format!("{path} is not an instance registration"),
         code => code.to_string(),
     }
 }
@@ -122,7 +124,7 @@ fn check_range(name: &str, value: u64, max: u64) -> Result<u64, ServiceError> {
     if (1..=max).contains(&value) {
         return Ok(value);
     }
-    Err(ServiceError::bad_arguments(format!("{name} is {value}: it must be 1 to {max}")))
+    Err(ServiceError::bad_arguments(format!("{name} is {value}: it must be between 1 and {max}")))
 }
 
 /// The number of drains that are started concurrently.
@@ -140,7 +142,9 @@ pub(crate) async fn drain_many(
         body;
     let selectors = [instances.is_some(), ip.is_some(), selector.is_some()];
     if selectors.iter().filter(|is_set| **is_set).count() != 1 {
-        return Err(ServiceError::bad_arguments("write exactly one of instances, ip and selector"));
+        return Err(ServiceError::bad_arguments(
+            "specify exactly one of instances, ip or selector",
+        ));
     }
 
     let paths = match instances {
@@ -222,7 +226,7 @@ pub(crate) fn drain_warning(tree: &Tree, path: &ZnodePath) -> Option<String> {
 
 /// Formats the warning for a service that is left without traffic.
 pub(crate) fn no_traffic_warning(service: &str) -> String {
-    format!("no other instance of {service} gets traffic")
+    format!("no other instance of {service} is receiving traffic")
 }
 
 /// Cancels a drain before its deadline. The instance stays registered, and receives traffic again

@@ -86,7 +86,7 @@ pub(crate) fn check_may_close(
     }
 
     let message =
-        || format!("session {session} has znodes that you may not delete, so you cannot end it");
+        || format!("cannot close session {session}: it owns znodes that you may not delete");
     write::check_deletable(tree, caller, tree.ephemerals(session))
         .map_err(|err| err.with_message_for(Code::NoAuth, message))
 }

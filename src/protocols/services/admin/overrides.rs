@@ -297,7 +297,7 @@ async fn discard(node: &Node, caller: &Caller, name: &str) {
 fn log_failure(name: &str, result: Result<(), ServiceError>) {
     if let Err(err) = result {
         let why = err.into_message();
-        tracing::debug!(name, why, "cannot keep or end the override of an instance");
+        tracing::debug!(name, why, "cannot renew or remove an instance's override");
     }
 }
 
@@ -382,7 +382,8 @@ fn status_overrides(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, Servic
             || matches!(overrides.target, Target::Instance(_) | Target::Address(_, Some(_)));
         if !is_single {
             let message = format!(
-                "the override {name} gives several instances this status: end it with `roost override rm {name}`"
+                "this status comes from override {name}, which applies to several instances: \
+                     remove it with `roost override rm {name}`"
             );
             return Err(ServiceError::bad_arguments(message));
         }
@@ -417,6 +418,6 @@ async fn wait_for_patch(node: &Node, path: &ZnodePath, is_done: impl Fn(&Patched
     };
 
     if timeout(APPLY_TIMEOUT, wait).await.is_err() {
-        tracing::debug!(%path, "the leader has not applied an override yet");
+        tracing::debug!(%path, "the leader has not applied the override yet");
     }
 }

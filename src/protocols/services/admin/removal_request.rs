@@ -35,7 +35,7 @@ impl Block {
     pub(super) fn new(body: &Deregistration) -> Result<Option<Block>, ServiceError> {
         let Some(ms) = body.block_ms else { return Ok(None) };
         if !(1..=BLOCK_MS_MAX).contains(&ms) {
-            let message = format!("block_ms is {ms}: it must be 1 to {BLOCK_MS_MAX}");
+            let message = format!("block_ms is {ms}: it must be between 1 and {BLOCK_MS_MAX}");
             return Err(ServiceError::bad_arguments(message));
         }
         Ok(Some(Block { ms, reason: body.reason.clone().unwrap_or_default() }))
@@ -193,14 +193,16 @@ impl RemovalRequest {
         let is_session = matches!(self.filter, RegistrationFilter::Session(_));
         if is_session && self.block.is_some() && found.len() > DEREGISTER_ZNODES_MAX {
             let message = format!(
-                "the session has {} registrations, and block_ms can block at most {DEREGISTER_ZNODES_MAX}: leave it out",
+                "the session has {} registrations, but block_ms can block at most \
+                     {DEREGISTER_ZNODES_MAX}: omit block_ms",
                 found.len()
             );
             return Err(ServiceError::bad_arguments(message));
         }
         if !is_session && found.len() > DEREGISTER_ZNODES_MAX {
             let message = format!(
-                "the request selects more than {DEREGISTER_ZNODES_MAX} registrations: add services or a pattern to select fewer"
+                "the request selects more than {DEREGISTER_ZNODES_MAX} registrations: narrow \
+                     it down with services or pattern"
             );
             return Err(ServiceError::bad_arguments(message));
         }

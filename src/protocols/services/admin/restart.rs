@@ -19,11 +19,11 @@ impl Voter {
     fn problem(&self) -> Option<String> {
         let Voter { node, lag, is_reachable: answers } = self;
         if !answers {
-            return Some(format!("node {node} does not answer"));
+            return Some(format!("node {node} is not responding"));
         }
 
         match lag {
-            None => Some(format!("nobody knows how far node {node} is behind")),
+            None => Some(format!("the replication lag of node {node} is unknown")),
             Some(lag) if *lag > LAG_MAX => Some(format!("node {node} is {lag} log entries behind")),
             Some(_) => None,
         }
@@ -40,13 +40,13 @@ pub(crate) fn check_restart(
     obstacle: Option<&str>,
 ) -> Result<String, String> {
     if let Some(obstacle) = obstacle {
-        return Err(format!("the cluster accepts no writes: {obstacle}"));
+        return Err(format!("the cluster is not accepting writes: {obstacle}"));
     }
 
     let (own, others): (Vec<&Voter>, Vec<&Voter>) =
         voters.iter().partition(|voter| voter.node == node);
     if own.is_empty() {
-        return Ok("it has no vote".to_owned());
+        return Ok("it is not a voter".to_owned());
     }
 
     let problems: Vec<String> = others.iter().filter_map(|voter| voter.problem()).collect();
@@ -57,7 +57,8 @@ pub(crate) fn check_restart(
     }
 
     let count = voters.len();
-    let shortfall = format!("{left} of {count} voters would remain, and writes need {majority}");
+    let shortfall =
+        format!("{left} of {count} voters would remain, but a quorum requires {majority}");
     Err(problems.into_iter().chain([shortfall]).collect::<Vec<_>>().join(", "))
 }
 
@@ -73,10 +74,10 @@ mod tests {
     fn node_can_restart_if_the_others_form_a_quorum() {
         let all = [voter(1, 0), voter(2, 3), voter(3, 0)];
         assert_eq!(check_restart(1, &all, None).unwrap(), "2 of 3 voters remain");
-        assert_eq!(check_restart(9, &all, None).unwrap(), "it has no vote");
+        assert_eq!(check_restart(9, &all, None).unwrap(), "it is not a voter");
         assert!(check_restart(1, &all, Some("no leader")).unwrap_err().contains("no leader"));
 
-        let short = "0 of 1 voters would remain, and writes need 1";
+        let short = "0 of 1 voters would remain, but a quorum requires 1";
         assert_eq!(check_restart(1, &all[..1], None).unwrap_err(), short);
     }
 
@@ -87,7 +88,7 @@ mod tests {
 
         assert_eq!(
             check_restart(1, &all, None).unwrap_err(),
-            "node 2 does not answer, node 3 is 5000 log entries behind, 0 of 3 voters would remain, and writes need 2"
+            "node 2 is not responding, node 3 is 5000 log entries behind, 0 of 3 voters would remain, but a quorum requires 2"
         );
         assert!(
             check_restart(2, &all, None).unwrap_err().contains("node 3 is 5000 log entries behind")

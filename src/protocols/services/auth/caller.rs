@@ -123,7 +123,8 @@ impl Caller {
     pub(crate) fn require_session(&self) -> Result<SessionId, ServiceError> {
         if self.session.is_none() {
             return Err(ServiceError::bad_arguments(
-                "this request needs a session: open one with POST /v1/sessions, and send its token as Roost-Session",
+                "this request requires a session: open one with POST /v1/sessions and send \
+                     its token in the Roost-Session header",
             ));
         }
         Ok(self.session)
@@ -146,7 +147,8 @@ impl Caller {
     pub(crate) fn with_reason(mut self, reason: Option<&str>) -> Result<Caller, ServiceError> {
         let reason = reason.unwrap_or_default();
         if reason.len() > REASON_BYTES_MAX {
-            let message = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
+            let message =
+                format!("reason is {} bytes long: the limit is {REASON_BYTES_MAX}", reason.len());
             return Err(ServiceError::bad_arguments(message));
         }
 
@@ -195,7 +197,7 @@ pub(crate) fn validate_idempotency_key(key: &str, field: &str) -> Result<String,
     let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
     if key.is_empty() || key.len() > max {
         return Err(ServiceError::bad_arguments(format!(
-            "{field} has {} bytes: it must have 1 to {max}",
+            "{field} is {} bytes long: it must be between 1 and {max}",
             key.len()
         )));
     }
@@ -235,7 +237,7 @@ pub(crate) async fn verify_session_token(
     let invalid = || {
         ServiceError::with_message(
             Code::AuthFailed,
-            format!("{field} is not a valid token of a session"),
+            format!("{field} is not a valid session token"),
         )
     };
     let token = Token::parse(text).ok_or_else(invalid)?;

@@ -65,12 +65,12 @@ async fn verify_credentials(
         Credentials::Token(_) if node.cluster_id().is_none() => None,
         Credentials::Token(token) => {
             let user = node.access().log_in_by_token(address, &token).await?;
-            Some(user.ok_or_else(|| auth_failed("the token is wrong, has expired or was revoked"))?)
+            Some(user.ok_or_else(|| auth_failed("the token is invalid, expired or revoked"))?)
         }
         Credentials::Password(text) => {
             let identities = identity::password_identities(&text, node.access().super_digest());
             let identities =
-                identities.map_err(|_| auth_failed("the name and password are too long"))?;
+                identities.map_err(|_| auth_failed("the user name and password are too long"))?;
             let is_super = identity::is_super(&identities);
             authority.extend(identities);
             let (name, password) = text.split_once(':').unwrap_or((&text, ""));
@@ -105,7 +105,7 @@ async fn verify_credentials(
                 is_user = user_version() != known_version
                     && node.access().log_in(address, name, password).await?;
                 if !is_user {
-                    return Err(auth_failed("the name or the password is wrong"));
+                    return Err(auth_failed("invalid user name or password"));
                 }
             }
             is_user.then(|| name.to_owned())
@@ -122,7 +122,8 @@ async fn verify_credentials(
 pub(crate) fn authentication_required_error() -> ServiceError {
     ServiceError::with_message(
         Code::AuthFailed,
-        "this cluster requires a login: send a name and password, a token or a client certificate (`roost` reads ROOST_AUTH)",
+        "this cluster requires authentication: send a user name and password, a token or a \
+             client certificate (the `roost` CLI reads ROOST_AUTH)",
     )
 }
 
@@ -152,9 +153,11 @@ pub(crate) fn check_authenticated(
         if needed == Some(Right::Administer) {
             return Err(ServiceError::with_message(
                 Code::AuthFailed,
-                "this node belongs to no cluster yet, so the only login is the administrator in its configuration (access.administrator), with \
-         the password that `roost prepare` has written. A restore brings back the present passwords. On the machine of the node, root \
-         needs no login for it",
+                "this node is not part of a cluster yet, so it only accepts the \
+                     administrator in its configuration (access.administrator), with the \
+                     password that `roost prepare` generated. Restoring a backup brings back the \
+                     current passwords. On the node's machine, root can restore without \
+                     credentials",
             ));
         }
         return Err(Error::NotInitialized.into());
@@ -171,7 +174,7 @@ pub(crate) fn check_authenticated(
     match result {
         Err(_) if !is_authenticated => {
             let address = peer.map_or("", |peer| &peer.address);
-            node.access().record_login_rejection(address, "the client has not logged in");
+            node.access().record_login_rejection(address, "the client is not authenticated");
             Err(authentication_required_error())
         }
         result => Ok(result?),

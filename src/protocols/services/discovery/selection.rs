@@ -58,7 +58,7 @@ impl Selection {
     pub(crate) fn not_found_error(&self) -> ServiceError {
         let mut message = format!("there is no service {:?}", self.service);
         if !self.namespace.is_empty() {
-            message += &format!(" in the namespace {:?}", self.namespace);
+            message += &format!(" in namespace {:?}", self.namespace);
         }
         ServiceError::with_message(Code::NoNode, message)
     }

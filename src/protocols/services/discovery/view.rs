@@ -22,8 +22,7 @@ use super::selection::{Selection, is_dubbo_application};
 use crate::services::{Caller, ServiceError};
 
 /// The reason reported for an entry that the caller may not read.
-pub(crate) const NOT_PERMITTED: &str =
-    "you may not read it: its access control list does not allow it";
+pub(crate) const NOT_PERMITTED: &str = "you may not read it: denied by its access control list";
 
 /// The estimated size of a registration in a response, excluding its path and data, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
@@ -135,7 +134,8 @@ impl<'a> ServiceView<'a> {
 
     /// Returns the error for a client that may not subscribe to the service.
     pub(super) fn denied_error(&self) -> ServiceError {
-        let message = format!("a policy does not allow you to follow {}", self.selection.service);
+        let message =
+            format!("a policy does not allow you to subscribe to {}", self.selection.service);
         ServiceError::with_message(Code::NoAuth, message).with_zxid(self.tree.zxid())
     }
 

@@ -64,8 +64,9 @@ pub(crate) fn outage_finding(outages: Outages) -> Option<Finding> {
         (service, text)
     });
 
-    let summary = "services without an instance that gets traffic";
-    let remedy = "run `roost incidents` as a user that may read them: it says why, and what to do";
+    let summary = "services with no instance receiving traffic";
+    let remedy = "run `roost incidents` as a user who may read these services, to see the cause and the \
+         suggested actions";
     about_services(Urgency::Critical, "no_traffic", summary, map_of(details), remedy)
 }
 

@@ -50,43 +50,58 @@ impl Fleet<'_> {
             && let Some(first) = lost
         {
             let suffix = if incident.registered > 0 {
-                format!(". Only if their hosts are gone, too: `{}`", confirm_command(incident))
+                format!(
+                    ". Only if the applications' hosts are down as well, run `{}`",
+                    confirm_command(incident)
+                )
             } else {
                 String::new()
             };
             return format!(
-                "first bring back node {first}, which does not answer. Programs that know no other node look silent, although they run{suffix}"
+                "first bring back node {first}, which is not responding. Applications that \
+                     know no other node cannot send heartbeats, even though they are still \
+                     running{suffix}"
             );
         }
 
         let advice = match incident.cause {
             Cause::Silent if has_rejected_clients => {
-                "some clients are refused, as `roost doctor` says, and these programs may be among them: give them a valid login or \
-                 certificate, and they return. Do not end their sessions"
+                "some clients are being rejected (see `roost doctor`), and these \
+                     applications may be among them: give them valid credentials or \
+                     certificates, and they will reconnect. Do not expire their sessions"
             }
             Cause::Died => {
-                "look at the logs of these programs: they ended without deregistering their instances"
+                "check the logs of these applications: they exited without deregistering \
+                     their instances"
             }
             Cause::Silent if incident.registered > 0 => {
-                "look at these hosts, and at the network between them and the nodes. Removal protection keeps the instances that are still registered"
+                "check the affected hosts and the network between them and the roost nodes. \
+                     Removal protection is keeping the remaining instances registered"
             }
-            Cause::Silent => "look at these hosts, and at the network between them and the nodes",
+            Cause::Silent => {
+                "check the affected hosts and the network between them and the roost nodes"
+            }
             Cause::Unhealthy => {
-                "look at why their probes fail. Consumers call them only if there are no others"
+                "find out why the health probes are failing. Consumers call these instances \
+                     only if no healthy ones remain"
             }
             Cause::Unserved if incident.because.set_by.is_none() => {
-                "the programs say themselves that they take no traffic: look at their logs"
+                "the applications themselves report that they are not accepting traffic: \
+                     check their logs"
             }
             Cause::Removed if undoable_deletions(node, incident).is_empty() => {
-                "ask this person. Programs that still run have to register again: restart them"
+                "contact the person who removed the instances. Restart any applications that \
+                     are still running, so that they register again"
             }
-            Cause::Removed | Cause::Unserved => "ask this person, or undo it",
-            _ => "nothing, if they are no longer needed",
+            Cause::Removed | Cause::Unserved => {
+                "contact the person who made the change, or undo it"
+            }
+            _ => "no action is required if these services are no longer needed",
         };
         advice.to_owned()
     }
 
-    /// Returns the actions that operators can take, best first.
+    /// Returns the actions that can resolve the incident, best first.
     ///
     /// `lost` is the node that has to be brought back first. Its clients may still be running, so
     /// closing their sessions is not suggested.
@@ -114,23 +129,30 @@ impl Fleet<'_> {
 
         let undo = undoable_deletions(node, incident).into_iter().map(|deletion| IncidentAction {
             label: "Undo the removal".to_owned(),
-            about: "Restore the registrations of programs that still run".to_owned(),
-            command: format!("roost undo {deletion} --reason 'it was a mistake'"),
+            about: "Restore the registrations of applications that are still running".to_owned(),
+            command: format!("roost undo {deletion} --reason 'removed by mistake'"),
             requests: vec![request("POST", "/v1/undo", Some(json!({ "deletion": deletion })))],
             right: Right::Register.to_string(),
             at: first.clone(),
         });
         actions.extend(merge_actions(undo.collect()));
+        actions
+    }
 
+    /// Suggests retiring the services that `incident` has left without instances.
+    ///
+    /// Retiring silences the alert without fixing anything, so these actions belong after all
+    /// others.
+    pub(crate) fn retire_actions(&self, incident: &Incident) -> Vec<IncidentAction> {
         let is_empty = |(index, _): &&(usize, u64)| {
             let service = &self.services[*index];
             service.condition == Condition::Down && service.providers == 0
         };
         let empty = incident.services.iter().filter(is_empty);
-        if empty.clone().count() <= RETIRED_MAX {
-            actions.extend(empty.map(|(index, _)| self.retire_action(*index)));
+        if empty.clone().count() > RETIRED_MAX {
+            return Vec::new();
         }
-        actions
+        empty.map(|(index, _)| self.retire_action(*index)).collect()
     }
 
     /// Suggests taking all instances of the affected location out of traffic, provided that other
@@ -150,11 +172,14 @@ impl Fleet<'_> {
         });
         let selector = shell_quote(&format!("{label}={value}"));
         Some(IncidentAction {
-            label: format!("Take {label} {value} out"),
-            about: "If only this place is in trouble, let consumers call the others for an hour"
-                .to_owned(),
+            label: format!("Take {label} {value} out of service"),
+            about:
+                "If only this location is affected, send its traffic to the other locations for \
+                 an hour"
+                    .to_owned(),
             command: format!(
-                "roost override set {name} --pattern '/**' --selector {selector} --status out_of_service --ttl 1h --reason 'it is in trouble'"
+                "roost override set {name} --pattern '/**' --selector {selector} --status \
+                     out_of_service --ttl 1h --reason 'ongoing incident'"
             ),
             requests: vec![request("PUT", &policy_url(Kind::Overrides, &name), Some(policy))],
             right: Right::Steer.to_string(),
@@ -180,10 +205,7 @@ impl Fleet<'_> {
                 .filter_map(|name| self.remove_policy_action(Kind::Overrides, name))
                 .collect()
         };
-        Some(IncidentAction {
-            label: "Give them traffic again".to_owned(),
-            ..merge_actions(actions)?
-        })
+        Some(IncidentAction { label: "Restore traffic".to_owned(), ..merge_actions(actions)? })
     }
 
     /// Returns the action that removes a policy, or `None` if there is no such policy or it is
@@ -197,9 +219,9 @@ impl Fleet<'_> {
         };
 
         Some(IncidentAction {
-            label: format!("End the {noun} {name}"),
-            about: format!("End what {} has set ({})", policy.set_by, policy.reason),
-            command: format!("roost {command} {} --reason 'it does harm'", shell_quote(name)),
+            label: format!("Remove the {noun} {name}"),
+            about: format!("Revert the change made by {} ({})", policy.set_by, policy.reason),
+            command: format!("roost {command} {} --reason 'caused an incident'", shell_quote(name)),
             requests: vec![request("DELETE", &policy_url(kind, name), None)],
             right: right.to_string(),
             at: vec![policy.pattern.as_str().to_owned()],
@@ -219,10 +241,10 @@ impl Fleet<'_> {
 
         IncidentAction {
             label: format!("Retire {}", service.full_name()),
-            about: "If it was given up, it is no problem any more until an instance registers"
+            about: "If the service has been decommissioned, retire it to stop this alert"
                 .to_owned(),
             command: format!(
-                "roost incidents retire {}{options} --reason 'it was given up'",
+                "roost incidents retire {}{options} --reason 'decommissioned'",
                 shell_quote(name)
             ),
             requests: vec![request("POST", "/v1/incidents", Some(body))],
@@ -275,7 +297,8 @@ fn confirm_dead_action(incident: &Incident, at: Vec<String>) -> IncidentAction {
     let body = json!({"incident": incident.id});
     IncidentAction {
         label: format!("Confirm {} as dead", incident.registered),
-        about: "If their hosts are gone, end their sessions, so that consumers stop calling them"
+        about: "If the hosts are down, expire their sessions so that consumers stop calling these \
+             instances"
             .to_owned(),
         command: confirm_command(incident),
         requests: vec![request("POST", "/v1/protection/confirm", Some(body))],
@@ -285,16 +308,16 @@ fn confirm_dead_action(incident: &Incident, at: Vec<String>) -> IncidentAction {
 }
 
 fn confirm_command(incident: &Incident) -> String {
-    format!("roost protection confirm --incident {} --reason 'the hosts are gone'", incident.id)
+    format!("roost protection confirm --incident {} --reason 'the hosts are down'", incident.id)
 }
 
 fn end_drain_action(path: &ZnodePath) -> IncidentAction {
     let instance = map_of([("instance".to_owned(), path.to_string())]);
     IncidentAction {
-        label: "End the drain".to_owned(),
-        about: "Let the instances get traffic again".to_owned(),
+        label: "Cancel the drain".to_owned(),
+        about: "Send traffic to the instances again".to_owned(),
         command: format!(
-            "roost drain {} --end --reason 'it was a mistake'",
+            "roost drain {} --end --reason 'drained by mistake'",
             shell_quote(path.as_str())
         ),
         requests: vec![ActionRequest {

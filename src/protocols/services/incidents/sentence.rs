@@ -28,23 +28,23 @@ impl Fleet<'_> {
             (_, 0) => format!("{instances} {how}"),
             _ => {
                 let within = describe_span(to_ms.saturating_sub(*from_ms));
-                format!("{} {how}{within}: {instances}", pluralize(sessions, "program"))
+                format!("{} {how}{within}: {instances}", pluralize(sessions, "client"))
             }
         };
 
         let by = because.set_by.as_deref();
         let event = match cause {
             Cause::Died => describe_loss("died"),
-            Cause::Silent => describe_loss("fell silent"),
-            Cause::Unhealthy if count == 1 => format!("{instances} fails its probe"),
-            Cause::Unhealthy => format!("{instances} fail their probes"),
+            Cause::Silent => describe_loss("stopped sending heartbeats"),
+            Cause::Unhealthy if count == 1 => format!("{instances} is failing its health probe"),
+            Cause::Unhealthy => format!("{instances} are failing their health probes"),
             Cause::Removed => {
                 let by = by.unwrap_or("An operator");
-                format!("{by} removed {instances}, and none is left")
+                format!("{by} removed {instances}, and none remain")
             }
             Cause::Unserved => match by {
-                Some(by) => format!("{by} took {names} out of traffic"),
-                None => format!("No instance of {names} takes traffic"),
+                Some(by) => format!("{by} took {names} out of service"),
+                None => format!("No instance of {names} is accepting traffic"),
             },
             _ => format!("The last instances of {names} deregistered"),
         };

@@ -48,7 +48,7 @@ impl NewRegistration {
     fn new(service: String, path: ZnodePath, data: &[u8]) -> Result<NewRegistration, ServiceError> {
         if data.len() > DATA_BYTES_MAX {
             let limit = DATA_BYTES_MAX as u64;
-            return Err(Error::TooLarge { what: "the registration, in bytes,", limit }.into());
+            return Err(Error::TooLarge { what: "the registration size in bytes", limit }.into());
         }
 
         let parent = path.parent().ok_or_else(|| ServiceError::from_code(Code::BadArguments))?;
@@ -99,12 +99,12 @@ impl NewRegistration {
         let Registration { service, namespace, id, host, port, weight, metadata, status, .. } =
             wanted;
         let service =
-            service.ok_or_else(|| ServiceError::bad_arguments("the field service is missing"))?;
+            service.ok_or_else(|| ServiceError::bad_arguments("missing field service"))?;
         let host = callable_host(&host)
             .map_err(|reason| ServiceError::bad_arguments(format!("host {host:?} {reason}")))?;
 
         if port == 0 {
-            return Err(ServiceError::bad_arguments("port is 0: it must be 1 to 65535"));
+            return Err(ServiceError::bad_arguments("port is 0: it must be between 1 and 65535"));
         }
 
         let id = id.unwrap_or_else(|| format!("{host}:{port}"));
@@ -164,9 +164,10 @@ impl NewRegistration {
 
         let timeout_ms = tree.session(owner).map_or(0, |record| u64::from(record.timeout_ms()));
         let message = format!(
-            "{} is registered by session {owner}. If that is an earlier run of the same program at the same address, retry: \
-             it is replaced after {timeout_ms} ms of silence. To replace it at once, give its token in takes_over, or \
-             deregister it with ?force=true",
+            "{} is registered by session {owner}. If that is an earlier run of the same \
+                 application at the same address, retry: it is replaced after {timeout_ms} ms \
+                 without a heartbeat. To replace it immediately, pass its token in takes_over, \
+                 or deregister it with ?force=true",
             self.path
         );
         let retry_after_ms = (timeout_ms / RETRIES_PER_TIMEOUT).max(RETRY_AFTER_MS_MIN);
@@ -179,7 +180,7 @@ fn parse_status(text: &str) -> Result<&'static str, ServiceError> {
     let name = text.trim().to_ascii_lowercase().replace(['-', ' '], "_");
     STATUSES.into_iter().find(|known| *known == name).ok_or_else(|| {
         ServiceError::bad_arguments(format!(
-            "status is {text:?}: expected {}. With out_of_service an instance gets no traffic",
+            "status is {text:?}: expected {}. Use out_of_service to stop traffic to an instance",
             STATUSES.join(", ")
         ))
     })
@@ -190,7 +191,8 @@ fn blocked_error(tree: &Tree, caller: &Caller, entries: &[NewRegistration]) -> S
     for (index, NewRegistration { path, data, .. }) in entries.iter().enumerate() {
         if let Some(tombstone) = tree.tombstone_of(path, Some(data), true, &caller.authority) {
             let message = format!(
-                "{path} was deregistered and may not register again yet: the block {tombstone} ends by itself, or delete it"
+                "{path} was deregistered and is blocked from registering again: wait for the \
+                     block {tombstone} to expire, or delete it"
             );
             let err = ServiceError::with_message(Code::NoAuth, message);
             return if entries.len() > 1 { err.with_index(index) } else { err };
@@ -255,10 +257,8 @@ pub(crate) async fn register_all(
         ops.extend(tree.create_missing_ops(entries.iter().map(|entry| &entry.parent)));
         ops.extend(entries.iter().flat_map(|entry| entry.ops(tree, session)));
         if ops.len() > MULTI_OPS_MAX {
-            let message = format!(
-                "the request needs {} znodes: at most {MULTI_OPS_MAX} are allowed",
-                ops.len()
-            );
+            let message =
+                format!("the request needs {} znodes: the limit is {MULTI_OPS_MAX}", ops.len());
             return Err(ServiceError::bad_arguments(message));
         }
         Ok(write::combine_ops(ops))
@@ -439,7 +439,7 @@ async fn discard_session(node: &Node, caller: &Caller) {
     let op = Op::CloseSession { session: caller.session, unless_moved_from: None };
     let request = Txn { idempotency_key: None, ..caller.request(0, op) };
     if let Err(error) = node.submit(request).await {
-        tracing::debug!(%error, "cannot close the session of a registration that was refused");
+        tracing::debug!(%error, "cannot close the session of a rejected registration");
     }
 }
 

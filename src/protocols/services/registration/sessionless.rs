@@ -160,11 +160,11 @@ async fn check_feature_level(node: &Node, checked: &CheckedService) -> Result<()
     let has_request = |check: &HealthCheck| check.request != CheckRequest::default();
 
     let message = if !node.cluster().wait_for_feature(Feature::InstancesOutlivePrograms).await {
-        "instances with checks cannot be registered before all nodes of the cluster run roost 0.3.0"
+        "instances with checks cannot be registered until all nodes run roost 0.3.0 or later"
     } else if checked.checks.iter().any(has_request)
         && !node.cluster().wait_for_feature(Feature::ChecksWithRequests).await
     {
-        "checks cannot have Method, Header or Body before all nodes of the cluster run roost 0.4.0"
+        "checks cannot use Method, Header or Body until all nodes run roost 0.4.0 or later"
     } else {
         return Ok(());
     };

@@ -30,7 +30,7 @@ const NOT_FROM_BACKUP: &str =
 const LEASED_KEY: &str =
     "it has a lease and is not an instance, so it may be a lock that has been released";
 const CONTENDED: &str = "it may be a lock, and another client may hold that lock now";
-const WAITER: &str = "it was waiting for a lock, so its client has to join the queue again";
+const WAITER: &str = "it was waiting for a lock, so its client must rejoin the queue";
 const RELEASED: &str = "it may be a lock, and its owner has released it or noticed the deletion";
 const UNKNOWN: &str =
     "it may be a lock, and this node cannot tell whether it has been released since";
@@ -158,7 +158,7 @@ fn new_session_timeout_ms(tree: &Tree, znode: &DeletedZnode) -> Option<u32> {
 }
 
 fn session_ended_message(session: SessionId) -> String {
-    format!("its session {session} has ended: its program has to register again")
+    format!("its session {session} has ended: the application must register again")
 }
 
 /// Returns the reason that the caller may not restore an ephemeral znode. For other znodes, the
@@ -196,7 +196,8 @@ pub(super) fn reason_to_deny(
         let scope = tombstone_scope(block.as_str()).filter(|_| is_same_request);
         scope.is_some_and(|scope| tree.access().covers(&caller.authority, &scope, Right::Operate))
     };
-    (!may_lift).then(|| format!("{block} keeps it from registering: delete that first"))
+    (!may_lift)
+        .then(|| format!("it is blocked from registering by {block}: delete that block first"))
 }
 
 impl Restorer<'_> {

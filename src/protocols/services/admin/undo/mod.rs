@@ -23,10 +23,10 @@ use counters::Counters;
 pub(crate) use ephemerals::deleted_znode_role;
 use ephemerals::{EphemeralRules, reason_to_deny};
 
-const COUNTER_NEEDS_UPGRADE: &str = "its sequence counter cannot be restored until every member runs \
-    roost 0.6.0 or later, so numbers will be used again";
-const NUMBER_NEEDS_UPGRADE: &str = "its sequence number would be used again: repeat this when every \
-    member runs roost 0.6.0 or later";
+const COUNTER_NEEDS_UPGRADE: &str = "its sequence counter cannot be restored until every member runs roost 0.6.0 or later, so \
+     sequence numbers will be reused";
+const NUMBER_NEEDS_UPGRADE: &str =
+    "its sequence number would be reused: retry once every member runs roost 0.6.0 or later";
 
 /// What to restore.
 pub(crate) struct RestoreRequest {
@@ -142,7 +142,10 @@ impl Restorer<'_> {
                 // data that it may not read.
                 let former = znode.data.as_deref().unwrap_or_default();
                 if self.deletion.is_some() && current.bytes().unwrap_or_default() != former {
-                    self.skip(&znode.path, "it exists again with other data, which was kept");
+                    self.skip(
+                        &znode.path,
+                        "it has been recreated with different data, which was kept",
+                    );
                 }
                 continue;
             }
@@ -184,7 +187,7 @@ impl Restorer<'_> {
                     folders.push(path);
                 } else {
                     self.skip(&path, "you may not restore its sequence counter");
-                    stuck.insert(path, "you may not restore the sequence counter of its folder");
+                    stuck.insert(path, "you may not restore its parent's sequence counter");
                 }
             }
         } else {
