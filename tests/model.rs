@@ -476,7 +476,7 @@ proptest! {
     #[test]
     fn the_tree_equals_the_naive_model_after_every_transaction(steps in vec(steps(), 1..80)) {
         let mut tree = Tree::new();
-let mut model = Naive::new();
+        let mut model = Naive::new();
         let mut opened = Vec::new();
         let mut time = TxnTime::default();
 

@@ -4,7 +4,6 @@
 
 use libfuzzer_sys::fuzz_target;
 // The included files refer to these modules through `crate::`.
-use roost_core::limits::limits;
 
 // Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/dns/answer.rs"]

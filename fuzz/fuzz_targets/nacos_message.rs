@@ -22,6 +22,9 @@ mod http_server {
     }
 }
 
-use frame::{Said, written};
+// The included files name `fair_limit` by its crate, which is too slow to compile for fuzzing.
+extern crate self as roost_cluster;
+
+use frame::{ClientMessage, encode_message};
 
 fuzz_target!(|message: &[u8]| testing::check(message));

@@ -38,6 +38,7 @@ mod policy;
 mod prepare;
 mod protocols;
 mod quorum;
+mod reference_pages;
 mod refusal;
 mod released;
 mod released_sdk;

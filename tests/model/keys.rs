@@ -356,7 +356,7 @@ proptest! {
     fn keys_are_a_sorted_map_with_revisions(ops in vec(ops(), 1..60)) {
         let mut tree = Tree::new().with_all_features();
         let mut model = Model::default();
-let mut watched = Table::new();
+        let mut watched = Table::new();
         let mut history = vec![(Zxid(0), Table::new(), Vec::new())];
 
         for (index, op) in ops.into_iter().enumerate() {

@@ -400,5 +400,4 @@ fn measure_delays(
 }
 
 #[cfg(test)]
-#[path = "registry_tests.rs"]
 pub(super) mod tests;

@@ -38,22 +38,22 @@
 //!
 //! The kernel's netem is deliberately not used, because many machines lack it.
 
-mod acts;
+mod actions;
 mod clock;
 mod evidence;
 mod freeze;
 mod kit;
 mod member;
 mod namespaces;
+mod nemesis;
 mod rig;
 mod store;
-mod torment;
 mod trace;
 mod volume;
 
 pub use kit::Kit;
+pub use nemesis::{NemesisReport, run_nemesis};
 pub use rig::{Net, Rig};
-pub use torment::{NemesisReport, run_nemesis};
 
 use serde::{Deserialize, Serialize};
 

@@ -88,7 +88,7 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     let left_out = spreads.describe_excluded(&about.failed);
     for sentence in left_out
         .into_iter()
-        .chain(words::overload_warning(results, LAG_MS_MAX))
+        .chain(prose::overload_warning(results, LAG_MS_MAX))
         .chain(spreads.conclusions())
     {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));

@@ -3,7 +3,7 @@
 //!
 //! The page has these sections:
 //!
-//! 1. Conclusions, which `words` generates purely from the measurements.
+//! 1. Conclusions, which `prose` generates purely from the measurements.
 //! 2. A table of systems and measurements.
 //! 3. A timeline for each run, with the faults as bands, the availability of each node, failed
 //!    calls, and ghost and missing providers.
@@ -15,12 +15,12 @@
 //! deliberately not interactive, and shows nothing that does not follow from the run summary.
 
 mod comparison;
+mod prose;
 mod sides;
 mod spread;
 mod svg;
 mod table;
 mod timeline;
-mod words;
 
 pub use comparison::{Comparison, SystemInfo, comparison};
 
@@ -71,7 +71,7 @@ pub fn html(results: &[RunResult]) -> String {
     }
 
     page += "<h2>Summary</h2>\n<ul class=\"words\">";
-    for sentence in words::conclusions(results) {
+    for sentence in prose::conclusions(results) {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
     page += "</ul>\n";

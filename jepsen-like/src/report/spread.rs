@@ -1,8 +1,8 @@
 //! Aggregates the impact on callers over several seeds, and ranks the systems by it.
 
 use super::comparison::SystemInfo;
+use super::prose::{as_strs, english_list};
 use super::sides::{Side, split_by_side};
-use super::words::{as_strs, english_list};
 use crate::check::registry::{Distribution, Measures};
 use crate::run::RunResult;
 

@@ -156,7 +156,7 @@ impl System for Roost {
             // rejected if an earlier attempt succeeded after all, which the second check detects.
             let init = || {
                 let first = first.clone();
-let members = members.clone();
+                let members = members.clone();
                 async move {
                     first.init_cluster(&members).await.is_ok()
                         || first.cluster().await.is_ok_and(|cluster| !cluster.members.is_empty())

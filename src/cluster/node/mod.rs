@@ -101,7 +101,7 @@ pub use sessions::protection::StillSilent;
 pub use sessions::shares::ResponseMemory;
 pub use start::{NodeOptions, StartError, Storage};
 pub use watching::channel::{Channel, ChannelWatches};
-pub use watching::followers::{SubscriberInfo, SubscriberList};
+pub use watching::consumers::{SubscriberInfo, SubscriberList};
 pub use watching::recent::{RecentChange, ZxidStream};
 pub use watching::subscription::{Delivery, ResetReason, Subscription, WatchList};
 

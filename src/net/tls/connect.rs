@@ -10,9 +10,9 @@ use tokio_rustls::TlsConnector;
 
 use roost_core::types::opaque;
 
-use super::anybody::NoCertVerifier;
 use super::port::server_name;
 use super::trust::system_and_file_roots;
+use super::unverified::NoCertVerifier;
 use super::{Duplex, TlsFiles, why_client_failed};
 
 /// The client configuration for outbound TLS connections. Cheap to clone.

@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use roost_core::types::ensure;
 
-use super::flaws::{self, ChainWithRoots};
+use super::problems::{self, ChainWithRoots};
 use super::reason::CA_AS_LEAF;
 use super::tickets::{RecordingVerifier, Tickets, TrustFingerprint, trust_fingerprint};
 use super::{files, validity};
@@ -137,22 +137,24 @@ impl NodeCredentials {
         let hosts = self.hosts.lock().clone();
         let mut problems = Vec::new();
 
-        let missing: Vec<String> =
-            hosts.into_iter().filter(|host| !flaws::has_name(loaded.certificate(), host)).collect();
+        let missing: Vec<String> = hosts
+            .into_iter()
+            .filter(|host| !problems::has_name(loaded.certificate(), host))
+            .collect();
         if !missing.is_empty() {
             problems.push(format!("its certificate is not valid for {}", missing.join(" and ")));
         }
 
         if is_for_nodes
             && let Some(roots) = &loaded.roots
-            && !flaws::is_trusted(&loaded.chain, roots)
+            && !problems::is_trusted(&loaded.chain, roots)
         {
             let problem = "tls.ca does not contain the CA that issued its certificate, so other nodes \
                      may reject it";
             problems.push(problem.to_owned());
         }
 
-        if flaws::is_ca_certificate(loaded.certificate()) {
+        if problems::is_ca_certificate(loaded.certificate()) {
             problems.push(format!("its certificate {CA_AS_LEAF}"));
         }
         problems
@@ -167,8 +169,13 @@ impl NodeCredentials {
 
         let current = self.loaded.load();
         let is_confirmed = self.is_confirmed.swap(false, Relaxed);
-        let objection =
-            flaws::replacement_problem(current.offer(), new.offer(), &hosts, now_s, is_confirmed);
+        let objection = problems::replacement_problem(
+            current.offer(),
+            new.offer(),
+            &hosts,
+            now_s,
+            is_confirmed,
+        );
         if let Some(reason) = objection {
             return Err(reason);
         }
@@ -197,7 +204,7 @@ pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(),
 
     let now_s = (credentials.clock.wall_ms() / 1_000) as i64;
     let path = credentials.files.certificate.display();
-    if let Some(reason) = flaws::validity_problem(credentials.current().certificate(), now_s) {
+    if let Some(reason) = problems::validity_problem(credentials.current().certificate(), now_s) {
         return Err(format!("tls.certificate: {path} {reason}"));
     }
 

@@ -7,17 +7,15 @@
 //! [`Stream`] is a connection that a port has accepted, and a [`Duplex`] is any connection.
 //!
 //! On the client side, [`TlsFiles`] names the CAs to trust, a [`Connector`] connects to servers,
-//! and `sessions` caches session tickets. `anybody` connects without verifying the certificate,
+//! and `sessions` caches session tickets. `unverified` connects without verifying the certificate,
 //! either to identify the node behind an address or because the user asked for it.
 //!
 //! The remaining modules are helpers. `reason` explains handshake failures, `issue` creates
-//! certificates for users who have no CA of their own, `flaws` predicts why others would reject a
-//! certificate, and `certificate` and `subject` parse one.
+//! certificates for users who have no CA of their own, `problems` predicts why others would reject
+//! a certificate, and `certificate` and `subject` parse one.
 //!
 //! Only this module and the client depend on rustls.
 
-#[cfg(feature = "server")]
-mod anybody;
 #[cfg(feature = "server")]
 mod certificate;
 #[cfg(feature = "server")]
@@ -26,11 +24,11 @@ mod connect;
 mod credentials;
 mod files;
 #[cfg(feature = "server")]
-mod flaws;
-#[cfg(feature = "server")]
 mod issue;
 #[cfg(feature = "server")]
 mod port;
+#[cfg(feature = "server")]
+mod problems;
 mod reason;
 mod sessions;
 #[cfg(feature = "server")]
@@ -42,6 +40,8 @@ mod tests;
 #[cfg(feature = "server")]
 mod tickets;
 mod trust;
+#[cfg(feature = "server")]
+mod unverified;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -59,9 +59,9 @@ pub use port::{Greeting, Listener, Port, Tls, TlsMode};
 pub use stream::Stream;
 pub use trust::TlsFiles;
 
-#[cfg(feature = "server")]
-pub(crate) use anybody::connect_unverified;
 pub use reason::for_client as why_client_failed;
+#[cfg(feature = "server")]
+pub(crate) use unverified::connect_unverified;
 
 /// A bidirectional connection, either TLS or plaintext.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -25,7 +25,7 @@ use roost_core::limits::{TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX};
 use roost_core::types::opaque;
 
 use super::credentials::{Files, NodeCredentials, watch_files};
-use super::flaws::{has_name, root_key_id};
+use super::problems::{has_name, root_key_id};
 use super::reason;
 use super::stream::Stream;
 use super::tickets::with_tickets;

@@ -3,7 +3,7 @@
 //! Unknown keys are errors. Only `server` reads the configuration, and passes its values on to the
 //! other modules.
 
-mod mistake;
+mod diagnostics;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use roost_net::tls::TlsMode;
 use crate::http::WebOrigin;
 use crate::interface::{CommonSettings, ConfiguredProtocol, ProtocolInfo, section};
 
-use mistake::format_error;
+use diagnostics::format_error;
 
 /// Declares `Config` with one section per protocol. A protocol's section has the same name as its
 /// folder.

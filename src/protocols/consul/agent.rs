@@ -10,9 +10,9 @@ use serde_json::{Map, Value, json};
 use roost_core::registry::CheckStatus;
 use roost_core::types::hash;
 
-use super::answer::{self, ConsulError};
 use super::model::{CatalogEntry, node_id};
 use super::request::ConsulRequest;
+use super::response::{self, ConsulError};
 use super::wait;
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
@@ -32,7 +32,7 @@ pub(super) async fn agent_self(request: ConsulRequest) -> Response {
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();
     let (first, rest) = status.state.split_at(1);
 
-    answer::json(&json!({
+    response::json(&json!({
         "Config": {
             "Datacenter": datacenter, "PrimaryDatacenter": datacenter, "NodeName": node, "NodeID": id,
             "Server": true, "Version": CONSUL_VERSION, "Revision": REVISION,
@@ -62,7 +62,7 @@ pub(super) async fn agent_self(request: ConsulRequest) -> Response {
 
 /// Handles `GET /v1/agent/version`.
 pub(super) async fn version(_: ConsulRequest) -> Response {
-    answer::json(&json!({
+    response::json(&json!({
         "SHA": REVISION, "HumanVersion": CONSUL_VERSION, "FIPS": "",
     }))
 }
@@ -70,7 +70,7 @@ pub(super) async fn version(_: ConsulRequest) -> Response {
 /// Handles `GET /v1/agent/host`, which some clients use as a liveness check. Only the client's node
 /// name is reported, because no agent collects statistics on its host.
 pub(super) async fn host(request: ConsulRequest) -> Response {
-    answer::json(&json!({
+    response::json(&json!({
         "Host": { "hostname": request.node_name, "hostid": node_id(&request.node_name) }, "CPU": null, "Disk": null, "Memory": null,
         "CollectionTime": request.server.node.wall_ms().saturating_mul(1_000_000), "Errors": null,
     }))
@@ -93,7 +93,7 @@ pub(super) async fn members(request: ConsulRequest) -> Response {
         json!({ "Name": name, "Addr": address, "Port": port, "Tags": tags, "Status": 1 })
     });
 
-    answer::json(&entries.collect())
+    response::json(&entries.collect())
 }
 
 /// Returns the instances that Consul clients on the caller's host have registered, as they appear
@@ -147,7 +147,7 @@ fn respond_by_id(
             matching.insert(id, value);
         }
     }
-    Ok(answer::json(&Value::Object(matching)))
+    Ok(response::json(&Value::Object(matching)))
 }
 
 /// Handles `GET /v1/agent/service/{id}`. With `?hash=`, blocks until the content hash differs
@@ -170,7 +170,7 @@ pub(super) async fn service(request: ConsulRequest) -> Result<Response, ConsulEr
         let mut service = agent_service_json(&request, &entry);
         service["ContentHash"] = json!(hash);
         let value = HeaderValue::from_str(&hash).expect("hex digits are a header value");
-        return Ok(([(CONTENT_HASH, value)], answer::json(&service)).into_response());
+        return Ok(([(CONTENT_HASH, value)], response::json(&service)).into_response());
     }
 }
 
@@ -216,5 +216,5 @@ fn health_response(
             "AggregatedStatus": entry.status().name(), "Service": agent_service_json(request, entry), "Checks": entry.checks_json(),
         })
     });
-    (status, answer::json(&body(items.collect()))).into_response()
+    (status, response::json(&body(items.collect()))).into_response()
 }

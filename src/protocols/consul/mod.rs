@@ -13,7 +13,7 @@
 //! | `read` | health, catalog and status endpoints |
 //! | `agent` | agent endpoints, which show what the client's own host has registered |
 //! | `write`, `definition`, `registrations` | service and check registration, and lookup by ID |
-//! | `model`, `answer` | instance JSON, response headers and errors |
+//! | `model`, `response` | instance JSON, response headers and errors |
 //! | `interface` | configuration section and startup |
 //!
 //! Consul-specific fields are stored in the instance's metadata
@@ -21,7 +21,6 @@
 //! (`src/cluster/node/instances/health/checks.rs`). See `docs/CONSUL.md` for the manual.
 
 mod agent;
-mod answer;
 mod definition;
 mod duration;
 mod filter;
@@ -32,6 +31,7 @@ mod query_options;
 mod read;
 mod registrations;
 mod request;
+mod response;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -61,10 +61,10 @@ use roost_net::tls::Listener;
 
 use crate::http_server::{self, ResponseCache, ServerSpec};
 use crate::services::Catalogue;
-use answer::{ConsulError, IndexedBody};
 use limits::{
     CONSUL_BODIES_BYTES_MAX, CONSUL_CONNECTIONS_MAX, CONSUL_REPORTS_MAX, CONSUL_WRITES_MAX,
 };
+use response::{ConsulError, IndexedBody};
 
 pub use interface::{ABOUT, Section};
 

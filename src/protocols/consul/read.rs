@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use roost_core::registry::CheckStatus;
 use roost_core::types::{hash, map_of};
 
-use super::answer::{ConsulError, json as answer_json};
 use super::definition::WEIGHT_SCALE;
 use super::model::{CatalogEntry, Check, weight_unit};
 use super::query_options::QueryOptions;
 use super::request::ConsulRequest;
+use super::response::{ConsulError, json as answer_json};
 use super::visible_instances::{self, Digests, VisibleInstances};
 use super::wait;
 use crate::services::ServiceIndex;

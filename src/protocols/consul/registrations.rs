@@ -11,8 +11,8 @@ use roost_core::registry::CheckedService;
 use roost_core::tree::Tree;
 use roost_core::types::{ZnodePath, Zxid};
 
-use super::answer::ConsulError;
 use super::request::ConsulRequest;
+use super::response::ConsulError;
 use crate::services::{Projection, Registered};
 
 /// An instance that was registered through the Consul API.

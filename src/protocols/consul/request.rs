@@ -13,8 +13,8 @@ use roost_core::tree::Tree;
 use roost_core::types::{bare_host, hash};
 
 use super::ConsulServer;
-use super::answer::ConsulError;
 use super::query_options::QueryOptions;
+use super::response::ConsulError;
 use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
 use crate::services::Caller;
 

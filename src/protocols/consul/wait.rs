@@ -25,12 +25,12 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, Zxid, hash};
 
 use super::ConsulServer;
-use super::answer::{ConsulError, IndexedBody, QueryMeta};
 use super::limits::CONSUL_ANSWERS_KNOWN_MAX;
 use super::model::CatalogEntry;
 use super::query_options::ConsistencyMode;
 use super::read::{Renderer, render_instances};
 use super::request::ConsulRequest;
+use super::response::{ConsulError, IndexedBody, QueryMeta};
 use super::visible_instances::{Digests, VisibleInstances};
 use crate::http_server;
 use crate::services::{ServiceError, ServiceIndex, Subscriber};

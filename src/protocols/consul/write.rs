@@ -15,7 +15,6 @@ use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
 
 use super::ConsulServer;
-use super::answer::ConsulError;
 use super::definition::{
     CheckContext, ServiceDefinition, parse_added_check, parse_check_service_id,
 };
@@ -23,6 +22,7 @@ use super::limits::CONSUL_BODY_BYTES_MAX;
 use super::query_options::parse_bool;
 use super::registrations::{IdKind, find, require};
 use super::request::ConsulRequest;
+use super::response::ConsulError;
 use crate::http_server::{BODY_TIMED_OUT, BodyBudget, BodyError, try_read_body};
 use crate::services;
 

@@ -308,7 +308,7 @@ mod tests {
     use roost_cluster::node::Node;
 
     use super::*;
-    use crate::http_server::packed::gzip;
+    use crate::http_server::compression::gzip;
     use crate::http_server::{Http2, ServerSpec, plain_text_error, serve};
 
     fn framed(message: &[u8]) -> Vec<u8> {

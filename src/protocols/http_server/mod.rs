@@ -25,12 +25,12 @@
 mod authorization;
 mod body;
 mod browser;
+mod compression;
 mod frame;
 pub(crate) mod grpc;
 mod http2;
 mod node;
 mod pacing;
-mod packed;
 mod parameters;
 mod presence;
 mod read_ahead;
@@ -45,12 +45,12 @@ mod unread;
 
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
+pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use node::{
     build_response, check_readiness, client_network, reserve_response_memory, wait_for_failover,
     with_limits,
 };
-pub(crate) use packed::{EncodedBody, accepts_gzip};
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use response_cache::{CachedResponse, ResponseCache};

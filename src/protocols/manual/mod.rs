@@ -4,7 +4,7 @@
 //! Every node serves the site at `/docs/`, and `roost manual --site` writes it to disk. `PAGES`
 //! lists the pages in order.
 //!
-//! A page can end with a `<!-- generated: NAME -->` line, which `known` replaces with text
+//! A page can end with a `<!-- generated: NAME -->` line, which `reference` replaces with text
 //! generated from the source code, so that nothing is written twice. The file itself has a copy of
 //! that text after the line, which `tests/blackbox/reference_pages.rs` keeps up to date.
 //!
@@ -12,7 +12,7 @@
 //! in `web/`.
 
 mod html;
-mod known;
+mod reference;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -159,13 +159,13 @@ impl Manual {
 
         let text = match name {
             "commands" => (self.sources.commands)(),
-            "configuration" => known::configuration(),
-            "errors" => known::errors((self.sources.errors)()),
-            "limits" => known::limits(),
-            "metrics" => known::metrics(),
-            "requests" => known::all_requests(&(self.sources.requests)()),
+            "configuration" => reference::configuration(),
+            "errors" => reference::errors((self.sources.errors)()),
+            "limits" => reference::limits(),
+            "metrics" => reference::metrics(),
+            "requests" => reference::all_requests(&(self.sources.requests)()),
             _ => match name.strip_prefix("requests ") {
-                Some(group) => known::requests(&(self.sources.requests)(), group),
+                Some(group) => reference::requests(&(self.sources.requests)(), group),
                 None => String::new(),
             },
         };

@@ -155,7 +155,7 @@ fn the_request_reference_lists_required_fields_and_allowed_values() {
         "c": { "enum": ["s", "ms"] },
     });
 
-    let text = known::requests(&document.to_string(), "");
+    let text = reference::requests(&document.to_string(), "");
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("| `")).collect();
     assert_eq!(
         rows,

@@ -44,7 +44,6 @@
 
 mod admin;
 mod background;
-mod complaints;
 mod connection;
 mod conversation;
 mod handshake;
@@ -62,6 +61,7 @@ mod reconfig;
 mod report;
 mod sasl;
 mod serve;
+mod warnings;
 mod words;
 mod writes;
 
@@ -74,9 +74,9 @@ use roost_core::types::AclId;
 use roost_net::process::memory_budget;
 
 use crate::interface::{Commands, CommonSettings};
-use complaints::ClientWarnings;
 use limits::ZK_MEMORY_BYTES_MAX;
 use meters::ZkMetrics;
+use warnings::ClientWarnings;
 
 pub use interface::{ABOUT, Section};
 pub use serve::serve;

@@ -81,7 +81,8 @@ pub async fn serve(
         connections.spawn(async move {
             // Box the future, or each future that wraps it would need memory for two copies.
             let span = tracing::debug_span!("connection", protocol = "ZooKeeper", %peer);
-let future = Box::pin(serve_connection(&server, &port, stream, &slot, pending).instrument(span));
+            let serving = serve_connection(&server, &port, stream, &slot, pending);
+            let future = Box::pin(serving.instrument(span));
             let reason = for_one_client(future).await;
             tracing::debug!(%peer, session = %slot.stats.session(), why = reason, "ZooKeeper connection closed");
             drop(descriptor);

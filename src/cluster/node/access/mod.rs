@@ -7,7 +7,7 @@
 //! | `permit` | decides which permission an op or a subscription requires |
 //! | `admit` | checks a request against permissions and policies before it reaches the log |
 //! | `keys` | breaks an etcd transaction into parts that `permit` and `admit` can check |
-//! | `anonymous_clients`, `refusals` | track unauthenticated and recently rejected clients |
+//! | `anonymous_clients`, `rejections` | track unauthenticated and recently rejected clients |
 
 pub(crate) mod admit;
 pub(crate) mod anonymous_clients;
@@ -15,7 +15,7 @@ pub(crate) mod founder;
 mod keys;
 pub(crate) mod login;
 pub(crate) mod permit;
-pub(crate) mod refusals;
+pub(crate) mod rejections;
 
 use roost_core::identity::SuperDigest;
 use roost_core::types::{AclId, SessionId};
@@ -29,7 +29,7 @@ pub(super) type AuditedAction<'a> = (&'static str, &'a str);
 #[derive(Default)]
 pub(super) struct AccessState {
     anonymous_clients: anonymous_clients::AnonymousClients,
-    pub(super) refusals: refusals::Rejections,
+    pub(super) refusals: rejections::Rejections,
     super_digest: Option<SuperDigest>,
     founding: founder::Bootstrap,
     pub(super) logins: login::Logins,

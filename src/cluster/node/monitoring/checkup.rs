@@ -14,7 +14,7 @@ use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
 
 use crate::blocking;
-use crate::node::access::refusals::is_recent;
+use crate::node::access::rejections::is_recent;
 use crate::node::membership::level::measure_clock_skew;
 use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::peer::{CallKind, PeerError};

@@ -5,10 +5,10 @@
 //! | `channel` | a connection of a protocol that responds in request order, such as ZooKeeper's |
 //! | `recent` | the latest changes, for clients that poll for deltas |
 //! | `subscription` | delivers changes to one subscriber, or a snapshot if it has fallen too far behind |
-//! | `followers` | lists the subscribers of a znode across all nodes |
+//! | `consumers` | lists the subscribers of a znode across all nodes |
 
 pub(super) mod channel;
-pub(super) mod followers;
+pub(super) mod consumers;
 pub(super) mod recent;
 pub(super) mod subscription;
 

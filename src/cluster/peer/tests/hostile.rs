@@ -268,7 +268,7 @@ proptest! {
                 }
                 _ => {
                     let us = identity(1);
-let stream = (stage == 3).then_some(CallKind::Submit);
+                    let stream = (stage == 3).then_some(CallKind::Submit);
                     let opened = initiate_handshake(Box::new(io), &us, 2, stream).await;
                     send_garbage_after_handshake(opened.map_err(drop).unwrap(), &garbage).await;
                 }

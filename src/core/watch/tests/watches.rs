@@ -111,7 +111,7 @@ proptest! {
         steps in prop::collection::vec(step(), 1..80),
     ) {
         let mut watches = Watches::new(Bounds::default());
-let mut naive = Naive::default();
+        let mut naive = Naive::default();
         let mut ids: Vec<WatcherId> = (0..4).map(|_| watches.register().unwrap()).collect();
 
         for step in steps {

@@ -3,7 +3,7 @@
 //! | file | task |
 //! |---|---|
 //! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, and `names` looks up names ignoring case |
-//! | `follower` | lets clients subscribe to changes |
+//! | `subscriber` | lets clients subscribe to changes |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
 //! | `instances` | a service's instances, each with its registrations in all layouts |
 //! | `selection` | the service that a client requests, and which of its instances |
@@ -11,19 +11,19 @@
 
 mod catalogue;
 pub(crate) mod delta;
-mod follower;
 mod index;
 mod instances;
 pub(crate) mod list;
 mod names;
 mod projection;
 mod selection;
+mod subscriber;
 pub(crate) mod view;
 
 pub(crate) use catalogue::Catalogue;
-pub(crate) use follower::{ServiceSubscriber, Subscriber, layout_watch};
 pub(crate) use index::ServiceIndex;
 pub(crate) use instances::Registered;
 pub(crate) use projection::Projection;
 pub(crate) use selection::{Selection, parse_label};
+pub(crate) use subscriber::{ServiceSubscriber, Subscriber, layout_watch};
 pub(crate) use view::ServiceView;

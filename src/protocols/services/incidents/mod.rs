@@ -3,7 +3,7 @@
 //! | file | task |
 //! |---|---|
 //! | `condition` | the condition of each service, and the problems of individual instances |
-//! | `incidents` | groups those problems by cause |
+//! | `grouping` | groups those problems by cause |
 //! | `sentence`, `remedy` | describe what happened, and what operators can do about it |
 //! | `outage` | services without any instance that receives traffic, for `roost doctor` and the alerts |
 //! | `overview` | summarizes a service's instances, with breakdowns by zone, version and other labels |
@@ -11,7 +11,7 @@
 
 mod callers;
 mod condition;
-mod incidents;
+mod grouping;
 mod outage;
 mod overview;
 mod remedy;
@@ -19,7 +19,7 @@ mod sentence;
 
 pub(crate) use callers::Callers;
 pub(crate) use condition::{Fleet, ServiceCondition};
-pub(crate) use incidents::{
+pub(crate) use grouping::{
     INCIDENT_GAP_MS_MAX, Incident, LABELS, effect_reason, recorded_incidents,
 };
 pub(crate) use outage::{Outages, find_outages, outage_finding};

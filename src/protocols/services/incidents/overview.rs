@@ -10,7 +10,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, Zxid};
 
 use super::condition::{Fleet, InstanceProblem, ServiceCondition};
-use super::incidents::LABELS;
+use super::grouping::LABELS;
 use crate::services::discovery::{Selection, ServiceView};
 
 const VERSION: &str = "version";

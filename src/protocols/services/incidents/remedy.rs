@@ -11,7 +11,7 @@ use roost_core::policy::Kind;
 use roost_core::types::{NodeId, ZnodePath, map_of};
 
 use super::condition::Fleet;
-use super::incidents::Incident;
+use super::grouping::Incident;
 
 /// The labels of locations whose instances can be taken out of service together.
 const LOCATION_LABELS: [&str; 3] = ["zone", "region", "rack"];

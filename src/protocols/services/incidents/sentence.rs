@@ -2,7 +2,7 @@ use roost_core::api::{Cause, full_name};
 use roost_core::checkup::join_with_and;
 
 use super::condition::{Fleet, ServiceCondition};
-use super::incidents::Incident;
+use super::grouping::Incident;
 
 /// The number of services that a summary names before abbreviating the rest. A single extra service
 /// is named too.

@@ -21,7 +21,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{Error, Op, SessionId, Txn, ZnodePath, Zxid};
 use roost_net::probe::{HttpRequest, Probe, ProbeTarget, ProbeTls};
 
-use super::programs::ProbeScope;
+use super::providers::ProbeScope;
 use super::rounds::{Outcome, ProbeConfig, Subject};
 use crate::node::writing::propose::propose_as_super;
 use crate::node::{Node, NodeInstances};

@@ -2,7 +2,7 @@
 //!
 //! | file | task |
 //! |---|---|
-//! | `programs`, `liveness_checks` | probe providers that may be dead, without needing a policy |
+//! | `providers`, `liveness_checks` | probe providers that may be dead, without needing a policy |
 //! | `selection`, `rounds` | continuous health probes, where a policy requests them |
 //! | `checks` | the health checks that Consul clients register |
 //!
@@ -17,7 +17,7 @@
 
 mod checks;
 pub(crate) mod liveness_checks;
-mod programs;
+mod providers;
 mod rounds;
 mod selection;
 
@@ -31,8 +31,8 @@ use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use tokio::task::JoinSet;
 
 use liveness_checks::LivenessCheck;
-pub(crate) use programs::has_probe_policy;
-use programs::{LivenessChange, ProbeScope, Provider, Providers, probe_all, provider_at};
+pub(crate) use providers::has_probe_policy;
+use providers::{LivenessChange, ProbeScope, Provider, Providers, probe_all, provider_at};
 use rounds::{Outcome, ProbeResult, ProbeSchedule, Subject};
 use selection::ProbeSelection;
 
@@ -74,11 +74,11 @@ struct HealthChecker {
     term: Option<u64>,
     schedule: ProbeSchedule,
     programs: Providers,
-    /// The tree that `programs` reflects.
+    /// The tree that `providers` reflects.
     synced_root: Option<Arc<Tree>>,
-    /// When `programs` is next updated from the tree's changes.
+    /// When `providers` is next updated from the tree's changes.
     next_sync_us: u64,
-    /// Whether `programs` may be incomplete, so that a full scan is needed.
+    /// Whether `providers` may be incomplete, so that a full scan is needed.
     needs_full_scan: bool,
     /// The zxid of the tree at the last scan.
     scanned_zxid: Option<Zxid>,
@@ -149,7 +149,7 @@ impl HealthChecker {
         self.schedule.replace_all(selection.wanted, now_ms);
     }
 
-    /// Updates `programs` with the providers that have registered or left since the last call. A
+    /// Updates `providers` with the providers that have registered or left since the last call. A
     /// full scan would cost far more than the registration itself.
     fn sync_providers(&mut self, root: &Arc<Tree>, now_ms: u64) {
         let (Some(reach), Some(known)) = (&self.reach, &mut self.synced_root) else { return };
@@ -345,7 +345,7 @@ fn scan(
         let bounds = (INSTANCES_SOUGHT_MAX, INSTANCES_PROBED_MAX);
         let selection = is_leader.then(|| ProbeSelection::scan(&root, reach.as_deref(), bounds));
         let reach = reach.filter(|_| needs_full_scan);
-        let programs = reach.map(|reach| map_of(programs::find_providers(&root, &reach)));
+        let programs = reach.map(|reach| map_of(providers::find_providers(&root, &reach)));
         let took_us = clock.now_micros().saturating_sub(started_us);
         ScanResult { selection, programs, root, took_us }
     });

@@ -12,7 +12,7 @@ use roost_core::types::{ZnodePath, Zxid};
 use roost_net::probe::Prober;
 
 use super::checks;
-use super::programs::{ProbeScope, add_policy_targets, probed_claim};
+use super::providers::{ProbeScope, add_policy_targets, probed_claim};
 use super::rounds::{ProbeConfig, Subject};
 
 #[derive(Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use super::evidence::Evidence;
 use super::freeze::wait_until_stopped;
-use super::torment::{Nemesis, RecoveryState};
+use super::nemesis::{Nemesis, RecoveryState};
 use super::{member, store};
 use crate::schedule::{Family, Fault};
 
