@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::spread::{METRICS, Rank, Spreads};
 use super::svg::{Figure, LEFT};
-use super::{STYLE, escape, words};
+use super::{STYLE, escape, prose};
 use crate::run::RunResult;
 
 /// The metadata of a comparison: everything other than the results.
