@@ -1,5 +1,5 @@
-# The guides for operators with the commands of the manual, on the machines of scripts/package-test.sh: encrypt, require logins, replace
-# a dead machine, back up and restore. A provider stays registered meanwhile.
+# The guides for operators with the commands of the manual, on the machines of scripts/package-test.sh: encrypt, require authentication,
+# replace a dead machine, back up and restore. A provider stays registered meanwhile.
 
 # code PAGE HEADING N: the N-th indented block below a heading.
 code() {
@@ -43,8 +43,8 @@ stays "after the nodes have certificates"
 
 {
     # The nodes have just restarted, so the command would wait until they know all their clients.
-    code SECURITY "2. Require logins" 1 | sed 's/^roost access require$/& --force/'
-    code SECURITY "2. Require logins" 2
+    code SECURITY "2. Require authentication" 1 | sed 's/^roost access require$/& --force/'
+    code SECURITY "2. Require authentication" 2
     echo 'echo "export ROOST_CA=/etc/roost/ca.crt ROOST_ENDPOINTS=$ROOST_ENDPOINTS ROOST_AUTH=$ROOST_AUTH" >login'
 } | follow 4
 stays "after logins are required"

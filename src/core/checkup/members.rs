@@ -23,7 +23,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else {
             "start the nodes that are down, or repair the network between them. If a \
                  majority of the nodes is permanently lost, restore the cluster: \
-                 docs/BACKUP.md#if-a-majority-is-lost"
+                 docs/BACKUP.md#recover-from-quorum-loss"
         };
         let message = format!("the cluster cannot accept writes: {obstacle}");
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));

@@ -198,7 +198,7 @@ fn check_overload(cluster: &Cluster<'_>) -> Option<Finding> {
          during which clients had to wait for a session";
     let remedy = "after a restart, this resolves on its own. If it persists, look for clients in a \
          reconnect loop, or give the nodes more CPU time: \
-         docs/PERFORMANCE.md#clients-that-return-at-once";
+         docs/PERFORMANCE.md#reconnect-storms";
     let nodes = cluster.reported_facts().filter_map(busy);
     about_nodes(Urgency::Warning, "overloaded", what, nodes, remedy)
 }

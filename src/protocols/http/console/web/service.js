@@ -238,7 +238,7 @@ const historyView = ({ history, audit }, params) =>
 function gone({ departures, service }) {
   const { providers = [], gone: dead = [] } = service.value ?? {};
   const present = new Set([...providers, ...dead].map(({ path }) => path));
-  // The registrations of dead programs end with their sessions.
+  // The registrations of dead instances end with their sessions.
   const died = dead.map((one) => ({ ...one, what: 'died', metadata: {} }));
   return [...died, ...(departures?.value?.departures ?? []).filter(({ path }) => !present.has(path))];
 }
