@@ -14,7 +14,7 @@ use roost_client::client::model::{
 use roost_net::text;
 
 use super::output::{CliError, format_time, local, path_error, table_with_heading};
-use super::{Context, explain, parse};
+use super::{Context, explain, parse, warn_password_whitespace};
 
 #[derive(Debug, Subcommand)]
 pub enum AccessCommand {
@@ -406,7 +406,10 @@ fn read_password(file: &Path) -> Result<String, CliError> {
     };
     let text =
         read.map_err(path_error(format!("cannot read the password from {}", file.display())))?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+
+    let password = text.trim_end_matches(['\r', '\n']);
+    warn_password_whitespace(password);
+    Ok(password.to_owned())
 }
 
 fn format_access(access: &Access) -> String {

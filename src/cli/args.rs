@@ -96,7 +96,14 @@ impl Args {
             std::process::exit(usage_error.exit_code().into());
         }
 
-        Args::from_arg_matches(&tree.get_matches()).unwrap_or_else(|err| err.exit())
+        let matches = tree.try_get_matches().unwrap_or_else(|err| {
+            // The error quotes the argument that it rejects.
+            if err.use_stderr() && err.to_string().contains(roost_net::text::NO_BREAK_SPACE) {
+                eprintln!("roost: {}", roost_net::text::NO_BREAK_SPACE_HINT);
+            }
+            err.exit()
+        });
+        Args::from_arg_matches(&matches).unwrap_or_else(|err| err.exit())
     }
 }
 
@@ -149,7 +156,7 @@ pub struct GlobalArgs {
     #[arg(long, global = true)]
     pub stale: bool,
     /// Timeout for each request, including retries: an integer followed by ms, s, m, h or d, e.g.
-    /// 500ms or 10s. Defaults to 10s, or 5m for `join`.
+    /// 500ms, 10s or 1m30s. Defaults to 10s, or 5m for `join`.
     #[arg(long, global = true, value_name = "TIME", value_parser = parse::duration)]
     pub timeout: Option<Duration>,
 }

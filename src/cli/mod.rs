@@ -100,7 +100,15 @@ impl GlobalArgs {
 
         let client = Client::new(endpoints)?.with_timeout(self.timeout());
         let client = client.with_tls(files).with_reads(reads);
-        Ok(match (self.credentials()?, &self.auth_file) {
+
+        // If authentication is optional, a wrong password is not rejected, so no error would
+        // explain it.
+        let credentials = self.credentials()?;
+        if let Some(Credentials::Password { password, .. }) = &credentials {
+            warn_password_whitespace(password);
+        }
+
+        Ok(match (credentials, &self.auth_file) {
             (None, _) => client.with_owner(&owner::credentials()),
             (Some(credentials), _) if self.auth.is_some() => client.with_login(credentials),
             (Some(_), Some(file)) => client.with_login_file(file)?,
@@ -119,6 +127,13 @@ impl GlobalArgs {
             (None, Some(file)) => Credentials::from_file(file).map(Some),
             (None, None) => Credentials::from_env(),
         }
+    }
+}
+
+/// Warns if `password` ends with whitespace, which is easy to save in a file by accident.
+fn warn_password_whitespace(password: &str) {
+    if let Some(hint) = roost_net::text::password_whitespace_hint(password) {
+        eprintln!("roost: warning: {hint}");
     }
 }
 

@@ -7,8 +7,8 @@ use roost_client::client::model::{AclRule, Member};
 use roost_core::limits::TTL_MS_MAX;
 use roost_core::types::ensure;
 
-/// Parses a duration between 1 ms and one day, such as `500ms`, `10s`, `2m`, `1h` or `1d`. A bare
-/// number means seconds.
+/// Parses a duration between 1 ms and one day, such as `500ms`, `10s`, `1m30s`, `1h` or `1d`. A
+/// bare number means seconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     match milliseconds(text)? {
         ms @ 1..=DAY_MS => Ok(Duration::from_millis(ms)),
@@ -58,23 +58,37 @@ pub(super) fn acl(text: &str) -> Result<AclRules, String> {
 const DAY_MS: u64 = 86_400_000;
 const WEEK_MS: u64 = 7 * DAY_MS;
 
-/// Parses a number with a time unit into milliseconds, saturating at `u64::MAX`.
+/// Parses one or more numbers with time units into milliseconds, saturating at `u64::MAX`.
 fn milliseconds(text: &str) -> Result<u64, String> {
-    let (number, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let ms_per_unit = match unit {
-        "ms" => 1,
-        "s" | "" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => DAY_MS,
-        _ => 0,
-    };
+    let mut total_ms: u64 = 0;
+    let mut rest = text;
+    loop {
+        let (number, tail) =
+            rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+        let (unit, tail) =
+            tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+        let ms_per_unit = match unit {
+            "ms" => 1,
+            "s" => 1_000,
+            // Only a lone number means seconds, because `1h30` would be ambiguous.
+            "" if number == text => 1_000,
+            "m" => 60_000,
+            "h" => 3_600_000,
+            "d" => DAY_MS,
+            _ => 0,
+        };
 
-    let is_known = !number.is_empty() && ms_per_unit > 0;
-    ensure!(is_known, "expected a whole number and ms, s, m, h or d");
-    // `number` is all digits, so parsing can only fail on overflow.
-    Ok(number.parse().unwrap_or(u64::MAX).saturating_mul(ms_per_unit))
+        let is_known = !number.is_empty() && ms_per_unit > 0;
+        ensure!(is_known, "expected whole numbers with ms, s, m, h or d, such as 90s or 1m30s");
+        // `number` is all digits, so parsing can only fail on overflow.
+        let ms = number.parse().unwrap_or(u64::MAX).saturating_mul(ms_per_unit);
+        total_ms = total_ms.saturating_add(ms);
+
+        if tail.is_empty() {
+            return Ok(total_ms);
+        }
+        rest = tail;
+    }
 }
 
 /// Parses a znode path. Ignores trailing slashes, which people tend to add to directory names.
@@ -165,6 +179,8 @@ mod tests {
             ("250ms", 250),
             ("10", 10_000),
             ("90s", 90_000),
+            ("1m30s", 90_000),
+            ("1h2m3s4ms", 3_723_004),
             ("30m", 1_800_000),
             ("2h", 7_200_000),
             ("24h", 86_400_000),
@@ -173,11 +189,11 @@ mod tests {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text:?}");
         }
 
-        for text in ["", "s", "h", "-1s", "+1s", "1.5h", "1 h", "1H", "1w", "1h30m", "1hs", "²s"] {
+        for text in ["", "s", "h", "-1s", "+1s", "1.5h", "1 h", "1H", "1w", "1h30", "1hs", "²s"] {
             for result in [duration(text).map(drop), ttl(text).map(drop)] {
                 assert_eq!(
                     result.unwrap_err(),
-                    "expected a whole number and ms, s, m, h or d",
+                    "expected whole numbers with ms, s, m, h or d, such as 90s or 1m30s",
                     "{text:?}"
                 );
             }

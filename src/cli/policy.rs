@@ -96,7 +96,7 @@ impl PolicyArgs {
                 .map_err(|err| local(format!("cannot read the policy from {file}: {err}")))?,
         };
         let parsed: Result<Map<String, Value>, _> = serde_json::from_slice(text.as_bytes());
-        let mut fields = parsed.map_err(|err| self.syntax_error(&err))?;
+        let mut fields = parsed.map_err(|err| self.syntax_error(&err, text.as_bytes()))?;
 
         if let Some(reason) = &self.reason {
             fields.insert("reason".to_owned(), json!(reason));
@@ -109,13 +109,14 @@ impl PolicyArgs {
 
     /// Explains a policy that does not parse. An argument that does not even start like JSON is
     /// probably a file name without its `@`.
-    fn syntax_error(&self, err: &serde_json::Error) -> CliError {
+    fn syntax_error(&self, err: &serde_json::Error, json: &[u8]) -> CliError {
         let text = self.text.trim();
         let is_file_name = !text.is_empty() && !text.starts_with(['@', '{', '[', '"', '\'']);
         CliError::Usage(if is_file_name {
             format!("the policy is not a JSON object: to read it from a file, write @{text}")
         } else {
-            format!("the policy is not a JSON object: {err}")
+            let reason = text::syntax_error(err, json, err.line(), err.column());
+            format!("the policy is not a JSON object: {reason}")
         })
     }
 }

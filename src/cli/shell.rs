@@ -14,6 +14,7 @@ use rustyline::{CompletionType, Config, Editor, Helper};
 use tokio::runtime::Handle;
 
 use roost_client::client::{Client, ReadOptions};
+use roost_net::text::{NO_BREAK_SPACE, NO_BREAK_SPACE_HINT};
 
 use super::args::{GlobalArgs, Verb};
 use super::output::{CliError, local};
@@ -47,11 +48,22 @@ enum LineVerb {
 /// Splits and parses a line. Returns `None` if it is empty. The error is ready to print, and may be
 /// a help text.
 fn parse(line: &str) -> Result<Option<Line>, String> {
+    // The first line of a script may start with a byte order mark.
+    let line = line.trim_start_matches('\u{feff}');
     let words = shlex::split(line).ok_or_else(|| "unterminated quote\n".to_owned())?;
     if words.is_empty() {
         return Ok(None);
     }
-    Line::try_parse_from(words).map(Some).map_err(|err| err.render().to_string())
+
+    Line::try_parse_from(words).map(Some).map_err(|err| {
+        // The error quotes the word that it rejects.
+        let message = err.render().to_string();
+        if message.contains(NO_BREAK_SPACE) {
+            format!("roost: {NO_BREAK_SPACE_HINT}\n{message}")
+        } else {
+            message
+        }
+    })
 }
 
 /// Reads and runs commands until `quit` or the end of input. A failed command does not exit the
@@ -269,5 +281,14 @@ mod tests {
 
         let names = ["web", "weather", "db"].map(str::to_owned);
         assert_eq!(complete_path("/s/we", names.into_iter()), ["/s/web", "/s/weather"]);
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored_and_a_no_break_space_is_named() {
+        assert!(matches!(parse("\u{feff}ls /"), Ok(Some(_))));
+        assert!(matches!(parse("\u{feff}# a comment"), Ok(None)));
+
+        assert!(parse("ls\u{a0}/").unwrap_err().contains("no-break space"));
+        assert!(!parse("fly /").unwrap_err().contains("no-break space"));
     }
 }

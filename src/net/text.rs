@@ -1,8 +1,17 @@
 //! Decodes user-supplied text. Windows tools often start a file with a byte order mark (BOM).
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::io;
 use std::path::Path;
+
+/// Looks like a space, but no parser treats it as one. It comes with text that is copied from web
+/// pages and chats.
+pub const NO_BREAK_SPACE: char = '\u{a0}';
+
+/// Explains a syntax error that [`NO_BREAK_SPACE`] has caused.
+pub const NO_BREAK_SPACE_HINT: &str =
+    "found a no-break space (U+00A0): replace it with a regular space";
 
 /// Strips the byte order mark, if any, and converts UTF-16 to UTF-8. Returns `None` if the mark
 /// indicates UTF-16 but the text is not valid UTF-16.
@@ -31,6 +40,33 @@ pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?)
 }
 
+/// Formats a syntax error in `text`, and adds a hint if it points at a no-break space. `line` and
+/// `column` start at 1, and the column counts bytes.
+pub fn syntax_error(err: &dyn Display, text: &[u8], line: usize, column: usize) -> String {
+    let line = text.split(|byte| *byte == b'\n').nth(line.saturating_sub(1)).unwrap_or_default();
+    let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
+    if rest.starts_with("\u{a0}".as_bytes()) {
+        format!("{err}; {NO_BREAK_SPACE_HINT}")
+    } else {
+        err.to_string()
+    }
+}
+
+/// Describes the whitespace at the end of `password`, if there is any. Callers report it instead of
+/// trimming it, because it may really be part of the password.
+pub fn password_whitespace_hint(password: &str) -> Option<String> {
+    let trailing = &password[password.trim_end().len()..];
+    let kind = match trailing {
+        "" => return None,
+        _ if trailing.contains('\n') => "a blank line",
+        _ if trailing.contains(NO_BREAK_SPACE) => "a no-break space (U+00A0)",
+        _ => "whitespace",
+    };
+    Some(format!(
+        "the password ends with {kind}, which counts as part of it: remove it if it is unintended"
+    ))
+}
+
 // Deprecated names from version 0.5 and earlier.
 
 #[doc(hidden)]
@@ -38,7 +74,7 @@ pub use self::strip_bom as without_mark;
 
 #[cfg(test)]
 mod tests {
-    use super::decode;
+    use super::{decode, password_whitespace_hint};
 
     #[test]
     fn decodes_text_with_and_without_bom() {
@@ -54,6 +90,23 @@ mod tests {
 
         for invalid in [&b"gr\xf6\xdfe"[..], b"\xff\xfe\x00\xd8"] {
             assert!(decode(invalid).is_err(), "{invalid:?}");
+        }
+    }
+
+    #[test]
+    fn whitespace_at_the_end_of_a_password_is_named() {
+        for (password, kind) in [
+            ("secret ", "with whitespace"),
+            ("secret\t", "with whitespace"),
+            ("secret\r\n  ", "with a blank line"),
+            ("secret\u{a0}", "with a no-break space"),
+        ] {
+            let hint = password_whitespace_hint(password).unwrap();
+            assert!(hint.contains(kind) && !hint.contains("secret"), "{hint}");
+        }
+
+        for password in ["", "two words"] {
+            assert_eq!(password_whitespace_hint(password), None);
         }
     }
 }

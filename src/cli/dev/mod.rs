@@ -289,7 +289,7 @@ fn matches_plan(file: &Path, planned: &Value) -> bool {
 /// Appends the sections that a configuration file lacks, for example because an earlier version
 /// wrote it. Preserves the user's edits.
 fn add_missing_sections(file: &Path, planned: &Value) -> std::io::Result<()> {
-    let mut text = if file.exists() { fs::read_to_string(file)? } else { String::new() };
+    let mut text = if file.exists() { roost_net::text::read(file)? } else { String::new() };
     let existing: HashMap<String, IgnoredAny> =
         toml::from_str(&text).map_err(std::io::Error::other)?;
     let mut missing = planned.as_object().cloned().unwrap_or_default();
@@ -572,5 +572,19 @@ pub(super) mod tests {
             let failure = prepare(dir.path(), &args(count, base_port)).unwrap_err();
             assert_eq!(failure.exit_code(), 2, "{count} {base_port}");
         }
+    }
+
+    #[test]
+    fn a_configuration_file_can_be_in_utf16() {
+        let text = "\u{feff}[node]\r\nid = 7\r\ndata_dir = \"d\"\r\n\
+                    [http]\r\nlisten = \"127.0.0.1:8081\"\r\n\
+                    [peer]\r\nlisten = \"127.0.0.1:7081\"\r\n\
+                    [cluster]\r\nsecret = \"0123456789abcdef\"\r\n";
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+
+        assert_eq!(Config::load(file.path()).unwrap().node.id, 7);
+        super::add_missing_sections(file.path(), &serde_json::json!({"node": {}})).unwrap();
     }
 }

@@ -22,7 +22,7 @@ use super::backup::{IdentityArgs, load};
 use super::output::{CliError, Output, local};
 use super::parse;
 use super::signal::interrupted;
-use super::warn_secret_in_args;
+use super::{warn_password_whitespace, warn_secret_in_args};
 use crate::mirror::etcd::Etcd;
 use crate::mirror::nacos::Nacos;
 use crate::mirror::registry::Registry;
@@ -188,6 +188,10 @@ fn read_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<S
 
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let all: Vec<String> = lines.map(str::to_owned).collect();
+    for (_, password) in all.iter().filter_map(|line| line.split_once(':')) {
+        warn_password_whitespace(password);
+    }
+
     if all.is_empty() {
         Err(file_error(&"the file is empty: expected NAME:PASSWORD"))
     } else {

@@ -116,7 +116,11 @@ impl Credentials {
         let name = path.display().to_string();
         let text = text::read(path);
         let text = text.map_err(|err| Error::Invalid(format!("cannot read {name}: {err}")))?;
-        parse(text.trim_end_matches(['\r', '\n']), &name)
+
+        // A password may end with a space, but a token never does.
+        let is_password = text.contains(':');
+        let text = if is_password { text.trim_end_matches(['\r', '\n']) } else { text.trim() };
+        parse(text, &name)
     }
 }
 
@@ -193,5 +197,20 @@ mod tests {
 
         let err = "hunter2".parse::<Credentials>().unwrap_err();
         assert!(err.contains("NAME:PASSWORD") && !err.contains("hunter2"), "{err}");
+    }
+
+    #[test]
+    fn whitespace_in_a_file_is_trimmed_from_tokens_but_not_from_passwords() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (saved, expected) in [
+            ("roost_0123_abc \r\n  \r\n", "roost_0123_abc"),
+            ("\n roost_0123_abc\u{a0}", "roost_0123_abc"),
+            ("ann:secret \r\n", "ann:secret "),
+            ("ann:secret\n \n", "ann:secret\n "),
+        ] {
+            std::fs::write(file.path(), saved).unwrap();
+            let expected: Credentials = expected.parse().unwrap();
+            assert_eq!(Credentials::from_file(file.path()).unwrap(), expected, "{saved:?}");
+        }
     }
 }

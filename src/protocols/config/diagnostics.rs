@@ -1,5 +1,9 @@
 //! Turns errors in the configuration file into user-friendly messages.
 
+use roost_net::text::{NO_BREAK_SPACE, NO_BREAK_SPACE_HINT};
+
+use super::Config;
+
 /// Condenses toml's multi-line error, which draws the location, into a single line with the line
 /// number and the key.
 pub(super) fn format_error(text: &str, err: &toml::de::Error) -> String {
@@ -19,7 +23,18 @@ pub(super) fn format_error(text: &str, err: &toml::de::Error) -> String {
         None => String::new(),
     };
 
+    if line.contains(NO_BREAK_SPACE) && is_fixed_by_regular_spaces(text, number) {
+        return format!("line {}: {NO_BREAK_SPACE_HINT}", number + 1);
+    }
     format!("line {}: {key}{message}", number + 1)
+}
+
+/// Returns whether the error in the line with the zero-based `number` goes away once no-break
+/// spaces are replaced. They are harmless in comments and in most strings.
+fn is_fixed_by_regular_spaces(text: &str, number: usize) -> bool {
+    let text = text.replace(NO_BREAK_SPACE, " ");
+    let span = toml::from_str::<Config>(&text).err().and_then(|err| err.span());
+    span.is_none_or(|span| text[..span.start.min(text.len())].matches('\n').count() != number)
 }
 
 /// Replaces the Rust type name at the end of `message` with a description of what to write.

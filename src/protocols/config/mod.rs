@@ -334,7 +334,7 @@ impl Config {
     /// Reads and validates a configuration file. Fails with a one-line message that gives the file,
     /// the location and the problem.
     pub fn load(path: &Path) -> Result<Config, String> {
-        let text = std::fs::read_to_string(path).map_err(|err| {
+        let text = roost_net::text::read(path).map_err(|err| {
             format!("cannot read the configuration file {}: {err}", path.display())
         })?;
         Config::parse(&text).map_err(|reason| format!("{}: {reason}", path.display()))
@@ -478,6 +478,9 @@ mod tests {
     fn errors_give_their_location_in_one_line() {
         for (from, to, named) in [
             ("id = 1", "id = 0", "node.id"),
+            ("id = 1", "id =\u{a0}1", "line 3: found a no-break space"),
+            ("id = 1", "\u{a0}id = 1", "line 3: found a no-break space"),
+            ("id = 1", "id = \"x\" #\u{a0}", "expected an integer without quotes"),
             ("id = 1", "id = \"x\"", "line 3"),
             ("id = 1", "id = \"x\"", "expected an integer without quotes"),
             ("\"127.0.0.1:8081\"", "8081", "expected a quoted string"),

@@ -13,6 +13,7 @@ use serde_json::Value;
 use roost_core::api::Registration;
 use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
+use roost_net::text::{strip_bom, syntax_error};
 
 use super::ConsulServer;
 use super::definition::{
@@ -53,9 +54,13 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
             Err(BodyError::Rejected(err)) => return Err(err.into()),
         };
 
-        let body = serde_json::from_slice(&body);
-        let body =
-            body.map_err(|err| ConsulError::bad_request(format!("Request decode failed: {err}")))?;
+        // Invalid UTF-16 is left for the JSON parser to reject.
+        let decoded = strip_bom(&body);
+        let json = decoded.as_deref().unwrap_or(&body[..]);
+        let body = serde_json::from_slice::<Value>(json).map_err(|err| {
+            let reason = syntax_error(&err, json, err.line(), err.column());
+            ConsulError::bad_request(format!("Request decode failed: {reason}"))
+        })?;
         Ok(JsonBody { body, _budget: budget })
     }
 }

@@ -38,7 +38,7 @@ impl Format {
 /// Parses the instance in a registration body, in either format. Fails with a description of the
 /// problem.
 pub(super) fn parse_instance(body: &[u8]) -> Result<Map<String, Value>, String> {
-    let text = std::str::from_utf8(body).map_err(|_| "the body is not valid UTF-8".to_owned())?;
+    let text = decode_body(body)?;
     let text = text.trim_start_matches('\u{feff}').trim();
 
     let value = if text.starts_with('<') {
@@ -58,6 +58,21 @@ pub(super) fn parse_instance(body: &[u8]) -> Result<Map<String, Value>, String> 
         Value::Object(fields) => Ok(fields),
         _ => Err(r#"the body has no instance: expected {"instance": {…}}"#.to_owned()),
     }
+}
+
+/// Decodes a body as UTF-8, or else as ISO 8859-1 if its XML declaration says so. UTF-8 comes
+/// first, because some clients send it regardless of what they declare.
+fn decode_body(body: &[u8]) -> Result<Cow<'_, str>, String> {
+    if let Ok(text) = std::str::from_utf8(body) {
+        return Ok(Cow::Borrowed(text));
+    }
+
+    let first_tag = body.trim_ascii_start().split(|byte| *byte == b'>').next().unwrap_or_default();
+    let first_tag = String::from_utf8_lossy(first_tag).to_ascii_lowercase();
+    let is_latin1 = first_tag.starts_with("<?xml")
+        && first_tag.split(['"', '\'']).any(|value| matches!(value, "iso-8859-1" | "latin1"));
+    ensure!(is_latin1, "the body is not valid UTF-8: send UTF-8, or XML that declares ISO-8859-1");
+    Ok(Cow::Owned(body.iter().copied().map(char::from).collect()))
 }
 
 /// Converts an XML element to its JSON equivalent. Fails if it is nested too deeply.
@@ -237,6 +252,7 @@ mod tests {
         for (body, expected) in [
             (&b""[..], "neither JSON nor XML"),
             (b"\xff", "not valid UTF-8"),
+            (b"<?xml version='1.0' encoding='GBK'?><instance>\xb5</instance>", "not valid UTF-8"),
             (b"{}", "no instance"),
             (b"[]", "no instance"),
             (br#"{"instance":[]}"#, "no instance"),
@@ -248,6 +264,15 @@ mod tests {
         ] {
             let err = parse_instance(body).unwrap_err();
             assert!(err.contains(expected), "{}: {err}", body.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn xml_can_declare_iso_8859_1() {
+        let declaration = br#"<?xml version="1.0" encoding="ISO-8859-1"?>"#;
+        for zone in [&b"K\xf6ln"[..], "Köln".as_bytes()] {
+            let parts: [&[u8]; 4] = [declaration, b"<instance><zone>", zone, b"</zone></instance>"];
+            assert_eq!(parse_instance(&parts.concat()).unwrap()["zone"], "Köln");
         }
     }
 }

@@ -7,6 +7,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess,
 use serde_json::{Map, Number, Value};
 
 use roost_core::limits::JSON_OBJECTS_MAX;
+use roost_net::text::syntax_error;
 
 use super::fields::quoted;
 
@@ -14,9 +15,9 @@ use super::fields::quoted;
 pub(crate) fn parse_json(text: &[u8]) -> Result<Value, String> {
     let objects = Cell::new(0);
     let mut parser = serde_json::Deserializer::from_slice(text);
-    let value =
-        StrictJson { objects: &objects }.deserialize(&mut parser).map_err(|err| err.to_string())?;
-    parser.end().map_err(|err| err.to_string())?;
+    let explain = |err: serde_json::Error| syntax_error(&err, text, err.line(), err.column());
+    let value = StrictJson { objects: &objects }.deserialize(&mut parser).map_err(explain)?;
+    parser.end().map_err(explain)?;
     Ok(value)
 }
 

@@ -125,6 +125,27 @@ fn only(id: &str, status: &str) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
+async fn a_byte_order_mark_is_ignored_and_a_no_break_space_is_named() {
+    let bed = TestBed::new().await;
+    let register = "PUT /v1/agent/service/register";
+
+    let body = "\u{feff}{\"Name\": \"web\", \"Port\": 80, \"Check\": {\"TTL\": \"10s\"}}";
+    let response = bed.send(HOST, register, body).await;
+    assert_eq!((response.status, response.text()), (200, ""));
+
+    for (body, is_cause) in [
+        ("{\n\u{a0}\"Name\": \"web\"}", true),
+        ("{\"Name\":\u{a0}\"web\"}", true),
+        ("{\"Name\": \"a\u{a0}b\",}", false),
+    ] {
+        let response = bed.send(HOST, register, body).await;
+        assert_eq!(response.status, 400);
+        assert_eq!(response.text().contains("no-break space"), is_cause, "{}", response.text());
+    }
+    bed.node.stop().await;
+}
+
+#[tokio::test]
 async fn service_lifecycle_from_registration_to_deregistration() {
     let bed = TestBed::new().await;
     assert_eq!(bed.get("/v1/health/service/web").await.json(), json!([]));

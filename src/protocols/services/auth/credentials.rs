@@ -10,6 +10,7 @@ use roost_core::access::{Right, TOKENS, USER_SCHEME};
 use roost_core::identity::{self, Credentials, Peer};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, CreateMode, Data, Error, SessionId, ZnodePath, Zxid};
+use roost_net::text::password_whitespace_hint;
 
 use crate::services::{Caller, ServiceError, write};
 
@@ -105,7 +106,7 @@ async fn verify_credentials(
                 is_user = user_version() != known_version
                     && node.access().log_in(address, name, password).await?;
                 if !is_user {
-                    return Err(auth_failed("invalid user name or password"));
+                    return Err(wrong_password_error(password));
                 }
             }
             is_user.then(|| name.to_owned())
@@ -116,6 +117,16 @@ async fn verify_credentials(
         authority.push(AclId { scheme: USER_SCHEME.to_owned(), id });
     }
     Ok(authority)
+}
+
+/// Returns the error for a rejected password. The hint depends only on what the client sent, so it
+/// reveals nothing about the user.
+fn wrong_password_error(password: &str) -> ServiceError {
+    let message = match password_whitespace_hint(password) {
+        Some(hint) => format!("invalid user name or password; {hint}"),
+        None => "invalid user name or password".to_owned(),
+    };
+    ServiceError::with_message(Code::AuthFailed, message)
 }
 
 /// Returns the error for a client that must authenticate and has not.
