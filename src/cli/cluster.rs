@@ -12,7 +12,9 @@ use roost_client::client::model::{
 };
 
 use super::Context;
-use super::output::{CliError, cell, items, local, status_table, table_with_heading};
+use super::output::{
+    CliError, cell, escape_controls, items, local, status_table, table_with_heading,
+};
 
 /// How long to wait for each member's digest.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -259,8 +261,26 @@ fn format_checkup(checkup: &Checkup) -> String {
             Urgency::Warning => "WARNING ",
             _ => "NOTICE  ",
         };
-        format!("{urgency}  {}\n          → {}\n", finding.message, finding.remedy)
+        let message = escape_controls(&finding.message);
+        let remedy = escape_controls(&finding.remedy);
+        format!("{urgency}  {message}\n          → {remedy}\n")
     };
     let all: String = findings.iter().map(format_finding).collect();
     format!("{all}\n{nodes} responded\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::format_checkup;
+
+    #[test]
+    fn a_finding_cannot_forge_lines() {
+        let finding =
+            json!({"urgency": "warning", "code": "c", "message": "a\nb", "remedy": "c\rd"});
+        let checkup = json!({"node": 1, "answered": [1], "findings": [finding], "zxid": 1});
+        let shown = format_checkup(&serde_json::from_value(checkup).unwrap());
+        assert!(shown.starts_with("WARNING   a\\nb\n          → c\\rd\n"), "{shown}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use roost_client::client::{Error, Refusal};
 use roost_client::sdk::ServiceProvider;
+use roost_core::checkup::{format_command, format_option, shell_word};
 
 use super::output::CliError;
 
@@ -98,16 +99,27 @@ pub(super) fn already_registered(
 ) -> CliError {
     let id = provider.id();
     let service = &provider.name;
-    let namespace_flag = match namespace {
-        "" => String::new(),
-        namespace => format!(" --namespace {namespace}"),
-    };
+    let options = format!(" --force{}", namespace_option(namespace));
+    let operands = [shell_word(service), shell_word(&id)];
+    let command = format_command("service deregister", &operands, &options);
     explain(error, &id, &|_| {
         Some(format!(
             "another session has registered {id} as an instance of {service}: remove it with \
-                 `roost service deregister {service} {id} --force{namespace_flag}`"
+                 `{command}`"
         ))
     })
+}
+
+/// Returns the command that lists the instances of `service`.
+pub(super) fn service_get_command(service: &str, namespace: &str) -> String {
+    format_command("service get", &[shell_word(service)], &namespace_option(namespace))
+}
+
+fn namespace_option(namespace: &str) -> String {
+    match namespace {
+        "" => String::new(),
+        namespace => format_option("namespace", &shell_word(namespace)),
+    }
 }
 
 /// Replaces an error's message with the one that `message_for` returns for its code. If there is
@@ -134,9 +146,8 @@ fn explain(error: Error, object: &str, message_for: &dyn Fn(&str) -> Option<Stri
 /// Warns that a command matched no instance. This is not an error, so that scripts can safely
 /// repeat the command.
 pub(super) fn warn_no_match(services: &[String], namespace: &str) {
-    let command = match (services, namespace) {
-        ([service], "") => format!("roost service get {service}"),
-        ([service], _) => format!("roost service get {service} --namespace {namespace}"),
+    let command = match services {
+        [service] => service_get_command(service, namespace),
         _ => "roost services".to_owned(),
     };
     eprintln!("roost: warning: no instance matches: run `{command}` to see what is registered");
@@ -144,12 +155,24 @@ pub(super) fn warn_no_match(services: &[String], namespace: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Error, Refusal, check_deletable, not_found, session, znode};
+    use super::{Error, Refusal, check_deletable, not_found, service_get_command, session, znode};
+    use crate::cli::args::Args;
 
     fn refused(code: &str, message: &str) -> Error {
         let code = code.to_owned();
         let message = message.to_owned();
         Error::Refused(Refusal { code, message, ..Refusal::default() })
+    }
+
+    #[test]
+    fn suggested_commands_work_for_any_name() {
+        assert_eq!(service_get_command("web", "red"), "roost service get web --namespace red");
+        assert_eq!(service_get_command("a;b", ""), "roost service get 'a;b'");
+        assert_eq!(service_get_command("-a b", ""), "roost service get -- '-a b'");
+
+        let command = service_get_command("-web", "-red");
+        assert_eq!(command, "roost service get --namespace=-red -- -web");
+        assert!(Args::from_words(command.split(' ')).is_ok());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use roost_client::client::encode_element;
 
 use super::Context;
 use super::fleet::number;
-use super::output::{CliError, cell, items, qualified_name};
+use super::output::{CliError, cell, escape_controls, items, qualified_name};
 use super::service::NamespaceArgs;
 
 /// The number of incidents for which callers are looked up.
@@ -143,9 +143,24 @@ fn format_incident(incident: &Value) -> String {
         lines.push(format!("→ {}: {}", cell(action, "about"), cell(action, "command")));
     }
 
+    let lines: Vec<String> = lines.iter().map(|line| escape_controls(line)).collect();
     let state = match number(incident, "down") {
         0 => "affected".to_owned(),
         down => format!("{down} down"),
     };
     format!("\n{}  {state}  {id}\n  {}\n", cell(incident, "from_ms"), lines.join("\n  "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::format_incident;
+
+    #[test]
+    fn a_note_cannot_forge_lines() {
+        let incident = json!({"message": "m", "acknowledged": {"by": "ann", "note": "a\nb"}});
+        let shown = format_incident(&incident);
+        assert!(shown.ends_with("  m\n  acknowledged by ann (a\\nb)\n"), "{shown}");
+    }
 }

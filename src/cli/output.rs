@@ -79,6 +79,9 @@ impl CliError {
 
         if as_json {
             eprintln!("{}", json!({ "code": code, "message": message }));
+        } else if matches!(self, CliError::Client(_)) {
+            // A node's message can quote other users, for example the reason for a policy.
+            eprintln!("roost: {}", escape_controls(&self.to_string()));
         } else {
             eprintln!("roost: {self}");
         }
@@ -88,6 +91,25 @@ impl CliError {
 /// Builds the error for a failure on this machine.
 pub(super) fn local(reason: impl ToString) -> CliError {
     CliError::Local(reason.to_string())
+}
+
+/// Escapes the characters that could start a line, control the terminal or reorder text, as in `\n`
+/// and `\u{1b}`.
+///
+/// Metadata and reasons come from other users, who could otherwise forge output. [`table`] escapes
+/// its cells itself. JSON and the data of znodes are never escaped, because programs read them.
+pub(super) fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        // Unicode's line and paragraph separators, and its bidirectional overrides and isolates.
+        let affects_layout = matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if c.is_control() || affects_layout {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 /// Formats `count` with `noun`, which gets an "s" unless the count is 1.
@@ -235,15 +257,18 @@ pub(super) fn change_line(sign: char, path: &str, payload: &Payload) -> Vec<u8> 
 }
 
 /// Aligns `rows` in columns that are as wide as their widest cell and two spaces apart. The first
-/// row is the heading.
+/// row is the heading. Control characters are escaped.
 pub(super) fn table(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|row| row.iter().map(|cell| escape_controls(cell)).collect()).collect();
+
     let columns = rows.first().map_or(0, Vec::len);
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
 
     let mut out = String::new();
-    for row in rows {
+    for row in &rows {
         let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
         let line = cells.collect::<Vec<_>>().join("  ");
         out.push_str(line.trim_end());
@@ -296,10 +321,13 @@ pub(super) fn service_table(service: &Service) -> String {
     let mut out = table(&rows);
     out.push_str(&format!("{} consumers\n", service.consumers.len()));
     for provider in &service.gone {
-        out.push_str(&format!("gone: {}: {}\n", provider.id, provider.reason));
+        out.push_str(&escape_controls(&format!("gone: {}: {}", provider.id, provider.reason)));
+        out.push('\n');
     }
     for provider in &service.unparsable {
-        out.push_str(&format!("unparsable: {}: {}\n", provider.id, provider.reason));
+        let line = format!("unparsable: {}: {}", provider.id, provider.reason);
+        out.push_str(&escape_controls(&line));
+        out.push('\n');
     }
     out
 }
@@ -517,6 +545,13 @@ mod tests {
         assert_eq!(change_line('-', "/a", &Payload(None)), b"- /a\n");
         assert_eq!(data_line(&Payload(None)), b"null\n");
         assert_eq!(data_line(&payload(b"\xff")), b"\xff\n");
+    }
+
+    #[test]
+    fn a_cell_cannot_forge_rows_or_control_the_terminal() {
+        let row = |cells: [&str; 2]| cells.map(str::to_owned).to_vec();
+        let shown = table(&[row(["A", "B"]), row(["a\nb", "\u{1b}[2J\u{9b}\u{202e}é"])]);
+        assert_eq!(shown, "A     B\na\\nb  \\u{1b}[2J\\u{9b}\\u{202e}é\n");
     }
 
     #[test]

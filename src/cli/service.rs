@@ -114,7 +114,8 @@ pub(super) async fn execute(
                              or use --force"
                     ));
                 }
-                let hint = format!("list the instances with `roost service get {name}`");
+                let command = explain::service_get_command(name, &of.namespace);
+                let hint = format!("list the instances with `{command}`");
                 explain::not_found(error, &format!("the instance {id} of {name}"), &hint)
             })?;
             context.output.result(&response, String::new)

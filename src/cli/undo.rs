@@ -2,7 +2,7 @@
 
 use roost_client::client::model::{Deletion, Deletions, NotRestored, Undo, Undone};
 
-use super::output::{CliError, format_time, local, table_with_heading};
+use super::output::{CliError, escape_controls, format_time, local, table_with_heading};
 use super::{Context, explain};
 
 #[derive(Debug, clap::Args)]
@@ -58,8 +58,9 @@ pub(super) fn format_undone(response: &Undone) -> String {
     let counters = response.counters.iter();
     let counters = counters.map(|path| format!("{verb} the sequence counter of {path}\n"));
     let refused = response.refused.iter();
-    let refused =
-        refused.map(|znode| format!("cannot restore {}: {}\n", znode.path, znode.message));
+    let refused = refused.map(|znode| {
+        format!("cannot restore {}: {}\n", znode.path, escape_controls(&znode.message))
+    });
 
     let lines: String = restored.chain(counters).chain(refused).collect();
     if lines.is_empty() { "nothing is missing\n".to_owned() } else { lines }

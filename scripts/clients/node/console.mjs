@@ -209,6 +209,19 @@ const tests = {
     });
   },
 
+  async 'taking out an instance whose id is a wildcard leaves the others in service'() {
+    await register('starred', '10.0.0.21');
+    await ask('POST', '/v1/services/starred/providers', { id: '*', host: '10.0.0.22', port: 8080 }, { 'Roost-Session': token });
+    await visit('ui/service?name=starred', async (page) => {
+      await row(page, '10.0.0.22').getByRole('checkbox').check();
+      await submit(await act(page, 'Take out of service…', 'a test'), 'Take out of service');
+      await row(page, '10.0.0.22').getByText('out of service').waitFor();
+      const { providers } = await ask('GET', '/v1/services/starred');
+      assert.equal(providers.find(({ host }) => host === '10.0.0.21').status, 'up');
+      await undo(page, 'is out of service');
+    });
+  },
+
   async 'an instance is drained, that is undone, and the audit says why'() {
     await visit('ui/service?name=shop', async (page) => {
       await row(page, '10.0.0.3').getByRole('checkbox').check();

@@ -250,6 +250,36 @@ pub fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
+/// Formats `text` as a single shell word, with quotes only if it needs them.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@,+=%".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { shell_quote(text) }
+}
+
+/// Formats a `roost` command for the user to copy. `operands` are shell words, and `options` is
+/// empty or starts with a space.
+///
+/// Quotes do not keep an operand with a leading dash from being read as an option, so such operands
+/// go last, after `--`.
+pub fn format_command(command: &str, operands: &[String], options: &str) -> String {
+    let words = operands.join(" ");
+    if operands.iter().any(|word| starts_with_dash(word)) {
+        format!("roost {command}{options} -- {words}")
+    } else {
+        format!("roost {command} {words}{options}")
+    }
+}
+
+/// Formats an option for [`format_command`]. `value` is a shell word.
+pub fn format_option(name: &str, value: &str) -> String {
+    let separator = if starts_with_dash(value) { '=' } else { ' ' };
+    format!(" --{name}{separator}{value}")
+}
+
+fn starts_with_dash(word: &str) -> bool {
+    word.trim_start_matches('\'').starts_with('-')
+}
+
 /// Formats a time `left_s` seconds in the future, such as `in 3 days`, choosing a suitable unit.
 fn format_time_until(left_s: f64) -> String {
     const HOUR_S: f64 = 3_600.0;

@@ -257,13 +257,31 @@ fn webhook_message(
     });
 
     json!({
-        "text": format!("{}: {text}\n{url}", headline.to_uppercase()), "version": "4", "status": status, "receiver": "roost",
+        "text": chat_text(headline, text, &url), "version": "4", "status": status, "receiver": "roost",
         "groupKey": id, "externalURL": console, "groupLabels": {"incident": id}, "commonLabels": labels,
         "commonAnnotations": annotations, "truncatedAlerts": 0, "alerts": [alert],
     })
 }
 
+/// Formats the `text` field. Slack reads `<…>` as a mention or a link, so the summary, which quotes
+/// names and reasons, is escaped as Slack requires.
+fn chat_text(headline: &str, summary: &str, url: &str) -> String {
+    let summary = summary.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    format!("{}: {summary}\n{url}", headline.to_uppercase())
+}
+
 fn rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
     time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::chat_text;
+
+    #[test]
+    fn a_service_name_cannot_mention_a_channel() {
+        let text = chat_text("critical", "<!channel> & db are down", "http://roost/ui");
+        assert_eq!(text, "CRITICAL: &lt;!channel&gt; &amp; db are down\nhttp://roost/ui");
+    }
 }

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use roost_cluster::node::Node;
 use roost_core::access::Right;
+use roost_core::checkup::{format_command, shell_word};
 use roost_core::identity::client_display_name;
 use roost_core::policy::{self, Kind, Mode, Overrides, Policy, PolicySpec, Target};
 use roost_core::registry::{
@@ -43,7 +44,7 @@ const VALUES_SUFFIX: &str = "@values";
 struct Scope {
     name: String,
     pattern: String,
-    /// The instance's `host:port`, if `pattern` matches more than just this instance.
+    /// The instance's `host:port` or ID, if `pattern` matches more than just this instance.
     address: Option<String>,
 }
 
@@ -51,6 +52,12 @@ impl Scope {
     /// Creates a scope that covers only the registration at `path`.
     fn for_path(path: &ZnodePath) -> Scope {
         let name = escape_name(path.as_str()).to_string();
+
+        // A pattern cannot escape `*`, so such an ID is selected separately.
+        if path.name().contains('*') {
+            let pattern = format!("{}/*", path.parent_str().unwrap_or_default());
+            return Scope { name, pattern, address: Some(path.name().to_owned()) };
+        }
         Scope { name, pattern: path.to_string(), address: None }
     }
 
@@ -381,9 +388,10 @@ fn status_overrides(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, Servic
         let is_single = policy.pattern.as_str() == path.as_str()
             || matches!(overrides.target, Target::Instance(_) | Target::Address(_, Some(_)));
         if !is_single {
+            let command = format_command("override rm", &[shell_word(name)], "");
             let message = format!(
                 "this status comes from override {name}, which applies to several instances: \
-                     remove it with `roost override rm {name}`"
+                     remove it with `{command}`"
             );
             return Err(ServiceError::bad_arguments(message));
         }
@@ -419,5 +427,20 @@ async fn wait_for_patch(node: &Node, path: &ZnodePath, is_done: impl Fn(&Patched
 
     if timeout(APPLY_TIMEOUT, wait).await.is_err() {
         tracing::debug!(%path, "the leader has not applied the override yet");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Scope, ZnodePath};
+
+    #[test]
+    fn an_id_is_never_a_wildcard() {
+        for id in ["*", "**", "a*b"] {
+            let path = ZnodePath::parse(&format!("/services/web/providers/{id}")).unwrap();
+            let scope = Scope::for_path(&path);
+            assert_eq!(scope.pattern, "/services/web/providers/*");
+            assert_eq!(scope.address.as_deref(), Some(id));
+        }
     }
 }

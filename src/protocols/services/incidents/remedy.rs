@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use roost_cluster::node::Node;
 use roost_core::access::Right;
 use roost_core::api::{ActionRequest, Cause, Condition, IncidentAction};
-use roost_core::checkup::shell_quote;
+use roost_core::checkup::{format_command, format_option, shell_quote};
 use roost_core::policy::Kind;
 use roost_core::types::{NodeId, ZnodePath, map_of};
 
@@ -221,7 +221,11 @@ impl Fleet<'_> {
         Some(IncidentAction {
             label: format!("Remove the {noun} {name}"),
             about: format!("Revert the change made by {} ({})", policy.set_by, policy.reason),
-            command: format!("roost {command} {} --reason 'caused an incident'", shell_quote(name)),
+            command: format_command(
+                &command,
+                &[shell_quote(name)],
+                " --reason 'caused an incident'",
+            ),
             requests: vec![request("DELETE", &policy_url(kind, name), None)],
             right: right.to_string(),
             at: vec![policy.pattern.as_str().to_owned()],
@@ -235,7 +239,7 @@ impl Fleet<'_> {
         let namespace = &*service.namespace;
         let options = match namespace {
             "" => String::new(),
-            namespace => format!(" --namespace {}", shell_quote(namespace)),
+            namespace => format_option("namespace", &shell_quote(namespace)),
         };
         let body = json!({"service": name, "namespace": namespace});
 
@@ -243,9 +247,10 @@ impl Fleet<'_> {
             label: format!("Retire {}", service.full_name()),
             about: "If the service has been decommissioned, retire it to stop this alert"
                 .to_owned(),
-            command: format!(
-                "roost incidents retire {}{options} --reason 'decommissioned'",
-                shell_quote(name)
+            command: format_command(
+                "incidents retire",
+                &[shell_quote(name)],
+                &format!("{options} --reason 'decommissioned'"),
             ),
             requests: vec![request("POST", "/v1/incidents", Some(body))],
             right: Right::Steer.to_string(),

@@ -713,6 +713,7 @@ export const text = {
     remain: (value) => `${instances(Math.max(value, 0))} will remain.`,
     changes: (value) => `This will affect ${instances(value)}:`,
     noEffect: 'This currently has no effect on any instance.',
+    wildcardPath: 'An override would also affect other services, because this service has * in its path. Drain the instances instead.',
     refused: (value, why) => `${instances(value)} will be skipped: ${why}`,
     matches: (value) => `The pattern matches ${count(value, 'znode')}.`,
     targets: instances,

@@ -19,7 +19,7 @@ const pathsOf = (targets) => targets.map(({ path }) => path);
 export const groupName = ({ ip, selector }) => ip ?? Object.entries(selector).map((pair) => pair.join('=')).join(' ');
 
 /** Returns what an override affects, for its name: then the audit says it, and its search finds it. */
-const placeOf = ({ pattern, ...selection }) => (Object.keys(selection).length ? groupName(selection) : instanceAt(pattern)).replace(/[^\w.:-]+/g, '-').slice(0, 120);
+const placeOf = ({ pattern, instance, ...selection }) => (Object.keys(selection).length ? groupName(selection) : instanceAt(instance ? pattern.slice(0, -1) + instance : pattern)).replace(/[^\w.:-]+/g, '-').slice(0, 120);
 const suffix = () => crypto.getRandomValues(new Uint32Array(1))[0].toString(36);
 
 /** Does something for each item, one after the other. An error says how many are done. */
@@ -64,6 +64,8 @@ function override(patterns, service, { change, fields = {}, ...rest }) {
     ...rest,
     fields: { ...fields, reason: reasonField, ttl: timeField(words.lasts, 3_600) },
     async check(values) {
+      // A pattern cannot escape `*`, so it would match the instances of other services too.
+      if (service && patterns.some(({ pattern }) => pattern.includes('/*/'))) throw new Error(words.wildcardPath);
       // One test tells whether the fields are right. For single instances, the others would say the same.
       const tried = (service ? patterns.slice(0, 1) : patterns).map((pattern) => policy(pattern, values));
       const tests = await Promise.all(tried.map(tryOverride));
@@ -104,7 +106,14 @@ const weightOf = (patterns, service, name, before) =>
     done: ({ weight }) => words.weight.done(name, weight),
   });
 
-const patternsOf = (targets) => pathsOf(targets).map((pattern) => ({ pattern }));
+/** Selects exactly the instance at a path. An id that contains `*` cannot be part of a pattern. */
+function patternOf(path) {
+  const start = path.lastIndexOf('/') + 1;
+  const instance = path.slice(start);
+  return instance.includes('*') ? { pattern: `${path.slice(0, start)}*`, instance } : { pattern: path };
+}
+
+const patternsOf = (targets) => pathsOf(targets).map(patternOf);
 /** Selects a group wherever the user may steer. */
 const patternsOfGroup = (group, me) => patternsFor(me, 'steer').map((pattern) => ({ pattern, ...group }));
 
