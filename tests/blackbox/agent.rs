@@ -218,6 +218,24 @@ async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_run_repeats_a_command_that_failed() {
+    let cluster = Cluster::start(1).await;
+    let dir = cluster.dir.path();
+    let template = dir.join("t.j2");
+    let count = dir.join("count");
+    fs::write(&template, "text").unwrap();
+
+    let reload = format!("echo x >> {0}; test $(wc -l < {0}) -ge 2", count.display());
+    let template = template.display().to_string();
+    let file = dir.join("out").display().to_string();
+    let args = ["render", &template, "-o", &file, "--once", "--exec", &reload];
+    for (code, executions) in [(1, 1), (0, 2), (0, 2)] {
+        assert_eq!(roost(&cluster.endpoints(), &args).await.code, code);
+        assert_eq!(fs::read_to_string(&count).unwrap().lines().count(), executions);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_template_with_all_services_picks_up_new_ones() {
     let cluster = Cluster::start(1).await;
     let dir = cluster.dir.path();

@@ -255,7 +255,7 @@ impl Renderer {
     }
 
     /// Writes the file and runs the command, unless the file already contains `text`. A command
-    /// that failed earlier runs again even then.
+    /// that failed earlier, in this process or a previous one, runs again even then.
     async fn update(&self, text: &str) -> Result<(), String> {
         let output = &self.args.output;
         let is_unchanged = if is_special(output) || is_stdout(output) {
@@ -263,15 +263,28 @@ impl Renderer {
         } else {
             fs::read(output).is_ok_and(|current| current == text.as_bytes())
         };
+
+        let marker = self.args.exec.as_ref().and_then(|_| pending_marker(output));
         if !is_unchanged {
+            // Create the marker first, in case this process is killed before the command has run.
+            // This is best effort, because the directory may be read-only.
+            if let Some(marker) = &marker {
+                let _ = fs::File::create_new(marker);
+            }
             self.write_file(text).await?;
             self.command_pending.store(self.args.exec.is_some(), Relaxed);
+        } else if marker.as_ref().is_some_and(|marker| marker.exists()) {
+            self.command_pending.store(true, Relaxed);
         }
 
         match &self.args.exec {
             Some(command) if self.command_pending.load(Relaxed) => {
                 execute_command(command).await?;
                 self.command_pending.store(false, Relaxed);
+                if let Some(marker) = &marker {
+                    // A leftover marker only causes the command to run again.
+                    let _ = fs::remove_file(marker);
+                }
                 Ok(())
             }
             _ => Ok(()),
@@ -289,6 +302,18 @@ impl Renderer {
         *self.written.lock() = Some(text.to_owned());
         Ok(())
     }
+}
+
+/// Returns the file whose existence tells a later run that the `--exec` command has not succeeded
+/// for `output` yet. It is hidden, so that patterns such as `conf.d/*` do not include it.
+///
+/// Pipes and devices need no marker, because every run writes to them.
+fn pending_marker(output: &Path) -> Option<PathBuf> {
+    if is_special(output) || is_stdout(output) {
+        return None;
+    }
+    let name = output.file_name()?.to_string_lossy();
+    Some(output.with_file_name(format!(".{name}.roost-pending")))
 }
 
 /// The maximum length of a chain of symbolic links.

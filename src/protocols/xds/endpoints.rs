@@ -49,7 +49,7 @@ pub(super) struct EncodedAssignment {
     pub(super) resource: Bytes,
     /// A hash of the resource, which is the same on every node and never 0.
     pub(super) version: u64,
-    /// Whether this is only a placeholder that says why the client may not read the service.
+    /// Whether this is only a placeholder that says why calls fail, such as a missing permission.
     pub(super) is_denied: bool,
 }
 

@@ -187,7 +187,8 @@ impl XdsServer {
             refused_clients.fetch_add(1, Relaxed);
             if let Some(requests) = refusing.record(node.now_micros() / 1_000) {
                 // Record the rejection for `roost doctor`.
-                let reason = "it asks for services by xDS without a certificate, but its network is not in xds.networks";
+                let reason = "it sends xDS requests without a certificate, but its network is not \
+                              in xds.networks";
                 node.access().record_login_rejection(&ip.to_string(), reason);
                 tracing::warn!(%ip, requests, "rejecting xDS clients that are outside xds.networks and have no certificate");
             }
@@ -232,7 +233,25 @@ impl XdsServer {
             Some(err) if err.is_temporary() => return Err(err),
             err => err.map(ServiceError::into_message),
         };
-        Ok((EncodedAssignment::new(&empty_assignment(service, denial)), Zxid(0)))
+        let reason = match denial {
+            Some(denial) => Some(denial),
+            None => self.explain_port(authority, service).await,
+        };
+        Ok((EncodedAssignment::new(&empty_assignment(service, reason)), Zxid(0)))
+    }
+
+    /// Returns why calls to the unknown service `name` fail, if it is the name of another service
+    /// followed by a port. Any other name with a colon may be a service that has yet to register.
+    async fn explain_port(&self, authority: &[AclId], name: &str) -> Option<String> {
+        let (service, port) = name.rsplit_once(':')?;
+        let port: u16 = port.parse().ok()?;
+        let exists = matches!(self.0.catalogue.service(authority, "", service).await, Ok(Some(_)));
+        exists.then(|| {
+            format!(
+                "there is no service {name}: remove the port {port} and use xds:///{service}, \
+                 because each instance registers its own port"
+            )
+        })
     }
 
     /// Counts and logs a client's rejection (NACK) of a response.

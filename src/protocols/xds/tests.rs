@@ -180,6 +180,24 @@ async fn client_gets_each_list_immediately_and_after_changes() {
 }
 
 #[tokio::test]
+async fn a_port_after_a_service_name_is_explained() {
+    let mut tree = Tree::new();
+    put(&mut tree, "shop", "10.0.0.1");
+    put(&mut tree, "shop:1", "10.0.0.2");
+    let node = Node::with_tree(tree).await;
+    let mut client = Client::new(&test_router(&node), "10.0.0.7").await;
+
+    client.subscribe("shop:8080");
+    let reasons = client.addresses().await;
+    assert!(reasons.len() == 1 && reasons[0].contains("remove the port 8080"), "{reasons:?}");
+
+    client.subscribe("shop:1");
+    assert_eq!(client.addresses().await, ["10.0.0.2"]);
+    client.subscribe("new:1");
+    assert!(client.addresses().await.is_empty());
+}
+
+#[tokio::test]
 async fn only_permitted_networks_need_no_tls_where_it_is_required() {
     let node = Node::with_tree(Tree::new()).await;
     let plain = vec![Network::parse("127.0.0.0/8").unwrap()];
