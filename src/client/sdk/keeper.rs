@@ -95,8 +95,8 @@ impl ProviderEntry {
         self.provider.registration = update.registration;
         self.retry_at = Instant::now();
         if self.waiting.len() == REGISTRATION_UPDATES_MAX {
-            let reason = "the registry has not answered, and many later changes wait".to_owned();
-            let _ = self.waiting.remove(0).send(Err(Error::Timeout(reason)));
+            let reason = "the registry has not responded, and too many newer updates are queued";
+            let _ = self.waiting.remove(0).send(Err(Error::Timeout(reason.to_owned())));
         }
         self.waiting.push(update.done);
     }

@@ -167,7 +167,7 @@ impl TcpAcceptor {
     /// Starts the TLS handshake of an accepted socket in the background.
     fn start_handshake(&mut self, socket: TcpStream, remote: SocketAddr) -> io::Result<()> {
         if !ConnectionClass::Peer.may_keep(&socket) {
-            let reason = "too few file descriptors are left: raise the hard limit of open files";
+            let reason = "too few file descriptors are left: raise the hard limit on open files";
             return Err(io::Error::other(reason));
         }
 

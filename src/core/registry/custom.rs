@@ -75,10 +75,10 @@ impl Template {
 
         match elements.first() {
             Some(Element::Name(root)) if RESERVED_ROOTS.contains(&&**root) => {
-                Err(format!("/{root} has a layout already"))
+                Err(format!("/{root} already has a layout"))
             }
             Some(Element::Name(root)) if **root == *SERVICES && elements.len() < 3 => {
-                let reason = "/services/NAME/ID has a layout already: it needs a folder, such as \
+                let reason = "/services/NAME/ID already has a layout: add a folder, as in \
                     /services/FOLDER/{service}/{id}";
                 Err(reason.to_owned())
             }

@@ -435,7 +435,8 @@ pub(crate) async fn set_grant(
     if grant.right == Right::Steer
         && !server.node().cluster().wait_for_feature(Feature::RightToSteer).await
     {
-        let reason = "some members run a version that does not know the permission steer: upgrade them first (`roost status`)";
+        let reason = "some members run a version that does not support the steer permission: \
+                      upgrade them first (see `roost status`)";
         return Err(Error::Refused(reason.to_owned()).into());
     }
 

@@ -73,7 +73,7 @@ impl Status {
     /// The status for a message that does not fit in the memory budget. It must be `Unavailable`,
     /// because etcd clients abandon their watches after any other code.
     pub(crate) fn out_of_memory() -> Status {
-        let reason = "this node has no memory left for messages: use another node, or retry";
+        let reason = "this node is out of memory for gRPC messages: retry, or use another node";
         Status::new(Code::Unavailable, reason)
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn check_readiness(node: &Node) -> Result<(), ServiceError> {
 
     // Without this check, clients would replace their lists with older ones.
     if node.read_stale()?.age_ms.is_none() {
-        let reason = "this node has not heard from a leader since its start";
+        let reason = "this node has not heard from a leader since it started";
         return Err(ServiceError::not_ready(reason.to_owned()));
     }
     Ok(())
@@ -58,7 +58,8 @@ pub(crate) async fn reserve_response_memory(
     site: ClientNetwork,
     bytes: usize,
 ) -> Result<ResponseMemory, ServiceError> {
-    let reason = "the clients of this node, or those at your address, have not read their earlier answers: use another node, or retry";
+    let reason = "this node is holding too many unread responses, in total or for your address: \
+                  retry, or use another node";
     let memory = node.sessions().reserve_response_memory(site, bytes).await;
     memory.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))
 }
@@ -89,7 +90,7 @@ pub(crate) async fn with_limits<T>(
     handler: impl Future<Output = Result<T, ServiceError>>,
 ) -> Result<T, ServiceError> {
     let Some(_permit) = requests.take(site, 1) else {
-        let reason = "this node has too many requests at a time: use another node";
+        let reason = "this node has too many concurrent requests: retry, or use another node";
         return Err(ServiceError::busy(reason, RETRY_AFTER_MS));
     };
     timeout(client_timeout, handler)

@@ -147,14 +147,15 @@ pub(crate) async fn serve(
 
         // If there are too many connections, drop this one, which closes it.
         let Some(permit) = connection_limit.take(ClientNetwork::from_ip(peer.ip()), 1) else {
-            let reason = "this node, or their address, has the maximum number of connections";
+            let reason = "the connection limit for this node or for their address has been reached";
             log_rejection(&connection_limit_log, connection_limit.max() as u64, reason);
             continue;
         };
 
         let admitted = node.sessions().admit(peer.ip(), &stream);
         if !matches!(admitted, Some((ConnectionClass::Client, _))) {
-            let reason = "too few file descriptors are left for their address. Raise the hard limit of open files";
+            let reason = "too few file descriptors are left for their address: raise the hard \
+                          limit on open files";
             log_rejection(&descriptor_limit_log, descriptors_max().unwrap_or(0), reason);
         }
         let Some((holder, descriptor)) = admitted else { continue };
@@ -198,7 +199,8 @@ pub(crate) async fn serve(
 impl PortState {
     /// Builds the rejection of a request when there is no capacity for it or its response.
     fn busy_response(&self, is_grpc: bool) -> Response {
-        let reason = "this node has no room left for requests and unread answers: use another node, or retry";
+        let reason = "this node is out of memory for requests and unread responses: retry, or use \
+                      another node";
         if is_grpc {
             grpc::unary(Err(Status::out_of_memory()))
         } else {
