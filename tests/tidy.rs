@@ -77,9 +77,22 @@ const COMMON_TYPE_NAMES: [&str; 11] = [
 ];
 
 /// The pure layers, which must not use anything in [`IMPURE`].
-const PURE: [&str; 14] = [
-    "access", "api", "types", "identity", "policy", "registry", "traffic", "tree", "watch",
-    "session", "batch", "checkup", "codec", "jute",
+const PURE: [&str; 15] = [
+    "access",
+    "api",
+    "types",
+    "identity",
+    "policy",
+    "registry",
+    "traffic",
+    "tree",
+    "watch",
+    "session",
+    "batch",
+    "checkup",
+    "codec",
+    "jute",
+    "overrides",
 ];
 const IMPURE: [&str; 9] = [
     "tokio",

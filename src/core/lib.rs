@@ -8,6 +8,7 @@ pub mod codec;
 pub mod identity;
 pub mod jute;
 pub mod limits;
+pub mod overrides;
 pub mod policy;
 pub mod registry;
 pub mod session;

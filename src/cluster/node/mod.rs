@@ -80,7 +80,6 @@ pub use apply::channels::{CloseReason, Inbox};
 pub use instances::overrides::drain::{
     ActiveDrain, DrainProgress, DrainRequest, find_drain, may_drain,
 };
-pub use instances::overrides::effects::preview as planned_effects;
 pub use instances::owners::{Owners, OwningConnection};
 pub use journal::audit::AuditLine;
 pub use journal::audit_file::AuditFile;
@@ -95,6 +94,7 @@ pub use membership::identity::Identity;
 pub use monitoring::checkup::ProcessInfo;
 pub use monitoring::gauges::NodeStats;
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
+pub use roost_core::overrides::preview as planned_effects;
 pub use roost_core::tree::FINGERPRINT_SEPARATOR;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;

@@ -55,7 +55,7 @@ mod sessions;
 mod shown;
 mod snapshot;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod visibility;

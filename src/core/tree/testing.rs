@@ -1,4 +1,5 @@
 use super::{Loader, SnapshotWriter, Tree};
+use crate::identity::superuser;
 use crate::types::{
     CreateMode, Data, Failure, Op, Origin, Outcome, Password, Reply, SessionId, Txn, TxnTime,
     ZnodePath,
@@ -44,4 +45,37 @@ pub(super) fn via_snapshot(tree: &Tree) -> Tree {
         loader.push(&chunk).unwrap();
     }
     loader.finish().unwrap()
+}
+
+/// Applies `op` to `tree`, bypassing ACLs. Panics if it fails.
+pub(crate) fn apply(tree: &mut Tree, session: SessionId, op: Op) -> Reply {
+    let txn = Txn::new(session, vec![superuser()], op);
+    match tree.apply(TxnTime::default(), &txn) {
+        Outcome::Applied(applied) => {
+            applied.result.unwrap_or_else(|err| panic!("{err:?}: {:?}", txn.op))
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Parses a path. Panics if it is invalid.
+pub(crate) fn path(text: &str) -> ZnodePath {
+    ZnodePath::parse(text).unwrap()
+}
+
+/// Creates a znode along with its missing parents. The znode is ephemeral unless `session` is
+/// `SessionId::NONE`.
+pub(crate) fn put(tree: &mut Tree, session: SessionId, at: &str, data: &str) {
+    let mode = if session.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
+    for op in tree.create_ops(&path(at), Some(Data::new(data.as_bytes())), mode) {
+        apply(tree, session, op);
+    }
+}
+
+/// Returns a new tree with one open session.
+pub(crate) fn with_session() -> (Tree, SessionId) {
+    let mut tree = Tree::new();
+    let open = Op::OpenSession { timeout_ms: 1_000, password: PASSWORD, owner: None };
+    let Reply::Session { session, .. } = apply(&mut tree, SessionId::NONE, open) else { panic!() };
+    (tree, session)
 }

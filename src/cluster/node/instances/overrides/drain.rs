@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use roost_core::access::Right;
 use roost_core::identity::permits;
+use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
 use roost_core::traffic::{DRAINS, Drain};
 use roost_core::tree::{Lifetime, Tree, Znode};
 use roost_core::types::{
@@ -29,8 +30,6 @@ use roost_core::types::{
     Zxid,
 };
 
-use super::configurators::is_same_provider;
-use super::effects::{self, InstanceLocation};
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances};
 use crate::peer::CallKind;
@@ -200,7 +199,7 @@ pub fn find_drain(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
     let is_here = |(record, drain): &(ZnodePath, Drain)| {
         let original_path = Drain::target_path(record).filter(|_| drain.session == owner);
         let found = original_path
-            .map(|original_path| effects::locate_instance(tree, &original_path, drain));
+            .map(|original_path| overrides::locate_instance(tree, &original_path, drain));
         matches!(found, Some(InstanceLocation::At(current_path, _)) if current_path == *path)
     };
     let mut records = tree.get(DRAINS)?.children().cloned().filter_map(read);
@@ -252,20 +251,10 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
         find_drain(tree, path).map(|(earlier, _)| earlier).filter(|other| *other != record);
     ops.extend(earlier.map(|path| Op::Delete { path, version: None }));
     ops.extend(tree.replace_ops(&record, data, mode));
-    ops.extend(effects::drain_ops(tree, path, &drain).ok_or(Code::Unimplemented)?);
+    ops.extend(overrides::drain_ops(tree, path, &drain).ok_or(Code::Unimplemented)?);
 
     let draining = ActiveDrain { path: path.clone(), czxid, zxid: Zxid(0) };
-    Ok((draining, Op::Multi(effects::dedup_creates(ops))))
-}
-
-/// Returns whether the instance of a drain that started at `path` is still registered.
-fn is_registered(tree: &Tree, path: &ZnodePath, drain: &Drain) -> bool {
-    matches!(effects::locate_instance(tree, path, drain), InstanceLocation::At(..))
-}
-
-/// Returns the target and the contents of a drain record.
-fn read_record(tree: &Tree, record: &ZnodePath) -> Option<(ZnodePath, Drain)> {
-    Some((Drain::target_path(record)?, Drain::read(tree.get(record.as_str())?.data()?)?))
+    Ok((draining, Op::Multi(overrides::dedup_creates(ops))))
 }
 
 /// Splits the `due` znodes into drain records and the rest. Returns the ops that handle the drains'
@@ -275,7 +264,7 @@ pub(crate) fn split_due_drains(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Ve
     let mut others = Vec::new();
 
     for path in due {
-        match read_record(tree, &path) {
+        match read_drain(tree, &path) {
             Some((target, drain)) => ops.push(deadline_op(tree, &path, &target, drain)),
             None => others.push(path),
         }
@@ -290,7 +279,7 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain
     let mut ops = vec![Op::CheckDue { path: record.clone() }];
 
     let mut next_mode = None;
-    if let InstanceLocation::At(path, znode) = effects::locate_instance(tree, target, &drain)
+    if let InstanceLocation::At(path, znode) = overrides::locate_instance(tree, target, &drain)
         && tree.named_claim(&path, znode).is_some()
     {
         next_mode = overdue_lifetime(tree, &path, znode, &drain);
@@ -333,30 +322,6 @@ fn overdue_lifetime(
     let is_zookeeper_client = session.owner().is_some();
     let is_dubbo = is_same_provider(path, path);
     (is_zookeeper_client && !is_dubbo).then_some(CreateMode::Ttl(REREGISTRATION_WINDOW_MS))
-}
-
-/// Yields the ops that delete overdue drains that are no longer needed. Their records have no TTL.
-pub(super) fn cleanup_ops(tree: &Tree) -> impl Iterator<Item = Op> {
-    let records = tree.get(DRAINS).into_iter().flat_map(|parent| parent.children());
-
-    records.filter_map(|record| {
-        let znode =
-            tree.get(record.as_str()).filter(|znode| znode.lifetime() == Lifetime::Persistent)?;
-        let (target, drain) = read_record(tree, record).filter(|(_, drain)| drain.is_overdue)?;
-
-        let is_needed = if target.key().is_some() {
-            drain.session.parse().is_ok_and(|lease| tree.session(lease).is_some())
-        } else {
-            is_registered(tree, &target, &drain)
-        };
-
-        if is_needed {
-            return None;
-        }
-
-        // Matching on the zxid ensures that this cannot delete a drain that starts in the meantime.
-        Some(Op::Deregister { candidates: vec![(record.clone(), znode.stat().czxid)] })
-    })
 }
 
 #[cfg(test)]
@@ -450,7 +415,7 @@ mod tests {
         for op in split_due_drains(tree, tree.reapable(cluster_ms, u64::MAX, 9)).0 {
             apply(tree, cluster_ms, op).unwrap();
         }
-        for op in effects::plan(tree) {
+        for op in overrides::plan(tree) {
             apply(tree, cluster_ms, op).unwrap();
         }
     }

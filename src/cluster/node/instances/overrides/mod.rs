@@ -1,36 +1,27 @@
-//! Overrides and drains. The leader writes them into the tree in forms that every framework's
-//! consumers understand.
+//! Applies overrides and drains.
 //!
-//! | file | task |
-//! |---|---|
-//! | `selected` | finds the instances that overrides select, in order of precedence |
-//! | `effects` | plans which changes to make to the tree, and which to revert |
-//! | `configurators` | rules for Dubbo consumers, stored as znodes next to the providers |
-//! | `config_center` | the same rules in Dubbo's config center |
-//! | `drain` | marks an instance as draining, and removes it at a deadline |
-//!
-//! [`roost_core::policy`] defines the fields of an override, and [`roost_core::traffic`] the
-//! records of effects and drains. [`run`] writes whatever [`effects::plan`] finds missing or
-//! obsolete, and records in the audit log what overrides in `observe` mode would change.
+//! [`run`] writes whatever [`roost_core::overrides`] finds missing or obsolete, and records in the
+//! audit log what overrides in `observe` mode would change. [`drain`] marks an instance as
+//! draining, and removes it at a deadline.
 //!
 //! On a large cluster, planning takes longer than a tick, so it runs on its own thread. On the
 //! [`housekeeping`](crate::node::housekeeping) thread it would delay the next tick, and a late tick
 //! resets all session timeouts.
 
-mod config_center;
-mod configurators;
 pub(crate) mod drain;
-pub(crate) mod effects;
-mod selected;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use roost_core::types::{SessionId, Zxid};
+use roost_core::limits::OVERRIDDEN_SEEN_MAX;
+use roost_core::overrides;
+use roost_core::policy::{Policy, PolicySpec};
+use roost_core::tree::Tree;
+use roost_core::types::{SessionId, ZnodePath, Zxid};
 
 use crate::blocking;
-use crate::node::Node;
 use crate::node::writing::propose::{confirmed_term, leading_term, propose_as_super};
+use crate::node::{Node, NodeInstances};
 
 /// The minimum interval between two runs.
 const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,15 +62,16 @@ pub(crate) async fn run(node: Node) {
         pause = EFFECTS_INTERVAL;
         let term = confirmed_term(&node);
         let root = node.local();
-        if term.is_none() || root.zxid() == planned_zxid || !effects::is_needed(&root) {
+        if term.is_none() || root.zxid() == planned_zxid || !overrides::is_needed(&root) {
             continue;
         }
 
         let tree = root.clone();
         let started_us = clock.now_micros();
         let planning = blocking::run(move || {
-            let ops = effects::plan(&tree).into_iter().chain(config_center::plan(&tree));
-            (effects::observed(&tree), ops.collect::<Vec<_>>())
+            let ops =
+                overrides::plan(&tree).into_iter().chain(overrides::plan_config_center(&tree));
+            (overrides::observed(&tree), ops.collect::<Vec<_>>())
         });
         let Ok((now_observed, ops)) = planning.await else { return };
         let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
@@ -112,11 +104,33 @@ pub(crate) async fn run(node: Node) {
     }
 }
 
+impl NodeInstances<'_> {
+    /// Returns the instances that the override `policy` selects, limited to those for which
+    /// `is_visible` holds.
+    pub fn overridden(
+        self,
+        policy: &Policy,
+        is_visible: impl Fn(&Tree, &str) -> bool,
+    ) -> Vec<ZnodePath> {
+        let PolicySpec::Overrides(overrides) = &policy.terms else { return Vec::new() };
+        let tree = self.node.local();
+
+        let znodes = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
+        let selected = znodes.filter(|(path, znode)| {
+            let claimed = || tree.selected_claim(path, znode, &policy.pattern);
+            policy.pattern.matches(path.as_str())
+                && is_visible(&tree, path.as_str())
+                && claimed().is_some_and(|claim| overrides.target.selects(path.as_str(), &claim))
+        });
+        selected.map(|(path, _)| path.clone()).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use roost_core::identity::superuser;
     use roost_core::policy::{Kind, policy_path};
-    use roost_core::types::{Op, Reply, ZnodePath};
+    use roost_core::types::{Op, Reply};
 
     use super::*;
     use crate::node::Request;

@@ -10,14 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-use roost_core::limits::{DATA_BYTES_MAX, DUBBO_CLIENTS_SEEN_MAX, EFFECTS_PER_LOOK_MAX};
-use roost_core::registry::{Layouts, addr, namespaced};
-use roost_core::traffic::Effect;
-use roost_core::tree::Tree;
-use roost_core::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
-
 use super::configurators::ANY;
 use super::effects::{dedup_creates, effect_records};
+use crate::limits::{DATA_BYTES_MAX, DUBBO_CLIENTS_SEEN_MAX, EFFECTS_PER_LOOK_MAX};
+use crate::registry::{Layouts, addr, namespaced};
+use crate::traffic::Effect;
+use crate::tree::Tree;
+use crate::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
 
 /// The path of the config center within each namespace.
 const CONFIG_CENTER: &str = "/dubbo/config/dubbo";
@@ -183,7 +182,7 @@ fn applications(tree: &Tree, interface: &ZnodePath) -> BTreeSet<String> {
 
 /// Returns the ops that bring the config center in line with the configurators that the registry
 /// has written.
-pub(super) fn plan(tree: &Tree) -> Vec<Op> {
+pub fn plan(tree: &Tree) -> Vec<Op> {
     let configurators = effect_records(tree).filter_map(|(_, target, effect)| {
         let exists = matches!(effect, Effect::Made { .. }) && tree.get(target.as_str()).is_some();
         exists.then_some(target)

@@ -1,11 +1,9 @@
 use percent_encoding::percent_decode_str;
-
 use serde_json::json;
 
-use roost_core::types::{Reply, SessionId};
-
 use super::*;
-use crate::node::testing::{apply, path, put, with_session};
+use crate::tree::testing::{apply, path, put, with_session};
+use crate::types::{Reply, SessionId};
 
 const PROVIDERS: &str = "/dubbo/com.a.Demo/providers";
 const PROVIDER: &str =

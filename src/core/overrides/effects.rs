@@ -17,7 +17,7 @@
 //! An instance with a [`Drain`] is shown as draining and with weight 0 until it is gone. This takes
 //! precedence over all policies. Since Dubbo 2.7, providers read `configurators` too, and replace
 //! their registration with one that has the changed parameters. The new registration still counts
-//! as the draining instance (`locate_instance`).
+//! as the draining instance ([`locate_instance`]).
 //!
 //! Each effect is recorded in the same transaction, along with the previous value ([`Effect`]).
 
@@ -26,17 +26,16 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use roost_core::codec;
-use roost_core::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
-use roost_core::policy::{Kind, Mode, Overrides, policy_path};
-use roost_core::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, set_at_pointer};
-use roost_core::tree::{Tree, Znode};
-use roost_core::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
-
 use super::config_center;
 use super::configurators::{Configurators, RuleListsByApplication, is_same_provider};
 use super::drain;
 use super::selected::{Selected, overridable_claim, select_instances, set_at, sorted_overrides};
+use crate::codec;
+use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
+use crate::policy::{Kind, Mode, Overrides, policy_path};
+use crate::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, set_at_pointer};
+use crate::tree::{Tree, Znode};
+use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 
 /// Values to set, keyed by JSON pointer.
 type Patch = BTreeMap<String, Value>;
@@ -54,7 +53,7 @@ struct DesiredState {
 }
 
 /// Returns whether there are any overrides, drains or effects.
-pub(crate) fn is_needed(tree: &Tree) -> bool {
+pub fn is_needed(tree: &Tree) -> bool {
     let has_any =
         |path| tree.get(path).is_some_and(|parent: &Arc<Znode>| parent.num_children() > 0);
     !tree.policies().has_none(Kind::Overrides)
@@ -66,7 +65,7 @@ pub(crate) fn is_needed(tree: &Tree) -> bool {
 /// Returns mutually independent ops that bring the tree in line with its overrides. Anything beyond
 /// the limits is left for the next run. Cost: O(znodes under the overrides' patterns), with an
 /// upper bound.
-pub(crate) fn plan(tree: &Tree) -> Vec<Op> {
+pub fn plan(tree: &Tree) -> Vec<Op> {
     plan_with(tree, patch_op)
 }
 
@@ -106,16 +105,18 @@ fn plan_with(tree: &Tree, patch_op: PatchPlanner) -> Vec<Op> {
 /// An instance that an override in `observe` mode would change. The zxids of the override and of
 /// the instance distinguish it from earlier ones with the same name and path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Observed {
-    pub(crate) policy: String,
+pub struct Observed {
+    /// The name of the override.
+    pub policy: String,
     set_at: u64,
-    pub(crate) path: ZnodePath,
+    /// The path of the instance.
+    pub path: ZnodePath,
     czxid: u64,
 }
 
 /// Returns the changes that each override in `observe` mode would make on its own. Costs the same
 /// as [`plan`].
-pub(crate) fn observed(tree: &Tree) -> BTreeSet<Observed> {
+pub fn observed(tree: &Tree) -> BTreeSet<Observed> {
     let mut offered = RuleListsByApplication::new();
     let would_change = |selection: &Selected<'_>| {
         let mut wanted = DesiredState::default();
@@ -194,12 +195,11 @@ impl DesiredState {
 }
 
 /// Where the instance of a drain is now.
-pub(crate) enum InstanceLocation<'a> {
+pub enum InstanceLocation<'a> {
     /// The instance is registered at this path.
     At(ZnodePath, &'a Znode),
     /// A Dubbo provider that has removed its registration, and may be about to create another one.
     Away,
-
     /// The instance is gone for good.
     Left,
 }
@@ -208,7 +208,7 @@ pub(crate) enum InstanceLocation<'a> {
 ///
 /// A Dubbo provider may have a different URL by now. In that case, it is the registration with the
 /// same session, address, group and version.
-pub(crate) fn locate_instance<'a>(
+pub fn locate_instance<'a>(
     tree: &'a Tree,
     path: &ZnodePath,
     drain: &Drain,
@@ -238,7 +238,7 @@ pub(crate) fn locate_instance<'a>(
 
 /// Returns the ops that make a drain visible to consumers, or `None` if the instance offers no way
 /// to do so.
-pub(crate) fn drain_ops(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<Vec<Op>> {
+pub fn drain_ops(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<Vec<Op>> {
     let mut wanted = DesiredState::default();
     wanted.add_drain(tree, path, drain);
     if wanted.patches.is_empty() && wanted.configurators.desired_znodes().is_empty() {
@@ -292,7 +292,7 @@ pub(crate) fn drain_ops(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<
 }
 
 /// Removes ops that would create a parent that an earlier op already creates.
-pub(crate) fn dedup_creates(ops: Vec<Op>) -> Vec<Op> {
+pub fn dedup_creates(ops: Vec<Op>) -> Vec<Op> {
     let mut created = HashSet::new();
     let mut is_new = |op: &Op| match op {
         Op::Create { parent, name, .. } => created.insert((parent.clone(), name.clone())),
@@ -419,7 +419,7 @@ fn delete_existing(tree: &Tree, paths: [&ZnodePath; 2]) -> Op {
 }
 
 /// Yields each effect record as its own path, the path of its target, and the effect.
-pub(crate) fn effect_records(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ZnodePath, Effect)> {
+pub(super) fn effect_records(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ZnodePath, Effect)> {
     let records = tree.get(EFFECTS).into_iter().flat_map(|parent| parent.children());
     records.filter_map(|path| {
         let effect = Effect::read(tree.get(path.as_str())?.data()?)?;

@@ -4,15 +4,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use roost_core::limits::OVERRIDDEN_SEEN_MAX;
-use roost_core::policy::{
+use crate::limits::OVERRIDDEN_SEEN_MAX;
+use crate::policy::{
     Kind, Mode, Overrides, Policies, Policy, PolicySpec, Target, covering_roots, policy_path,
 };
-use roost_core::registry::Claim;
-use roost_core::tree::{Tree, Znode};
-use roost_core::types::ZnodePath;
-
-use crate::node::NodeInstances;
+use crate::registry::Claim;
+use crate::tree::{Tree, Znode};
+use crate::types::ZnodePath;
 
 /// An instance, and one override that selects it.
 pub(super) struct Selected<'a> {
@@ -110,28 +108,6 @@ pub(super) fn select_instances(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
     found.into_iter().map(|(_, selection)| selection).collect()
 }
 
-impl NodeInstances<'_> {
-    /// Returns the instances that the override `policy` selects, limited to those for which
-    /// `is_visible` holds.
-    pub fn overridden(
-        self,
-        policy: &Policy,
-        is_visible: impl Fn(&Tree, &str) -> bool,
-    ) -> Vec<ZnodePath> {
-        let PolicySpec::Overrides(overrides) = &policy.terms else { return Vec::new() };
-        let tree = self.node.local();
-
-        let znodes = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
-        let selected = znodes.filter(|(path, znode)| {
-            let claimed = || tree.selected_claim(path, znode, &policy.pattern);
-            policy.pattern.matches(path.as_str())
-                && is_visible(&tree, path.as_str())
-                && claimed().is_some_and(|claim| overrides.target.selects(path.as_str(), &claim))
-        });
-        selected.map(|(path, _)| path.clone()).collect()
-    }
-}
-
 /// Returns the addresses and labels of a znode that an override or a drain may change.
 pub(super) fn overridable_claim(
     tree: &Tree,
@@ -163,10 +139,9 @@ pub(super) fn set_at(tree: &Tree, name: &str) -> u64 {
 mod tests {
     use serde_json::json;
 
-    use roost_core::types::SessionId;
-
     use super::*;
-    use crate::node::testing::{put, with_session};
+    use crate::tree::testing::{put, with_session};
+    use crate::types::SessionId;
 
     #[test]
     fn single_instance_override_is_matched_against_only_that_instance() {

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, HashMap};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use roost_core::policy::Overrides;
-use roost_core::registry::{
+use crate::policy::Overrides;
+use crate::registry::{
     Claim, Layouts, RULE_STATUS, addr, escape_parameter, is_reserved_parameter, namespaced,
     parse_mapping,
 };
-use roost_core::tree::Tree;
-use roost_core::types::{ZnodePath, map_of};
+use crate::tree::Tree;
+use crate::types::{ZnodePath, map_of};
 
 /// The characters that Java's `URLEncoder` escapes.
 const URL_ESCAPED: AsciiSet = NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'*').remove(b'_');
@@ -190,7 +190,7 @@ fn rule_lists_by_application(tree: &Tree, namespace: &str) -> HashMap<String, Ve
 
 /// Returns whether two paths register the same Dubbo provider: same list, address, group and
 /// version.
-pub(super) fn is_same_provider(path: &ZnodePath, other: &ZnodePath) -> bool {
+pub fn is_same_provider(path: &ZnodePath, other: &ZnodePath) -> bool {
     let target = |path: &ZnodePath| -> Option<Vec<RuleTarget>> {
         let claimed = Layouts::default().claim(path.as_str(), None)?;
         Some(RuleTarget::from_claim(&rule_list_path(path)?, &claimed).collect())

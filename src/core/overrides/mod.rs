@@ -1,0 +1,30 @@
+//! Plans how overrides and drains are written into the tree, in forms that every framework's
+//! consumers understand.
+//!
+//! | file | task |
+//! |---|---|
+//! | `selected` | finds the instances that overrides select, in order of precedence |
+//! | `effects` | plans which changes to make to the tree, and which to revert |
+//! | `configurators` | rules for Dubbo consumers, stored as znodes next to the providers |
+//! | `config_center` | the same rules in Dubbo's config center |
+//! | `drain` | reads drain records, and finds those that are no longer needed |
+//!
+//! [`crate::policy`] defines the fields of an override, and [`crate::traffic`] the records of
+//! effects and drains.
+//!
+//! Nothing here changes the tree. The leader proposes the ops that [`plan`] and
+//! [`plan_config_center`] return, and the node that starts a drain submits those of [`drain_ops`].
+
+mod config_center;
+mod configurators;
+mod drain;
+mod effects;
+mod selected;
+
+pub use config_center::plan as plan_config_center;
+pub use configurators::is_same_provider;
+pub use drain::{is_registered, read_drain};
+pub use effects::{
+    InstanceLocation, Observed, dedup_creates, drain_ops, is_needed, locate_instance, observed,
+    plan, preview,
+};
