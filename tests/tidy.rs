@@ -20,7 +20,15 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
     ("openraft", &["src/cluster/raft/"]),
     ("sled", &["src/cluster/storage/"]),
     ("bincode", &["src/core/codec.rs"]),
-    ("utoipa", &["src/core/api/", "src/core/types/member.rs", "src/protocols/http/"]),
+    (
+        "utoipa",
+        &[
+            "src/core/api/",
+            "src/core/registry/endpoint.rs",
+            "src/core/types/member.rs",
+            "src/protocols/http/",
+        ],
+    ),
     ("utoipa_axum", &["src/protocols/http/"]),
     (
         "hyper",

@@ -13,7 +13,6 @@
 
 mod access;
 mod cluster;
-mod described;
 mod fleet;
 mod host;
 mod instances;
@@ -24,7 +23,8 @@ mod undo;
 mod watch;
 mod znodes;
 
-pub(crate) use described::describes_instance;
+pub use crate::registry::Endpoint;
+pub(crate) use crate::registry::describes_instance;
 
 pub use access::{
     Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,
@@ -42,7 +42,7 @@ pub use fleet::{
 pub use host::callable_host;
 pub use instances::{Instance, Opaque, ServiceDelta, ServiceEvent, ServiceRefusal, WatchedService};
 pub use services::{
-    Consumer, Drain, Drained, Endpoint, Gone, Origin, Provider, Registered, Registration, Service,
+    Consumer, Drain, Drained, Gone, Origin, Provider, Registered, Registration, Service,
     ServiceSummary, ServiceVersion, Services, Unparsable, Versions, full_name,
 };
 pub use sessions::{

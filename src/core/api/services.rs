@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::describes_instance;
+use super::{Endpoint, describes_instance};
 
 /// Returns the display name of a service, prefixed with its namespace unless that is empty.
 pub fn full_name(namespace: &str, service: &str) -> String {
@@ -238,18 +238,6 @@ pub struct Provider {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
 }
-}
-
-/// One of an instance's addresses.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
-pub struct Endpoint {
-    /// The protocol. Empty if the registration does not specify one.
-    pub protocol: String,
-    /// The host name or IP address.
-    pub host: String,
-    /// The port.
-    pub port: u16,
 }
 
 /// One registration of an instance.

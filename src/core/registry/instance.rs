@@ -1,5 +1,5 @@
 //! The representation of a service instance that all layouts and protocols share. See
-//! `src/core/api/described.rs` for how to add a field.
+//! `src/core/registry/described.rs` for how to add a field.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::checks::{CONSUL, PERSISTENT};
+use super::described::describes_instance;
 use super::edition::Edition;
-use crate::api::{Endpoint, describes_instance};
+use super::endpoint::Endpoint;
 use crate::types::ensure;
 
 /// The weight of an instance that does not specify one.

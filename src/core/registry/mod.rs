@@ -21,13 +21,17 @@ mod checks;
 mod claim;
 mod curator;
 mod custom;
+mod described;
 mod edition;
 mod effective;
+mod endpoint;
 mod health;
 mod instance;
 mod parse;
 mod place;
 mod role;
+
+pub(crate) use described::describes_instance;
 
 pub use checks::{
     CheckRequest, CheckResult, CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE,
@@ -38,6 +42,7 @@ pub use curator::{NativePath, curator_data, native_list_path, payload_class, to_
 pub use custom::{CustomLayout, Layouts, Template};
 pub use edition::Edition;
 pub use effective::{EffectiveInstance, StatusSource, effective};
+pub use endpoint::Endpoint;
 pub use health::{
     Absence, HEALTH, Health, HealthRecord, Retention, health_folder_path, health_record_path,
     health_record_target, is_health_path, retain_callable,

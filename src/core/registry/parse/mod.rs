@@ -9,10 +9,10 @@ mod url;
 use std::collections::BTreeMap;
 
 use super::edition::Edition;
+use super::endpoint::Endpoint;
 use super::instance::Instance;
 use super::place::{Category, LayoutKind, List};
 use super::role::is_contender;
-use crate::api::Endpoint;
 
 pub use custom::{EntryFormat, FieldNames as JsonFields, Keys, ValueSource};
 pub use json::DUBBO_APPLICATION;
