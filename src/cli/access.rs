@@ -13,7 +13,8 @@ use roost_client::client::model::{
 };
 use roost_net::text;
 
-use super::output::{CliError, format_time, local, path_error, table_with_heading};
+use super::confirm::{self, Reminder};
+use super::output::{CliError, format_time, path_error, table_with_heading};
 use super::{Context, explain, parse, warn_password_whitespace};
 
 #[derive(Debug, Subcommand)]
@@ -72,6 +73,9 @@ pub enum AccessCommand {
     RevokeToken {
         /// Token id, as listed by `roost access show`.
         id: String,
+        /// With --require-force, revoke the token even if clients of its user are connected.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         why: ReasonArgs,
     },
@@ -106,9 +110,9 @@ pub enum AccessCommand {
     /// Require all clients to authenticate.
     ///
     /// You must be authenticated as an administrator. If unauthenticated clients are connected and
-    /// would be cut off, the command lists them and changes nothing.
+    /// would be cut off, the command lists them and asks for confirmation on a terminal.
     Require {
-        /// Proceed even if unauthenticated clients would lose their registrations.
+        /// Skip the confirmation when unauthenticated clients would lose their registrations.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -133,7 +137,8 @@ pub enum AccessCommand {
 /// Options for a change that can cut off clients.
 #[derive(Debug, clap::Args)]
 pub struct ForceArgs {
-    /// Proceed even if connected clients would lose credentials or a permission that they use.
+    /// Skip the confirmation when connected clients would lose credentials or a permission that
+    /// they use.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -176,7 +181,7 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             let groups = (!groups.is_empty()).then_some(groups);
             let has_new_password = new_password || password.is_some();
             let replacement = json!({ "groups": groups, "new_password": has_new_password, "keep_old_s": keep_old_s });
-            check_dependents(
+            let (reminder, before) = check_dependents(
                 context,
                 &format!("user:{name}"),
                 Some(&replacement),
@@ -189,16 +194,27 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             let reason = why.reason;
             let user = SetUser { password, new_password, keep_old_s, groups, sasl, reason };
             let response = client.set_user(&name, &user).await?;
+            reminder.print(&undo_user(before.as_ref(), &name, has_new_password));
             output.result(&response, || match &response.password {
                 Some(password) => format!("{name}:{password}\n"),
                 None => String::new(),
             })
         }
         AccessCommand::RemoveUser { name, how: ForceArgs { force, why } } => {
-            check_dependents(context, &format!("user:{name}"), None, force, REPLACE_FIRST_ADVICE)
-                .await?;
+            let (reminder, before) = check_dependents(
+                context,
+                &format!("user:{name}"),
+                None,
+                force,
+                REPLACE_FIRST_ADVICE,
+            )
+            .await?;
             let response = client.remove_user(&name, why.reason.as_deref()).await;
             let response = response.map_err(not_found(format!("the user {name}")))?;
+            reminder.print(&format!(
+                "{}. Revoked tokens cannot be restored",
+                undo_user(before.as_ref(), &name, true)
+            ));
             output.result(&response, String::new)
         }
         AccessCommand::Token { user, ttl, why } => {
@@ -207,33 +223,51 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
                 client.create_token(&CreateToken { user, ttl_s, reason: why.reason }).await?;
             output.result(&token, || format!("{}\n", token.token))
         }
-        AccessCommand::RevokeToken { id, why } => {
+        AccessCommand::RevokeToken { id, force, why } => {
+            // Nodes know the user of a client but not its token, so any client of that user counts.
+            if confirm::must_refuse(context, force) {
+                let tokens = client.access().await?.tokens;
+                if let Some(token) = tokens.iter().find(|token| token.id == id) {
+                    let user = format!("user:{}", token.user);
+                    let _ =
+                        check_dependents(context, &user, None, force, OTHER_TOKEN_ADVICE).await?;
+                }
+            }
+
             let response = client.revoke_token(&id, why.reason.as_deref()).await;
             let response = response.map_err(not_found(format!("the token {id}")))?;
             output.result(&response, String::new)
         }
         AccessCommand::Grant { permission, pattern, to, name, how: ForceArgs { force, why } } => {
             let to: Vec<String> = to.iter().flat_map(|to| split_grantees(to)).collect();
-            if let Some(name) = &name {
+            let (reminder, before) = if let Some(name) = &name {
                 let replacement = json!({ "may": permission, "pattern": pattern, "to": to });
                 check_dependents(context, name, Some(&replacement), force, REPLACE_FIRST_ADVICE)
-                    .await?;
-            }
+                    .await?
+            } else {
+                (Reminder::Nothing, None)
+            };
 
             let name = name.unwrap_or_else(|| default_name(&permission, &pattern, &to));
             let grant = SetGrant { may: permission, pattern, to, reason: why.reason };
             let response = client.set_grant(&name, &grant).await?;
+            reminder.print(&undo_grant(before.as_ref(), &name));
             output.result(&response, || format!("{name}\n"))
         }
         AccessCommand::Revoke { name, how: ForceArgs { force, why } } => {
-            check_dependents(context, &name, None, force, REPLACE_FIRST_ADVICE).await?;
+            let (reminder, before) =
+                check_dependents(context, &name, None, force, REPLACE_FIRST_ADVICE).await?;
             let response = client.remove_grant(&name, why.reason.as_deref()).await;
             let response = response.map_err(not_found(format!("the grant {name}")))?;
+            reminder.print(&undo_grant(before.as_ref(), &name));
             output.result(&response, String::new)
         }
         AccessCommand::Require { force, why } => {
-            reject_if_clients_at_risk(context, &[], force, &advice_for_anonymous_clients).await?;
-            set_logins(context, true, why).await
+            let reminder =
+                confirm_clients_at_risk(context, &[], force, &advice_for_anonymous_clients).await?;
+            set_logins(context, true, why).await?;
+            reminder.print(&confirm::undo_with(&["access", "open"]));
+            Ok(())
         }
         AccessCommand::Open { why } => set_logins(context, false, why).await,
         AccessCommand::Test { who, permission, path } => {
@@ -262,25 +296,63 @@ const KEEP_OLD_ADVICE: &str =
     "Add --keep-old 7d to keep the old password valid while clients switch over";
 /// The advice for clients that would lose a user or a permission.
 const REPLACE_FIRST_ADVICE: &str = "Give these clients other credentials or permissions first";
+/// The advice for clients that may use a token that is being revoked.
+const OTHER_TOKEN_ADVICE: &str = "Make sure that none of them uses this token";
 
-/// Rejects a change to a grant or user that connected clients depend on. `target` is the grant's
-/// name or `user:NAME`, and `replacement` is its new definition.
+/// Confirms a change to a grant or user that connected clients depend on. `target` is the grant's
+/// name or `user:NAME`, and `replacement` is its new definition. Also returns the settings before
+/// the change, from which to build the undo command.
 async fn check_dependents(
     context: &Context,
     target: &str,
     replacement: Option<&Value>,
     force: bool,
     advice: &str,
-) -> Result<(), CliError> {
-    let access = context.client.access().await;
-    // Skip the check if the query fails. The change itself then fails with a better error.
-    if !access.is_ok_and(|access| access.logins_required) {
-        return Ok(());
-    }
+) -> Result<(Reminder, Option<Access>), CliError> {
+    let access = match context.client.access().await {
+        Ok(access) if access.logins_required => access,
+        Err(error) if confirm::must_refuse(context, force) => return Err(error.into()),
+        // Skip the check if the query fails. The change itself then fails with a better error.
+        Ok(_) | Err(_) => return Ok((Reminder::Nothing, None)),
+    };
 
     let replacement = replacement.map(Value::to_string);
     let parameters = [("without", Some(target)), ("instead", replacement.as_deref())];
-    reject_if_clients_at_risk(context, &parameters, force, &|_clients| advice.to_owned()).await
+    let reminder =
+        confirm_clients_at_risk(context, &parameters, force, &|_clients| advice.to_owned()).await?;
+    Ok((reminder, Some(access)))
+}
+
+/// Returns the advice on how to make the user `name` what it was `before`.
+fn undo_user(before: Option<&Access>, name: &str, lost_password: bool) -> String {
+    let Some(user) = before.and_then(|access| access.users.iter().find(|user| user.name == name))
+    else {
+        return confirm::undo_with(&["access", "remove-user", name]);
+    };
+
+    let mut words = vec!["access", "user", name];
+    words.extend(user.groups.iter().flat_map(|group| ["--group", group.as_str()]));
+    if !lost_password {
+        return confirm::undo_with(&words);
+    }
+
+    words.extend(user.sasl.then_some("--sasl"));
+    words.extend(["--password-file", "-"]);
+    format!("{} with the old password on standard input", confirm::undo_with(&words))
+}
+
+/// Returns the advice on how to make the grant `name` what it was `before`.
+fn undo_grant(before: Option<&Access>, name: &str) -> String {
+    let Some(grant) =
+        before.and_then(|access| access.grants.iter().find(|grant| grant.name == name))
+    else {
+        return confirm::undo_with(&["access", "revoke", name]);
+    };
+
+    let mut words =
+        vec!["access", "grant", grant.may.as_str(), grant.pattern.as_str(), "--name", name];
+    words.extend(grant.to.iter().flat_map(|grantee| ["--to", grantee.as_str()]));
+    confirm::undo_with(&words)
 }
 
 /// Returns advice on how to keep unauthenticated clients working once authentication is required.
@@ -301,18 +373,16 @@ fn advice_for_anonymous_clients(clients: &AccessClients) -> String {
     )
 }
 
-/// Rejects a change that would cut off connected clients, unless `force` is set.
-async fn reject_if_clients_at_risk(
+/// Lists the connected clients that a change would cut off, and confirms the change.
+async fn confirm_clients_at_risk(
     context: &Context,
     change: &[(&str, Option<&str>)],
     force: bool,
     advice: &dyn Fn(&AccessClients) -> String,
-) -> Result<(), CliError> {
+) -> Result<Reminder, CliError> {
     let clients: AccessClients = match context.client.ask("/v1/access/clients", change).await {
         Ok(clients) => clients,
-        // Earlier versions do not track their clients, or do not understand this query.
-        Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(()),
-        Err(error) => return Err(error.into()),
+        Err(error) => return confirm::proceed_without_preview(context, error, force),
     };
 
     let at_risk = clients.clients.iter().filter(|client| client.at_risk).count();
@@ -321,17 +391,13 @@ async fn reject_if_clients_at_risk(
     }
 
     let message = match at_risk {
-        0 if clients.unknown.is_empty() => return Ok(()),
+        0 if clients.unknown.is_empty() => return Ok(Reminder::Nothing),
         0 => format!("clients may be cut off. {}", describe_unknown_nodes(&clients)),
         1 => format!("1 client is connected and would be cut off. {}", advice(&clients)),
         _ => format!("{at_risk} clients are connected and would be cut off. {}", advice(&clients)),
     };
 
-    if force {
-        eprintln!("roost: warning: {message}");
-        return Ok(());
-    }
-    Err(local(format!("{message} (docs/SECURITY.md). Rerun with --force to proceed")))
+    confirm::confirm(context, &format!("{message} (docs/SECURITY.md)"), "Change it anyway?", force)
 }
 
 /// Describes the nodes whose clients are unknown.

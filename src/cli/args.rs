@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{BoolishValueParser, PossibleValuesParser};
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -159,6 +159,10 @@ pub struct GlobalArgs {
     /// 500ms, 10s or 1m30s. Defaults to 10s, or 5m for `join`.
     #[arg(long, global = true, value_name = "TIME", value_parser = parse::duration)]
     pub timeout: Option<Duration>,
+    /// Without a terminal, refuse a change that would harm live instances unless --force is given.
+    /// By default, the change is made with a warning.
+    #[arg(long, global = true, env = "ROOST_REQUIRE_FORCE", value_parser = BoolishValueParser::new())]
+    pub require_force: bool,
 }
 
 /// The subcommands.
@@ -393,7 +397,7 @@ pub enum Verb {
         /// Id of the member to remove.
         #[arg(long)]
         node: u64,
-        /// Proceed even if live instances are connected to this node.
+        /// Skip the confirmation when live instances are connected to this node.
         #[arg(long)]
         force: bool,
     },

@@ -1,4 +1,7 @@
-//! Confirmation prompts for destructive commands.
+//! Confirmation of commands that harm live instances.
+//!
+//! A terminal gets a prompt. A script proceeds with a warning, because scripts written for earlier
+//! versions must keep working, unless it opts in to a refusal with `--require-force`.
 
 use std::io::{IsTerminal, stdin};
 
@@ -7,17 +10,91 @@ use serde_json::Value;
 use roost_client::client::Error;
 use roost_client::client::model::HarmedService;
 
+use super::Context;
 use super::output::{CliError, local};
 
-/// Prints `warning`, then asks `question` unless `force` is set or stdin is not a terminal. Fails
-/// if the user declines.
-pub(super) fn confirm(warning: &str, question: &str, force: bool) -> Result<(), CliError> {
+/// What is left to tell the user once a change has been made. A script's warning waits until then,
+/// so that a command that fails still prints nothing but its error.
+#[derive(Debug)]
+#[must_use]
+pub(super) enum Reminder {
+    /// The change is harmless, or the user passed `--force`.
+    Nothing,
+    /// The user has seen the warning at the prompt.
+    Undo,
+    /// A script has not been given this warning yet.
+    WarningAndUndo(String),
+}
+
+impl Reminder {
+    /// Prints the reminder on stderr. `undo` says how to revert the change.
+    pub(super) fn print(self, undo: &str) {
+        match self {
+            Reminder::Nothing => {}
+            Reminder::Undo => eprintln!("roost: {undo}"),
+            Reminder::WarningAndUndo(warning) => {
+                eprintln!("roost: warning: {warning}\nroost: {undo}");
+            }
+        }
+    }
+}
+
+/// Formats the advice to run `roost` with `args`, quoted for a shell.
+pub(super) fn undo_with(args: &[&str]) -> String {
+    let command = shlex::try_join(args.iter().copied()).unwrap_or_else(|_| args.join(" "));
+    format!("to undo this, run `roost {command}`")
+}
+
+/// Returns whether a harmful change has to be refused.
+pub(super) fn must_refuse(context: &Context, force: bool) -> bool {
+    context.require_force && !force && !stdin().is_terminal()
+}
+
+/// Decides whether to make the harmful change that `warning` describes. Fails if the user answers
+/// no to `question`, or if a script has asked for a refusal.
+pub(super) fn confirm(
+    context: &Context,
+    warning: &str,
+    question: &str,
+    force: bool,
+) -> Result<Reminder, CliError> {
+    if must_refuse(context, force) {
+        return Err(refusal(warning));
+    }
+    if !force && !stdin().is_terminal() {
+        return Ok(Reminder::WarningAndUndo(warning.to_owned()));
+    }
+
     eprintln!("roost: warning: {warning}");
-    if force || !stdin().is_terminal() || prompt_yes_no(question)? {
-        Ok(())
+    if force {
+        Ok(Reminder::Nothing)
+    } else if prompt_yes_no(question)? {
+        Ok(Reminder::Undo)
     } else {
         Err(local("nothing was changed"))
     }
+}
+
+fn refusal(warning: &str) -> CliError {
+    local(format!("{warning}; nothing was changed. Rerun with --force to proceed"))
+}
+
+/// Decides whether to make a change whose preview failed with `error`.
+pub(super) fn proceed_without_preview(
+    context: &Context,
+    error: Error,
+    force: bool,
+) -> Result<Reminder, CliError> {
+    let may_proceed = if must_refuse(context, force) {
+        // Either the command itself fails with a better message, or the node has no previews.
+        matches!(error.status(), Some(400 | 404))
+    } else if stdin().is_terminal() {
+        error.status().is_some_and(|status| status < 500)
+    } else {
+        // A script only loses a warning. Without a reachable node, it would just wait twice.
+        error.code() != "unreachable"
+    };
+    if may_proceed { Ok(Reminder::Nothing) } else { Err(error.into()) }
 }
 
 /// Asks a yes/no question on the terminal. The default is no.
@@ -29,37 +106,48 @@ pub(super) fn prompt_yes_no(question: &str) -> Result<bool, CliError> {
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
-/// Warns about the live instances that a command would remove, and asks for confirmation. `preview`
-/// fetches them from a node.
-///
-/// Nobody reads a script's warnings in time, so without a terminal the command only proceeds with
-/// `force`.
+/// Like [`confirm`], for the live instances that a command would take away from consumers.
+/// `preview` fetches them from a node.
 pub(super) async fn confirm_impact(
+    context: &Context,
     preview: impl Future<Output = Result<Value, Error>>,
     question: &str,
     force: bool,
+) -> Result<Reminder, CliError> {
+    if force && !stdin().is_terminal() {
+        return Ok(Reminder::Nothing);
+    }
+
+    match preview.await.map(warning_of) {
+        Ok(Some(warning)) => confirm(context, &warning, question, force),
+        Ok(None) => Ok(Reminder::Nothing),
+        Err(error) => proceed_without_preview(context, error, force),
+    }
+}
+
+/// Enforces `--require-force` for a command with which an owner removes its own instances. That is
+/// routine, so there is neither a prompt nor a warning otherwise.
+pub(super) async fn refuse_impact(
+    context: &Context,
+    preview: impl Future<Output = Result<Value, Error>>,
+    force: bool,
 ) -> Result<(), CliError> {
-    let is_script = !stdin().is_terminal();
-    if force && is_script {
+    if !must_refuse(context, force) {
         return Ok(());
     }
 
-    let harmed = match preview.await {
-        Ok(mut response) => response["harmed"].take(),
-        // For a client error, the command itself will fail with a better message.
-        Err(error) if error.status().is_some_and(|status| status < 500) => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
-
-    // Nodes running earlier versions do not report affected services.
-    match format_warning(&serde_json::from_value::<Vec<HarmedService>>(harmed).unwrap_or_default())
-    {
-        None => Ok(()),
-        Some(warning) if is_script => {
-            Err(local(format!("{warning}; nothing was changed. Rerun with --force to proceed")))
-        }
-        Some(warning) => confirm(&warning, question, force),
+    match preview.await.map(warning_of) {
+        Ok(Some(warning)) => Err(refusal(&warning)),
+        Ok(None) => Ok(()),
+        Err(error) => proceed_without_preview(context, error, force).map(|_| ()),
     }
+}
+
+/// Returns the warning that a preview calls for, if any.
+fn warning_of(mut preview: Value) -> Option<String> {
+    // Nodes running earlier versions do not report affected services.
+    let harmed = serde_json::from_value::<Vec<HarmedService>>(preview["harmed"].take());
+    format_warning(&harmed.unwrap_or_default())
 }
 
 /// The maximum number of services that a warning lists by name.

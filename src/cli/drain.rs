@@ -41,8 +41,7 @@ pub struct DrainArgs {
     /// Return without waiting for all consumers to be notified.
     #[arg(long)]
     pub no_wait: bool,
-    /// Skip the confirmation prompt when no other instance of the service receives traffic. Scripts
-    /// are never prompted.
+    /// Skip the confirmation when no other instance of the service receives traffic.
     #[arg(long)]
     pub force: bool,
     /// Cancel the drain before its deadline. The instance stays registered and receives traffic
@@ -58,6 +57,25 @@ impl DrainArgs {
     /// Returns a client that is scoped to the service's namespace.
     fn client(&self, context: &Context) -> Client {
         context.client.in_namespace(self.namespace.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the advice on how to cancel this drain.
+    fn undo(&self) -> String {
+        let mut words = vec!["drain".to_owned(), "--end".to_owned()];
+        for (flag, value) in
+            [("--service", &self.service), ("--namespace", &self.namespace), ("--ip", &self.ip)]
+        {
+            if let Some(value) = value {
+                words.extend([flag.to_owned(), value.clone()]);
+            }
+        }
+        for (key, value) in &self.selector {
+            words.extend(["--selector".to_owned(), format!("{key}={value}")]);
+        }
+        words.extend(self.instance.clone());
+
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        format!("{} before the deadline", confirm::undo_with(&words))
     }
 
     fn to_request(&self) -> Drain {
@@ -96,13 +114,17 @@ pub(super) async fn execute(context: &Context, args: DrainArgs) -> Result<(), Cl
 async fn drain_one(context: &Context, args: &DrainArgs, instance: &str) -> Result<(), CliError> {
     let service = args.service.as_deref();
 
-    // Ignore errors here: the drain itself fails with a better message, and earlier versions have
-    // no such warning.
     let client = args.client(context);
-    let warning = client.drain_warning(service, instance).await;
-    if let Ok(Some(warning)) = warning {
-        confirm::confirm(&warning, "Drain it anyway?", args.force)?;
-    }
+    let reminder = match client.drain_warning(service, instance).await {
+        Ok(Some(warning)) => confirm::confirm(context, &warning, "Drain it anyway?", args.force)?,
+        Err(error) if confirm::must_refuse(context, args.force) => {
+            confirm::proceed_without_preview(context, error, args.force)?
+        }
+        // The drain itself fails with a better message, and earlier versions have no such warning.
+        Ok(None) | Err(_) => confirm::Reminder::Nothing,
+    };
+    // Print it now, because the drain may not return before its deadline.
+    reminder.print(&args.undo());
 
     let drain = args.to_request();
     let client = long_poll_client(&client, args.deadline);
@@ -156,7 +178,7 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     if !dry_run.unserved.is_empty() {
         let warning =
             format!("no other instance of {} receives traffic", dry_run.unserved.join(", "));
-        confirm::confirm(&warning, "Drain them anyway?", args.force)?;
+        confirm::confirm(context, &warning, "Drain them anyway?", args.force)?.print(&args.undo());
     }
 
     let start = Instant::now();

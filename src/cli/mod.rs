@@ -156,6 +156,8 @@ pub struct Context {
     held: Option<HeldSession>,
     /// Whether the held session outlives the verb, as in a shell.
     is_shell: bool,
+    /// Whether a script needs `--force` to harm live instances.
+    require_force: bool,
 }
 
 impl Context {
@@ -163,7 +165,14 @@ impl Context {
     pub fn new(global: &GlobalArgs) -> Result<Context, CliError> {
         let client = global.client()?;
         let output = Output { json: global.json };
-        Ok(Context { client, timeout: global.timeout, output, held: None, is_shell: false })
+        Ok(Context {
+            client,
+            timeout: global.timeout,
+            output,
+            held: None,
+            is_shell: false,
+            require_force: global.require_force,
+        })
     }
 
     /// Returns the held session's token. Opens a new session if there is none or it has expired.
@@ -349,15 +358,21 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         Verb::Address(args) => cluster::address(context, args).await,
         Verb::Leave { node, force } => {
             let id = node.to_string();
-            confirm::confirm_impact(
+            let reminder = confirm::confirm_impact(
+                context,
                 context.client.ask("/v1/emptied", &[("node", Some(id.as_str()))]),
                 "This will happen unless these clients can connect to another node. Remove \
                      the node anyway?",
                 force,
             )
             .await?;
-            let text = format!("node {node} is no longer a member\n");
-            context.output.result(&context.client.remove_member(node).await?, || text)
+
+            let response = context.client.remove_member(node).await?;
+            reminder.print(
+                "this cannot be undone: to add the machine again, empty its data directory, give \
+                 it a new id and run `roost join`",
+            );
+            context.output.result(&response, || format!("node {node} is no longer a member\n"))
         }
         Verb::Promote { node } => {
             let text = format!("node {node} is a voter\n");

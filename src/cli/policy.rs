@@ -36,7 +36,7 @@ pub enum PolicyCommand {
         name: String,
         #[command(flatten)]
         policy: PolicyArgs,
-        /// Proceed even if the policy affects live instances.
+        /// Skip the confirmation when the policy affects live instances.
         #[arg(long)]
         force: bool,
     },
@@ -160,9 +160,11 @@ pub(super) async fn set(
 ) -> Result<(), CliError> {
     let request = json!({ "kind": kind, "name": name, "policy": policy });
     let preview = context.client.test_policy(&request);
-    confirm::confirm_impact(preview, "Set it anyway?", force).await?;
+    let reminder = confirm::confirm_impact(context, preview, "Set it anyway?", force).await?;
+
     let response = context.client.set_policy(kind, name, policy).await;
     let response = response.map_err(|error| explain_missing_ttl(error, policy))?;
+    reminder.print(&confirm::undo_with(&["undo", &format!("/roost/policies/{kind}/{name}")]));
     context.output.result(&response, || response.text())
 }
 

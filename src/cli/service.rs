@@ -4,14 +4,16 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use clap::ArgGroup;
+use serde_json::Value;
 
 use roost_client::client::model::Registration;
+use roost_client::client::{Client, Error};
 use roost_client::sdk::ServiceProvider;
 
 use super::args::{RegisterArgs, ServiceCommand};
 use super::output::{CliError, service_table};
 use super::parse;
-use super::{Context, explain, fleet};
+use super::{Context, confirm, explain, fleet};
 
 /// The namespace of a service.
 #[derive(Debug, clap::Args)]
@@ -106,6 +108,7 @@ pub(super) async fn execute(
             let token = session.as_deref().or(context.held_token());
             let client = context.client.in_namespace(&of.namespace);
             let client = token.map_or(client.clone(), |token| client.with_session(token));
+            confirm::refuse_impact(context, preview_removal(&client, name, id), *force).await?;
 
             let response = client.deregister(name, id, *force).await.map_err(|error| {
                 if error.is("bad_arguments") && token.is_none() && !force {
@@ -120,6 +123,22 @@ pub(super) async fn execute(
             })?;
             context.output.result(&response, String::new)
         }
+    }
+}
+
+/// Asks a node what consumers would lose without the instance `id` of `service`.
+async fn preview_removal(client: &Client, service: &str, id: &str) -> Result<Value, Error> {
+    let listed = client.service(service).await?;
+    let found = listed.providers.iter().find(|provider| {
+        let etcd_id = provider.id.strip_prefix('=').filter(|_| provider.layout == "etcd");
+        provider.id == id || etcd_id == Some(id)
+    });
+
+    match found {
+        Some(provider) => {
+            client.ask("/v1/emptied", &[("path", Some(provider.path.as_str()))]).await
+        }
+        None => Ok(Value::Null),
     }
 }
 

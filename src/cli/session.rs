@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use roost_client::client::model::Deregistration;
 use roost_client::client::{Client, jittered};
 use roost_net::threads::spawn;
 
 use super::output::{CliError, table_with_heading};
-use super::{Context, explain, parse};
+use super::{Context, confirm, explain, parse};
 
 #[derive(Debug, Subcommand)]
 pub enum SessionCommand {
@@ -32,6 +34,9 @@ pub enum SessionCommand {
         /// Session token, or @FILE to read it from a file.
         #[arg(value_parser = parse::secret)]
         token: String,
+        /// With --require-force, close the session even if it has live instances.
+        #[arg(long)]
+        force: bool,
     },
     /// List all sessions.
     Ls,
@@ -123,7 +128,15 @@ pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Resu
                 format!("expires in {} ms unless renewed\n", renewed.timeout_ms)
             })
         }
-        SessionCommand::Close { token } => {
+        SessionCommand::Close { token, force } => {
+            // A token starts with the id of its session.
+            let session = token.split('.').next().map(str::to_owned);
+            let request = Deregistration { session, dry_run: true, ..Deregistration::default() };
+            let owner = client.with_session(token);
+            let preview =
+                async { owner.deregister_all(&request).await.map(|result| json!(result)) };
+            confirm::refuse_impact(context, preview, *force).await?;
+
             let closed = client.close_session(token).await;
             let closed = closed.map_err(|error| explain::session(error, token))?;
             output.result(&closed, || {

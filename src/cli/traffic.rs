@@ -1,7 +1,6 @@
 //! `roost deregister` and `roost override`.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, stdin};
 use std::time::Duration;
 
 use clap::{ArgGroup, Subcommand};
@@ -50,8 +49,7 @@ pub struct DeregisterArgs {
     /// Show what would be removed, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Skip the confirmation prompt when a service would lose live instances. Scripts are never
-    /// prompted.
+    /// Skip the confirmation when a service would lose live instances.
     #[arg(long)]
     pub force: bool,
 }
@@ -71,15 +69,16 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
         ..Deregistration::default()
     };
 
-    // Only prompt on a terminal. A script that deregisters instances does so on purpose.
-    if !request.dry_run && stdin().is_terminal() {
+    let reminder = if request.dry_run {
+        confirm::Reminder::Nothing
+    } else {
         let dry_run_request = Deregistration { dry_run: true, ..request.clone() };
         let preview = async {
             let result = client.deregister_all(&dry_run_request).await;
             result.map(|result| json!(result))
         };
-        confirm::confirm_impact(preview, "Remove them anyway?", args.force).await?;
-    }
+        confirm::confirm_impact(context, preview, "Remove them anyway?", args.force).await?
+    };
 
     // A session can have more registrations than one request removes, so repeat until it is closed.
     let mut response = client.deregister_all(&request).await?;
@@ -90,6 +89,13 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
         may_have_more = !more.removed.is_empty();
         response.removed.extend(more.removed);
         (response.session_closed, response.zxid) = (more.session_closed, more.zxid);
+    }
+
+    if response.session_closed {
+        reminder.print("this cannot be undone: the session's providers must register again");
+    } else if let Some(path) = response.removed.first() {
+        // The path of any one instance identifies the whole deletion.
+        reminder.print(&confirm::undo_with(&["undo", path.as_str()]));
     }
 
     if response.removed.is_empty() && request.session.is_none() {
@@ -175,7 +181,7 @@ pub struct OverrideArgs {
     /// Remove the override automatically after this long, e.g. 90s, 2h or 7d.
     #[arg(long, value_name = "TIME", value_parser = parse::ttl)]
     pub ttl: Option<u64>,
-    /// Proceed even if live instances would lose their traffic.
+    /// Skip the confirmation when live instances would lose their traffic.
     #[arg(long)]
     pub force: bool,
 }

@@ -108,7 +108,7 @@ pub struct RmArgs {
     /// Delete the whole subtree recursively. This is not atomic.
     #[arg(short)]
     pub recursive: bool,
-    /// Proceed even if a service would lose live instances.
+    /// Skip the confirmation when a service would lose live instances.
     #[arg(long)]
     pub force: bool,
     /// Path of the znode.
@@ -225,20 +225,25 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
     // Check this up front. With `-r`, the descendants would otherwise be deleted before the
     // failure.
     explain::check_deletable(path)?;
-    confirm::confirm_impact(
+    let reminder = confirm::confirm_impact(
+        context,
         context.client.ask("/v1/emptied", &[("path", Some(path))]),
         "Remove them anyway?",
         args.force,
     )
     .await?;
+    let undo = confirm::undo_with(&["undo", path]);
 
     if args.recursive {
         let removed = remove_subtree(&context.client, path).await?;
+        reminder.print(&undo);
         return context.output.result(&json!({ "removed": removed }), String::new);
     }
 
     let result = context.client.delete(path, args.data_version).await;
-    context.output.result(&result.map_err(|error| explain::znode(error, path))?, String::new)
+    let response = result.map_err(|error| explain::znode(error, path))?;
+    reminder.print(&undo);
+    context.output.result(&response, String::new)
 }
 
 /// Deletes a subtree in batches, children first, and returns the number of deleted znodes.

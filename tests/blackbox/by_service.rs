@@ -100,9 +100,9 @@ async fn deregister_removes_instances_and_leaves_locks_alone() {
     let lock = "/services/web/leader";
     spring.create_with(lock, r#"{"host":"10.0.0.2","port":80}"#, EPHEMERAL).await;
 
-    let removed = shell.ok("deregister --service web --instance 7").await;
+    let removed = shell.ok("deregister --service web --instance 7 --force").await;
     assert_eq!(removed, "removed /etcd/web/=7\n");
-    let removed = shell.ok("deregister --service web --ip 10.0.0.2").await;
+    let removed = shell.ok("deregister --service web --ip 10.0.0.2 --force").await;
     assert_eq!(removed, "removed /services/web/spring\n");
     expect_instances(shell, "web", &["own up"]).await;
 
@@ -144,7 +144,7 @@ async fn a_namespace_selects_only_its_own_service() {
         expect_instances(shell, red, &["a up"]).await;
     }
 
-    let removed = shell.ok(&format!("deregister --service {red} --ip 10.0.0.2")).await;
+    let removed = shell.ok(&format!("deregister --service {red} --ip 10.0.0.2 --force")).await;
     assert_eq!(removed, "removed /ns/red/services/web/a\n");
 }
 

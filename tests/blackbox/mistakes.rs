@@ -221,7 +221,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let owner = as_user("ROOST_DATA_DIR", cluster.nodes[0].data_dir().display().to_string());
 
     // Mistake: requiring authentication while a provider has no credentials.
-    let result = admin.run("access require").await;
+    let result = admin.run("--require-force access require").await;
     assert_eq!(result.code, 1, "{result:?}");
     for text in ["127.0.0.1", &session, LEGACY, "--force"] {
         assert!(result.err.contains(text), "{text:?} is missing: {result:?}");
@@ -231,7 +231,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     assert!(admin.ok("access clients").await.contains(&session));
 
     // Mistake: revoking the grant that this provider depends on too early.
-    let result = admin.run(&format!("access revoke {}", grant.trim())).await;
+    let result = admin.run(&format!("--require-force access revoke {}", grant.trim())).await;
     assert!(
         result.code == 1 && result.err.contains(&session) && result.err.contains("--force"),
         "{result:?}"
@@ -239,7 +239,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
 
     // Mistake: replacing a password before the applications have the new one. `roost doctor` must
     // blame the password, not the network.
-    let result = admin.run("access user apps --new-password").await;
+    let result = admin.run("--require-force access user apps --new-password").await;
     assert!(result.code == 1 && result.err.contains("(apps)"), "{result:?}");
     assert!(result.err.contains("--keep-old") && result.err.contains("--force"), "{result:?}");
     let renewed = admin.ok("access user apps --new-password --force").await;

@@ -113,7 +113,7 @@ async fn check_drain(shell: &Shell) {
 
 async fn check_deregister(shell: &Shell, token: &str) {
     let path = "/services/web/providers/10.0.0.5:80";
-    let line = "deregister --ip 10.0.0.5 --block 2h --reason 'the host burns'";
+    let line = "deregister --ip 10.0.0.5 --block 2h --force --reason 'the host burns'";
     let expected_output = |verbs: [&str; 2]| {
         format!("{} {path}\n{} /roost/tombstones/ip=10.0.0.5@%2F**\n", verbs[0], verbs[1])
     };
@@ -127,7 +127,8 @@ async fn check_deregister(shell: &Shell, token: &str) {
     let register = format!("service register web --addr 10.0.0.5:80 --session {token}");
     shell.fails(1, &register, &["no_auth"]).await;
 
-    let by_label = "deregister --selector zone=b --service web --reason 'the zone is closed'";
+    let by_label =
+        "deregister --selector zone=b --service web --force --reason 'the zone is closed'";
     let done = shell.json(by_label).await;
     assert_eq!(done["removed"], json!(["/services/web/providers/10.0.0.6:80"]), "{done}");
     assert_matches_nothing(shell, &format!("{by_label} --dry-run")).await;
@@ -140,8 +141,8 @@ async fn check_deregister(shell: &Shell, token: &str) {
     shell.ok(&register(1)).await;
     shell.ok(&register(2)).await;
     let removed = |port| format!("removed /services/web/providers/10.0.0.8:{port}\n");
-    assert_eq!(shell.ok("deregister --instance 10.0.0.8:1").await, removed(1));
-    assert_eq!(shell.ok(&format!("deregister --session {session}")).await, removed(2));
+    assert_eq!(shell.ok("deregister --instance 10.0.0.8:1 --force").await, removed(1));
+    assert_eq!(shell.ok(&format!("deregister --session {session} --force")).await, removed(2));
     shell.fails(1, &format!("session show {session}"), &["session_expired"]).await;
 
     assert_usage_error(shell, "deregister --reason r").await;

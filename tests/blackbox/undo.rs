@@ -25,9 +25,9 @@ async fn undo_restores_deleted_data_and_the_instances_whose_sessions_are_alive()
     let outcome = roost_with(&shell.endpoints, &owner, &["backup", &file]).await;
     assert_eq!(outcome.code, 0, "{outcome:?}");
 
-    // A script needs `--force` to delete live instances, but not for other data.
+    // A script can ask to need `--force` for deleting live instances.
     let expected = ["web would lose 127.0.0.1:9001, leaving no instance", "--force"];
-    shell.fails(1, "rm -r /services/web", &expected).await;
+    shell.fails(1, "--require-force rm -r /services/web", &expected).await;
     assert!(has_provider().await);
     assert_eq!(shell.ok("rm -r --force /services/web").await, "");
     assert!(!has_provider().await);

@@ -201,7 +201,7 @@ fn start_workers(cluster: &Cluster, load: &Arc<Load>, count: usize) -> Vec<Worke
 
 /// Waits until every node applies the rules of the feature level `level`, and knows that all
 /// members support it.
-async fn wait_for_feature_level(cluster: &Cluster, level: u32) {
+pub(crate) async fn wait_for_feature_level(cluster: &Cluster, level: u32) {
     eventually("the feature level on every node", async || {
         for node in &cluster.nodes {
             let status = node.client().cluster().await.ok()?;
