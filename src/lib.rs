@@ -27,9 +27,13 @@ pub mod server;
 pub use compat::{batch, codec};
 #[doc(hidden)]
 pub use roost_core::{
-    access, checkup, ensure, identity, jute, opaque, policy, session, table, traffic, tree, values,
+    access, checkup, ensure, identity, jute, opaque, policy, session, system, table, tree, values,
     watch, with_optional_fields,
 };
+
+// The name of `system` in version 0.5 and earlier.
+#[doc(hidden)]
+pub use roost_core::system as traffic;
 
 #[cfg(feature = "client")]
 #[doc(hidden)]

@@ -92,7 +92,7 @@ const PURE: [&str; 15] = [
     "identity",
     "policy",
     "registry",
-    "traffic",
+    "system",
     "tree",
     "watch",
     "session",

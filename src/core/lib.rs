@@ -12,7 +12,7 @@ pub mod overrides;
 pub mod policy;
 pub mod registry;
 pub mod session;
-pub mod traffic;
+pub mod system;
 pub mod tree;
 pub mod types;
 pub mod values;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use roost::node::{Node, Request};
-use roost::traffic::{TOMBSTONES, Tombstone, address_prefix};
+use roost::system::{TOMBSTONES, Tombstone, address_prefix};
 use roost::types::{Code, CreateMode, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
 use crate::harness::{Cluster, Setup, in_time, until};

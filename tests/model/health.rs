@@ -11,7 +11,7 @@ use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, prop_oneof, 
 use proptest::test_runner::TestCaseError;
 use roost::identity::superuser;
 use roost::registry::{self, HEALTH, Health, health_record_path, health_record_target};
-use roost::traffic::SUSPECTS;
+use roost::system::SUSPECTS;
 use roost::tree::Tree;
 use roost::types::{
     Acl, AclId, Applied, Code, CreateMode, Data, Op, Outcome, Perms, Reply, SessionId, Silence,

@@ -1,5 +1,5 @@
 use super::*;
-use crate::traffic::LastBackup;
+use crate::system::LastBackup;
 use crate::types::{
     Acl, AclId, CreateMode, Data, Op, Origin, Outcome, Perms, SessionId, Txn, TxnTime, ZnodePath,
 };

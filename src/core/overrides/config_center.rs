@@ -14,7 +14,7 @@ use super::configurators::ANY;
 use super::effects::{dedup_creates, effect_records};
 use crate::limits::{DATA_BYTES_MAX, DUBBO_CLIENTS_SEEN_MAX, EFFECTS_PER_LOOK_MAX};
 use crate::registry::{Layouts, addr, namespaced};
-use crate::traffic::Effect;
+use crate::system::Effect;
 use crate::tree::Tree;
 use crate::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
 

@@ -1,7 +1,7 @@
 //! Reads drain records, and finds those that are no longer needed.
 
 use super::effects::{InstanceLocation, locate_instance};
-use crate::traffic::{DRAINS, Drain};
+use crate::system::{DRAINS, Drain};
 use crate::tree::{Lifetime, Tree};
 use crate::types::{Op, ZnodePath};
 

@@ -33,7 +33,7 @@ use super::selected::{Selected, overridable_claim, select_instances, set_at, sor
 use crate::codec;
 use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
 use crate::policy::{Kind, Mode, Overrides, policy_path};
-use crate::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, set_at_pointer};
+use crate::system::{DRAINS, Drain, EFFECTS, Effect, Patched, set_at_pointer};
 use crate::tree::{Tree, Znode};
 use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 

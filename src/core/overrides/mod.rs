@@ -9,7 +9,7 @@
 //! | `config_center` | the same rules in Dubbo's config center |
 //! | `drain` | reads drain records, and finds those that are no longer needed |
 //!
-//! [`crate::policy`] defines the fields of an override, and [`crate::traffic`] the records of
+//! [`crate::policy`] defines the fields of an override, and [`crate::system`] the records of
 //! effects and drains.
 //!
 //! Nothing here changes the tree. The leader proposes the ops that [`plan`] and

@@ -3,7 +3,7 @@
 use super::apply::{OpClient, check_not_health_record, check_permitted};
 use super::{BUILT_IN, Tree};
 use crate::registry::StoredEntry;
-use crate::traffic::{TOMBSTONES, Tombstone, address_prefix, parse_scope};
+use crate::system::{TOMBSTONES, Tombstone, address_prefix, parse_scope};
 use crate::types::{AclId, Code, Data, Perms, Reply, SessionId, ZnodePath, Zxid};
 
 impl Tree {

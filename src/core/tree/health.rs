@@ -18,7 +18,7 @@ use crate::registry::{
     self, Absence, Category, HEALTH, Health, HealthRecord, health_folder_path, health_record_path,
     health_record_target,
 };
-use crate::traffic::{SUSPECTS, Suspect};
+use crate::system::{SUSPECTS, Suspect};
 use crate::types::{Code, EventKind, Feature, Owner, Reply, SessionId, ZnodePath, Zxid};
 
 impl Tree {

@@ -15,7 +15,7 @@ use super::{ClientView, Tree, Znode};
 use crate::registry::{
     Health, HealthRecord, STATUS_DEFAULT, has_sequence_number, health_record_target, to_native_path,
 };
-use crate::traffic::{EFFECTS, Effect};
+use crate::system::{EFFECTS, Effect};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, KeyState, KeyTransition, Reappearance, SessionId,
     Stat, ZnodePath, is_below_keys,

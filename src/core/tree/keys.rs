@@ -12,7 +12,7 @@ use super::key_txn::{KeyBudget, key_value};
 use super::{Lifetime, Tree, Znode};
 use crate::identity::permits;
 use crate::limits::{DELETED_KEYS_BYTES_MAX, DELETED_KEYS_MAX};
-use crate::traffic::{EFFECTS, Effect};
+use crate::system::{EFFECTS, Effect};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyProjection, KeyQuery,
     KeyRange, KeyRequest, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,

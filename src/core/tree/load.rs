@@ -11,7 +11,7 @@ use crate::limits::{
     DATA_BYTES_MAX, IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, NODE_ID_MAX, SESSIONS_MAX,
     TTL_MS_MAX,
 };
-use crate::traffic::SUSPECTS;
+use crate::system::SUSPECTS;
 use crate::types::{Digest, Failure, Reply, SessionId, ZnodePath, Zxid, ensure};
 
 /// The maximum size of a record. A single stored result can fill the whole budget for results, and

@@ -17,7 +17,7 @@ use super::{Lifetime, Tree, Znode};
 use crate::limits::DATA_BYTES_MAX;
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
-use crate::traffic::{DRAINS, Drain, Effect, Patched, set_at_pointer};
+use crate::system::{DRAINS, Drain, Effect, Patched, set_at_pointer};
 use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
 
 /// One registration of an instance. A restart creates another one, even at the same path.

@@ -19,7 +19,7 @@ use super::{Lifetime, Tree, Znode};
 use crate::limits::{EPHEMERALS_SEEN_MAX, SUSPECT_SERVICES_BYTES_MAX};
 use crate::policy::verdict::{Evidence, ExpiryDecision, ProtectionState, decide_expiry};
 use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Retention, StoredEntry};
-use crate::traffic::{LOSSES, Loss, SUSPECTS, Suspect};
+use crate::system::{LOSSES, Loss, SUSPECTS, Suspect};
 use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
 
 impl Tree {

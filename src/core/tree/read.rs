@@ -7,7 +7,7 @@ use crate::identity::{mask_acl, permits};
 use crate::limits::PARENT_PATH_BYTES_MAX;
 use crate::policy::{Reach, may_subscribe};
 use crate::registry::health_record_target;
-use crate::traffic::Effect;
+use crate::system::Effect;
 use crate::types::{
     Acl, AclId, Code, Failure, Feature, FeatureLevel, NodeId, Perms, Reply, SessionId, TxnTime,
     ZnodePath, Zxid,

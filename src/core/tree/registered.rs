@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::Tree;
 use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance, List, effective};
-use crate::traffic::{BACKUP, EFFECTS, Effect, LastBackup, Patched, set_at_pointer};
+use crate::system::{BACKUP, EFFECTS, Effect, LastBackup, Patched, set_at_pointer};
 use crate::types::{Data, Feature, Op, SessionId, ZnodePath};
 
 impl Tree {

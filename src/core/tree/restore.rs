@@ -15,7 +15,7 @@ use super::secrets::NO_PASSWORD;
 use super::sessions::SESSIONS_OPENED_MAX;
 use super::{Session, Tree, digest};
 use crate::limits::{EPHEMERALS_SEEN_MAX, REAPED_BYTES_MAX};
-use crate::traffic::BACKUP;
+use crate::system::BACKUP;
 use crate::types::{Data, NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
 
 /// The minimum gap between the backup's counters and the restored ones, in case the clock is

@@ -578,7 +578,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::traffic::SUSPECTS;
+    use crate::system::SUSPECTS;
     use crate::types::{Acl, CreateMode, Outcome, Perms, Reply, SessionId, Txn, TxnTime};
 
     const OWN: &str = r#"{"host":"10.0.0.5","port":80}"#;

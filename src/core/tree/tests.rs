@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::testing::{PASSWORD, create, open_test_session, via_snapshot};
 use super::{ExpiryDecision, Tree};
 use crate::policy::{Kind, policy_path};
-use crate::traffic::{Drain, EFFECTS, Tombstone};
+use crate::system::{Drain, EFFECTS, Tombstone};
 use crate::types::{
     Applied, Code, CompareTarget, CreateMode, Data, Event, EventKind, KeyCondition, KeyOrder,
     KeyQuery, KeyRange, KeyReply, KeyRequest, KeyTxn, KeyValue, Op, Outcome, Relation, Reply,

@@ -5,7 +5,7 @@ use utoipa::{IntoParams, ToSchema};
 use roost_cluster::node::AuditLine;
 use roost_core::access::{Right, TOKENS, is_access_path};
 use roost_core::identity::permits;
-use roost_core::traffic::is_automatic_record;
+use roost_core::system::is_automatic_record;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Perms, ZnodePath};
 

@@ -13,7 +13,7 @@ use roost_cluster::node::on_behalf;
 use roost_core::api::{Done, RecordBackup};
 use roost_core::identity::{is_read_only_superuser, is_super};
 use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
-use roost_core::traffic::{BACKUP, LastBackup};
+use roost_core::system::{BACKUP, LastBackup};
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, Code, Data, Error, Member, Op, Perms, ZnodePath, Zxid};
 

@@ -9,7 +9,7 @@ use roost_cluster::node::{AuditLine, Node};
 use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
 use roost_core::checkup::join_with_and;
 use roost_core::policy::{self, Kind, Pattern};
-use roost_core::traffic::{Drain, Remark};
+use roost_core::system::{Drain, Remark};
 use roost_core::types::{NodeId, ZnodePath, parse_address};
 
 use super::audit::{is_by_people, may_read};

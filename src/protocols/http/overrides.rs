@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use roost_core::api::EffectReason;
 use roost_core::registry::{self, Category, DubboRules, Instance};
-use roost_core::traffic::{EFFECTS, Effect, Patched};
+use roost_core::system::{EFFECTS, Effect, Patched};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, ZnodePath, map_of, normalize_host};
 

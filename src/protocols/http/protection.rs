@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 use roost_core::access::Right;
 use roost_core::identity::identity_label;
 use roost_core::limits::CONFIRMS_PER_REQUEST_MAX;
-use roost_core::traffic::{SUSPECTS, Suspect};
+use roost_core::system::{SUSPECTS, Suspect};
 use roost_core::tree::ProtectionState;
 use roost_core::types::{Code, SessionId, ZnodePath};
 

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use roost_core::access::Right;
 use roost_core::api::Done;
 use roost_core::identity::client_display_name;
-use roost_core::traffic::Remark;
+use roost_core::system::Remark;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, CreateMode, Data, Op, ZnodePath};
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use roost_core::api::Cause;
 use roost_core::identity::superuser;
 use roost_core::limits::{INCIDENTS_NOTED_MAX, REPORT_ATTEMPTS_MAX};
-use roost_core::traffic::IncidentRecord;
+use roost_core::system::IncidentRecord;
 use roost_core::tree::Tree;
 use roost_core::types::{Data, Op, Zxid};
 

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use roost_core::access;
 use roost_core::identity::{client_address, is_super};
 use roost_core::policy::{self, Denial, Kind, Reach, WriteRequest};
-use roost_core::traffic::{DRAINS, LOSSES, SUSPECTS};
+use roost_core::system::{DRAINS, LOSSES, SUSPECTS};
 use roost_core::tree::{Lifetime, Tree, is_health_path};
 use roost_core::types::{AclId, Error, Op, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};

@@ -7,7 +7,7 @@ use roost_core::access::{self, Access, Right};
 use roost_core::identity::{client_address, is_super};
 use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
 use roost_core::registry::Category;
-use roost_core::traffic::{Drain, Effect, tombstone_scope};
+use roost_core::system::{Drain, Effect, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
 

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use roost_core::registry::{Health, HealthRecord, health_record_target, is_health_path};
 use roost_core::session::ExpiryQueue;
-use roost_core::traffic::{SUSPECTS, Suspect};
+use roost_core::system::{SUSPECTS, Suspect};
 use roost_core::tree::Tree;
 use roost_core::types::{Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid};
 use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};

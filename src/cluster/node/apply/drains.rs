@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use roost_core::limits::DRAINS_MAX;
 use roost_core::registry::{NativePath, is_health_path};
-use roost_core::traffic::Drain;
+use roost_core::system::Drain;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
 use roost_core::watch::{Change, Hub, SubscriberId, WatcherId};
 

@@ -2,7 +2,7 @@
 //! to clients in waves.
 
 use roost_core::policy::{Kind, Mode, Notify, Policies, PolicySpec, Urgency};
-use roost_core::traffic::{DRAINS, EFFECTS};
+use roost_core::system::{DRAINS, EFFECTS};
 use roost_core::tree::{Tree, health_record_target};
 use roost_core::types::{Event, Op, ZnodePath};
 use roost_core::watch::{SubscriberId, Wait, WatchKind, Watched, Waves};

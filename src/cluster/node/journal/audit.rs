@@ -24,7 +24,7 @@ use roost_core::limits::{
     AUDIT_DENIALS_PER_S_MAX, AUDIT_INTERVENTIONS_MAX, AUDIT_WHO_MAX, POLICY_BYTES_MAX,
 };
 use roost_core::policy::{self, Denial};
-use roost_core::traffic::is_automatic_record;
+use roost_core::system::is_automatic_record;
 use roost_core::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
 
 use super::Journal;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use roost_core::checkup::{LostProviders, service_at};
 use roost_core::registry::{Absence, HealthRecord, health_record_target};
-use roost_core::traffic::{RETIRED, Remark};
+use roost_core::system::{RETIRED, Remark};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
 

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use roost_core::limits::{SUSPECT_EPHEMERALS_PER_LOOK_MAX, SUSPECTS_PER_LOOK_MAX};
-use roost_core::traffic::Suspect;
+use roost_core::system::Suspect;
 use roost_core::tree::{ExpiryDecision, Tree};
 use roost_core::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
 

@@ -22,7 +22,7 @@ use roost_core::jute::{
     AddWatch, ConnectRequest, DecodeError, PathWatch, ReadOp, Request, SetWatches, SetWatches2,
     opcodes,
 };
-use roost_core::traffic::EFFECTS;
+use roost_core::system::EFFECTS;
 use roost_core::types::SessionId;
 
 use super::permissions::rows;

@@ -22,7 +22,7 @@ use roost_core::registry::{
     Instance, LayoutKind, Protocol, WEIGHT_DEFAULT, is_protocol_specific_key, native_list_path,
     parse_instance,
 };
-use roost_core::traffic::{Patched, pointer_to};
+use roost_core::system::{Patched, pointer_to};
 use roost_core::tree::{Lifetime, Tree, permits};
 use roost_core::types::{
     Code, CreateMode, Data, Op, Perms, SessionId, ZnodePath, bare_host, escape_name, map_of,

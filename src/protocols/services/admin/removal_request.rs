@@ -9,7 +9,7 @@ use roost_core::api::Deregistration;
 use roost_core::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
 use roost_core::policy::{Pattern, Target};
 use roost_core::registry::native_directory;
-use roost_core::traffic::{TOMBSTONES, Tombstone};
+use roost_core::system::{TOMBSTONES, Tombstone};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
 

@@ -5,7 +5,7 @@ use roost_core::registry::{
     CheckedService, Health, Instance, LayoutKind, Protocol, StatusSource, health_record_target,
     retain_callable,
 };
-use roost_core::traffic::{EFFECTS, Effect};
+use roost_core::system::{EFFECTS, Effect};
 use roost_core::tree::Tree;
 use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normalize_host};
 

@@ -6,7 +6,7 @@ use roost_cluster::node::{Departure, Happened, Node};
 use roost_core::api::{Cause, Condition, EffectReason};
 use roost_core::identity::permits;
 use roost_core::registry::{Absence, Health, HealthRecord, health_record_path};
-use roost_core::traffic::SUSPECTS;
+use roost_core::system::SUSPECTS;
 use roost_core::tree::{Lists, Tree};
 use roost_core::types::{AclId, Code, Data, Perms, SessionId, ZnodePath};
 

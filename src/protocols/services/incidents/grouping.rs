@@ -7,7 +7,7 @@ use roost_core::access::Right;
 use roost_core::api::{Cause, Condition, EffectReason};
 use roost_core::policy::Kind;
 use roost_core::registry::Claim;
-use roost_core::traffic::{DRAINS, Drain, INCIDENTS, IncidentRecord, Remark};
+use roost_core::system::{DRAINS, Drain, INCIDENTS, IncidentRecord, Remark};
 use roost_core::tree::Tree;
 use roost_core::types::{SessionId, ZnodePath, map_of};
 
@@ -264,7 +264,7 @@ impl Fleet<'_> {
     }
 }
 
-/// Returns who caused an [`Effect`](roost_core::traffic::Effect) on the znode `target`, and why.
+/// Returns who caused an [`Effect`](roost_core::system::Effect) on the znode `target`, and why.
 /// `made_by` is the name of the override or drain.
 ///
 /// Runs in O(drains) for the drain of a Dubbo provider.

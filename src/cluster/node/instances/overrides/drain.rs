@@ -1,7 +1,7 @@
 //! Draining: marks an instance as draining, notifies all of its consumers, and removes it at a
 //! deadline.
 //!
-//! A single transaction records the drain ([`Drain`](roost_core::traffic::Drain)) and reflects it
+//! A single transaction records the drain ([`Drain`](roost_core::system::Drain)) and reflects it
 //! in the instance's data, as an override would. From then on, every client sees the instance with
 //! weight 0, through every protocol.
 //!
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
-use roost_core::traffic::{DRAINS, Drain};
+use roost_core::system::{DRAINS, Drain};
 use roost_core::tree::{Lifetime, Tree, Znode};
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, Txn, ZnodePath,

@@ -14,7 +14,7 @@ use roost_core::access::Right;
 use roost_core::registry::{
     CheckedService, EntryRole, StoredEntry, is_named_after_lease, sequence_number,
 };
-use roost_core::traffic::{Tombstone, tombstone_scope};
+use roost_core::system::{Tombstone, tombstone_scope};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{Code, Failure, Feature, Op, Perms, SessionId, Txn, ZnodePath, Zxid};
 

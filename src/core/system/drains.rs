@@ -1,0 +1,87 @@
+//! Records of instances that are shutting down.
+
+use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{PathError, SessionId, ZnodePath, Zxid, escape_name, is_below_keys};
+
+/// The parent znode of drain records, each named after the path of a registration.
+///
+/// A drain record is a TTL znode. When it expires, the registration is removed.
+pub const DRAINS: &str = "/roost/drains";
+
+/// Marks an instance as shutting down. While the record exists, the instance is listed as draining
+/// and has no weight.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// The zxid at which the drained registration was created.
+    pub czxid: u64,
+    /// The session that owns the registration. Empty if there is none, or if version 0.1 wrote the
+    /// record. The drain carries over if this session registers the same Dubbo provider under
+    /// another URL.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub session: String,
+    /// Who started the drain. For display only.
+    pub set_by: String,
+    /// Why the drain was started. For display only.
+    pub reason: String,
+    /// When the registration will be removed, in ms since the Unix epoch. For display only: the
+    /// record's TTL determines the actual deadline.
+    pub expires_at_ms: u64,
+    /// Whether the deadline has passed and the registration has been removed. The record is then
+    /// kept to catch clients that re-register as soon as they notice the removal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_overdue: bool,
+}
+
+impl Drain {
+    /// Returns whether the drain applies to the znode at `path`, which was created at `czxid` and
+    /// belongs to `owner`.
+    ///
+    /// A drain targets a single registration. A restarted instance has a different session or
+    /// lease, so it is not affected, even though an etcd put reuses its predecessor's znode.
+    pub fn applies_to(&self, path: &ZnodePath, czxid: Zxid, owner: Option<SessionId>) -> bool {
+        let is_same_znode = czxid.0 == self.czxid;
+        let is_key = is_below_keys(path.as_str());
+
+        match self.session.parse::<SessionId>() {
+            Ok(session) => owner == Some(session) && (is_same_znode || is_key || self.is_overdue),
+            Err(_) => is_same_znode && (owner.is_none() || !is_key),
+        }
+    }
+
+    /// Returns the name under which the drain appears among overrides. It cannot collide with a
+    /// policy name.
+    pub fn name(&self) -> String {
+        format!("drain/{}", self.czxid)
+    }
+
+    /// Returns the path of the drain record for the registration at `target`. Fails if the path
+    /// would be too long.
+    pub fn record_path(target: &ZnodePath) -> Result<ZnodePath, PathError> {
+        ZnodePath::parse(&format!("{DRAINS}/{}", escape_name(target.as_str())))
+    }
+
+    /// Returns the path of the registration that the drain at `record` targets, or `None` if
+    /// `record` is not a drain record.
+    pub fn target_path(record: &ZnodePath) -> Option<ZnodePath> {
+        let name = record.as_str().strip_prefix(DRAINS)?.strip_prefix('/')?;
+        ZnodePath::parse(&percent_decode_str(name).decode_utf8().ok()?).ok()
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Drain {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
+    pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
+        Self::record_path(target)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "renamed to `target_path`")]
+    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+        Self::target_path(record)
+    }
+}

@@ -1,0 +1,58 @@
+//! The records that roost keeps for itself, such as blocks, drains and the effects of overrides.
+//!
+//! The records are znodes under `/roost/`, so they are replicated. The tree calls the functions in
+//! this module while it applies transactions, so they must be pure and must not use floating-point
+//! numbers.
+
+mod backup;
+mod drains;
+mod effects;
+mod incidents;
+mod suspects;
+mod tombstones;
+
+use crate::registry::HealthRecord;
+
+pub use crate::policy::pointer_to;
+pub use backup::{BACKUP, LastBackup};
+pub use drains::{DRAINS, Drain};
+pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
+pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};
+pub use suspects::{LOSSES, Loss, SUSPECTS, Suspect};
+pub use tombstones::{TOMBSTONES, Tombstone, address_prefix, parse_scope, tombstone_scope};
+
+/// Implements JSON encoding and decoding for each of the given record types.
+macro_rules! notes {
+    ($($note:ty),+) => {
+        $(impl $note {
+            /// Decodes a record from the data of its znode. Returns `None` if the data is invalid.
+            pub fn read(data: &[u8]) -> Option<$note> {
+                serde_json::from_slice(data).ok()
+            }
+
+            /// Encodes the record as the data of its znode.
+            pub fn to_data(&self) -> Vec<u8> {
+                serde_json::to_vec(self).expect("JSON, texts and numbers always encode")
+            }
+        })+
+    };
+}
+
+notes!(Drain, Effect, HealthRecord, IncidentRecord, LastBackup, Loss, Remark, Suspect);
+
+/// Returns whether `path` belongs to a record that the registry creates automatically. Losing a
+/// rack can produce thousands of them.
+pub fn is_automatic_record(path: &str) -> bool {
+    [EFFECTS, INCIDENTS, LOSSES, SUSPECTS].iter().any(|folder| path.starts_with(folder))
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub use self::IncidentRecord as IncidentNote;
+#[doc(hidden)]
+pub use self::is_automatic_record as is_note;
+#[doc(hidden)]
+pub use self::parse_scope as scope_of;
+#[doc(hidden)]
+pub use self::set_at_pointer as put_at;
