@@ -20,7 +20,15 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
     ("openraft", &["src/cluster/raft/"]),
     ("sled", &["src/cluster/storage/"]),
     ("bincode", &["src/core/codec.rs"]),
-    ("utoipa", &["src/core/api/", "src/core/types/member.rs", "src/protocols/http/"]),
+    (
+        "utoipa",
+        &[
+            "src/core/api/",
+            "src/core/registry/endpoint.rs",
+            "src/core/types/member.rs",
+            "src/protocols/http/",
+        ],
+    ),
     ("utoipa_axum", &["src/protocols/http/"]),
     (
         "hyper",
@@ -77,9 +85,22 @@ const COMMON_TYPE_NAMES: [&str; 11] = [
 ];
 
 /// The pure layers, which must not use anything in [`IMPURE`].
-const PURE: [&str; 14] = [
-    "access", "api", "types", "identity", "policy", "registry", "traffic", "tree", "watch",
-    "session", "batch", "checkup", "codec", "jute",
+const PURE: [&str; 15] = [
+    "access",
+    "api",
+    "types",
+    "identity",
+    "policy",
+    "registry",
+    "system",
+    "tree",
+    "watch",
+    "session",
+    "batch",
+    "checkup",
+    "codec",
+    "jute",
+    "overrides",
 ];
 const IMPURE: [&str; 9] = [
     "tokio",
