@@ -392,13 +392,20 @@ fn rust_files() -> Vec<String> {
 fn comments_wrap_at_column_100() {
     let mut wrong = Vec::new();
     for path in rust_files() {
+        let mut is_in_code_block = false;
         for (index, line) in read(&path).lines().enumerate() {
             let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
             let comment = comment.trim_start_matches(['/', '!']);
 
-            // Tables, links and indented examples cannot be wrapped.
-            let is_verbatim =
-                comment.starts_with(" |") || comment.starts_with("    ") || comment.contains("](");
+            if comment.trim_start().starts_with("```") {
+                is_in_code_block = !is_in_code_block;
+            }
+
+            // Tables, links, diagrams and examples cannot be wrapped.
+            let is_verbatim = is_in_code_block
+                || comment.starts_with(" |")
+                || comment.starts_with("    ")
+                || comment.contains("](");
             if !is_verbatim && line.chars().count() > COMMENT_COLUMNS_MAX {
                 wrong.push(format!("{path}:{}", index + 1));
             }

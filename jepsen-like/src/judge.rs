@@ -66,7 +66,7 @@ pub const STEERING: &str = "drains, overrides and deregistrations hold";
 pub const RECOVERY: &str = "undo and restore bring back data, and only data";
 /// Verdict name for [`watch::check_resumable`].
 pub const SERVICE_WATCH: &str = "etcd watches of a service resume and catch up";
-/// Guards against a run of the mixed workload that skipped one of its cases.
+/// Verdict name for the check that a run of the mixed workload skipped none of its cases.
 pub const COVERED: &str = "every lock, command and round was covered";
 
 impl RunResult {

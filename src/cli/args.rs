@@ -794,6 +794,12 @@ mod tests {
                     }
                 };
 
+                // Ignore what the shell does with the command's result.
+                let is_operator =
+                    |word: &String| ["|", "||", "&&", "&", ">"].contains(&word.as_str());
+                let words: Vec<String> =
+                    words.into_iter().take_while(|word| !is_operator(word)).collect();
+
                 // A bare `roost init` gets its members from the file that `roost prepare` writes.
                 let is_prepared = words == ["roost", "init"];
                 let members = is_prepared.then(|| "--member=1=a:1,a:2".to_owned());

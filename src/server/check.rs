@@ -202,7 +202,7 @@ mod tests {
 
         let twice = "[consul]\nlisten = \"0.0.0.0:8500\"\n[eureka]\nlisten = \"127.0.0.1:8500\"";
         let problems = checked("node.toml", twice).unwrap_err().join("\n");
-        for text in ["is not a directory", "0.0.0.0:8500 is also eureka.listen"] {
+        for text in ["is not a directory", "0.0.0.0:8500 is already used by eureka.listen"] {
             assert!(problems.contains(text), "{problems}");
         }
     }

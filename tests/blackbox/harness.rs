@@ -37,6 +37,7 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
             return value;
         }
         assert!(Instant::now() < deadline, "this never came about: {what}");
+        // Poll again shortly. The loop ends as soon as the condition holds.
         sleep(POLL_INTERVAL).await;
     }
 }

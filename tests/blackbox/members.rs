@@ -248,7 +248,8 @@ impl Drill {
         let id = node.id;
         let join = join_command(&node);
         self.ok(&format!("{join} --learner")).await;
-        self.rejected(&format!("transfer --to {id}"), &["not a voter", "leads"]).await;
+        self.rejected(&format!("transfer --to {id}"), &["not a voter", "is still the leader"])
+            .await;
         for _ in 0..2 {
             self.ok(&join).await;
         }

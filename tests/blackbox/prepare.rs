@@ -78,7 +78,7 @@ async fn a_prepared_cluster_is_never_open() {
         .then_some(result)
     });
     let rejection = text(&rejection.await.stderr);
-    assert!(rejection.contains("requires authentication"), "{rejection}");
+    assert!(rejection.contains("only accepts the administrator"), "{rejection}");
     let created = run(&dir, "", "init");
     assert!(created.status.success(), "{created:?}");
 

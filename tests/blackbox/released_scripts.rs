@@ -12,14 +12,10 @@ use crate::harness::{Cluster, ROOST, Shell, eventually, roost_with};
 use crate::released::program;
 use crate::upgrade::{start_cluster_with, wait_for_feature_level};
 
-/// The commit of each release, and the feature level to wait for, if it has more than one.
-const RELEASES: [(&str, Option<u32>); 5] = [
-    ("c0e616a", None),
-    ("d0b1f91", None),
-    ("4e27f13", Some(2)),
-    ("fbeb49c", Some(3)),
-    (REFUSING_RELEASE, Some(4)),
-];
+/// The commit of each release that CI builds, and the feature level to wait for, if it has more
+/// than one.
+const RELEASES: [(&str, Option<u32>); 4] =
+    [("c0e616a", None), ("4e27f13", Some(2)), ("fbeb49c", Some(3)), (REFUSING_RELEASE, Some(4))];
 /// Version 0.5.0, which refused some of the commands that all other versions accept.
 const REFUSING_RELEASE: &str = "eed0aaf";
 

@@ -260,7 +260,7 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     let rejected = roost(&endpoint, &["restore", &file]).await;
     rejected.assert_one_line_error(
         1,
-        &["already belongs to a cluster and has data", "new nodes with empty data directories"],
+        &["which has data: restore a backup on new nodes", "new nodes with empty data directories"],
     );
 
     let intact = fs::read(&file).unwrap();

@@ -29,12 +29,12 @@ async fn certificates_are_created_once_and_their_keys_are_secret() {
     }
 
     let before = fs::read(certs.join("ca.key")).unwrap();
-    shell.fails(1, &format!("cert ca {dir_flag}"), &["ca.key exists", "--dir"]).await;
+    shell.fails(1, &format!("cert ca {dir_flag}"), &["ca.key already exists", "--dir"]).await;
     assert_eq!(fs::read(certs.join("ca.key")).unwrap(), before);
 
     // If the certificate already exists, no new key is left behind.
     fs::remove_file(certs.join("ann.key")).unwrap();
-    shell.fails(1, &format!("cert client {dir_flag} ann"), &["ann.crt exists"]).await;
+    shell.fails(1, &format!("cert client {dir_flag} ann"), &["ann.crt already exists"]).await;
     assert!(!certs.join("ann.key").exists());
 }
 

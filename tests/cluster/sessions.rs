@@ -197,6 +197,7 @@ async fn open_half_expired(cluster: &Cluster, node: &Node, timeout_ms: u32) -> S
     loop {
         let opened_ms = cluster.clock.now_ms();
         let session = open_session(node, timeout_ms).await;
+        // The age of the session is what this function is for.
         tokio::time::sleep(Duration::from_millis(u64::from(timeout_ms) / 2)).await;
         if cluster.clock.now_ms() - opened_ms < u64::from(timeout_ms) * 3 / 4 {
             return session;

@@ -78,7 +78,10 @@ fn the_page_stands_alone_and_has_every_part() {
 fn the_conclusion_follows_from_the_numbers() {
     let page = html(&[result("roost", 20, &[]), result("ap-described", 60, &["p1"])]);
     assert!(page.contains("least with roost and most with ap-described"), "{page}");
-    assert!(page.contains("ap-described lost registrations") && page.contains("lost by roost."));
+    assert!(
+        page.contains("ap-described lost acknowledged registrations")
+            && page.contains("lost by roost.")
+    );
 
     let reversed = html(&[result("roost", 60, &[]), result("ap-careful", 20, &[])]);
     assert!(reversed.contains("least with ap-careful and most with roost"));

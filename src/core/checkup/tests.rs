@@ -253,7 +253,10 @@ fn a_copy_of_a_node_is_reported_once_with_its_address() {
 
     let copy = single_finding(&run_checkup(&Tree::new(), members), "copy");
     assert_eq!((copy.urgency, &copy.nodes[..]), (Urgency::Warning, &[2][..]));
-    assert!(copy.message.contains("copy of node 2 at 10.0.0.1 (1 min ago)"), "{copy:?}");
+    assert!(
+        copy.message.contains("copy of node 2 was started at 10.0.0.1 (1 min ago)"),
+        "{copy:?}"
+    );
 }
 
 #[test]

@@ -187,7 +187,7 @@ pub const AUDIT_QUEUE_MAX: usize = 8_192;
 /// Maximum number of denied requests that a node writes to its audit log per second. The rest are
 /// only counted.
 pub const AUDIT_DENIALS_PER_S_MAX: usize = 100;
-/// Maximum number of deletions of unowned znodes that a node writes to its audit log per second.
+/// Maximum number of audit log lines per second that record the deletion of an unowned znode.
 /// `roost undo` lists the rest as well.
 pub const AUDIT_DELETIONS_PER_S_MAX: usize = 20;
 /// Maximum number of transactions in which providers register, update or deregister instances that

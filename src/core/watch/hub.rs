@@ -913,9 +913,9 @@ pub(super) mod tests {
         };
         let first = try_filters(&mut hub, 2).unwrap();
         try_filters(&mut hub, 2).unwrap();
-        assert!(is_busy(try_filters(&mut hub, 2), "paths"));
+        assert!(is_busy(try_filters(&mut hub, 2), "watched path table"));
         try_filters(&mut hub, 1).unwrap();
-        assert!(is_busy(try_filters(&mut hub, 1), "subscriptions"));
+        assert!(is_busy(try_filters(&mut hub, 1), "subscription table"));
 
         hub.unsubscribe(first);
         assert_eq!((hub.counters().subscriptions, hub.counters().filters), (2, 3));

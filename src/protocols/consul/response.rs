@@ -164,7 +164,7 @@ mod tests {
     fn status_code_tells_clients_whether_to_reregister() {
         for (cause, status, expected) in [
             (ServiceError::from(Error::NoLeader), 503, "No cluster leader"),
-            (ServiceError::from(Error::OutcomeUnknown), 503, "unknown"),
+            (ServiceError::from(Error::OutcomeUnknown), 503, "may or may not have been applied"),
             (ServiceError::from_code(Code::NoAuth), 403, "Permission denied"),
             (ServiceError::from_code(Code::AuthFailed), 403, "Permission denied"),
             (ServiceError::bad_arguments("port is 0"), 400, "port is 0"),

@@ -33,7 +33,7 @@ use super::request::ConsulRequest;
 use super::response::{ConsulError, IndexedBody, QueryMeta};
 use super::visible_instances::{Digests, VisibleInstances};
 use crate::http_server;
-use crate::services::{ServiceError, ServiceIndex, Subscriber};
+use crate::services::{ChangeSubscriber, ServiceError, ServiceIndex};
 
 /// How long a read in the default consistency mode waits for the leader before it falls back to
 /// local state.
@@ -85,7 +85,7 @@ pub(super) struct Query<'a> {
     immediate: Option<(Arc<Tree>, QueryMeta)>,
     known: KnownResult,
     /// The subscriptions, by service name. `None` stands for all services.
-    subscriber: Subscriber<Option<Arc<str>>>,
+    subscriber: ChangeSubscriber<Option<Arc<str>>>,
     /// When to respond even if nothing has changed.
     deadline: Instant,
 
@@ -105,7 +105,7 @@ impl<'a> Query<'a> {
                 index: request.options.index.unwrap_or_default(),
                 content_hash: None,
             },
-            subscriber: Subscriber::new(node, request.caller.for_next_request(), interval),
+            subscriber: ChangeSubscriber::new(node, request.caller.for_next_request(), interval),
             deadline: Instant::now() + Duration::from_millis(wait_ms),
             _waiting: None,
         }

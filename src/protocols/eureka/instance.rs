@@ -176,7 +176,8 @@ pub(super) fn parse_registration(
     let machine_id = data_center_metadata.get("instance-id").cloned();
     let id = string_field(fields, "instanceId").or(machine_id).unwrap_or_else(|| host_name.clone());
 
-    let (port, secure_port) = (parse_port(fields, "port")?, parse_port(fields, "securePort")?);
+    let port = parse_port(fields, "port")?;
+    let secure_port = parse_port(fields, "securePort")?;
     let enabled = [port, secure_port].into_iter().flatten().find(|(_, is_enabled)| *is_enabled);
     let (number, _) = enabled.or(port).unwrap_or_default();
     ensure!(

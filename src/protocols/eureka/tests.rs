@@ -631,7 +631,8 @@ proptest! {
 
 #[tokio::test]
 async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
-    let operations = include_str!("request.rs").matches(" => EurekaOperation::").count();
+    let (source, _) = include_str!("request.rs").split_once("#[cfg(test)]").unwrap();
+    let operations = source.matches(" EurekaOperation::").count();
     let router = |node: &Node| EurekaServer::new(node.clone()).router();
     check_permissions("eureka", operations, router).await;
 }

@@ -77,9 +77,9 @@ pub(crate) struct ClientsParams {
     /// access if this grant or user were removed, and the response also includes authenticated
     /// clients.
     without: Option<String>,
-    /// With `without`: simulate a change instead of a removal. The value is the body of the PUT
-    /// request that would change the grant or user. To simulate a password change, set
-    /// `new_password` rather than sending a password.
+    /// Simulates a change of the grant or user that `without` names, instead of its removal. The
+    /// value is the body of the PUT request that would change the grant or user. To simulate a
+    /// password change, set `new_password` rather than sending a password.
     instead: Option<String>,
 }
 

@@ -591,7 +591,7 @@ mod tests {
         assert_eq!(parse_json(text.as_bytes()), Ok(serde_json::from_str(text).unwrap()));
 
         let twice = parse_json(br#"{"a":{"zone":"x","zone":"y"}}"#).unwrap_err();
-        assert!(twice.contains("two fields \"zone\" at line 1"), "{twice}");
+        assert!(twice.contains("duplicate field \"zone\" at line 1"), "{twice}");
         assert!(parse_json(b"{} {}").is_err());
 
         let objects = |count| format!("[{}]", vec!["{}"; count].join(","));

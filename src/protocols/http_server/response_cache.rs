@@ -51,13 +51,13 @@ struct CacheEntry<A> {
 
 /// Caches the latest response to each distinct request, within a memory limit.
 pub(crate) struct ResponseCache<A> {
-    entries: Mutex<Entries<A>>,
+    entries: Mutex<CacheEntries<A>>,
     /// Held while a large response is built, so that concurrent clients do not all build the same
     /// one.
     build_lock: tokio::sync::Mutex<()>,
 }
 
-struct Entries<A> {
+struct CacheEntries<A> {
     by_request: HashMap<u64, CacheEntry<A>>,
     bytes: usize,
     bytes_max: usize,
@@ -66,7 +66,7 @@ struct Entries<A> {
 
 impl<A: CachedResponse> Default for ResponseCache<A> {
     fn default() -> ResponseCache<A> {
-        let entries = Entries {
+        let entries = CacheEntries {
             by_request: HashMap::new(),
             bytes: 0,
             bytes_max: memory_budget(ANSWERS_BYTES_MAX),
@@ -113,7 +113,7 @@ impl<A: CachedResponse> ResponseCache<A> {
     }
 }
 
-impl<A: CachedResponse> Entries<A> {
+impl<A: CachedResponse> CacheEntries<A> {
     fn insert(&mut self, request: u64, state: u64, response: A) {
         let now = Instant::now();
         self.bytes += entry_size(&response);

@@ -113,7 +113,7 @@ fn reference_pages_contain_the_generated_content() {
     for (name, expected) in [
         ("CONFIGURATION", "| `heartbeat_ms` | `100` | Interval of the leader's heartbeats, ms."),
         ("docs/configuration.md", "| `id` |  | 1 to 255, unique in the cluster."),
-        ("limits", "| `DATA_BYTES_MAX` | 1,048,000 | Most data in one znode, in bytes"),
+        ("limits", "| `DATA_BYTES_MAX` | 1,048,000 | Maximum size of a znode's data, in bytes"),
         ("LIMITS", "| `PATH_BYTES_MAX` | 64 KiB |"),
         ("LIMITS", "| `TTL_MS_MAX` | 1,099,511,627,775 |"),
         ("COMMANDS", "## roost x"),

@@ -26,7 +26,7 @@ use super::list::{CACHE_MS, ListFilter, ServiceList};
 use super::name::ServiceName;
 use super::{LIVENESS_INTERVAL, NacosServer, PUSH_INTERVAL, config};
 use crate::http_server::grpc::Parts;
-use crate::services::{Caller, ServiceError, Subscriber};
+use crate::services::{Caller, ChangeSubscriber, ServiceError};
 
 /// A client that has been silent for this long gets a `ClientDetectionRequest`. Most clients send
 /// something sooner.
@@ -88,7 +88,7 @@ pub(super) struct NacosClient {
     state: Mutex<ClientState>,
     /// Represents the connection as the owner of the instances that it registered.
     owner: Arc<OwningConnection>,
-    pub(super) topics: Subscriber<Arc<Topic>>,
+    pub(super) topics: ChangeSubscriber<Arc<Topic>>,
     /// How long the client's instances outlive its connection.
     pub(super) timeout_ms: u32,
 }
@@ -134,7 +134,8 @@ impl NacosClient {
         version: &str,
     ) -> Arc<NacosClient> {
         let authority: Vec<AclId> = peer.into_iter().flat_map(Peer::identities).collect();
-        let topics = Subscriber::new(server.node(), Caller::new(authority.clone()), PUSH_INTERVAL);
+        let topics =
+            ChangeSubscriber::new(server.node(), Caller::new(authority.clone()), PUSH_INTERVAL);
         let state = ClientState { authority: authority.into(), ..ClientState::default() };
 
         let client = Arc::new(NacosClient {

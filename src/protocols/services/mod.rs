@@ -10,7 +10,7 @@
 //! | update health checks | [`change_checks`], [`report`] | |
 //! | override an instance's values | [`set_status`], [`set_values`] | |
 //! | list services | [`Catalogue`], [`Projection`], [`Registered`] | A projection defines how the protocol represents an instance, and maintains its data about all services. The catalogue keeps itself in sync with the tree, so only changes are parsed. It returns all services as a [`ServiceIndex`] |
-//! | wait for changes | `Subscriber` | Drains wait for all of a service's subscribers, and operators can see them |
+//! | wait for changes | `ChangeSubscriber` | Drains wait for all of a service's subscribers, and operators can see them |
 //! | tell a client what it has missed | `ServiceSubscriber`, [`Selection`], [`ServiceView`] | |
 //! | write other znodes | [`change`] | |
 //! | close streams and sessions | [`Login`], `check_may_close` | A stream ends when its client's credentials do. A session can belong to another client |
@@ -40,8 +40,8 @@ pub(crate) mod write;
 pub(crate) use admin::{check_may_close, set_status, set_values};
 pub(crate) use auth::{Caller, Login};
 pub(crate) use discovery::{
-    Catalogue, Projection, Registered, Selection, ServiceIndex, ServiceSubscriber, ServiceView,
-    Subscriber,
+    Catalogue, ChangeSubscriber, Projection, Registered, Selection, ServiceIndex,
+    ServiceSubscriber, ServiceView,
 };
 pub(crate) use error::ServiceError;
 pub(crate) use registration::{change_checks, find, register, remove, renew, renewable, report};

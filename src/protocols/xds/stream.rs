@@ -28,10 +28,10 @@ use super::limits::{
 };
 use super::messages::{ClientNode, DeltaDiscoveryRequest, DiscoveryRequest, RpcStatus};
 use super::resources::{ResourceKind, Variant, encode_resource, field, resource_prefix};
-use super::subscribed::Subscription;
+use super::subscribed::ResourceSubscription;
 use crate::http_server::Connection;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
-use crate::services::{Caller, ServiceError, ServiceIndex, Subscriber};
+use crate::services::{Caller, ChangeSubscriber, ServiceError, ServiceIndex};
 
 /// The minimum interval between updates to a client. Changes in quick succession are batched.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
@@ -115,14 +115,14 @@ struct ResourceStream {
     messages: Messages,
     /// The subscriptions to changes: by service name, or `None` for all services if the client
     /// wants many.
-    subscriber: Subscriber<Option<Arc<str>>>,
+    subscriber: ChangeSubscriber<Option<Arc<str>>>,
     watches_all: bool,
     /// The services that the client was denied. They are checked again at `retry_at`.
     denied: BTreeSet<Arc<str>>,
     retry_at: Instant,
-    listeners: Subscription,
-    clusters: Subscription,
-    endpoints: Subscription,
+    listeners: ResourceSubscription,
+    clusters: ResourceSubscription,
+    endpoints: ResourceSubscription,
     /// The listeners and clusters that the client has named, pre-encoded for state-of-the-world
     /// responses.
     named: HashMap<ResourceKind, ResourceSet>,
@@ -155,7 +155,7 @@ impl ResourceStream {
         let stream_guard = server.node().access().track_stream(&authority);
 
         Ok(ResourceStream {
-            subscriber: Subscriber::new(
+            subscriber: ChangeSubscriber::new(
                 server.node(),
                 Caller::new(authority.clone()),
                 UPDATE_INTERVAL,
@@ -170,9 +170,9 @@ impl ResourceStream {
             authority,
             is_envoy: false,
             messages: Messages::from_request(request).with_max_size(XDS_MESSAGE_BYTES_MAX),
-            listeners: Subscription::default(),
-            clusters: Subscription::default(),
-            endpoints: Subscription::default(),
+            listeners: ResourceSubscription::default(),
+            clusters: ResourceSubscription::default(),
+            endpoints: ResourceSubscription::default(),
             named: HashMap::new(),
             position: None,
             _view: Weak::new(),
@@ -311,7 +311,7 @@ impl ResourceStream {
         Some(kind)
     }
 
-    fn subscription_mut(&mut self, kind: ResourceKind) -> &mut Subscription {
+    fn subscription_mut(&mut self, kind: ResourceKind) -> &mut ResourceSubscription {
         match kind {
             ResourceKind::Listener => &mut self.listeners,
             ResourceKind::Cluster => &mut self.clusters,

@@ -7,7 +7,7 @@ use roost_core::types::hash;
 
 /// A stream's subscription to one resource type.
 #[derive(Debug, Default)]
-pub(super) struct Subscription {
+pub(super) struct ResourceSubscription {
     /// The subscribed names, each with the version that the client has, or 0 if it has none.
     names: BTreeMap<Arc<str>, u64>,
     /// The total length of `names`.
@@ -36,7 +36,7 @@ pub(super) struct Subscription {
     has_started: bool,
 }
 
-impl Subscription {
+impl ResourceSubscription {
     pub(super) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.names.keys()
     }
@@ -204,18 +204,22 @@ mod tests {
     use super::*;
 
     /// Applies a state-of-the-world request, and returns the resources that became due.
-    fn request(subscription: &mut Subscription, names: &[&str], nonce: &str) -> Vec<String> {
+    fn request(
+        subscription: &mut ResourceSubscription,
+        names: &[&str],
+        nonce: &str,
+    ) -> Vec<String> {
         subscription.apply_full_request(names, nonce);
         take_due(subscription)
     }
 
-    fn take_due(subscription: &mut Subscription) -> Vec<String> {
+    fn take_due(subscription: &mut ResourceSubscription) -> Vec<String> {
         std::mem::take(&mut subscription.due).iter().map(|name| name.to_string()).collect()
     }
 
     #[test]
     fn only_missing_resources_are_sent() {
-        let mut sub = Subscription::default();
+        let mut sub = ResourceSubscription::default();
         let nothing: [&str; 0] = [];
 
         assert_eq!(request(&mut sub, &["a", "b"], ""), ["a", "b"]);
@@ -240,7 +244,7 @@ mod tests {
 
     #[test]
     fn empty_request_is_a_wildcard_until_a_name_is_given() {
-        let mut sub = Subscription::default();
+        let mut sub = ResourceSubscription::default();
         sub.apply_full_request(&[], "");
         assert!(sub.is_wildcard && std::mem::take(&mut sub.is_due));
 
@@ -256,7 +260,7 @@ mod tests {
 
     #[test]
     fn incremental_requests_name_only_the_differences() {
-        let mut sub = Subscription::default();
+        let mut sub = ResourceSubscription::default();
         let none = BTreeMap::new;
         let known = BTreeMap::from([("a".to_owned(), "1f".to_owned())]);
         sub.apply_delta_request(&["a", "b"], &[], known);
@@ -286,7 +290,7 @@ mod tests {
 
     #[test]
     fn repeated_name_is_unsubscribed_once() {
-        let mut sub = Subscription::default();
+        let mut sub = ResourceSubscription::default();
         sub.apply_delta_request(&["a", "web"], &[], BTreeMap::new());
 
         let removed = sub.apply_delta_request(&[], &["web", "web"], BTreeMap::new());

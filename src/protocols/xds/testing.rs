@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::messages::{Any, DeltaDiscoveryRequest, DiscoveryRequest};
 use super::resources::{ResourceKind, Variant, encode_resource, resource_prefix};
-use super::subscribed::Subscription;
+use super::subscribed::ResourceSubscription;
 
 /// `envoy.service.discovery.v3.DiscoveryResponse`
 #[derive(Clone, PartialEq, Message)]
@@ -50,7 +50,8 @@ pub(super) struct Resource {
 /// state-of-the-world and the incremental protocol. Each request in `requests` is prefixed with a
 /// one-byte length.
 pub(super) fn check(mut requests: &[u8]) {
-    let mut streams: HashMap<ResourceKind, [(Subscription, BTreeSet<String>); 2]> = HashMap::new();
+    let mut streams: HashMap<ResourceKind, [(ResourceSubscription, BTreeSet<String>); 2]> =
+        HashMap::new();
     let mut nonce = 0;
     while let Some((length, rest)) = requests.split_first() {
         let (request, rest) = rest.split_at(rest.len().min((*length).into()));
@@ -107,7 +108,11 @@ pub(super) fn check(mut requests: &[u8]) {
 
 /// Simulates sending the resources that are due, and checks that the client then has exactly those
 /// it subscribed to.
-fn deliver_and_check(subscribed: &mut Subscription, received: &mut BTreeSet<String>, nonce: u64) {
+fn deliver_and_check(
+    subscribed: &mut ResourceSubscription,
+    received: &mut BTreeSet<String>,
+    nonce: u64,
+) {
     received.extend(std::mem::take(&mut subscribed.due).iter().map(|name| name.to_string()));
     received.retain(|name| subscribed.contains(name));
     assert!(received.iter().map(String::as_str).eq(subscribed.names().map(|name| &**name)));

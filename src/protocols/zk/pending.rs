@@ -82,8 +82,8 @@ pub(super) enum PendingWork {
     /// Send a reply or error that is already known.
     Ready {
         outcome: Result<Response, i32>,
-        /// The zxid of the state that the reply belongs to. Events up to it are sent first. It
-        /// includes no later write of this client, so the next reply never shows an older state.
+        /// The zxid of the state that the reply belongs to. Events up to it are sent first. That
+        /// state precedes the client's next write, so replies never go back to an older state.
         at: Zxid,
     },
     /// Send this error code and body, and then close the connection.

@@ -107,7 +107,8 @@ pub struct Deletion {
 }
 
 impl Deletion {
-    /// Returns the zxid of the last transaction, which identifies the deletion.
+    /// Returns the zxid of the newest transaction, which identifies the deletion. `parts` is
+    /// ordered newest first.
     pub fn zxid(&self) -> u64 {
         self.parts.first().map_or(0, |part| part.at.zxid)
     }

@@ -707,6 +707,7 @@ async fn ttl_update_after_a_restart_identifies_an_anonymous_client() {
 
 #[tokio::test]
 async fn every_operation_requires_a_permission_and_leaks_nothing() {
-    let operations = include_str!("../mod.rs").matches(".route(\"/v1/").count();
+    let source: String = include_str!("../mod.rs").split_whitespace().collect();
+    let operations = source.matches(".route(\"/v1/").count();
     check_permissions("consul", operations, |node| TestBed::from_node(node.clone()).router).await;
 }

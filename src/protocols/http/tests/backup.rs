@@ -43,8 +43,8 @@ async fn an_unread_backup_is_aborted_and_frees_its_permit() {
     }
     assert_eq!(api.send(GET, &SUPER, "").await.error(), (429, "busy".to_owned()));
 
-    // Let the send timeout expire in simulated time.
     tokio::time::pause();
+    // Let the send timeout expire in simulated time.
     tokio::time::sleep(Duration::from_millis(BACKUP_PIECE_SENT_MS_MAX + 1_000)).await;
     tokio::time::resume();
 

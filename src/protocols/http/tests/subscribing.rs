@@ -400,7 +400,8 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
     let known: BTreeSet<i32> = (-100..1_000).filter(is_known).collect();
     assert_eq!(known, listed, "of ZooKeeper's protocol");
 
-    let routes = include_str!("../../consul/mod.rs").split(".route(\"").skip(1);
+    let source: String = include_str!("../../consul/mod.rs").split_whitespace().collect();
+    let routes = source.split(".route(\"").skip(1);
     let routes: BTreeSet<&str> = routes.map(|rest| rest.split('"').next().unwrap()).collect();
     let listed: BTreeSet<&str> = CONSUL_READ_ROUTES
         .map(|(route, _)| route)

@@ -1,7 +1,7 @@
 //! A protocol's cached view of the services, shared by all of its clients.
 //!
 //! The catalogue keeps itself in sync with the tree. Clients that wait for changes use a
-//! `Subscriber`.
+//! `ChangeSubscriber`.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};

@@ -25,5 +25,5 @@ pub(crate) use index::ServiceIndex;
 pub(crate) use instances::Registered;
 pub(crate) use projection::Projection;
 pub(crate) use selection::{Selection, parse_label};
-pub(crate) use subscriber::{ServiceSubscriber, Subscriber, layout_watch};
+pub(crate) use subscriber::{ChangeSubscriber, ServiceSubscriber, layout_watch};
 pub(crate) use view::ServiceView;

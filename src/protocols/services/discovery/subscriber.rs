@@ -1,9 +1,9 @@
 //! Lets a protocol's clients wait for changes: a client subscribes to topics, and learns which of
 //! them may have changed.
 //!
-//! `Subscriber` reports every change that could affect a topic, and leaves it to the protocol to
-//! work out whether its response differs. `ServiceSubscriber` only reports services whose state has
-//! actually changed.
+//! `ChangeSubscriber` reports every change that could affect a topic, and leaves it to the protocol
+//! to work out whether its response differs. `ServiceSubscriber` only reports services whose state
+//! has actually changed.
 //!
 //! This is not the only way to wait for changes. The stream behind `POST /v1/watch` manages its own
 //! [`Subscription`] on the node.
@@ -56,7 +56,7 @@ pub(crate) struct Update<T> {
 /// subscribers.
 ///
 /// Clones share their state, so one task can add topics while another waits for changes.
-pub(crate) struct Subscriber<T>(Arc<Inner<T>>);
+pub(crate) struct ChangeSubscriber<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
     node: Node,
@@ -67,10 +67,10 @@ struct Inner<T> {
     /// Notified when the subscription has been created or a topic has become due.
     changed: Notify,
     /// The state of the task that waits for changes.
-    waiter: tokio::sync::Mutex<Waiter>,
+    waiter: tokio::sync::Mutex<ChangeWaiter>,
 }
 
-struct Waiter {
+struct ChangeWaiter {
     /// `None` until the first topic is added.
     subscription: Option<Subscription>,
 
@@ -98,14 +98,14 @@ struct State<T> {
     new_subscription: Option<Subscription>,
 }
 
-impl<T> Clone for Subscriber<T> {
-    fn clone(&self) -> Subscriber<T> {
-        Subscriber(self.0.clone())
+impl<T> Clone for ChangeSubscriber<T> {
+    fn clone(&self) -> ChangeSubscriber<T> {
+        ChangeSubscriber(self.0.clone())
     }
 }
 
-impl<T: Ord + Hash + Clone> Subscriber<T> {
-    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> Subscriber<T> {
+impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
+    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> ChangeSubscriber<T> {
         let state = State {
             topics: HashMap::new(),
             by_watched: HashMap::new(),
@@ -113,9 +113,9 @@ impl<T: Ord + Hash + Clone> Subscriber<T> {
             list: None,
             new_subscription: None,
         };
-        let waiter = Waiter { subscription: None, quiet_until: Instant::now() };
+        let waiter = ChangeWaiter { subscription: None, quiet_until: Instant::now() };
 
-        Subscriber(Arc::new(Inner {
+        ChangeSubscriber(Arc::new(Inner {
             node: node.clone(),
             caller,
             min_interval,
@@ -236,7 +236,7 @@ impl<T: Ord + Hash + Clone> Subscriber<T> {
     pub(crate) async fn next(&self, wait: Duration) -> Option<Result<Update<T>, ServiceError>> {
         let Inner { node, min_interval, state, changed, waiter: waiting, .. } = &*self.0;
         let deadline = Instant::now() + wait;
-        let Waiter { subscription, quiet_until } = &mut *waiting.lock().await;
+        let ChangeWaiter { subscription, quiet_until } = &mut *waiting.lock().await;
 
         loop {
             let mut topics = std::mem::take(&mut state.lock().due);
@@ -337,7 +337,7 @@ impl<T: Ord + Hash + Clone> State<T> {
 
 /// A client that subscribes to services, and tracks the last state of each that it has been given.
 pub(crate) struct ServiceSubscriber {
-    subscriber: Subscriber<Arc<Selection>>,
+    subscriber: ChangeSubscriber<Arc<Selection>>,
 
     /// The last reported state of each service, or `None` if it has not been reported yet.
     known: HashMap<Arc<Selection>, Option<Revision>>,
@@ -350,7 +350,7 @@ type Revision = Option<(Zxid, u64)>;
 impl ServiceSubscriber {
     pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> ServiceSubscriber {
         ServiceSubscriber {
-            subscriber: Subscriber::new(node, caller, min_interval),
+            subscriber: ChangeSubscriber::new(node, caller, min_interval),
             known: HashMap::new(),
         }
     }
@@ -385,7 +385,7 @@ impl ServiceSubscriber {
         Ok(())
     }
 
-    /// Like `Subscriber::next`, but only reports services whose state differs from the last
+    /// Like `ChangeSubscriber::next`, but only reports services whose state differs from the last
     /// reported one. The first update for a service reports its current state.
     pub(crate) async fn next(
         &mut self,
@@ -461,7 +461,7 @@ mod tests {
     #[tokio::test]
     async fn subscriber_is_told_of_every_change_to_its_services() {
         let node = Node::in_memory().await;
-        let subscriber = Subscriber::new(&node, Caller::new(Vec::new()), Duration::ZERO);
+        let subscriber = ChangeSubscriber::new(&node, Caller::new(Vec::new()), Duration::ZERO);
         for name in SERVICES {
             subscriber.subscribe(name, "", Some(name)).unwrap();
         }
