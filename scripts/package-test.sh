@@ -128,7 +128,7 @@ block 2 9 >"$machines/prepared"
 for n in 1 2 3; do block 4 "$n"; done
 ! ROOST_ENDPOINTS=https://roost-1:8081 ROOST_CA=/opt/cluster/ca.crt \
     roost 9 init --member 1=roost-1:7081,roost-1:8081 2>"$machines/refused" || failed "anyone can create the cluster"
-grep -q "requires authentication" "$machines/refused" || failed "the error does not mention authentication: $(cat "$machines/refused")"
+grep -q "only accepts the administrator" "$machines/refused" || failed "the error does not mention authentication: $(cat "$machines/refused")"
 block 5 9 >"$machines/status" || failed "the secured cluster is not created: $(cat "$machines/status")"
 grep -q '^accepts writes' "$machines/status" || failed "no secured cluster: $(cat "$machines/status")"
 ! ROOST_ENDPOINTS=https://roost-2:8081 ROOST_CA=/opt/cluster/ca.crt roost 9 create /open 2>"$machines/refused" ||

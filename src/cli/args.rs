@@ -796,7 +796,7 @@ mod tests {
 
                 // Ignore what the shell does with the command's result.
                 let is_operator =
-                    |word: &String| ["|", "||", "&&", "&", ">"].contains(&word.as_str());
+                    |word: &String| word.starts_with(['|', '&', '>']) || word.starts_with("2>");
                 let words: Vec<String> =
                     words.into_iter().take_while(|word| !is_operator(word)).collect();
 

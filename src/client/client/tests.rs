@@ -169,8 +169,19 @@ async fn most_informative_error_is_reported_and_an_unknown_outcome_stays_unknown
     let mut script = [(503, NO_LEADER); 20];
     script[0] = (500, unknown);
     let writes = Server::start(&script).await;
-    let client = client(&[&writes.endpoint]).with_timeout(Duration::from_millis(300));
-    let error = client.set("/a", b"x".to_vec(), None).await.unwrap_err();
+    let client = client(&[&writes.endpoint]).with_timeout(Duration::from_secs(10));
+
+    // A retry proves that the client has seen the first response. From then on, simulated time
+    // runs to the client's deadline.
+    let skip_to_deadline = async {
+        while writes.requests().len() < 2 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        tokio::time::pause();
+    };
+
+    let (result, ()) = tokio::join!(client.set("/a", b"x".to_vec(), None), skip_to_deadline);
+    let error = result.unwrap_err();
     assert!(error.is("outcome_unknown"), "it may have been done: {error}");
 }
 

@@ -165,10 +165,10 @@ pub(crate) fn check_authenticated(
             return Err(ServiceError::with_message(
                 Code::AuthFailed,
                 "this node is not part of a cluster yet, so it only accepts the \
-                     administrator in its configuration (access.administrator), with the \
-                     password that `roost prepare` generated. Restoring a backup brings back the \
-                     current passwords. On the node's machine, root can restore without \
-                     credentials",
+                 administrator in its configuration (access.administrator), with the \
+                 password that `roost prepare` generated. Restoring a backup brings back the \
+                 current passwords. On the node's machine, root can restore without \
+                 credentials",
             ));
         }
         return Err(Error::NotInitialized.into());
