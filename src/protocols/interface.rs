@@ -194,9 +194,9 @@ pub trait Commands: Send + Sync {
 /// The bound sockets of a protocol.
 #[derive(Debug, Default)]
 pub struct Sockets {
-    /// The TCP listeners, in the order of [`About::tcp_connector`].
+    /// The TCP listeners, in the order of [`ProtocolInfo::sockets`].
     pub tcp: VecDeque<Listener>,
-    /// The UDP sockets, in the order of [`About::tcp_connector`].
+    /// The UDP sockets, in the order of [`ProtocolInfo::sockets`].
     pub udp: VecDeque<UdpSocket>,
 }
 

@@ -286,7 +286,7 @@ fn warn_if_insecure(options: &NodeOptions) {
 }
 
 /// Watches this node's advertised addresses. On every change, passes them to TLS and writes them to
-/// `file` for [`check`].
+/// `file` for [`check()`].
 async fn watch_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool, file: PathBuf) {
     let mut last_seen = None;
     loop {

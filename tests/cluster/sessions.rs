@@ -175,7 +175,7 @@ async fn rule_2_a_silent_session_ends_before_one_that_is_due_some_ticks_later_an
 }
 
 /// Waits until `session` expires, and asserts that it got its full timeout counting from
-/// `start_ms`.
+/// `from_ms`.
 async fn assert_full_timeout_from(
     cluster: &Cluster,
     node: &Node,

@@ -23,9 +23,9 @@
 //!
 //! All checkers follow the same rules. An operation with an unknown outcome may or may not have
 //! taken effect, whichever favours the server. A checker that exhausts its budget returns
-//! [`Verdict::RouteError`], never `Ok`. Budgets count steps rather than time, so a history gets the
+//! [`Verdict::Unknown`], never `Ok`. Budgets count steps rather than time, so a history gets the
 //! same verdict on every machine. A history with too little activity is also
-//! [`Verdict::RouteError`]: see [`check_activity`].
+//! [`Verdict::Unknown`]: see [`check_activity`].
 
 pub mod callers;
 mod life;

@@ -180,7 +180,7 @@ impl ServiceList {
         self.refusal.as_ref()
     }
 
-    /// Deactivates the guard if it has been active for `guard_ms`. Returns whether it was
+    /// Deactivates the guard if it has been active for `hold_ms`. Returns whether it was
     /// deactivated.
     pub fn end_guard(&mut self, now_ms: u64, hold_ms: u64) -> bool {
         let is_expired =

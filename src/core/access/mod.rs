@@ -296,7 +296,7 @@ impl Access {
             })
     }
 
-    /// Returns the patterns that a client may read and that satisfy `is_selected`, or `None` if the
+    /// Returns the patterns that a client may read and that satisfy `is_wanted`, or `None` if the
     /// client may read everything.
     ///
     /// Patterns that fall inside a subtree pattern such as `/a/**` are omitted, so clients with

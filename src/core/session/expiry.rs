@@ -123,7 +123,7 @@ pub struct ExpiryQueue {
     /// The total time during which some node could not hear all of its clients.
     unheard_ms: u64,
 
-    /// The time up to which `client_stall_ms` has been accounted for.
+    /// The time up to which `unheard_ms` has been accounted for.
     unheard_until_ms: u64,
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,

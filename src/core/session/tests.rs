@@ -94,7 +94,7 @@ struct World {
     /// The total duration of all pauses.
     unheard_ms: u64,
 
-    /// The discounted part of `client_stall_ms`, as a multiple of the tick.
+    /// The discounted part of `unheard_ms`, as a multiple of the tick.
     skipped_ms: u64,
 
     /// No session may expire before this time, because of the last pause.

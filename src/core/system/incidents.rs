@@ -63,7 +63,7 @@ impl IncidentRecord {
     }
 
     /// Returns whether problems of `kind` that started between `start_ms` and `to_ms` belong to
-    /// incident `id`. A gap longer than `backoff_ms` starts a new incident.
+    /// incident `id`. A gap longer than `pause_ms` starts a new incident.
     pub fn has(&self, id: &str, kind: &str, (from_ms, to_ms): (u64, u64), pause_ms: u64) -> bool {
         id.ends_with(kind)
             && IncidentRecord::start_ms(id) <= to_ms

@@ -83,7 +83,7 @@ impl Tree {
         }
     }
 
-    /// Returns the addresses and labels of `entry` if it is an instance. If `matches_name` is true,
+    /// Returns the addresses and labels of `entry` if it is an instance. If `is_named` is true,
     /// an unconfirmed entry qualifies too.
     fn claim_of(&self, entry: &StoredEntry<'_>, is_named: bool) -> Option<Claim> {
         match self.role(entry) {

@@ -31,7 +31,7 @@ pub(super) struct KeyIndex {
     deleted_bytes: usize,
     /// The zxid of the latest deletion of each key in `deleted`.
     last_deleted: OrdMap<Data, Zxid>,
-    /// The keys in `present` that ranges leave out. Derived from their [`KeyState`].
+    /// The keys in `present` that ranges leave out. Derived from their `KeyState`.
     hidden: OrdSet<Data>,
 }
 

@@ -6,10 +6,11 @@
 //! A suspect session returns to normal when its heartbeats resume. It expires when an operator
 //! confirms the expiry, when the limit allows it, or when it has been held for the maximum time.
 //!
-//! The tree makes this decision when it applies `Expire`. It calls [`judge`] with replicated state
-//! only: the removal policies, each service's provider count, and its losses within the window.
-//! Every leader therefore decides the same way, and nothing is forgotten in a failover. Expiring
-//! late breaks no guarantee, because a timeout is only a lower bound on the life of a session.
+//! The tree makes this decision when it applies `Expire`. It calls `decide_expiry` with replicated
+//! state only: the removal policies, each service's provider count, and its losses within the
+//! window. Every leader therefore decides the same way, and nothing is forgotten in a failover.
+//! Expiring late breaks no guarantee, because a timeout is only a lower bound on the life of a
+//! session.
 
 use std::collections::BTreeMap;
 
@@ -337,7 +338,7 @@ impl Tree {
         id.is_lease() && !self.ephemerals(id).all(is_provider)
     }
 
-    /// Gathers the evidence about an unresponsive session and asks [`judge`] for a verdict.
+    /// Gathers the evidence about an unresponsive session and asks `decide_expiry` for a verdict.
     fn decide_fate(
         &self,
         stakes: &BTreeMap<ZnodePath, u64>,

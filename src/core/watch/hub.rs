@@ -261,7 +261,7 @@ impl Hub {
         Some(subscriber.upto)
     }
 
-    /// Returns the subscribers that watch one of the events of `change` that satisfy `is_selected`.
+    /// Returns the subscribers that watch one of the events of `change` that satisfy `is_wanted`.
     /// Costs as much as [`Hub::publish`].
     pub fn subscribers_of(
         &self,

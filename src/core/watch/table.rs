@@ -90,7 +90,7 @@ impl Table {
         seen
     }
 
-    /// Returns the subscribers that watch an event that satisfies `is_selected`, in order of id,
+    /// Returns the subscribers that watch an event that satisfies `is_wanted`, in order of id,
     /// each with its matching events. Subscribers that match the same audiences share one
     /// selection.
     pub(super) fn select(
@@ -131,7 +131,7 @@ impl Table {
         selected
     }
 
-    /// Returns the audiences of the events that satisfy `is_selected`.
+    /// Returns the audiences of the events that satisfy `is_wanted`.
     fn hits<'a>(&'a self, change: &Change, is_wanted: impl Fn(&Event) -> bool) -> Vec<Hit<'a>> {
         let mut hits: Vec<Hit<'a>> = Vec::new();
 

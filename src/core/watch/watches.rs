@@ -424,7 +424,7 @@ impl Watches {
         self.watchers.values().filter(|watcher| !watcher.keys.is_empty()).count()
     }
 
-    /// Counts the connections that watch a path that satisfies `is_selected`. Takes O(paths + the
+    /// Counts the connections that watch a path that satisfies `is_wanted`. Takes O(paths + the
     /// audiences of the matching paths).
     pub fn watching_any(&self, is_wanted: impl Fn(&str) -> bool) -> usize {
         let slots = self.by_path.iter().filter(|(path, _)| is_wanted(path.as_str()));

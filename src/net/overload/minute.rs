@@ -14,7 +14,7 @@ pub struct LastMinute {
 }
 
 impl LastMinute {
-    /// Records an interval of length `duration_ms` that ends at `now_ms`.
+    /// Records an interval of length `lasted_ms` that ends at `now_ms`.
     pub fn record(&mut self, now_ms: u64, lasted_ms: u64) {
         self.total_ms += lasted_ms;
         self.recent.push_back((now_ms, lasted_ms));

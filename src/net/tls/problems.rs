@@ -79,7 +79,7 @@ pub(super) fn root_key_id(chain: &[CertificateDer<'static>]) -> String {
 /// Returns why a node should keep its `current` certificate, if clients or other nodes accept that
 /// one but would reject `new`.
 ///
-/// `hosts` are the names by which they reach this node. `prompt_yes_no` means that an operator has
+/// `hosts` are the names by which they reach this node. `is_confirmed` means that an operator has
 /// confirmed that all clients trust the new CA. Without that, `tls.ca` is the only evidence.
 pub(super) fn replacement_problem(
     current: ChainWithRoots<'_>,

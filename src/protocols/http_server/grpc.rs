@@ -2,7 +2,7 @@
 //! response, and ends with a status in the trailers.
 //!
 //! A method is an ordinary route: `POST /package.Service/Method`. Its handler takes the
-//! [`Request`], reads the client's [`Messages`], and responds with [`unary`] or [`stream`]. Use
+//! [`Request`], reads the client's [`Messages`], and responds with [`unary`] or [`stream()`]. Use
 //! [`unknown`] as the router's fallback for methods that do not exist.
 
 use std::convert::Infallible;

@@ -1,22 +1,22 @@
 //! The HTTP and gRPC server that all HTTP-based protocols share. It accepts connections, with or
 //! without TLS, and identifies the client. It knows nothing about particular URLs or responses.
 //!
-//! [`serve`] runs a protocol's router. It limits the number of connections, and closes those that
+//! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
 //! (`unread`). It adds these extensions to each request:
 //!
 //! - the client ([`Peer`](roost_core::identity::Peer))
 //! - the socket ([`SocketHandle`])
 //! - the session that uses the connection ([`Presence`])
-//! - [`Holder::Operator`](roost_net::process::ConnectionClass), if the connection is reserved for
-//!   operators
+//! - [`ConnectionClass::Operator`](roost_net::process::ConnectionClass), if the connection is
+//!   reserved for operators
 //!
-//! Handlers parse a request's credentials with [`authorization`], its query with [`parameters`],
-//! and its body, within limits, with [`read_body`]. [`check_client`] rejects requests that only the
-//! native `http` API serves. [`with_limits`] and [`wait_for_failover`] send clients to another node
-//! when that would serve them better. [`EncodedBody`] compresses responses, and [`ResponseCache`]
-//! shares one response among many clients. The `browser` module blocks DNS rebinding, and stops
-//! other sites from embedding responses.
+//! Handlers parse a request's credentials with [`authorization()`], its query with
+//! [`parameters()`], and its body, within limits, with [`read_body`]. [`check_client`] rejects
+//! requests that only the native `http` API serves. [`with_limits`] and [`wait_for_failover`] send
+//! clients to another node when that would serve them better. [`EncodedBody`] compresses responses,
+//! and [`ResponseCache`] shares one response among many clients. The `browser` module blocks DNS
+//! rebinding, and stops other sites from embedding responses.
 //!
 //! A protocol that enables HTTP/2 ([`Http2`]) can serve [`grpc`] methods, whose requests also have
 //! the [`Connection`] extension. `pacing` and `read_ahead` keep bursts of small messages within

@@ -23,7 +23,7 @@ const REPLY_BYTES: usize = 96;
 pub(super) struct Requester<'a> {
     pub(super) session: SessionId,
     pub(super) authority: &'a [AclId],
-    /// See [`Tree::shown`].
+    /// See [`Tree::client_view`].
     pub(super) curator_by_default: bool,
 }
 

@@ -65,7 +65,7 @@ impl Totals {
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns the totals since `start_ms`, and the time from which they are complete. Times are in
+    /// Returns the totals since `from_ms`, and the time from which they are complete. Times are in
     /// milliseconds since the Unix epoch.
     pub fn totals(self, from_ms: u64) -> (TotalsByMinute, u64) {
         let mut copied = TotalsByMinute::new();

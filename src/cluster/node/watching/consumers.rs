@@ -26,7 +26,7 @@ pub struct SubscriberInfo {
     /// The client has received all changes up to at least this zxid.
     pub upto: Zxid,
     /// The IP address of a stream's client, if known. It is not serialized, because older versions
-    /// do not expect it in [`CallKind::SubscriberList`].
+    /// do not expect it in [`CallKind::Followers`].
     #[serde(skip)]
     pub address: Option<String>,
 }

@@ -23,7 +23,7 @@ pub struct RecentChange {
 }
 
 impl NodeWatching<'_> {
-    /// Returns the events after `since` that satisfy `is_selected`, oldest first. Returns `None` if
+    /// Returns the events after `since` that satisfy `is_wanted`, oldest first. Returns `None` if
     /// the node no longer retains all changes since then, or if there are too many for one
     /// response.
     pub fn events_since(

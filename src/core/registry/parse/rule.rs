@@ -207,7 +207,7 @@ pub fn parse_rule(name: &str) -> Result<DubboRule, String> {
     parse_rule_with_edition(Edition::Present, name)
 }
 
-/// Like `parse_acl_entry`, but parses according to `edition`.
+/// Like `parse_rule`, but parses according to `edition`.
 ///
 /// Consumers apply the rules, and the registry shows the result. A rule that applies only to some
 /// consumers, or only to the providers themselves, therefore changes nothing here.

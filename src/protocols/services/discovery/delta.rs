@@ -41,7 +41,7 @@ pub(crate) struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Collects the changes after `zxid` to the lists that satisfy `is_selected`. Returns `None` if
+    /// Collects the changes after `zxid` to the lists that satisfy `is_wanted`. Returns `None` if
     /// the node no longer retains them.
     pub(crate) fn since(
         node: &Node,

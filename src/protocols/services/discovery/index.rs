@@ -325,7 +325,7 @@ impl<B: Projection> ServiceIndex<B> {
         self.services.insert(name, service);
     }
 
-    /// Tells the projection that a service has entered or left the service list, if `update_state`
+    /// Tells the projection that a service has entered or left the service list, if `has_changed`
     /// is set.
     fn notify_listing(&mut self, tree: &Tree, name: &Arc<str>, has_changed: bool, is_listed: bool) {
         if has_changed && self.is_complete {

@@ -25,7 +25,7 @@ pub(crate) struct Summary<'a> {
 ///
 /// Only names that start with `prefix` and sort after `after` are considered. The service name in
 /// `selection` is ignored, and its other fields restrict the page to services with matching
-/// instances. `is_selected` is called with each remaining service and its lists.
+/// instances. `is_wanted` is called with each remaining service and its lists.
 pub(crate) fn page<'a>(
     node: &Node,
     caller: &Caller,

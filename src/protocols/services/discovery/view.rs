@@ -190,7 +190,7 @@ impl<'a> ServiceView<'a> {
         (revision, checksum)
     }
 
-    /// Iterates over the entries in the lists whose category satisfies `is_selected`, sorted by
+    /// Iterates over the entries in the lists whose category satisfies `is_wanted`, sorted by
     /// list and name. Entries of dead providers are skipped.
     pub(crate) fn entries(
         &self,

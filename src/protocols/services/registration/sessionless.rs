@@ -6,7 +6,7 @@
 //!
 //! Every function first checks that the client may register at the path, so a rejected request
 //! changes nothing. Registering again replaces the values that the provider registered, but
-//! preserves check results and operator overrides ([`operate`]).
+//! preserves check results and operator overrides ([`admin`]).
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
@@ -42,7 +42,7 @@ fn check_register_permission(
 /// Checks that the caller may register the instance and change its status. If it lacks both
 /// permissions, the error names both.
 ///
-/// `take_bool` is false when the request only clears the status, which requires just the `register`
+/// `is_set` is false when the request only clears the status, which requires just the `register`
 /// permission.
 fn check_status_permission(
     node: &Node,

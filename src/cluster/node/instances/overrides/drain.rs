@@ -1,7 +1,7 @@
 //! Draining: marks an instance as draining, notifies all of its consumers, and removes it at a
 //! deadline.
 //!
-//! A single transaction records the drain ([`Drain`](roost_core::system::Drain)) and reflects it
+//! A single transaction records the drain ([`Drain`]) and reflects it
 //! in the instance's data, as an override would. From then on, every client sees the instance with
 //! weight 0, through every protocol.
 //!
