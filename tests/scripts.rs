@@ -180,7 +180,7 @@ impl World {
             "reload" => {
                 let digest = self.tree.digest();
                 self.tree = reload(&self.tree)?;
-                assert_eq!(self.tree.digest(), digest, "a loaded tree is the one that was saved");
+                assert_eq!(self.tree.digest(), digest, "the loaded tree matches the saved tree");
                 String::new()
             }
             // Prints all znodes except the built-in ones, all sessions, and the counters.
@@ -310,7 +310,7 @@ impl Runner for World {
         assert_eq!(
             self.tree.digest(),
             self.tree.recomputed_digest(),
-            "the rolling digest is right"
+            "the rolling digest is correct"
         );
         Ok(String::new())
     }
@@ -417,7 +417,8 @@ fn format_stat(wanted: bool, stat: &Stat) -> String {
 fn the_tree_does_what_the_scripts_say() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/tree");
     let entries = std::fs::read_dir(&directory).expect("the directory of scripts exists");
-    let mut scripts: Vec<_> = entries.map(|entry| entry.expect("it can be read").path()).collect();
+    let mut scripts: Vec<_> =
+        entries.map(|entry| entry.expect("the entry is readable").path()).collect();
     scripts.sort();
     assert!(!scripts.is_empty(), "there are scripts");
 

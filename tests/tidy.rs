@@ -331,7 +331,7 @@ fn every_mutant_patch_applies() {
 fn flush_async_is_called_nowhere() {
     for path in files("src", ".rs") {
         let found = after(&code(&read(&path)), "flush_async").next().is_some();
-        assert!(!found, "{path}: flush_async of sled can deadlock");
+        assert!(!found, "{path}: sled's flush_async can deadlock");
     }
 }
 
@@ -354,7 +354,7 @@ fn every_select_in_the_node_is_biased() {
 #[test]
 fn every_folder_has_a_module_comment() {
     for path in files("src", "mod.rs").into_iter().chain(files("jepsen-like/src", "mod.rs")) {
-        assert!(read(&path).starts_with("//! "), "{path} opens with what it is for");
+        assert!(read(&path).starts_with("//! "), "{path} must start with a module doc comment");
     }
 }
 
@@ -376,7 +376,7 @@ fn a_type_name_means_one_thing() {
         }
     }
 
-    assert!(modules.len() > 500, "types were not understood: {modules:?}");
+    assert!(modules.len() > 500, "failed to parse the types: {modules:?}");
     modules
         .retain(|name, modules| modules.len() > 2 && !COMMON_TYPE_NAMES.contains(&name.as_str()));
     assert!(modules.is_empty(), "name them after what they are: {modules:#?}");
@@ -440,7 +440,7 @@ fn nothing_is_left_to_do_in_comments() {
     for path in places.into_iter().flat_map(|(dir, ending)| files(dir, ending)) {
         let text = read(&path);
         let found = words.iter().find(|word| after(&text, word).next().is_some());
-        assert!(found.is_none(), "{path} has {found:?}: do it, or file it");
+        assert!(found.is_none(), "{path} has {found:?}: fix it or file an issue");
     }
 }
 
@@ -491,7 +491,7 @@ fn every_direct_dependency_has_its_reason() {
             {
                 assert!(
                     at > 0 && lines[at - 1].starts_with("# "),
-                    "{manifest}:{}: a comment above says what it is for: {line}",
+                    "{manifest}:{}: add a comment above that explains its purpose: {line}",
                     at + 1
                 );
             }
@@ -534,10 +534,10 @@ fn every_limit_is_used_and_says_what_happens_beyond_it() {
     sources.retain(|path| !has_limits(path));
     let sources: String = sources.iter().map(|path| code(product(&read(path)))).collect();
     let limits = limits();
-    assert!(limits.len() > 50, "limits.rs was not understood: {limits:?}");
+    assert!(limits.len() > 50, "failed to parse limits.rs: {limits:?}");
     for (name, doc) in &limits {
-        assert!(after(&sources, name).next().is_some(), "{name} bounds nothing: remove it");
-        assert!(!doc.is_empty(), "{name} says what it bounds and what happens beyond");
+        assert!(after(&sources, name).next().is_some(), "{name} is unused: remove it");
+        assert!(!doc.is_empty(), "{name} must document what it limits and what happens beyond it");
     }
 }
 
@@ -585,7 +585,7 @@ fn the_example_configurations_load() {
         let secret = Secret::new(config.cluster.secret.as_bytes());
         assert!(
             secret.weakness().is_some(),
-            "{example}: no cluster may begin with a published secret"
+            "{example}: no cluster may start with a published secret"
         );
     }
 
@@ -649,10 +649,13 @@ fn the_single_node_example_lists_every_key_with_its_default() {
 #[test]
 fn the_test_command_of_the_readme_is_what_the_gate_runs() {
     let readme = read("README.md");
-    let command = readme.lines().find(|line| line.starts_with("cargo test")).expect("it has one");
+    let command = readme
+        .lines()
+        .find(|line| line.starts_with("cargo test"))
+        .expect("the README has a cargo test command");
     let gate = read("scripts/check.sh");
     // The gate runs several test binaries in parallel, so it appends the targets to the command.
     let runs = |line: &str| line.trim_start().starts_with(command);
     assert!(gate.lines().any(runs), "scripts/check.sh does not run {command:?}");
-    assert!(command.contains("--workspace"), "{command:?} leaves tests out");
+    assert!(command.contains("--workspace"), "{command:?} skips some tests");
 }

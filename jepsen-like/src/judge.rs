@@ -218,6 +218,7 @@ pub fn mixed(recorded: &mixed::Recorded, result: &mut RunResult) {
     }
     result.check_activity(&all_requests, recorded.watched.is_some());
 
+    // The run is inconclusive if it did not exercise everything that it should have.
     let mut covered = Verdict::Ok;
     if !recorded.uncovered.is_empty() {
         covered = Verdict::Unknown(recorded.uncovered.join("; "));
@@ -362,7 +363,7 @@ mod tests {
         assert!(matches!(run.verdicts["faults acted"], Verdict::Unknown(_)));
 
         faults(nemesis_report(&[], 0), &mut run);
-        assert!(run.verdicts["faults acted"].is_ok(), "none was wanted");
+        assert!(run.verdicts["faults acted"].is_ok(), "no faults were requested");
     }
 
     #[test]
@@ -379,6 +380,9 @@ mod tests {
 
         recorded.held.push(held("a", 3, 500));
         lock(&recorded, &mut run);
-        assert!(run.verdicts[LOCK].is_violated(), "the first may still believe in it");
+        assert!(
+            run.verdicts[LOCK].is_violated(),
+            "the first holder may still believe that it holds the lock"
+        );
     }
 }

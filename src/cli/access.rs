@@ -240,6 +240,8 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
         }
         AccessCommand::Grant { permission, pattern, to, name, how: ForceArgs { force, why } } => {
             let to: Vec<String> = to.iter().flat_map(|to| split_grantees(to)).collect();
+
+            // Only a grant with an explicit name is treated as replacing an existing one.
             let (reminder, before) = if let Some(name) = &name {
                 let replacement = json!({ "may": permission, "pattern": pattern, "to": to });
                 check_dependents(context, name, Some(&replacement), force, REPLACE_FIRST_ADVICE)
@@ -427,6 +429,7 @@ fn format_clients(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> b
 
     let mut text = match (shown.is_empty(), clients.unknown.is_empty()) {
         (true, true) => "No unauthenticated clients are connected.\n".to_owned(),
+        // Some nodes did not report their clients, so do not claim that there are none.
         (true, false) => String::new(),
         (false, _) => table_with_heading(["ADDRESS", "SESSION", "AT RISK", "REGISTERED"], rows),
     };

@@ -831,8 +831,8 @@ mod tests {
         let Command::Verb(Verb::Create(create)) = args.command else { panic!("not a create") };
         assert!(create.sequential && create.ephemeral && !create.container);
         assert_eq!((create.path.as_str(), create.data.as_str()), ("/x", "data"));
-        assert!(parse("roost create -e -c /x").is_err(), "two lifetimes");
-        assert!(parse("roost create -c -t 5 /x").is_err(), "two lifetimes");
+        assert!(parse("roost create -e -c /x").is_err(), "conflicting lifetimes");
+        assert!(parse("roost create -c -t 5 /x").is_err(), "conflicting lifetimes");
     }
 
     #[test]

@@ -126,6 +126,9 @@ pub(super) fn execute(command: CertCommand, global: &GlobalArgs) -> Result<(), C
             let names = existing_names.as_ref().unwrap_or(names);
 
             let issued = issue(&place.dir, Subject::Node(names), *days, now_s)?;
+
+            // If the node has its own directory from `roost prepare`, replace the certificate in
+            // there.
             if prepared.is_dir() {
                 return report(write_node(&prepared, &issued)?, &issued, global);
             }

@@ -137,6 +137,8 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
             .map(|digest| digest.map_err(|error| error.code().to_owned()))
             .collect();
         let mut text = status_table(&cluster, no_writes_reason.as_deref(), &digests);
+
+        // Append the remark to the first line.
         if cluster.cluster_id.is_some() && cluster.logins_required == Some(false) {
             text = text.replacen('\n', ", no authentication required\n", 1);
         }

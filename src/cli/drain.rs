@@ -187,6 +187,8 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
         explain::warn_no_match(args.service.as_slice(), client.namespace());
     }
 
+    // The stream is lazy, so it sends no requests with `--no-wait`. All instances share one
+    // deadline.
     let progress = stream::iter(&response.instances).map(async |path| {
         let remaining = args.deadline.saturating_sub(start.elapsed());
         long_poll_client(&client, remaining).drain_progress(path, remaining).await
@@ -233,6 +235,8 @@ async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliErr
             let listed = client.service(service).await;
             let listed = listed.map_err(|error| instance_error(error, Some(service), instance))?;
             let found = listed.providers.into_iter().find(|provider| {
+                // The znode of an etcd key has a name that starts with `=`, which the user may
+                // omit.
                 let etcd_id = provider.id.strip_prefix('=').filter(|_| provider.layout == "etcd");
                 provider.id == *instance || etcd_id == Some(instance)
             });
@@ -241,6 +245,7 @@ async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliErr
         }
         (Some(path), None) if path.starts_with('/') => vec![path.clone()],
         (Some(id), None) => return Err(not_a_path_error(id)),
+        // Use a dry run to list the instances that match the selection.
         (None, _) => client.drain_all(&args.to_bulk_request(true)).await?.instances,
     };
 

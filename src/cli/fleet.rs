@@ -92,6 +92,7 @@ pub(super) async fn subscribers(
             ["session", "address"].into_iter().find_map(|field| subscriber[field].as_str());
         let list = match (&subscriber["has_seen"], subscriber["list_at_ms"].as_u64()) {
             (Value::Bool(true), _) => "current".to_owned(),
+            // The client's list is out of date, and the node's history does not say how old it is.
             (_, None) => "old".to_owned(),
             (_, Some(at_ms)) => format_time(at_ms),
         };

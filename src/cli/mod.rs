@@ -235,6 +235,9 @@ impl Context {
 /// Runs a command and returns the process's exit status.
 pub async fn execute(args: Args) -> ExitCode {
     let Args { global, command } = args;
+
+    // On a node's machine, these commands can use the node's local credentials. If they fail to
+    // authenticate, the error says so.
     let is_read_only = matches!(
         command,
         Command::Backup(_)
@@ -271,6 +274,7 @@ pub async fn execute(args: Args) -> ExitCode {
             };
             match roost::server::run(config, adapt, *stop_on_stdin_eof, manual::all()).await {
                 Ok(()) => Ok(0),
+                // Tell systemd that restarting the node would not help.
                 Err(exit) if exit.is_final && roost::server::is_notifying() => {
                     CliError::Local(exit.why).report(global.json);
                     Ok(EXIT_NO_RESTART)

@@ -386,6 +386,8 @@ pub(super) fn status_table(
                     stalled_percent.map_or("-".to_owned(), |percent| format!("{percent}%"));
                 [stalled, number(state.applied), state.zxid.to_string(), state.digest.clone()]
             }
+
+            // Show the error code in the DIGEST column.
             Err(code) => ["-".to_owned(), "-".to_owned(), "-".to_owned(), code.clone()],
         };
         [&known[..], &reported].concat()
@@ -414,6 +416,8 @@ pub(super) fn status_table(
 /// Returns a warning line for each member that holds back the feature level or whose clock is off.
 fn status_warnings(cluster: &Cluster) -> String {
     let highest = cluster.members.iter().filter_map(|status| status.feature_level).max();
+
+    // If some member supports a higher level than the cluster uses, the others are holding it back.
     let next = highest.filter(|highest| *highest > cluster.feature_level);
 
     let mut remarks = String::new();

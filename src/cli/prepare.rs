@@ -126,6 +126,8 @@ fn node_config(
 
     let interfaces = INTERFACES.iter().filter(|about| about.has_tls).map(|about| {
         let ProtocolInfo { name, port, .. } = about;
+
+        // Only ZooKeeper's listener is enabled. The others are commented out.
         let comment_prefix = if *port == ZK_PORT { "" } else { "# " };
         format!("[{name}]\n{comment_prefix}listen = \"0.0.0.0:{port}\"\ntls = \"required\"\n\n")
     });

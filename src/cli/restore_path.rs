@@ -127,7 +127,7 @@ pub(super) async fn execute(
         restorable().map(|(path, _)| path.as_str()).filter(|path| present.contains_key(*path));
     let requests = plan_requests(&tree, existing, &missing);
 
-    // Find the znodes whose data has changed. Leave those alone that a session now owns.
+    // Find the znodes whose data has changed, skipping those that a session now owns.
     let mut changes = Vec::new();
     for update in restorable().filter_map(|(path, znode)| plan_update(path, znode, &present)) {
         if let Some(Some((_, stat))) = present.get(&update.0)
@@ -168,6 +168,7 @@ pub(super) async fn execute(
             ));
         }
 
+        // Discard the results of the dry run, because `send` adds to them.
         difference.missing.clear();
         difference.counters.clear();
         difference.refused = skipped;
@@ -293,6 +294,7 @@ fn plan_requests<'a>(
     missing: &[FormerZnode],
 ) -> Vec<Undo> {
     let counter_of = |path: &str| {
+        // The API does not accept counters above `i32::MAX`.
         let counter = backup.get(path)?.counter().min(i32::MAX.cast_unsigned());
         (counter > 0).then(|| (path.to_owned(), counter))
     };
@@ -301,6 +303,8 @@ fn plan_requests<'a>(
     let counters: Vec<(String, u32)> = existing.filter_map(counter_of).collect();
     for batch in batches(&counters, |(path, _)| path.len()) {
         let counters = batch.iter().cloned().collect();
+
+        // Counters are only accepted together with `znodes`, so send an empty list.
         requests.push(Undo { znodes: Some(Vec::new()), counters, ..Undo::default() });
     }
 

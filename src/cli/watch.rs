@@ -116,6 +116,8 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
         };
         let event = match next {
             Ok(event) => event,
+            // Only retry once the watch has worked. If the first connection fails, so does the
+            // command.
             Err(error @ (Error::Unreachable(_) | Error::Timeout(_))) if has_connected => {
                 if !is_disconnected {
                     is_disconnected = true;

@@ -158,6 +158,8 @@ async fn ls_recursive(context: &Context, root: &str) -> Result<(), CliError> {
 
         let line = json!({ "path": path, "stat": stat });
         context.output.result(&line, || format!("{path}\n"))?;
+
+        // Push the children in reverse, so that they are popped in name order.
         let reversed = children.into_iter().rev();
         stack.extend(reversed.map(|child| (join(&path, &child.name), child.stat)));
     }
@@ -372,6 +374,9 @@ pub(super) async fn create(context: &mut Context, args: &CreateArgs) -> Result<(
         })?;
 
     context.output.result(&created, || format!("Created {}\n", created.path))?;
+
+    // Without `--session`, the znode belongs to this process's session and only lasts as long as
+    // that is kept alive.
     if mode == Mode::Ephemeral && args.session.is_none() {
         context.hold_until_interrupted().await?;
     }

@@ -93,7 +93,8 @@ pub fn decode(batch: &Bytes) -> Result<(TxnTime, Vec<Bytes>), BatchError> {
     let cluster_ms = rest.try_get_u64_le().map_err(truncated)?;
     let count = rest.try_get_u32_le().map_err(truncated)?;
 
-    // `count` is untrusted, so bound the allocation by the size of the input.
+    // `count` is untrusted, so bound the allocation by the size of the input. Each transaction
+    // takes at least 4 bytes, for its length.
     let mut txns = Vec::with_capacity((count as usize).min(batch.len() / 4));
     for _ in 0..count {
         let length = rest.try_get_u32_le().map_err(truncated)? as usize;

@@ -131,6 +131,9 @@ impl Mirror {
 
             let now_ms = self.clock.now_ms();
             let since_ms = *state.waits_since_ms.get_or_insert(now_ms);
+
+            // Once both sides have been reached, `Follow` retries forever and other tasks retry for
+            // a limited time.
             let may_retry = task == Task::Follow || now_ms - since_ms < WAIT_MS_MAX;
             if !state.has_connected || !may_retry {
                 return Err(MirrorError::Lost(reason));
@@ -232,6 +235,8 @@ impl Mirror {
             )));
         }
 
+        // Ephemeral znodes are only copied while a mirror follows the source, so `Verify` only
+        // expects them if a mirror holds the lock.
         let (mut record, is_followed) = match task {
             Task::Verify => {
                 let record = MirrorRecord::load(target, self).await?;
@@ -242,11 +247,15 @@ impl Mirror {
             _ => (self.prepare(task, state.id, source, target).await?, task == Task::Follow),
         };
 
+        // Follow the source with a single recursive watch if it supports that. Otherwise, the walk
+        // sets a one-shot watch on every znode.
         let watches = task == Task::Follow && source.version < Version::RECURSIVE_WATCHES;
         if task == Task::Follow && !watches {
             source.watch([place.source("")]).await?;
         }
 
+        // Znodes that are not copies count as differences unless the policy is to merge. They are
+        // only deleted until the first full pass has completed.
         let replaces = if task == Task::Verify {
             self.existing != ConflictPolicy::Merge
         } else {
@@ -265,6 +274,8 @@ impl Mirror {
         let mut walk = Walk::new(self, (source, target), &mut record, &mut state.learned, rule);
         if task == Task::Follow {
             state.waits_since_ms = None;
+
+            // `follow` only ever returns an error.
             match walk.follow().await? {}
         }
 

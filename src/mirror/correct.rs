@@ -126,6 +126,7 @@ impl Walk<'_> {
             level.retain(|relative| !self.place.is_excluded(relative));
         }
 
+        // The search was breadth-first, so reversing it puts children before their parents.
         found.reverse();
         Ok(found)
     }
@@ -214,6 +215,9 @@ impl Walk<'_> {
         }
 
         let path = format!("{}/{TEMP_CHILD}", self.place.target(relative).trim_end_matches('/'));
+
+        // Each increment contains the path twice, in a create and a delete. Allow 100 bytes for
+        // their other fields.
         let batch_size =
             (INCREMENT_TXN_BYTES_MAX / (2 * path.len() + 100)).clamp(1, INCREMENTS_PER_TXN_MAX);
         for start in (from..to).step_by(batch_size) {

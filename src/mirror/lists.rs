@@ -26,6 +26,9 @@ impl Walk<'_> {
         parents.extend(had_children.map(|pair| pair.visit.relative.clone()));
 
         let new_services = self.watch_services(&pairs).await?;
+
+        // A service that has not been seen before is listed even if the visit is only for the znode
+        // itself.
         pairs.retain(|pair| {
             pair.visit.depth != Depth::Itself || new_services.contains(&pair.visit.relative)
         });

@@ -71,6 +71,9 @@ impl Mirror {
         record: &MirrorRecord,
     ) -> Result<()> {
         let is_live_source = matches!(self.from, MirrorSource::Servers(_));
+
+        // A landmark is a znode that identifies the source cluster. Publishing it in the lock lets
+        // a mirror in the opposite direction detect the loop.
         let landmark =
             if is_live_source { find_landmark(source, &self.place).await? } else { None };
         let own = Running { id, source: landmark };
@@ -102,6 +105,8 @@ impl Mirror {
             if !overlap(&as_path, &self.place.path) {
                 continue;
             }
+
+            // Our own lock is visible in the source, so the source is also the target.
             if running.id == own.id {
                 return Err(MirrorError::Fatal(
                     "source and target are the same cluster, and one of the paths contains the other"

@@ -68,6 +68,7 @@ impl MirrorRecord {
             _ => return Ok(None),
         };
 
+        // The record is split into buckets, each stored in a child that is named after its index.
         let buckets: Vec<usize> = names.iter().filter_map(|name| name.parse().ok()).collect();
         let paths = buckets.iter().map(|index| record.bucket_path(*index)).collect();
         for (index, found) in buckets.into_iter().zip(target.data(paths, false).await?) {

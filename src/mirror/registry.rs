@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(plan, expected);
 
         let old = MirroredInstance::new("eureka", Some("0123456789abcdef"), || None);
-        assert!(old.mark.is_some(), "a copy of version 0.3.0");
+        assert!(old.mark.is_some(), "a copy made by version 0.3.0");
     }
 
     #[test]

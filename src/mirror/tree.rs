@@ -35,6 +35,9 @@ impl Connection {
         });
 
         let mut responses = self.send_all(requests.collect()).await?.into_iter();
+
+        // The responses come in pairs: the ACL from the stored path, and then the stat from the
+        // displayed path.
         for (_, _, found) in displayed {
             if let (Some(Ok(stored)), Some(Ok(Response::Stat(stat)))) =
                 (responses.next(), responses.next())

@@ -31,6 +31,8 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
     record(filter::parse(&config.log.filter).map(drop).map_err(|err| format!("log.filter: {err}")));
 
     if let Some(files) = tls_files(&config) {
+        // The certificate must cover the addresses that the node advertises, if it has recorded any
+        // yet.
         let member = file_access::read(&config.node.data_dir.join(MEMBER_FILE)).ok();
         let member: Option<Member> =
             member.and_then(|text| serde_json::from_slice(text.as_bytes()).ok());
@@ -51,6 +53,8 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
         ports.extend(sockets.map(|(socket, address)| (about.name, socket, address)));
     }
 
+    // Check each port against the earlier ones before trying to bind it. A TCP and a UDP socket may
+    // share a port.
     for (index, (name, socket, address)) in ports.iter().enumerate() {
         let is_conflict = |other: &&(&str, Socket, SocketAddr)| {
             (other.1 == Socket::Udp) == (*socket == Socket::Udp) && is_same_port(other.2, *address)
@@ -189,7 +193,7 @@ mod tests {
         };
 
         assert!(checked("new/data", "").unwrap().contains("node 1 can start with this"));
-        assert!(!dir.path().join("new").exists(), "it changes nothing");
+        assert!(!dir.path().join("new").exists(), "nothing is created");
 
         for section in ["zk", "consul", "eureka", "dns"] {
             let problems =

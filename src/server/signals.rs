@@ -17,6 +17,7 @@ pub(super) async fn wait_for_shutdown(
     let terminated = async {
         match signal(SignalKind::terminate()) {
             Ok(mut signals) => drop(signals.recv().await),
+            // If the handler cannot be installed, keep waiting for the other causes.
             Err(_) => pending().await,
         }
     };

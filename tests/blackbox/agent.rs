@@ -45,21 +45,25 @@ async fn a_command_is_registered_only_while_its_check_passes() {
     let mut process =
         Process::roost(&args, &cluster.endpoints(), &create_log(cluster.dir.path(), "run"));
     process.wait_for_output("health check failed").await;
-    assert_eq!(provider_count(&in_namespace, "web").await, 0, "nobody listens yet");
+    assert_eq!(provider_count(&in_namespace, "web").await, 0, "nothing is listening yet");
 
     for round in 1..=2 {
         let listener = TcpListener::bind(&addr).await.unwrap();
-        eventually("the provider", async || {
+        eventually("the instance is registered", async || {
             (provider_count(&in_namespace, "web").await == 1).then_some(())
         })
         .await;
-        assert_eq!(provider_count(&client, "web").await, 0, "it is of its namespace alone");
+        assert_eq!(
+            provider_count(&client, "web").await,
+            0,
+            "the instance is visible only in its namespace"
+        );
         drop(listener);
         eventually("its end", async || {
             (provider_count(&in_namespace, "web").await == 0).then_some(())
         })
         .await;
-        assert!(process.try_wait().is_none(), "the command itself goes on, round {round}");
+        assert!(process.try_wait().is_none(), "the command itself keeps running, round {round}");
     }
 
     process.signal(Signal::SIGTERM);
@@ -90,11 +94,13 @@ async fn a_command_is_deregistered_before_it_gets_sigterm() {
     );
     let args = ["run", "--service", "web", "--addr", "a:1", "--", "sh", "-c", &server];
     let mut process = Process::roost(&args, &cluster.endpoints(), &create_log(dir, "run"));
-    eventually("the provider", async || (provider_count(&client, "web").await == 1).then_some(()))
-        .await;
+    eventually("the instance is registered", async || {
+        (provider_count(&client, "web").await == 1).then_some(())
+    })
+    .await;
 
     process.signal(Signal::SIGTERM);
-    eventually("the signal", async || got_signal.exists().then_some(())).await;
+    eventually("the signal is received", async || got_signal.exists().then_some(())).await;
     assert_eq!(provider_count(&client, "web").await, 0);
     assert!(process.try_wait().is_none());
 
@@ -143,11 +149,11 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
     ];
 
     let mut process = Process::roost(&args, &cluster.endpoints(), &create_log(&dir, "render"));
-    eventually("the file", async || {
+    eventually("the file is written", async || {
         fs::read_to_string(&output).ok().filter(|text| text == "10.0.0.1:1\n")
     })
     .await;
-    eventually("its execution", async || fs::read_to_string(&count).ok()).await;
+    eventually("the command has run", async || fs::read_to_string(&count).ok()).await;
 
     for port in 2..=100 {
         owner.register("web", &registration_at(port)).await.unwrap();
@@ -156,7 +162,7 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
         fs::read_to_string(&output).ok().filter(|text| text == "10.0.0.1:100\n")
     })
     .await;
-    eventually("its execution", async || {
+    eventually("the command has run", async || {
         (fs::read_to_string(&count).unwrap().lines().count() > 1).then_some(())
     })
     .await;
@@ -164,7 +170,7 @@ async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final
     process.signal(Signal::SIGINT);
     assert!(process.wait_for_exit().await.success());
     let executed = fs::read_to_string(&count).unwrap().lines().count();
-    assert!((2..=3).contains(&executed), "{executed} executions, the first one included");
+    assert!((2..=3).contains(&executed), "{executed} executions, including the first");
 
     // While the registry is down, the file is rendered from the cache. Without a cache, rendering
     // fails.
@@ -209,7 +215,7 @@ async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
     let file = output.display().to_string();
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms", "--exec", &reload];
     let mut process = Process::roost(&args, &cluster.endpoints(), &create_log(dir, "render"));
-    eventually("the second execution", async || (executions() == 2).then_some(())).await;
+    eventually("the command has run twice", async || (executions() == 2).then_some(())).await;
     assert_eq!(fs::read_to_string(&output).unwrap(), "10.0.0.1:80\n");
 
     process.signal(Signal::SIGINT);

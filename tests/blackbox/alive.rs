@@ -259,7 +259,7 @@ async fn killed_programs_leave_all_lists_whatever_they_registered_with_and_retur
             providers[remaining].process.kill9();
             servers.wait_for_instances(remaining).await;
             for running in &providers[..remaining] {
-                assert!(call(running.port).await, "a living one stays");
+                assert!(call(running.port).await, "a live instance remains");
             }
         }
 
@@ -289,12 +289,21 @@ async fn a_paused_provider_expires_at_its_timeout_and_returns_when_it_resumes() 
 
     let steady = servers.start(&cluster, "sdk", cluster.ports.get(8), LONG_TIMEOUT_S).await;
     let paused = servers.start(&cluster, "sdk", cluster.ports.get(9), 3).await;
-    eventually("both in the stream", async || (instance_count(&stream) == 2).then_some(())).await;
+    eventually("the stream shows both instances", async || {
+        (instance_count(&stream) == 2).then_some(())
+    })
+    .await;
 
     paused.process.signal(Signal::SIGSTOP);
-    eventually("one in the stream", async || (instance_count(&stream) == 1).then_some(())).await;
+    eventually("the stream shows one instance", async || {
+        (instance_count(&stream) == 1).then_some(())
+    })
+    .await;
 
     paused.process.signal(Signal::SIGCONT);
-    eventually("both in the stream", async || (instance_count(&stream) == 2).then_some(())).await;
+    eventually("the stream shows both instances", async || {
+        (instance_count(&stream) == 2).then_some(())
+    })
+    .await;
     assert!(call(steady.port).await && call(paused.port).await);
 }

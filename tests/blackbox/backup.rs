@@ -147,7 +147,7 @@ async fn an_offline_backup_after_quorum_loss_includes_uncommitted_entries() {
     // The timeout is long enough to append the entry, but there is no quorum to commit it.
     let short_lived = client.with_timeout(Duration::from_secs(1)).impatient();
     short_lived.create(&last).await.unwrap_err();
-    eventually("an entry that is not committed", async || {
+    eventually("an uncommitted entry", async || {
         let cluster = client.impatient().cluster().await.ok()?;
         (cluster.last_log > cluster.committed).then_some(())
     })

@@ -105,14 +105,14 @@ impl Fixture {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         let peak: u64 = peak.trim().strip_suffix(" kB").unwrap().parse().unwrap();
-        assert!(peak << 10 < MEMORY_MAX, "the node took {peak} kB");
+        assert!(peak << 10 < MEMORY_MAX, "the node used {peak} kB");
     }
 
     async fn metric(&self, name: &str) -> f64 {
         let page = self.bystander.get(self.node().url("/metrics")).send().await.unwrap();
         let page = page.text().await.unwrap();
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.unwrap_or_else(|| panic!("{name} in {page}")).parse().unwrap()
+        line.unwrap_or_else(|| panic!("{name} is not in {page}")).parse().unwrap()
     }
 }
 

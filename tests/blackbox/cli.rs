@@ -259,7 +259,7 @@ async fn check_shell(cluster: &Cluster) {
     for expected in ["roost: no_node", "fly", "unterminated quote"] {
         assert!(err.contains(expected), "{expected:?} is not in: {err}");
     }
-    assert!(!out.contains("[typed"), "what is behind quit is not done: {out}");
+    assert!(!out.contains("[typed"), "commands after quit are not run: {out}");
 
     let history = std::fs::read_to_string(state.join("roost/history")).unwrap();
     assert!(history.contains("get /typed\n"), "{history}");
@@ -356,7 +356,7 @@ async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
     assert_eq!(shell.ok("promote --node 2").await, "node 2 is a voter\n");
     let status = shell.json("status").await;
     assert_eq!(status["cluster"]["members"][1]["http_addr"], http.as_str(), "{status}");
-    assert!(status["nodes"][1]["digest"].is_string(), "it is reached there: {status}");
+    assert!(status["nodes"][1]["digest"].is_string(), "the node is reachable there: {status}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

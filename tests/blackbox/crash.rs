@@ -123,8 +123,8 @@ async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
         ledger.check_own(&own.children);
         ledger.check_leases(&live);
         for path in &ledger.sequential {
-            assert!(assigned.insert(path.clone()), "{path} was given twice");
-            assert!(sequential.contains(path), "{path} was acknowledged and is lost");
+            assert!(assigned.insert(path.clone()), "{path} was assigned twice");
+            assert!(sequential.contains(path), "{path} was acknowledged but is lost");
         }
         unknown += ledger.unknown;
         assert!(ledger.violations.is_empty(), "w{index}: {:#?}", ledger.violations);
@@ -133,7 +133,10 @@ async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
     // Each sequential znode that no client knows about must come from a request with an unknown
     // outcome.
     let extra = sequential.len() - assigned.len();
-    assert!(extra as u64 <= unknown, "{extra} sequential znodes more than {unknown} lost answers");
+    assert!(
+        extra as u64 <= unknown,
+        "{extra} extra sequential znodes, but only {unknown} lost responses"
+    );
 }
 
 /// Lists the ephemeral znodes, and the sessions both before and after that read.

@@ -43,14 +43,14 @@ fn zk_addr(cluster: &Cluster, index: u16) -> SocketAddr {
 /// responding.
 async fn try_connect(server: SocketAddr, hello: &ConnectRequest) -> Option<Connection> {
     let client = Connection::connect(server, hello).await.ok()?;
-    assert!(!client.session.is_expired(), "the session of a living client has expired");
+    assert!(!client.session.is_expired(), "the session of a live client has expired");
     Some(client)
 }
 
 /// Tries the servers in turn until one accepts the client, like ZooKeeper's client library does.
 async fn connect_any(servers: [SocketAddr; 3], first: usize, hello: ConnectRequest) -> Connection {
     let mut next = first;
-    eventually("a server that takes this client", async || {
+    eventually("a server accepts this client", async || {
         let server = servers[next % servers.len()];
         next += 1;
         // A ZooKeeper client divides its session timeout among the three servers.
@@ -101,21 +101,21 @@ async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     let hello = ConnectRequest::new(SESSION_MS);
     while let Some(client) = try_connect(server, &hello).await {
         clients.push(client);
-        assert!(clients.len() < OPEN_FILES as usize, "some have to be kept");
+        assert!(clients.len() < OPEN_FILES as usize, "some file descriptors must stay reserved");
     }
-    assert!(clients.len() > OPEN_FILES as usize * 2 / 3, "only {} are taken", clients.len());
+    assert!(clients.len() > OPEN_FILES as usize * 2 / 3, "only {} were accepted", clients.len());
 
     // An HTTP connection also counts as a client until it has sent a request.
     let elsewhere = Client::new(vec![full.endpoint(), cluster.nodes[1].endpoint()]).unwrap();
     let create = Create { path: "/elsewhere".into(), ..Create::default() };
-    elsewhere.create(&create).await.expect("another node does it");
+    elsewhere.create(&create).await.expect("another node accepts the write");
     for path in ["/healthz", "/readyz", "/v1/cluster", "/ui/", "/v1/overview", "/docs/"] {
         assert_eq!(reqwest::get(full.url(path)).await.unwrap().status(), 200, "{path}");
     }
 
     // A descriptor that the node used for something else may have been freed, making room for one
     // more client.
-    eventually("clients of HTTP are refused, too", async || {
+    eventually("HTTP clients are refused, too", async || {
         let status = reqwest::get(full.url("/v1/znodes/")).await.unwrap().status();
         clients.extend(try_connect(server, &hello).await);
         (status == 429).then_some(())
@@ -148,7 +148,7 @@ async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     cluster.nodes[0].process().wait_for_output("too few file descriptors are left").await;
 
     clients.clear();
-    eventually("room for a client", async || try_connect(server, &hello).await).await;
+    eventually("a client can connect again", async || try_connect(server, &hello).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,7 +184,7 @@ async fn a_node_reports_that_it_has_stalled() {
     }
 
     let client = node.client();
-    eventually("a node that reports its pause", async || {
+    eventually("a node reports its pause", async || {
         let status = client.node_status().await.ok()?;
         (status.stalled_percent? > 0).then_some(())
     })

@@ -98,7 +98,7 @@ async fn an_ephemeral_dev_cluster_exits_with_status_0_and_leaves_nothing() {
     let base = ports.get(0).to_string();
     let second = roost("", &["dev", "--ephemeral", "--base-port", &base]).await;
     second.assert_one_line_error(1, &["port", "--base-port"]);
-    dev.client.get("/x", Default::default()).await.expect("the first is unharmed");
+    dev.client.get("/x", Default::default()).await.expect("the first cluster is unaffected");
 
     dev.interrupt(Signal::SIGINT).await;
     assert_eq!(temporary(), 0);
@@ -157,8 +157,8 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     dev.client.remove_member(removed).await.unwrap();
     let is_stopped =
         async |dev: &Dev| (dev.children().len() == usize::from(NODES) - 1).then_some(());
-    eventually("the end of the removed node", async || is_stopped(&dev).await).await;
-    eventually("the message that it stays stopped", async || {
+    eventually("the removed node exits", async || is_stopped(&dev).await).await;
+    eventually("the message that the node stays stopped", async || {
         let log = std::fs::read_to_string(dir.path().join("dev.log")).ok()?;
         log.contains(&format!("node {removed} was removed")).then_some(())
     })
@@ -168,7 +168,7 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     drop(port_holders);
     let children = dev.children();
     dev.process.kill9();
-    eventually("the end of the nodes", async || {
+    eventually("the nodes exit", async || {
         (!children.keys().any(|pid| is_running(*pid))).then_some(())
     })
     .await;
@@ -178,6 +178,6 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     let znode = dev.client.get("/kept", Default::default()).await.unwrap();
     assert_eq!(znode.payload.0.as_deref(), Some(&b"2"[..]));
     // The removed node is started too, and exits when it learns that it was removed.
-    eventually("the end of the removed node", async || is_stopped(&dev).await).await;
+    eventually("the removed node exits", async || is_stopped(&dev).await).await;
     dev.interrupt(Signal::SIGINT).await;
 }

@@ -41,7 +41,7 @@ async fn problems_are_reported_with_their_nodes_and_services() {
     let mut ended = start_provider("ended", "127.0.0.1:9002");
     let client = cluster.client_from(0);
     for name in ["killed", "ended"] {
-        eventually("the provider", async || {
+        eventually("the instance is registered", async || {
             client.service(name).await.ok().filter(|service| !service.providers.is_empty())
         })
         .await;

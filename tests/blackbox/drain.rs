@@ -100,7 +100,7 @@ async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
     let options = ShutdownOptions { drain: TIMEOUT, grace: Duration::from_secs(2) };
     for _ in 0..PROVIDERS {
         let fresh = Provider::start(&registry).await;
-        eventually("the new one is called", async || {
+        eventually("the new instance receives requests", async || {
             (fresh.served.load(Ordering::Relaxed) > 0).then_some(())
         })
         .await;

@@ -25,7 +25,7 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
     let short = client.open_session(1_000).await.unwrap();
     let gone = Create { path: "/gone".into(), mode: Mode::Ephemeral, ..Create::default() };
     client.with_session(&short.token).create(&gone).await.unwrap();
-    eventually("the end of a session", async || {
+    eventually("a session ends", async || {
         client.get("/gone", Default::default()).await.is_err().then_some(())
     })
     .await;
@@ -86,7 +86,7 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
     let nothing = cluster.dir.path().join("nothing").display().to_string();
     roost("", &["dump", &nothing]).await.assert_one_line_error(1, &["not a node's data directory"]);
     let was_created = cluster.dir.path().join("nothing").exists();
-    assert!(!was_created, "looking at it must not make it");
+    assert!(!was_created, "inspecting it must not create it");
 
     // A dump changes nothing, so the nodes can continue from their data.
     for node in &mut cluster.nodes {

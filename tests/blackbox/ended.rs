@@ -109,7 +109,7 @@ async fn deregistering_a_subscribed_service_raises_an_alarm_in_every_protocol() 
 
     let expected = LISTENERS.map(|listener| format!("by-{listener}"));
     let mut last = Vec::new();
-    eventually("all services are named", async || {
+    eventually("all services are listed", async || {
         let found = without_traffic(&cluster).await;
         if found != last {
             println!("{found:?}");
@@ -121,7 +121,7 @@ async fn deregistering_a_subscribed_service_raises_an_alarm_in_every_protocol() 
 
     // Once nobody subscribes to the services, they count as decommissioned.
     subscriber.abort();
-    eventually("no problem is left", async || {
+    eventually("no problems remain", async || {
         without_traffic(&cluster).await.is_empty().then_some(())
     })
     .await;

@@ -152,7 +152,7 @@ async fn fail_over(
 async fn wait_for_progress(acked: &[Arc<AtomicU64>], tasks: &[JoinHandle<Counter>]) {
     let current = |acked: &AtomicU64| acked.load(Ordering::Relaxed);
     let goals: Vec<u64> = acked.iter().map(|acked| current(acked) + STEPS).collect();
-    eventually("progress of every client", async || {
+    eventually("every client makes progress", async || {
         let mut goals = acked.iter().zip(&goals);
         // A task that has finished hit an error, which awaiting the task will show.
         let is_reached = goals.all(|(acked, goal)| current(acked) >= *goal);
@@ -174,7 +174,7 @@ async fn verify(cluster: &Cluster, counters: &[Counter]) {
     let created: BTreeSet<_> =
         counters.iter().flat_map(|counter| &counter.created).cloned().collect();
     let count: usize = counters.iter().map(|counter| counter.created.len()).sum();
-    assert_eq!(created.len(), count, "a path was given twice");
+    assert_eq!(created.len(), count, "a path was assigned twice");
 
     let found = client.children("/failover/seq", false, false, ReadOptions::Linearizable).await;
     let found: BTreeSet<_> = found

@@ -36,7 +36,7 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
         if let Some(value) = probe().await {
             return value;
         }
-        assert!(Instant::now() < deadline, "this never came about: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         // Poll again shortly. The loop ends as soon as the condition holds.
         sleep(POLL_INTERVAL).await;
     }
@@ -147,7 +147,7 @@ impl Process {
     pub(crate) async fn wait_for_output(&mut self, text: &str) {
         eventually(&format!("{text:?} in {}", self.log.display()), async || {
             let is_found = self.output().contains(text);
-            assert!(is_found || self.try_wait().is_none(), "it ended: {}", self.output());
+            assert!(is_found || self.try_wait().is_none(), "the process exited: {}", self.output());
             is_found.then_some(())
         })
         .await;
@@ -219,7 +219,7 @@ pub(crate) async fn roost_with(
     command.stdin(Stdio::null()).kill_on_drop(true);
 
     let output = tokio::time::timeout(WAIT_TIMEOUT, command.output());
-    let output = output.await.unwrap_or_else(|_| panic!("{args:?} did not end")).unwrap();
+    let output = output.await.unwrap_or_else(|_| panic!("{args:?} did not exit")).unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     CommandOutput {
         code: output.status.code().unwrap(),
@@ -236,7 +236,7 @@ pub(crate) struct Shell {
 
 impl Shell {
     pub(crate) async fn run(&self, line: &str) -> CommandOutput {
-        let words = shlex::split(line).expect("quotes in pairs");
+        let words = shlex::split(line).expect("quotes are balanced");
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         roost(&self.endpoints, &words).await
     }
@@ -356,7 +356,7 @@ impl Node {
     }
 
     pub(crate) fn process(&mut self) -> &mut Process {
-        self.process.as_mut().expect("the node runs")
+        self.process.as_mut().expect("the node is running")
     }
 
     pub(crate) fn kill9(&mut self) {
@@ -387,9 +387,9 @@ impl Node {
     /// Waits until the node responds to requests.
     pub(crate) async fn wait_until_up(&mut self) {
         let probe = self.client().impatient();
-        eventually("a node that answers", async || {
+        eventually("the node responds", async || {
             let ended = self.process().try_wait();
-            assert!(ended.is_none(), "node {} ended: {ended:?}", self.id);
+            assert!(ended.is_none(), "node {} exited: {ended:?}", self.id);
             probe.digest().await.ok()
         })
         .await;
@@ -398,9 +398,9 @@ impl Node {
     /// Waits until the node is ready to serve clients.
     pub(crate) async fn wait_until_ready(&mut self) {
         let probe = self.client().impatient();
-        eventually("a node that is ready", async || {
+        eventually("the node is ready", async || {
             let ended = self.process().try_wait();
-            assert!(ended.is_none(), "node {} ended: {ended:?}", self.id);
+            assert!(ended.is_none(), "node {} exited: {ended:?}", self.id);
             probe.ready().await.ok()
         })
         .await;
@@ -442,7 +442,7 @@ impl Cluster {
 
         // The leader raises the feature level on its own. Wait for that write, so that it cannot
         // land between two states that a test compares.
-        eventually("the feature level is in force", async || {
+        eventually("the feature level is active", async || {
             let state = cluster.client_from(0).cluster().await.ok()?;
             (state.feature_level == FEATURE_LEVEL_MAX).then_some(())
         })
@@ -514,7 +514,7 @@ impl Cluster {
     /// Waits until all nodes are at the same zxid, asserts that their digests are equal, and
     /// returns that state.
     pub(crate) async fn wait_for_agreement(&self) -> DigestAnswer {
-        eventually("all nodes at one zxid", async || {
+        eventually("all nodes reach the same zxid", async || {
             let mut states = Vec::new();
             for node in &self.nodes {
                 states.push(node.client().digest().await.ok()?);

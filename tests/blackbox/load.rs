@@ -252,6 +252,8 @@ impl Worker {
     }
 
     fn update_lease(&self, session: &str, change: impl FnOnce(&mut Lease)) {
-        change(self.ledger.lock().leases.get_mut(session).expect("a session of this worker"));
+        change(
+            self.ledger.lock().leases.get_mut(session).expect("the session belongs to this worker"),
+        );
     }
 }

@@ -158,7 +158,7 @@ impl Drill {
     /// On a busy machine, a node can stall for longer than the leader waits for it. The command is
     /// then rejected, so it is retried.
     async fn ok(&self, line: &str) {
-        let output = eventually("every node answers", async || {
+        let output = eventually("every node responds", async || {
             let output = self.shell.run(line).await;
             let is_rejected = output.code == 1 && output.err.contains("is not responding");
             (!is_rejected).then_some(output)
@@ -188,7 +188,7 @@ impl Drill {
 
     /// Starts an empty node with a new ID.
     async fn start_new_node(&mut self) -> Node {
-        let slot = self.free.pop().expect("there is a free place");
+        let slot = self.free.pop().expect("there is a free slot");
         let mut node = configure_node(self.next_id, slot, &self.cluster);
         self.next_id += 1;
         node.spawn();
@@ -309,7 +309,7 @@ impl Drill {
         let words: Vec<&str> = join.split(' ').collect();
         let mut command = Process::roost(&words, &self.shell.endpoints, &log);
 
-        eventually("the newcomer in the list of members", async || {
+        eventually("the new node is in the member list", async || {
             let status = self.shell.json("status").await;
             let mut members = status["cluster"]["members"].as_array()?.iter();
             members.any(|member| member["node"] == node.id).then_some(())
@@ -337,7 +337,7 @@ impl Drill {
 
         let survivor = self.cluster.nodes[survivor].endpoint();
         let alone = Shell { endpoints: survivor };
-        eventually("that the status shows it", async || {
+        eventually("the status shows it", async || {
             let output = alone.run("status").await;
             (output.code == 3 && output.out.starts_with("ACCEPTS NO WRITES")).then_some(())
         })

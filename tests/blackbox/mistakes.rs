@@ -118,7 +118,7 @@ type Expected = Vec<(&'static str, u16)>;
 
 /// Waits until all providers are listed.
 async fn wait_for_providers(client: &Client, expected: &Expected) {
-    eventually("the providers", async || {
+    eventually("the instances are listed", async || {
         for (name, port) in expected {
             let service = client.service(name).await.ok()?;
             if !service.providers.iter().any(|provider| provider.port == *port) {
@@ -254,7 +254,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let result = owner.run(&format!("backup {backup}")).await;
     assert_eq!(result.code, 0, "{result:?}");
     let result = owner.run("create /not-by-this x").await;
-    assert_eq!(result.code, 1, "it only reads: {result:?}");
+    assert_eq!(result.code, 1, "access is read-only: {result:?}");
 
     // Elsewhere, a copy of a credential file is enough, but each file only serves its own purpose.
     let [reading, saving] = ["credential", "backup-credential"].map(|name| {
@@ -300,7 +300,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
 
     let other_ca = format!("{other}/ca.crt");
     let read = ["--ca", &other_ca, "--auth-file", &admin_file, "ls", "/"];
-    assert_eq!(roost(&secure, &read).await.code, 3, "its client does not know the node's");
+    assert_eq!(roost(&secure, &read).await.code, 3, "the client does not trust the node's CA");
     assert_mentions(&owner.wait_for_finding("refused_clients").await, &["does not trust the CA"]);
 
     install_certificate(&cluster.nodes[0].dir, &other, "127.0.0.1");
@@ -309,8 +309,10 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
         &["a different CA", "SIGHUP"],
     );
     cluster.nodes[0].process().signal(Signal::SIGHUP);
-    eventually("the new authority", async || (roost(&secure, &read).await.code == 0).then_some(()))
-        .await;
+    eventually("the new CA is in use", async || {
+        (roost(&secure, &read).await.code == 0).then_some(())
+    })
+    .await;
 
     // `--check` catches an invalid configuration before a restart would fail on it.
     let node = &cluster.nodes[0];
@@ -334,7 +336,7 @@ async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     }
     cluster.wait_until_all_ready().await;
     wait_for_providers(&client, &expected).await;
-    assert_eq!(*lost.lock(), [""; 0], "living providers have disappeared");
+    assert_eq!(*lost.lock(), [""; 0], "live instances have disappeared");
 
     // Two disks are lost. The empty nodes point to the node that still has the data, before an
     // operator can create a new registry by mistake.

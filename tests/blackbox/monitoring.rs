@@ -46,7 +46,7 @@ async fn scrape_metrics() -> String {
     let log = create_log(cluster.dir.path(), "web.log");
     let mut provider = Process::roost(&[&run[..], &UNTIL_PARENT_EXITS].concat(), &endpoints, &log);
     let client = cluster.client_from(1);
-    eventually("the provider", async || {
+    eventually("the instance is registered", async || {
         client.service("web").await.ok().filter(|service| !service.providers.is_empty())
     })
     .await;
@@ -62,7 +62,7 @@ async fn scrape_metrics() -> String {
 
     let url = format!("{}/metrics", client.endpoint());
     let http = reqwest::Client::new();
-    eventually("the alert about a service without providers", async || {
+    eventually("the alert about a service without instances", async || {
         let page = http.get(&url).bearer_auth(&token).send().await.unwrap().text().await.unwrap();
         page.contains(r#"roost_service_providers_left{service="web"} 0"#).then_some(page)
     })

@@ -82,7 +82,7 @@ async fn assert_matches_nothing(shell: &Shell, line: &str) {
 async fn check_drain(shell: &Shell) {
     let drain = "drain --service web 10.0.0.6:80 --deadline 1h --reason 'a restart'";
     assert_eq!(shell.ok(drain).await, "0 consumers notified, 0 not yet\n");
-    eventually("that it is draining", async || {
+    eventually("the instance is draining", async || {
         (find_provider(shell, "10.0.0.6").await?["status"] == "draining").then_some(())
     })
     .await;
@@ -97,12 +97,16 @@ async fn check_drain(shell: &Shell) {
     let status = async || find_provider(shell, "10.0.0.6").await.unwrap()["status"].clone();
     let ended = format!("{path} receives traffic again\n");
     assert_eq!(shell.ok("drain --service web 10.0.0.6:80 --end").await, ended);
-    eventually("its traffic", async || (status().await == "up").then_some(())).await;
+    eventually("the instance receives traffic again", async || {
+        (status().await == "up").then_some(())
+    })
+    .await;
     shell.fails(4, &format!("drain {path} --end"), &["no_node", "not draining"]).await;
 
     let drained = shell.ok("drain --ip 10.0.0.6 --deadline 1h --reason 'the host restarts'").await;
     assert_eq!(drained, format!("draining {path}: 0 consumers notified, 0 not yet\n"));
-    eventually("that it is draining", async || (status().await == "draining").then_some(())).await;
+    eventually("the instance is draining", async || (status().await == "draining").then_some(()))
+        .await;
     assert_eq!(shell.ok("drain --selector zone=b --end --reason 'it is back'").await, ended);
 
     assert_matches_nothing(shell, "drain --ip 10.0.0.99").await;

@@ -72,7 +72,7 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
         })
         .collect();
 
-    eventually("another leader", async || {
+    eventually("a new leader", async || {
         let cluster = elsewhere[0].cluster().await.ok()?;
         (cluster.leader.is_some() && cluster.leader != Some(paused.id)).then_some(())
     })

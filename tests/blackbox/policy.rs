@@ -39,7 +39,7 @@ async fn check_set_and_remove(cluster: &Cluster, shell: &Shell) {
 
     let output = shell.ok("policy get disconnect web").await;
     let policy: serde_json::Value = serde_json::from_str(&output).unwrap();
-    assert!(output.lines().count() > 1, "for people: {output}");
+    assert!(output.lines().count() > 1, "human-readable output: {output}");
     let entry = shell.json("policy get disconnect web").await;
     assert_eq!((&entry["policy"], &entry["built_in"]), (&policy, &false.into()));
     assert_eq!((&policy["grace_ms"], &policy["set_by"]), (&500.into(), &"ip:127.0.0.1".into()));

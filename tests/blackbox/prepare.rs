@@ -71,7 +71,7 @@ async fn a_prepared_cluster_is_never_open() {
     let nodes = start();
 
     let no_credentials = "unset ROOST_AUTH_FILE;";
-    let rejection = eventually("an answer", async || {
+    let rejection = eventually("a response", async || {
         let result = run(&dir, no_credentials, "init");
         (!text(&result.stderr).contains("refused the connection")
             && result.status.code() == Some(1))
@@ -136,5 +136,5 @@ async fn a_prepared_cluster_is_never_open() {
     assert!(rejection.await.contains("root can restore without credentials"));
     let restored = run(&dir, &as_root, &restore);
     assert!(restored.status.success(), "{restored:?}");
-    assert!(run(&dir, "", "get /a").status.success(), "the present password works again");
+    assert!(run(&dir, "", "get /a").status.success(), "the current password works again");
 }

@@ -109,7 +109,7 @@ async fn foreign_nodes_are_rejected_with_a_reason_and_change_nothing() {
         cluster.client_from(0).get("/kept", Default::default()).await.unwrap();
         assert_eq!(&cluster.wait_for_agreement().await.digest, before);
         let create = Create { path: "/more".into(), ..Create::default() };
-        cluster.client_from(0).create(&create).await.expect("it goes on");
+        cluster.client_from(0).create(&create).await.expect("the cluster keeps accepting writes");
     }
 }
 

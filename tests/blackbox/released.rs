@@ -53,7 +53,7 @@ pub(crate) fn program(commit: &str) -> Option<PathBuf> {
     }
 
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(env::var_os("CI").is_none(), "no program of the released commit {commit}: {stderr}");
+    assert!(env::var_os("CI").is_none(), "no binary for the released commit {commit}: {stderr}");
     eprintln!("skipped: {stderr}");
     None
 }
@@ -121,7 +121,7 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
         node.secret = SECRET.to_owned();
         unpack(release, &node);
         let dumped = roost("", &["dump", &node.data_dir().display().to_string()]).await;
-        assert!(dumped.out.contains(state), "{release} has another state here: {}", dumped.err);
+        assert!(dumped.out.contains(state), "{release} has a different state here: {}", dumped.err);
 
         start(&mut node, Path::new(ROOST), SUPER);
         node.wait_until_ready().await;

@@ -124,7 +124,7 @@ async fn provider_ports(client: &Client) -> Option<BTreeMap<String, BTreeSet<u16
     let mut all = BTreeMap::new();
     for name in ["web", "api", PAY] {
         let providers = client.service(name).await.ok()?.providers;
-        assert!(providers.len() <= 2, "{name} has a provider twice: {providers:?}");
+        assert!(providers.len() <= 2, "{name} has a duplicate instance: {providers:?}");
         all.insert(name.to_owned(), providers.iter().map(|provider| provider.port).collect());
     }
     Some(all)
@@ -157,7 +157,7 @@ async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     };
     let wait_for_ports = async |ports: &[u16]| {
         let expected = expected_ports(ports);
-        eventually("all providers", async || {
+        eventually("all instances are listed", async || {
             (provider_ports(&client).await? == expected).then_some(())
         })
         .await;
@@ -222,13 +222,13 @@ async fn a_zookeeper_client_keeps_its_session_only_if_it_has_seen_nothing_newer(
     assert_eq!(
         owner("/lost").await,
         Some(lost.to_string()),
-        "it is there until its client returns"
+        "the znode exists until its client reconnects"
     );
 
     ahead.may_expire = true;
     ahead.version("/").await;
     assert!(ahead.session() != lost);
-    assert_eq!(owner("/lost").await, None, "it is deleted before the client learns of it");
+    assert_eq!(owner("/lost").await, None, "the znode is deleted before the client is notified");
 
     // This client panics if its session has expired.
     current.version("/kept").await;
@@ -293,7 +293,11 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     let other = ["restore", "--member=7=127.0.0.1:1,127.0.0.1:2", &file];
     let output = roost(&endpoint, &other).await;
     assert!(output.code == 1 && output.err.contains("this is node 1"), "{output:?}");
-    assert_eq!(client.cluster().await.unwrap().last_log, None, "{dir}: the node has begun nothing");
+    assert_eq!(
+        client.cluster().await.unwrap().last_log,
+        None,
+        "{dir}: the node has not written any log entries"
+    );
 
     let output = roost(&endpoint, &["restore", &file]).await;
     assert!(output.code == 0 && output.err.contains("secrets omitted"), "{output:?}");

@@ -61,8 +61,10 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     // The instance is listed with the given address, metadata and weight.
     let args = ["--addr", "127.0.0.1:9001", "--meta", "zone=a", "--meta", "v=1=2", "--weight", "7"];
     let mut stopped = run(&cluster, "stopped", &args, "exec sleep 600");
-    let found =
-        eventually("the provider", async || provider(&client, "127.0.0.1:9001").await).await;
+    let found = eventually("the instance is registered", async || {
+        provider(&client, "127.0.0.1:9001").await
+    })
+    .await;
     assert_eq!((found.host.as_str(), found.port, found.weight), ("127.0.0.1", 9001, 7));
     let metadata: Vec<_> = found.metadata.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
     assert_eq!(metadata, [("v", "1=2"), ("zone", "a")]);
@@ -76,7 +78,10 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     stopped.signal(Signal::SIGTERM);
     assert_eq!(stopped.wait_for_exit().await.code(), Some(128 + 15));
     assert!(!is_running(command));
-    assert!(provider(&client, "127.0.0.1:9001").await.is_none(), "the exit has deregistered it");
+    assert!(
+        provider(&client, "127.0.0.1:9001").await.is_none(),
+        "the instance was deregistered on exit"
+    );
     watch.wait_for_output("- /services/web/providers/127.0.0.1:9001\n").await;
     wait_for_no_sessions(&client).await;
 
@@ -87,7 +92,8 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     trapping
         .wait_for_output(r#"{"event":"registered","id":"127.0.0.1:9002","service":"web"}"#)
         .await;
-    eventually("the provider", async || provider(&client, "127.0.0.1:9002").await).await;
+    eventually("the instance is registered", async || provider(&client, "127.0.0.1:9002").await)
+        .await;
     trapping.signal(Signal::SIGTERM);
     assert_eq!(trapping.wait_for_exit().await.code(), Some(42));
     assert!(provider(&client, "127.0.0.1:9002").await.is_none());
@@ -97,7 +103,8 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
         "for s in HUP QUIT USR1 USR2 WINCH PWR; do trap \"echo got $s\" $s; done; trap 'exit 3' TERM
         while :; do sleep 0.1; done";
     let mut signalled = run(&cluster, "told", &["--addr", "127.0.0.1:9004"], trap);
-    eventually("the provider", async || provider(&client, "127.0.0.1:9004").await).await;
+    eventually("the instance is registered", async || provider(&client, "127.0.0.1:9004").await)
+        .await;
     for (signal, name) in [
         (Signal::SIGHUP, "HUP"),
         (Signal::SIGQUIT, "QUIT"),
@@ -128,7 +135,7 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
 /// until its timeout.
 async fn wait_for_no_sessions(client: &Client) {
     let is_empty = async || client.sessions().await.unwrap().sessions.is_empty().then_some(());
-    eventually("no session", is_empty).await;
+    eventually("no session remains", is_empty).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,17 +145,20 @@ async fn killing_roost_run_expires_the_instance_and_killing_the_command_deregist
     let mut wrapper = run(&cluster, "kept", &["--addr", "127.0.0.1:9001"], "exec sleep 600");
     let mut other = run(&cluster, "other", &["--addr", "127.0.0.1:9002"], "exec sleep 600");
     for id in ["127.0.0.1:9001", "127.0.0.1:9002"] {
-        eventually("the provider", async || provider(&client, id).await).await;
+        eventually("the instance is registered", async || provider(&client, id).await).await;
     }
 
     let command = OrphanProcess(pid(&cluster, "kept").await);
     wrapper.kill9();
-    eventually("the timeout of its session", async || {
+    eventually("its session times out", async || {
         provider(&client, "127.0.0.1:9001").await.is_none().then_some(())
     })
     .await;
-    assert!(is_running(command.0), "the command itself goes on");
-    assert!(provider(&client, "127.0.0.1:9002").await.is_some(), "the other has not gone");
+    assert!(is_running(command.0), "the command itself keeps running");
+    assert!(
+        provider(&client, "127.0.0.1:9002").await.is_some(),
+        "the other instance is still registered"
+    );
 
     send(pid(&cluster, "other").await, Signal::SIGKILL);
     assert_eq!(other.wait_for_exit().await.code(), Some(128 + 9));
@@ -172,7 +182,7 @@ async fn a_command_keeps_running_through_a_registry_outage() {
     let deregister = ["service", "deregister", "web", "127.0.0.1:9001", "--force"];
     assert_eq!(roost(&cluster.endpoints(), &deregister).await.code, 0);
     assert!(wrapper.try_wait().is_none());
-    assert!(client.session(&session).await.is_ok(), "a restart ends no session");
+    assert!(client.session(&session).await.is_ok(), "sessions survive a restart");
 
     wrapper.signal(Signal::SIGINT);
     wrapper.wait_for_exit().await;

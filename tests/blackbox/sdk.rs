@@ -68,7 +68,7 @@ async fn a_provider_recovers_from_an_outage_longer_than_its_ttl_without_duplicat
     assert!(force.is_ok());
     let left = registrar.withdraw().await;
     assert!(left[0].error.is_none(), "{left:?}");
-    assert!(client.session(&session).await.is_err(), "nothing is left of it");
+    assert!(client.session(&session).await.is_err(), "the session no longer exists");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,7 +122,7 @@ async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_withou
     let after = client.service("web").await.unwrap();
     assert_eq!((after.providers.len(), &after.providers[0].id), (1, &before[0].id));
     assert!(after.providers[0].session != before[0].session);
-    assert!(after.providers[0].czxid > before[0].czxid, "it is another process");
+    assert!(after.providers[0].czxid > before[0].czxid, "it is a different process");
 
     loop {
         match watch.next().await.unwrap() {
@@ -170,7 +170,11 @@ async fn a_new_provider_that_nobody_registers_ends_and_says_why() {
     let expected =
         "roost: exiting because this process could not register within 300 ms: unreachable: ";
     assert!(provider.output().contains(expected), "{}", provider.output());
-    assert!(!provider.output().contains("test result"), "it ended itself: {}", provider.output());
+    assert!(
+        !provider.output().contains("test result"),
+        "the process exited on its own: {}",
+        provider.output()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -293,7 +297,7 @@ async fn a_consumer_starts_from_its_disk_cache_during_an_outage_and_reports_it_a
     assert!(!first.providers("web").unwrap().is_stale);
 
     let cache = DiskCache::open(&dir).unwrap();
-    eventually("the list on the disk", async || cache.load("a", "web")).await;
+    eventually("the list is cached on disk", async || cache.load("a", "web")).await;
     drop(first);
     cluster.nodes[0].kill9();
 
@@ -305,11 +309,11 @@ async fn a_consumer_starts_from_its_disk_cache_during_an_outage_and_reports_it_a
 
     cluster.nodes[0].spawn();
     cluster.nodes[0].wait_until_ready().await;
-    eventually("the registry's word", async || {
+    eventually("confirmation from the registry", async || {
         (!second.providers("web").unwrap().is_stale).then_some(())
     })
     .await;
-    eventually("an answer", async || {
+    eventually("a response", async || {
         (second.providers("new") == Err(LookupError::Empty { service: "new".to_owned() }))
             .then_some(())
     })
@@ -395,8 +399,10 @@ async fn a_provider_that_leaves_disappears_and_the_last_unresponsive_one_stays_i
     let polite = start("polite");
     let rude = start("rude");
     for name in &services {
-        eventually("the provider", async || (ids(&subscription, name).len() == 1).then_some(()))
-            .await;
+        eventually("the instance is listed", async || {
+            (ids(&subscription, name).len() == 1).then_some(())
+        })
+        .await;
     }
 
     let options =
@@ -514,7 +520,7 @@ impl Consumer {
             Err(other) => panic!("{what}: {other}"),
         }
 
-        eventually("the same sign", async || {
+        eventually("the checksums match", async || {
             let versions = self.client.versions(&[PAY.to_owned()]).await.unwrap().versions;
             let found = self.subscription.providers(PAY).unwrap();
             let sign = sign(found.instances.iter().map(|instance| &**instance));

@@ -213,7 +213,7 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
         }
     }
 
-    assert!(!can_back_up(&cluster.nodes[1], "outdated").await, "its secret is removed");
+    assert!(!can_back_up(&cluster.nodes[1], "outdated").await, "its secret was removed");
     stop.store(true, Ordering::Relaxed);
     prometheus.await.unwrap();
     assert!(writer.await.unwrap() > 0);

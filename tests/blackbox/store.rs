@@ -69,7 +69,7 @@ async fn store_with_a_newer_format_is_rejected_and_left_untouched() {
 /// data because the damage was harmless. Returns whether it refused.
 async fn refuses_or_has_all(node: &mut Node) -> bool {
     node.spawn();
-    let exit_status = eventually("a start or a refusal", async || {
+    let exit_status = eventually("the node starts or refuses to start", async || {
         if let Some(status) = node.process().try_wait() {
             return Some(Some(status));
         }
@@ -133,7 +133,7 @@ async fn corrupt_store_is_rejected_by_name_unless_the_damage_is_harmless() {
         refused += u32::from(refuses_or_has_all(node).await);
         fs::remove_dir_all(node.data_dir()).unwrap();
     }
-    assert!(refused >= 5, "only {refused} of 10 damages were noticed");
+    assert!(refused >= 5, "only {refused} of 10 corruptions were detected");
 
     // The intact copy still starts.
     copy(&good, &node.data_dir());

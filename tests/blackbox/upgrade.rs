@@ -104,9 +104,9 @@ impl Worker {
 async fn wait_for_progress(workers: &[Worker]) {
     let done = |worker: &Worker| worker.acked.load(Ordering::Relaxed);
     let goals: Vec<u64> = workers.iter().map(|worker| done(worker) + STEPS).collect();
-    eventually("progress of every client", async || {
+    eventually("every client makes progress", async || {
         for worker in workers {
-            assert!(!worker.task.is_finished(), "the client of {} has met an error", worker.path);
+            assert!(!worker.task.is_finished(), "the client for {} hit an error", worker.path);
         }
         workers.iter().zip(&goals).all(|(worker, goal)| done(worker) >= *goal).then_some(())
     })
@@ -227,7 +227,10 @@ async fn finish(client: &Client, load: &Load, workers: Vec<Worker>) {
         let znode = client.get(&worker.path, ReadOptions::Linearizable).await.unwrap();
         assert_eq!(znode.stat.version as u64, count, "{}", worker.path);
         let ephemeral = format!("{}-lives", worker.path);
-        client.get(&ephemeral, ReadOptions::Linearizable).await.expect("its session lives");
+        client
+            .get(&ephemeral, ReadOptions::Linearizable)
+            .await
+            .expect("its session is still alive");
     }
 }
 
@@ -339,7 +342,7 @@ async fn an_upgrade_costs_no_provider(release: &str, level: u32) {
     finish(&client, &load, workers).await;
     cluster.wait_for_agreement().await;
     assert_eq!(client.service("web").await.unwrap().providers.len(), 1);
-    assert_eq!(*lost.lock(), [""; 0], "a living provider has disappeared");
+    assert_eq!(*lost.lock(), [""; 0], "a live instance has disappeared");
 }
 
 /// Reports a check through the Consul API of an upgraded node, and checks that all nodes agree on
@@ -405,5 +408,5 @@ async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
         "{message}"
     );
     let status = old.client().impatient().cluster().await.unwrap();
-    assert_eq!(status.cluster_id, None, "it was not asked to belong");
+    assert_eq!(status.cluster_id, None, "the node was not asked to join");
 }

@@ -53,7 +53,7 @@ impl Replica {
             }
             WatchEvent::Change(change) => self.apply_change(&change),
             WatchEvent::Progress { zxid } => {
-                assert!(zxid >= self.zxid, "progress goes back from {} to {zxid}", self.zxid);
+                assert!(zxid >= self.zxid, "progress went backwards from {} to {zxid}", self.zxid);
             }
             WatchEvent::Reset(reset) => panic!("changes were skipped: {reset:?}"),
         }
@@ -71,7 +71,7 @@ impl Replica {
                 ),
                 ChangeKind::Deleted => assert!(
                     self.counters.remove(&change.path).is_some(),
-                    "{} is deleted and was not there",
+                    "{} was deleted but did not exist",
                     change.path
                 ),
                 ChangeKind::Changed => {
@@ -129,7 +129,7 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
         let endpoint = subscriber.endpoint();
         let index_to_kill = cluster.nodes.iter().position(|node| node.url("") == endpoint).unwrap();
         cluster.nodes[index_to_kill].kill9();
-        eventually("a connection elsewhere", async || {
+        eventually("a connection to another node", async || {
             (subscriber.endpoint() != endpoint || reading.is_finished()).then_some(())
         })
         .await;

@@ -63,7 +63,7 @@ impl ZooKeeper {
     pub(crate) async fn create(&mut self, path: &str, is_ephemeral: bool) {
         let create = Create::open(path, b"", i32::from(is_ephemeral));
         let response = self.send(&Request::Write(WriteOp::Create(create))).await;
-        response.expect("the connection lasts");
+        response.expect("the connection stays open");
     }
 
     /// Creates a znode with ZooKeeper's `flags`, and returns its path with any sequence number.

@@ -22,14 +22,14 @@ fn fill(node: &Node) -> Pipeline<usize> {
         match pipeline.submit(version, request(increment(node, version))) {
             Ok(()) => {}
             Err(Error::Busy { retry_after_ms, .. }) => {
-                assert_eq!(version, OUTBOX_TXNS_MAX, "node {} is full early", node.id());
+                assert_eq!(version, OUTBOX_TXNS_MAX, "node {} is full too early", node.id());
                 assert!(retry_after_ms > 0);
                 return pipeline;
             }
             Err(err) => panic!("node {}, {version}: {err}", node.id()),
         }
     }
-    panic!("node {} takes more than {OUTBOX_TXNS_MAX} writes", node.id());
+    panic!("node {} accepts more than {OUTBOX_TXNS_MAX} writes", node.id());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +56,7 @@ async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
         cluster.rejoin(id);
     }
     for (id, mut pipeline) in pipelines {
-        while let Some((version, outcome)) = in_time("an answer", pipeline.next()).await {
+        while let Some((version, outcome)) = in_time("a response", pipeline.next()).await {
             let response = match outcome {
                 Ok(response) => response,
                 // On a busy machine, the request may time out first.
@@ -73,7 +73,7 @@ async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
         let counter = format!("/counter-{id}");
         let version = || node.local().get(&counter).map(|znode| znode.stat().version);
         let final_version = Some(OUTBOX_TXNS_MAX as i32);
-        until("each write is done once", || (version() == final_version).then_some(())).await;
+        until("each write is applied once", || (version() == final_version).then_some(())).await;
         must_succeed(&node, request(increment(&node, OUTBOX_TXNS_MAX))).await;
     }
     cluster.settled().await;

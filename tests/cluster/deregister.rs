@@ -54,7 +54,7 @@ async fn register_all(node: &Node, session: SessionId) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        in_time("an instance may come back", registering).await;
+        in_time("an instance can register again", registering).await;
     }
 }
 
@@ -82,7 +82,7 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
         // Vary the timing. Sometimes the response has already arrived, which is worth testing too.
         tokio::time::sleep(Duration::from_millis(round % 4)).await;
         cluster.crash(leader, 0).await;
-        let first_response = in_time("the answer", submitting).await.unwrap();
+        let first_response = in_time("the response", submitting).await.unwrap();
 
         cluster.leader().await;
         let other = cluster.node(other);
@@ -91,7 +91,7 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
         let Some(Reply::Deregistered { paths }) = replies.last() else { panic!("{replies:?}") };
         assert_eq!(paths.len(), INSTANCES, "all of them in one transaction");
         match first_response {
-            Ok(response) => assert_eq!(response, retried, "a retry gets the first answer"),
+            Ok(response) => assert_eq!(response, retried, "a retry gets the original response"),
             Err(err) => assert!(matches!(err, Error::OutcomeUnknown | Error::Stopping), "{err}"),
         }
 
@@ -99,7 +99,7 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
         let tree = cluster.settled().await;
         assert_eq!(tree.get(LIST).unwrap().num_children(), 0);
         let removed_at: Zxid = tree.get(LIST).unwrap().stat().pzxid;
-        assert_eq!(removed_at, retried.zxid, "with one zxid");
+        assert_eq!(removed_at, retried.zxid, "all at the same zxid");
     }
 }
 
@@ -125,7 +125,7 @@ async fn deregistered_instance_is_blocked_on_every_node_until_its_tombstone_expi
     cluster.leader().await;
     let node = cluster.node(cluster.others(leader)[0]);
     let gone = || node.local().get(tombstone().as_str()).is_none().then_some(());
-    until("the tombstone has gone", gone).await;
+    until("the tombstone is removed", gone).await;
 
     let waited_ms = cluster.clock.now_ms() - blocked_at_ms;
     assert!(waited_ms >= 1_500, "after {waited_ms} ms");

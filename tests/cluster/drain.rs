@@ -124,8 +124,8 @@ async fn instance_is_removed_at_its_deadline_even_if_the_leader_dies_first() {
     assert!(data.contains("draining"), "{data}");
 
     cluster.crash(first, 0).await;
-    until("it has gone", || other.local().get(&instance).is_none().then_some(())).await;
-    until("nothing is left of it", || {
+    until("the instance is removed", || other.local().get(&instance).is_none().then_some(())).await;
+    until("it is removed completely", || {
         let tree = other.local();
         let child_count = |path| tree.get(path).map_or(0, |znode| znode.num_children());
         (child_count("/roost/drains") + child_count("/roost/effects") == 0).then_some(())

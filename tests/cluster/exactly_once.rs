@@ -88,11 +88,14 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> WriterResult {
             Err(err) => panic!("node {id}, {tag:?}: {err}"),
         };
 
-        assert!(written.died.is_none(), "node {id}, {tag:?}: done after one before was not");
+        assert!(
+            written.died.is_none(),
+            "node {id}, {tag:?}: succeeded after an earlier write failed"
+        );
         assert!(response.zxid > last_zxid, "node {id}, {tag:?}: out of order");
         assert!(
             node.local().zxid() >= response.zxid,
-            "node {id}, {tag:?}: answered before applied"
+            "node {id}, {tag:?}: responded before applying"
         );
         last_zxid = response.zxid;
         progress.acks.fetch_add(1, Ordering::Relaxed);
@@ -186,7 +189,7 @@ async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
         }
 
         let successor = cluster.leader().await;
-        assert_ne!(successor, leader, "another node leads");
+        assert_ne!(successor, leader, "another node is the leader");
         acks(200).await;
         if is_killed {
             drop(cluster.boot(leader).await)
@@ -196,7 +199,7 @@ async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
 
         progress.should_stop.store(true, Ordering::Relaxed);
         for (id, writer) in writers {
-            let written = in_time("a writer ends", writer).await.unwrap();
+            let written = in_time("a writer finishes", writer).await.unwrap();
             let may_die = is_killed && id == leader;
             assert!(may_die || written.died.is_none(), "round {round}: node {id} lost writes");
             truth.add(&cluster, id, written).await;
@@ -226,7 +229,7 @@ async fn check(cluster: &Cluster, truth: &Expected) {
         assert_eq!(found.remove(data).as_ref(), Some(name), "{data} is acknowledged");
     }
     found.retain(|data, _| !truth.maybe_appended.contains(data));
-    assert_eq!(found, BTreeMap::new(), "appended though it never was submitted, or was refused");
+    assert_eq!(found, BTreeMap::new(), "appended although never submitted, or rejected");
     println!("{} writes acknowledged", truth.versions.values().sum::<i32>());
 }
 

@@ -130,7 +130,7 @@ impl Cluster {
         let leader = cluster.node(leader);
         let is_raised =
             async || (leader.local().feature_level() == FEATURE_LEVEL_MAX).then_some(());
-        eventually("the feature level is in force", is_raised).await;
+        eventually("the feature level is active", is_raised).await;
         cluster
     }
 
@@ -152,10 +152,10 @@ impl Cluster {
     ) -> F::Output {
         let task = {
             let places = self.slots.lock();
-            let running = places[&id].running.as_ref().expect("the node runs");
+            let running = places[&id].running.as_ref().expect("the node is running");
             running.runtime.spawn(work(running.node.clone()))
         };
-        task.await.expect("the node lives on meanwhile")
+        task.await.expect("the node stays up in the meantime")
     }
 
     /// Returns a node's addresses.
@@ -188,7 +188,7 @@ impl Cluster {
         let (storage, starts) = {
             let mut slots = self.slots.lock();
             let slot = slots.entry(id).or_insert_with(NodeSlot::new);
-            assert!(slot.running.is_none(), "node {id} runs already");
+            assert!(slot.running.is_none(), "node {id} is already running");
             slot.starts += 1;
             let disk = slot.disk.clone();
             let snapshots = slot.snapshots.clone();
@@ -242,7 +242,7 @@ impl Cluster {
 
     /// Returns a running node.
     pub(crate) fn node(&self, id: NodeId) -> Node {
-        self.running(id).unwrap_or_else(|| panic!("node {id} does not run"))
+        self.running(id).unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
     /// Returns the node `id` if it is running.
@@ -283,7 +283,7 @@ impl Cluster {
     /// Erases the disks of a stopped node.
     pub(crate) fn wipe(&self, id: NodeId) {
         let mut places = self.slots.lock();
-        assert!(places[&id].running.is_none(), "node {id} runs");
+        assert!(places[&id].running.is_none(), "node {id} is running");
         places.insert(id, NodeSlot::new());
     }
 
@@ -307,7 +307,7 @@ impl Cluster {
     fn take(&self, id: NodeId) -> Running {
         let mut places = self.slots.lock();
         let place = places.get_mut(&id).expect("the node exists");
-        place.running.take().unwrap_or_else(|| panic!("node {id} does not run"))
+        place.running.take().unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
     /// Cuts a node off from all others.
@@ -379,7 +379,7 @@ impl Cluster {
     /// Waits until the reachable nodes have applied the same transactions, and returns that state.
     /// Asserts that their digests match each other and the recomputed digests.
     pub(crate) async fn settled(&self) -> Arc<roost::tree::Tree> {
-        let trees = until("the nodes have applied the same", || {
+        let trees = until("the nodes have applied the same entries", || {
             let trees: Vec<_> = self.reachable().iter().map(Node::local).collect();
             let last = trees.iter().map(|tree| tree.zxid()).max()?;
             trees.iter().all(|tree| tree.zxid() == last).then_some(trees)
@@ -418,7 +418,7 @@ pub(crate) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T
     };
     match tokio::time::timeout(PATIENCE, polling).await {
         Ok(found) => found,
-        Err(_) => panic!("it takes more than {PATIENCE:?} until {what}"),
+        Err(_) => panic!("timed out after {PATIENCE:?} waiting until {what}"),
     }
 }
 
@@ -439,6 +439,6 @@ pub(crate) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -
 pub(crate) async fn in_time<T>(what: &str, work: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, work).await {
         Ok(output) => output,
-        Err(_) => panic!("it takes more than {PATIENCE:?}: {what}"),
+        Err(_) => panic!("timed out after {PATIENCE:?}: {what}"),
     }
 }

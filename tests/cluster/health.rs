@@ -72,7 +72,7 @@ async fn wait_for_health(cluster: &Cluster, last: u8, wanted: Health) -> Zxid {
         let what = format!("node {} shows instance {last} as {}", node.id(), wanted.name());
         since.insert(until(&what, reported).await.1);
     }
-    assert_eq!(since.len(), 1, "it is one transaction: {since:?}");
+    assert_eq!(since.len(), 1, "a single transaction: {since:?}");
     since.into_iter().next().unwrap()
 }
 
@@ -108,7 +108,7 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
         (*prober_state.probed.lock() == both).then_some(())
     })
     .await;
-    assert_eq!(health(&node, 1), Some((Health::Healthy, Zxid(0))), "which is no news to anybody");
+    assert_eq!(health(&node, 1), Some((Health::Healthy, Zxid(0))), "no health change is recorded");
 
     prober_state.down.lock().insert(address(1));
     let since = wait_for_health(&cluster, 1, Health::Unhealthy).await;
@@ -119,7 +119,7 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
     // Let the new leader probe both instances several times. It should have nothing to change.
     let before = prober_state.probes.load(Ordering::Relaxed);
     let has_probed = || (prober_state.probes.load(Ordering::Relaxed) >= before + 8).then_some(());
-    until("it asks", has_probed).await;
+    until("a probe is sent", has_probed).await;
     let leader = cluster.node(second);
     must_succeed(&leader, request(create("/mark", b""))).await;
     assert_eq!(health(&leader, 1), Some((Health::Unhealthy, since)));
@@ -139,7 +139,7 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
     let records = tree
         .descendants("/roost/health")
         .filter(|(_, znode)| znode.data().is_some_and(|data| !data.is_empty()));
-    assert_eq!(records.count(), 0, "they go with the instances");
+    assert_eq!(records.count(), 0, "the records are removed with the instances");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +185,7 @@ async fn new_leader_immediately_detects_providers_that_died_with_the_old_one() {
 
     let is_known =
         || probers.iter().all(|prober_state| !prober_state.probed.lock().is_empty()).then_some(());
-    until("every node has reached the program", is_known).await;
+    until("every node has reached the application", is_known).await;
 
     for prober in &probers {
         prober.refuses.store(true, Ordering::Relaxed);

@@ -145,7 +145,11 @@ async fn read_after_restart(
     cluster.crash(leader, 0).await;
     let node = cluster.boot(leader).await;
     let recovered = node.local().get("/register").map(|znode| znode.data().unwrap().to_vec());
-    assert_eq!(recovered.as_deref(), Some(&b"old"[..]), "the power cut took the commit index");
+    assert_eq!(
+        recovered.as_deref(),
+        Some(&b"old"[..]),
+        "the commit index was lost in the power failure"
+    );
 
     let mut reading =
         tokio::spawn(async move { node.read(Consistency::Linearizable, Zxid(0)).await });
@@ -166,7 +170,7 @@ static WITHOUT: AtomicBool = AtomicBool::new(true);
 async fn leader_that_resumes_after_a_power_failure_would_serve_stale_linearizable_reads() {
     let read =
         read_after_restart(true, &WITH, |net| Arc::new(ThrottledNet { net, is_wide: &WITH }));
-    assert_eq!(read.await, "old", "restoring leaders has become safe: the remedy can go");
+    assert_eq!(read.await, "old", "restoring leaders is now safe: remove the workaround");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,7 +38,7 @@ impl Load {
         let mut seen = 0;
         while seen < events {
             let more = || Some(self.events.load(Ordering::Relaxed)).filter(|now| *now > seen);
-            seen = until("more is written", more).await;
+            seen = until("more data is written", more).await;
         }
     }
 }
@@ -84,7 +84,7 @@ impl Writer {
     async fn run(mut self, cluster: Arc<Cluster>, id: NodeId, load: Arc<Load>) {
         while !load.should_stop.load(Ordering::Relaxed) {
             let ready = || cluster.running(id);
-            let mut pipeline = Pipeline::new(until("the writer's node runs", ready).await);
+            let mut pipeline = Pipeline::new(until("the writer's node is running", ready).await);
             let mut alive = true;
             loop {
                 alive &= !load.should_stop.load(Ordering::Relaxed);
@@ -175,6 +175,6 @@ impl Writer {
 pub(crate) async fn finish(load: &Load, writers: Vec<tokio::task::JoinHandle<()>>) {
     load.should_stop.store(true, Ordering::Relaxed);
     for writer in writers {
-        crate::harness::in_time("a writer ends", writer).await.unwrap();
+        crate::harness::in_time("a writer finishes", writer).await.unwrap();
     }
 }

@@ -58,7 +58,7 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
         .cluster()
         .add_learner(cluster.member(4))
         .await
-        .expect("to repeat it does no harm");
+        .expect("repeating it is harmless");
 
     let elsewhere =
         cluster.node(1).cluster().add_learner(Member { node: 4, ..cluster.member(5) }).await;
@@ -109,7 +109,7 @@ async fn cluster_is_initialized_once_and_rejects_members_of_another() {
     let message =
         rejection_reason(two.on(2, |node| async move { node.cluster().init(foreign).await }).await);
     assert!(message.contains(&format!("{id:032x}")), "{message}");
-    two.init([2, 3]).await.expect("what was half done is completed");
+    two.init([2, 3]).await.expect("a partial initialisation is completed");
     two.leader().await;
 
     let invited = two.member(2);
@@ -162,7 +162,12 @@ async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
     }
 
     assert_eq!(members(&cluster).await.0.len(), 3);
-    cluster.node(other).cluster().remove(isolated).await.expect("the one that is down can go");
+    cluster
+        .node(other)
+        .cluster()
+        .remove(isolated)
+        .await
+        .expect("the node that is down can be removed");
     must_succeed(&cluster.node(other), request(create("/after", b""))).await;
     let status = cluster.node(other).cluster().status().await.unwrap();
     assert_eq!((status.obstacle, status.members.len()), (None, 2));
@@ -173,7 +178,7 @@ async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
         .cluster()
         .remove(leader)
         .await
-        .expect("a leader hands over before it goes");
+        .expect("a leader transfers leadership before it is removed");
     assert_eq!(members(&cluster).await.0.len(), 1);
 }
 
@@ -183,8 +188,8 @@ async fn a_transfer_that_cannot_succeed_changes_nothing_and_names_the_leader() {
     let (leader, other, isolated) = isolate_one_follower(&cluster).await;
     let term = cluster.node(leader).leadership().term;
 
-    cluster.node(leader).cluster().transfer(leader).await.expect("it leads already");
-    cluster.node(other).cluster().transfer(leader).await.expect("it leads already");
+    cluster.node(leader).cluster().transfer(leader).await.expect("the node is already the leader");
+    cluster.node(other).cluster().transfer(leader).await.expect("the node is already the leader");
     for (target, text) in [(isolated, "is not responding"), (9, "not a voter")] {
         let message = rejection_reason(cluster.node(other).cluster().transfer(target).await);
         assert!(
@@ -213,7 +218,7 @@ async fn promotion_waits_for_catch_up_and_completes_without_its_caller() {
     let promotion =
         tokio::time::timeout(std::time::Duration::from_millis(200), node.cluster().promote(4))
             .await;
-    assert!(promotion.is_err(), "it is made a voter although it receives nothing: {promotion:?}");
+    assert!(promotion.is_err(), "promoted to voter although it receives nothing: {promotion:?}");
     assert_eq!(members(&cluster).await, (vec![1, 2, 3], vec![4]));
 
     cluster.rejoin(4);

@@ -189,7 +189,7 @@ impl Fixture {
             ready.await.unwrap();
         }
 
-        until("the streams have begun", || {
+        until("the streams have started", || {
             (gauge(&node, "roost_subscriptions") == (LISTENERS / 2) as f64).then_some(())
         })
         .await;
@@ -242,7 +242,7 @@ impl Fixture {
 
 fn gauge(node: &Node, wanted: &str) -> f64 {
     let found = node.monitoring().gauges().into_iter().find(|(name, ..)| *name == wanted);
-    found.expect("there is such a gauge").1
+    found.expect("the gauge exists").1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -296,11 +296,11 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
 
     fixture.wait_until_all_up_to_date("all clients are notified after a round").await;
     let resets = fixture.listeners.iter().map(|listener| listener.resets.load(Ordering::Relaxed));
-    assert!(resets.sum::<u64>() > 0, "a list is less than the news of more changes");
+    assert!(resets.sum::<u64>() > 0, "a full list is smaller than many change events");
     assert_eq!(gauge(&fixture.node, "roost_notify_active"), 1.0);
 
     must_succeed(&fixture.node, request(delete(POLICY))).await;
-    until("no client waits", || {
+    until("no client is waiting", || {
         (gauge(&fixture.node, "roost_notify_deferred") == 0.0).then_some(())
     })
     .await;
@@ -315,7 +315,7 @@ async fn urgent_changes_reach_everyone_and_the_policy_survives_a_failover_but_ex
     let waiting_count = || LISTENERS - fixture.up_to_date_count();
     assert!(
         waiting_count() > LISTENERS / 2,
-        "but for one wave they wait, while a read sees the change"
+        "all but one wave are waiting, while a read sees the change"
     );
     assert!(gauge(&fixture.node, "roost_notify_deferred") > 50.0);
 

@@ -56,7 +56,10 @@ async fn override_applies_and_expires_with_its_effects_across_a_leader_change() 
     cluster.crash(first, 0).await;
     cluster.leader().await;
     until("the override has expired", || other.local().get(policy).is_none().then_some(())).await;
-    until("what it did is gone", || (configurator_count(&other.local()) == 0).then_some(())).await;
+    until("the override's effects are removed", || {
+        (configurator_count(&other.local()) == 0).then_some(())
+    })
+    .await;
 
     let tree = other.local();
     assert_eq!(tree.get("/roost/effects").unwrap().num_children(), 0);
@@ -89,9 +92,10 @@ async fn dubbo_provider_with_weight_0_gets_no_traffic_after_a_restart() {
     let another = provider.replace("20880", "20881");
     must_succeed(&node, session_request(session, create_as(&another, "", CreateMode::Ephemeral)))
         .await;
-    until("both are there", || (configurator_count(&node.local()) == 2).then_some(())).await;
+    until("both configurators exist", || (configurator_count(&node.local()) == 2).then_some(()))
+        .await;
 
     let current_zxid = node.local().get(first.as_str()).map(|znode| znode.stat().czxid);
-    assert_eq!(current_zxid, Some(created_zxid), "consumers have seen it all the time");
+    assert_eq!(current_zxid, Some(created_zxid), "consumers saw it without interruption");
     assert!(node.local().get(&provider).is_some());
 }

@@ -103,9 +103,9 @@ async fn min_providers_seen(node: Node, stop: Arc<AtomicBool>) -> usize {
     let mut fewest = usize::MAX;
 
     while !stop.load(Ordering::Relaxed) {
-        match stream.next(Duration::from_millis(50)).await.expect("its node lives") {
+        match stream.next(Duration::from_millis(50)).await.expect("its node is running") {
             Delivery::Snapshot { tree, reset } => {
-                assert!(reset.is_none(), "it would not know what was in between");
+                assert!(reset.is_none(), "a reset would hide intermediate changes");
                 known = tree.get(PROVIDERS).unwrap().children().cloned().collect();
             }
             Delivery::Messages { messages, .. } => {
@@ -153,7 +153,7 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
     // The new leader gives every session its full timeout, and then also finds them unresponsive.
     let start_ms = cluster.clock.now_ms();
     let passed = || (cluster.clock.now_ms() > start_ms + 3 * u64::from(TIMEOUT_MS)).then_some(());
-    until("every session's time is up again", passed).await;
+    until("every session's timeout has elapsed again", passed).await;
     must_succeed(&leader, request(create("/mark", b""))).await;
     assert_eq!((providers(&leader).len(), leader.local().suspect_count()), (KEPT, KEPT));
 
@@ -164,7 +164,7 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
 
     let (stop_heartbeats, heartbeats) = send_heartbeats(&cluster, sessions.clone());
     wait_for_suspects(&leader, 0).await;
-    assert_eq!(providers(&leader), before, "no provider had to register again");
+    assert_eq!(providers(&leader), before, "no instance had to register again");
     let surviving = sessions.iter().filter(|session| leader.local().session(**session).is_some());
     assert_eq!(surviving.count(), KEPT);
     stop_consumer.store(true, Ordering::Relaxed);
@@ -175,7 +175,7 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
     set_removal_policy(&leader, "move", off, CreateMode::Ttl(600_000)).await;
     stop_heartbeats.store(true, Ordering::Relaxed);
     heartbeats.await.unwrap();
-    until("all are gone", || providers(&leader).is_empty().then_some(())).await;
+    until("all instances are removed", || providers(&leader).is_empty().then_some(())).await;
     assert_eq!(leader.local().suspect_count(), 0);
 }
 
@@ -279,7 +279,7 @@ async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_a
     must_succeed(&node, session_request(name, named)).await;
 
     wait_for_suspects(&node, 6).await;
-    until("instances that may not be probed are gone", || {
+    until("instances that may not be probed are removed", || {
         (providers(&node).len() == 6).then_some(())
     })
     .await;
@@ -298,17 +298,17 @@ async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_a
     let (stop_heartbeats, heartbeats) = send_heartbeats(&cluster, vec![sessions[2]]);
     wait_for_suspects(&node, 5).await;
     *prober.outcome.lock() = ProbeOutcome::Refuses;
-    until("they are gone", || (providers(&node).len() == 1).then_some(())).await;
+    until("the instances are removed", || (providers(&node).len() == 1).then_some(())).await;
     assert!(node.local().session(sessions[2]).is_some() && node.local().suspect_count() == 0);
     let standing = node.local();
     assert_eq!(
         standing.providers(PROVIDERS, standing.cluster_ms()).1,
         3,
-        "refusals use up nothing"
+        "rejected requests use no quota"
     );
 
     *prober.outcome.lock() = ProbeOutcome::Silent;
     stop_heartbeats.store(true, Ordering::Relaxed);
     heartbeats.await.unwrap();
-    until("all are gone", || providers(&node).is_empty().then_some(())).await;
+    until("all instances are removed", || providers(&node).is_empty().then_some(())).await;
 }

@@ -68,7 +68,7 @@ async fn linearizable_read_sees_every_acknowledged_write_across_leader_changes()
             _ => {
                 let to = survivors[round % 2];
                 let result = cluster.node(survivors[0]).cluster().transfer(to).await;
-                assert_eq!(result, Ok(()), "leadership goes from {leader} to {to}");
+                assert_eq!(result, Ok(()), "leadership moves from {leader} to {to}");
             }
         }
 
@@ -83,7 +83,7 @@ async fn linearizable_read_sees_every_acknowledged_write_across_leader_changes()
                 // one.
                 let has_leader =
                     || (cluster.node(leader).cluster().leaderless_ms() < 1_000).then_some(());
-                until("it hears from the new leader", has_leader).await;
+                until("the node learns of the new leader", has_leader).await;
             }
             _ => {}
         }
@@ -108,19 +108,19 @@ async fn isolated_leader_serves_stale_reads_with_their_age_but_no_linearizable_r
     let is_old = async || {
         let view = node.read(Consistency::Stale, Zxid(0)).await.expect("stale reads always work");
         assert_eq!(register_value(&view), 1);
-        let age_ms = view.age_ms.expect("it has led");
-        assert!(age_ms >= last_age_ms, "the age falls from {last_age_ms} to {age_ms}");
+        let age_ms = view.age_ms.expect("the node has been the leader");
+        assert!(age_ms >= last_age_ms, "the age dropped from {last_age_ms} to {age_ms}");
         last_age_ms = age_ms;
         (age_ms > 700).then_some(())
     };
     eventually("the stale state is old", is_old).await;
 
     let cut_for_ms = cluster.clock.now_ms() - cut_at_ms;
-    assert!(cut_for_ms > 0 && !waiting.is_finished(), "a read without a majority was answered");
+    assert!(cut_for_ms > 0 && !waiting.is_finished(), "a read succeeded without a quorum");
 
     cluster.rejoin(old);
     let view = in_time("the read", &mut waiting).await.unwrap().unwrap();
-    assert_eq!(register_value(&view), 2, "the read that waited sees what was written meanwhile");
+    assert_eq!(register_value(&view), 2, "the blocked read sees what was written in the meantime");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,8 +141,11 @@ async fn follower_of_a_leader_without_quorum_does_not_claim_to_be_up_to_date() {
         let since_ms = cluster.clock.now_ms() - written_ms;
         let view = node.read(Consistency::Stale, Zxid(0)).await.expect("stale reads always work");
         assert_eq!(register_value(&view), 1);
-        let age_ms = view.age_ms.expect("it has followed");
-        assert!(age_ms >= since_ms, "lacks a write of {since_ms} ms ago, claims {age_ms} ms");
+        let age_ms = view.age_ms.expect("the node has been a follower");
+        assert!(
+            age_ms >= since_ms,
+            "misses a write from {since_ms} ms ago, but reports {age_ms} ms"
+        );
         (since_ms > 1000).then_some(())
     };
     eventually("the stale state is old", is_old).await;
@@ -165,7 +168,7 @@ async fn a_sequential_read_waits_until_its_node_has_applied_the_zxid_it_names() 
     let mut waiting = tokio::spawn(async move { node.read(Consistency::Sequential, zxid).await });
     // Give the read time to return too early. The node is running, and only its link is down.
     let early = tokio::time::timeout(Duration::from_millis(300), &mut waiting).await;
-    assert!(early.is_err(), "answered without the zxid");
+    assert!(early.is_err(), "responded before reaching the zxid");
     cluster.rejoin(behind);
     let view = in_time("the read", waiting).await.unwrap().unwrap();
     assert!(view.tree.zxid() >= zxid);

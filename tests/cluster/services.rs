@@ -80,7 +80,7 @@ async fn every_node_knows_whether_a_connection_on_another_node_owns_an_instance(
     let cluster = Cluster::start(3, Setup { seed: 301, ..Setup::default() }).await;
     for id in 1..=3 {
         let has_feature = || cluster.node(id).local().has(Feature::OwnersOfInstances);
-        until("all nodes know the question", || has_feature().then_some(())).await;
+        until("all nodes support the query", || has_feature().then_some(())).await;
     }
 
     let instance = path("/services/web/providers/a");
@@ -102,7 +102,7 @@ async fn every_node_knows_whether_a_connection_on_another_node_owns_an_instance(
         assert!(is_owned(2).await);
         owners.update(process, std::iter::empty(), [&instance].into_iter());
         for node_id in 1..=3 {
-            assert_eq!(is_owned(node_id).await, expected, "asked by {node_id}");
+            assert_eq!(is_owned(node_id).await, expected, "queried by {node_id}");
         }
     }
 }

@@ -38,7 +38,7 @@ async fn restarted_node_reports_that_its_clients_are_unknown() {
     cluster.boot(2).await;
     // There are no sessions yet, so no client can be unknown.
     let is_back = async || unknown(1).await.is_empty().then_some(());
-    eventually("node 2 answers", is_back).await;
+    eventually("node 2 responds", is_back).await;
 
     open_session(&cluster.node(1), 40_000).await;
     let is_known = async || (unknown(2).await == [2]).then_some(());
@@ -126,7 +126,7 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
 
     stop.store(true, Ordering::Relaxed);
     for (session, keeper) in keepers {
-        let renewed = in_time("a keeper ends", keeper).await.unwrap();
+        let renewed = in_time("a keep-alive task finishes", keeper).await.unwrap();
         assert!(renewed > 0, "{session} was never renewed");
     }
     let tree = cluster.settled().await;
@@ -148,7 +148,7 @@ async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
 
     // If the renewal had succeeded, the client would now believe in an expired session.
     let early = tokio::time::timeout(Duration::from_millis(100), &mut renewing).await;
-    assert!(early.is_err(), "answered without a majority: {early:?}");
+    assert!(early.is_err(), "responded without a quorum: {early:?}");
     cluster.rejoin(old);
     assert_eq!(in_time("the renewal", renewing).await.unwrap(), Ok(false));
 }
@@ -295,14 +295,14 @@ async fn a_node_reports_the_end_of_a_session_only_after_it_has_deleted_the_znode
             async move {
                 while node.sessions().renew(session).await.unwrap() {}
                 let tree = node.local();
-                assert!(tree.session(session).is_none(), "the session is still here");
-                assert!(tree.get(&format!("/{name}")).is_none(), "its znode is still here");
+                assert!(tree.session(session).is_none(), "the session still exists");
+                assert!(tree.get(&format!("/{name}")).is_none(), "its znode still exists");
             }
         });
 
         let close = Op::CloseSession { session, unless_moved_from: None };
         must_succeed(&cluster.node(near), request(close)).await;
-        in_time("the answer that it has ended", renewing).await.unwrap();
+        in_time("the response that the session has ended", renewing).await.unwrap();
     }
 }
 

@@ -55,7 +55,11 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
     let wiped = cluster.boot(3).await;
     let before = load.events.load(std::sync::atomic::Ordering::Relaxed);
     load.reach(before + 5_000).await;
-    assert_eq!((wiped.cluster_id(), wiped.local().zxid()), (None, Zxid(0)), "it is let in again");
+    assert_eq!(
+        (wiped.cluster_id(), wiped.local().zxid()),
+        (None, Zxid(0)),
+        "the wiped node was readmitted"
+    );
     assert_eq!(wiped.readiness(), Err(Error::NotInitialized.to_string()));
 
     let result = cluster.node(1).cluster().add_learner(cluster.member(3)).await;
@@ -69,7 +73,7 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
     // instance, which has forgotten its votes.
     let before = load.events.load(std::sync::atomic::Ordering::Relaxed);
     load.reach(before + 5_000).await;
-    assert_eq!(wiped.cluster().local_status().term, 0, "it has taken part");
+    assert_eq!(wiped.cluster().local_status().term, 0, "the wiped node has participated");
     for id in 1..=2 {
         assert_eq!(cluster.node(id).fatal(), None);
     }
@@ -90,7 +94,7 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
     assert_eq!(fresh.local().digest(), tree.digest());
     assert!(
         fresh.cluster().status().await.unwrap().snapshot.is_some(),
-        "it has not come by a snapshot"
+        "the node did not catch up from a snapshot"
     );
 
     cluster.stop(4).await;
@@ -114,16 +118,16 @@ async fn membership_received_in_a_snapshot_is_kept_in_later_snapshots() {
     for id in [1, 2] {
         let node = cluster.node(id);
         let is_gone = async || (node.cluster().local_status().purged > joined).then_some(());
-        eventually("the log of the change is purged", is_gone).await;
+        eventually("the log entry of the change is purged", is_gone).await;
     }
 
     let late = cluster.boot(3).await;
     let installed =
         async || late.cluster().local_status().snapshot.filter(|index| Some(*index) > joined);
-    let installed = eventually("it comes by a snapshot", installed).await;
+    let installed = eventually("a snapshot is installed", installed).await;
     let has_purged =
         async || late.cluster().local_status().purged.filter(|purged| *purged > installed);
-    eventually("it takes one itself and purges what is in it", has_purged).await;
+    eventually("the node takes its own snapshot and purges the log", has_purged).await;
     load::finish(&load, writers).await;
     cluster.settled().await;
 
@@ -186,7 +190,7 @@ async fn nodes_that_are_killed_under_load_come_back_from_snapshots_and_agree() {
         cluster.boot(id).await;
     }
 
-    let recovered = eventually("everything acknowledged is there again", async || {
+    let recovered = eventually("all acknowledged writes are recovered", async || {
         let recovered = cluster.settled().await;
         (recovered.zxid() >= tree.zxid()).then_some(recovered)
     })
@@ -244,7 +248,7 @@ async fn writes_pending_during_a_snapshot_install_are_resolved_by_key_unknown_or
         }
     }
 
-    eventually("the log that the node needs is gone", async || {
+    eventually("the log entries that the node needs are purged", async || {
         for _ in 0..20 {
             must_succeed(&leader_node, request(set("/filler", &[7; 20_000], None))).await;
         }

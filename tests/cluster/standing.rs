@@ -50,7 +50,7 @@ async fn removed_members_stop_even_if_they_missed_their_removal() {
 
     cluster.isolate(follower);
     run_on_leader(&cluster, async |node| node.cluster().remove(follower).await).await.unwrap();
-    assert_eq!(cluster.node(follower).fatal(), None, "it does not know yet");
+    assert_eq!(cluster.node(follower).fatal(), None, "the node does not know yet");
 
     cluster.rejoin(follower);
     let reason = wait_for_fatal(&cluster, follower).await;
@@ -98,7 +98,7 @@ async fn disk_restored_from_an_old_copy_is_rejected() {
     // Wait until the leader has seen this node's acknowledgement. The write may have committed
     // without it, because the others form a quorum.
     let written = cluster.node(leader).applied();
-    until("it acknowledges the write", || {
+    until("the node acknowledges the write", || {
         let members = cluster.node(leader).cluster().local_status().members;
         let known = members.iter().find(|status| status.member.node == first)?;
         (known.matched >= written).then_some(())
@@ -120,7 +120,7 @@ async fn disk_restored_from_an_old_copy_is_rejected() {
     cluster.boot(first).await;
     write(&cluster, leader, "/forgotten-too").await;
     let acknowledged = cluster.node(first).applied().unwrap();
-    until("all remember it", || {
+    until("all nodes remember it", || {
         let known = cluster.node(second).cluster().acknowledged_by(first);
         (known >= Some(acknowledged)).then_some(())
     })
@@ -147,7 +147,7 @@ async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
         .unwrap();
     let seen =
         || cluster.node(3).cluster().local_status().members[2].member.http_addr == "elsewhere:2";
-    until("all see it", || seen().then_some(())).await;
+    until("all nodes see it", || seen().then_some(())).await;
 
     for (peer, http, expected) in [
         (Some("0.0.0.0:1"), None, "other machines cannot reach"),

@@ -130,7 +130,7 @@ impl Replica {
             last = Some(index);
             self.apply_event(event);
         }
-        assert!(last.is_some(), "{zxid} says nothing");
+        assert!(last.is_some(), "{zxid} has no events");
     }
 
     fn apply_event(&mut self, event: &Event) {
@@ -327,11 +327,11 @@ async fn subscribers_that_move_between_nodes_miss_nothing_while_leaders_fail() {
     let mut resets = 0;
     let mut compared = 0;
     for subscriber in subscribers {
-        let mut replica = in_time("a subscriber knows everything", subscriber).await.unwrap();
+        let mut replica = in_time("a subscriber has caught up", subscriber).await.unwrap();
         let before = replica.compared;
         let tree = cluster.settled().await;
         replica.compare(&tree);
-        assert_eq!(replica.compared, before + 1, "the copy stands at the end");
+        assert_eq!(replica.compared, before + 1, "the replica is at the latest state");
         received += replica.events;
         resets += replica.resets;
         compared += replica.compared;
@@ -360,10 +360,10 @@ async fn client_with_the_response_to_a_write_can_read_it_and_has_its_notificatio
         assert!(matches!(first, Some(Delivery::Snapshot { reset: None, .. })));
 
         let (zxid, _) = must_succeed(&node, request(set("/told", b"", None))).await;
-        assert!(node.local().zxid() >= zxid, "the answer came before the state");
+        assert!(node.local().zxid() >= zxid, "the response arrived before the state was applied");
         let delivery = subscription.next(Duration::ZERO).await;
         let Some(Delivery::Messages { messages, upto, .. }) = delivery else {
-            panic!("round {round}: the answer came before the news");
+            panic!("round {round}: the response arrived before the notification");
         };
         // On a follower, the subscription may have started before the previous round's write.
         assert_eq!(messages.last().map(|message| message.change.zxid()), Some(zxid));

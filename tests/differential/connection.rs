@@ -64,7 +64,7 @@ impl Connection {
     /// Returns the next message, or `None` once the connection has closed.
     fn next(&mut self) -> Option<Message> {
         let next = RUNTIME.block_on(async { timeout(RESPONSE_TIMEOUT, self.inner.next()).await });
-        match next.expect("the server says something in time") {
+        match next.expect("the server sends a message in time") {
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => panic!("{error}"),
             next => next.ok(),
         }
@@ -91,9 +91,12 @@ impl Connection {
                 Message::Reply { xid, zxid, result } => (xid, zxid, result),
             };
 
-            assert_eq!(xid, expected_xid, "answers come in the order of the requests");
+            assert_eq!(xid, expected_xid, "responses arrive in request order");
             if zxid > 0 {
-                assert!(zxid >= self.resume_request.last_zxid_seen, "a zxid went back: {zxid}");
+                assert!(
+                    zxid >= self.resume_request.last_zxid_seen,
+                    "a zxid went backwards: {zxid}"
+                );
                 self.resume_request.last_zxid_seen = zxid;
             }
 

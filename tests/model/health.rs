@@ -112,7 +112,7 @@ impl World {
         let txn = Txn::new(session, vec![superuser()], op);
         let time = TxnTime { wall_ms: self.now_ms, cluster_ms: self.now_ms };
         let Outcome::Applied(applied) = self.tree.apply(time, &txn) else {
-            panic!("it is taken up")
+            panic!("expected it to be accepted")
         };
 
         // Update the rows of the sessions that this transaction made suspect or cleared.
@@ -158,7 +158,9 @@ impl World {
             Action::Register(list) => {
                 let open = Op::OpenSession { timeout_ms: 5, password: [3; 16], owner: None };
                 let opened = self.apply(SessionId::NONE, open).result;
-                let Ok(Reply::Session { session, .. }) = opened else { panic!("it opens") };
+                let Ok(Reply::Session { session, .. }) = opened else {
+                    panic!("expected the session to open")
+                };
 
                 let instance = path(&format!("{}/{session}", LISTS[list]));
                 let register = create(&instance, address_json(), CreateMode::Ephemeral);
@@ -264,10 +266,10 @@ impl World {
         let mut record_count = 0;
         for (path, row) in &self.rows {
             let expected = (row.health(), row.since);
-            prop_assert_eq!(tree.health(path, row.czxid), expected, "of {}", path);
+            prop_assert_eq!(tree.health(path, row.czxid), expected, "for {}", path);
             prop_assert_eq!(tree.health(path, Zxid(row.czxid.0 + 1)), Default::default());
             let record = tree.get(health_record_path(path).unwrap().as_str());
-            prop_assert_eq!(record.is_some(), row.since > Zxid(0), "the note of {}", path);
+            prop_assert_eq!(record.is_some(), row.since > Zxid(0), "the record for {}", path);
             record_count += usize::from(record.is_some());
 
             let list = path.parent_str().and_then(|list| tree.get(list));
@@ -287,7 +289,7 @@ impl World {
         let leaves = tree
             .descendants(HEALTH)
             .filter(|(_, znode)| znode.data().is_some_and(|target| !target.is_empty()));
-        prop_assert_eq!(leaves.count(), record_count, "a note outlives its instance");
+        prop_assert_eq!(leaves.count(), record_count, "a record outlives its instance");
 
         let unhealthy = self.rows.iter().filter(|(_, row)| row.unhealthy);
         let unhealthy: Vec<_> = unhealthy.map(|(path, row)| (path.clone(), row.czxid)).collect();
@@ -305,7 +307,7 @@ impl World {
                 sign = sign.wrapping_add(entry_sign);
                 prop_assert!(tree.services().list(list).unwrap().revision >= modified);
             }
-            prop_assert_eq!(tree.services().list(list).unwrap().sign, sign, "of {}", list);
+            prop_assert_eq!(tree.services().list(list).unwrap().sign, sign, "for {}", list);
         }
         Ok(())
     }

@@ -219,7 +219,7 @@ fn records_inherit_the_acl_of_their_ancestors() {
 fn register(tree: &mut Tree, now_ms: u64, services: &[usize]) -> (SessionId, Session) {
     let open = Op::OpenSession { timeout_ms: 5, password: [3; 16], owner: None };
     let Ok(Reply::Session { session, .. }) = apply(tree, now_ms, SessionId::NONE, open) else {
-        panic!("it opens")
+        panic!("expected it to open")
     };
 
     let mut providers = BTreeMap::new();
@@ -252,7 +252,9 @@ fn check_expiry(
 
     match model.expire(id, reason) {
         Some(for_ms) => prop_assert_eq!(result, Ok(Reply::Held { for_ms })),
-        None => prop_assert!(matches!(result, Ok(Reply::Removed { .. })), "{result:?} is no end"),
+        None => {
+            prop_assert!(matches!(result, Ok(Reply::Removed { .. })), "{result:?} is not a removal")
+        }
     }
     Ok(())
 }
@@ -292,8 +294,8 @@ fn restart(
 fn check(tree: &Tree, model: &Model) -> Result<(), TestCaseError> {
     for service in ["/s/a", "/s/b"] {
         let protection = tree.protection_state(service, model.now_ms).unwrap();
-        prop_assert_eq!(protection.present, model.present(service), "of {}", service);
-        prop_assert_eq!(protection.lost, model.lost(service), "of {}", service);
+        prop_assert_eq!(protection.present, model.present(service), "for {}", service);
+        prop_assert_eq!(protection.lost, model.lost(service), "for {}", service);
     }
 
     let sessions: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
@@ -410,7 +412,7 @@ fn foreign_znodes_among_the_records_break_nothing() {
     let held = sessions[7];
     let record = format!("/roost/suspects/{}", sessions[6]);
     apply(&mut tree, 0, SessionId::NONE, expire(sessions[6], Silence::Silent)).unwrap();
-    assert!(tree.get(&record).is_some(), "20 may lose 4");
+    assert!(tree.get(&record).is_some(), "a service of 20 may lose 4");
 
     // A child keeps a record from being deleted, but has no other effect.
     apply(

@@ -134,7 +134,7 @@ fn check(
     acked: u64,
 ) -> State {
     let step = recovered.records.get(&LogRecord::Committed).map_or(0, number);
-    assert!(step >= acked, "step {acked} was acknowledged, only {step} are there");
+    assert!(step >= acked, "step {acked} was acknowledged, but only {step} were recovered");
 
     let state = State::after(seed, step);
     assert_eq!(recovered.records.get(&LogRecord::Vote).map(number), state.vote);

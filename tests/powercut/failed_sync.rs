@@ -85,7 +85,7 @@ impl Writer {
     fn read_reply(&self, prefix: &str) -> Option<u64> {
         let mut lines = self.lines.iter();
         let line = lines.find(|line| line.starts_with(prefix) || line.starts_with("failed"));
-        let line = line.expect("the process goes on");
+        let line = line.expect("the process is still running");
         line.starts_with(prefix).then(|| parse_step(&line, prefix))
     }
 

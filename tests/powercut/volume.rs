@@ -96,7 +96,7 @@ impl Volume {
 
     /// Makes the disk fail the next write.
     pub(crate) fn fail_once(&self) {
-        self.device.as_ref().expect("made with faults").fail_once();
+        self.device.as_ref().expect("created with fault injection").fail_once();
     }
 
     fn image(&self) -> PathBuf {

@@ -12,7 +12,7 @@ const TAKEOVER_DELAY_MS: u64 = 60_000;
 fn start_settled(seed: u64) -> (World, NodeId, NodeId, NodeId) {
     let mut world = World::start(seed, Setup::default());
     world.pass(2_000);
-    let leader = world.leader().expect("there is one");
+    let leader = world.leader().expect("there is a leader");
     let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != leader).collect();
     (world, leader, others[0], others[1])
 }
@@ -29,13 +29,13 @@ fn wait_for_copy_failure(world: &mut World, id: NodeId) -> String {
         Err(reason) => Some(reason),
     };
     world.until("the copy is refused", |world| failure(world).is_some());
-    failure(world).expect("it is refused")
+    failure(world).expect("the copy is refused")
 }
 
 /// Waits until the node `id` has stopped or failed to start, and returns the reason.
 fn wait_for_node_failure(world: &mut World, id: NodeId) -> String {
     world.until("the node is refused", |world| world.failure_reason(id).is_some());
-    world.failure_reason(id).expect("it is refused")
+    world.failure_reason(id).expect("the node is refused")
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_copy_of_a_running_node_stops_and_the_cluster_survives_a_leader_crash() {
         );
 
         write(&mut world, through, "/after");
-        assert_eq!(world.failure_reason(copied), None, "the original goes on");
+        assert_eq!(world.failure_reason(copied), None, "the original keeps running");
     }
 }
 
@@ -85,7 +85,7 @@ fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
         assert!(reason.contains("copy"), "{reason}");
 
         write(&mut world, leader, "/after");
-        world.until("the node has what was written", |world| {
+        world.until("the node has the written data", |world| {
             world.node(copied).is_some_and(|node| node.local().get("/after").is_some())
         });
     }
@@ -99,13 +99,17 @@ fn a_node_that_was_replaced_by_its_copy_does_not_return() {
 
     // The original address stays unreachable, so the copy takes over.
     world.pass(TAKEOVER_DELAY_MS + 3_000);
-    let copy = world.copies().remove(&copied).expect("it has started").expect("it takes part");
+    let copy = world
+        .copies()
+        .remove(&copied)
+        .expect("the copy participates")
+        .expect("the copy participates");
     assert_eq!(copy.fatal(), None);
 
     world.boot(copied);
     let reason = wait_for_node_failure(&mut world, copied);
     assert!(reason.contains("with another copy of this data directory"), "{reason}");
-    assert_eq!(copy.fatal(), None, "the copy is the node now");
+    assert_eq!(copy.fatal(), None, "the copy has replaced the node");
 
     // The original is still rejected after the copy is gone for good.
     world.crash(copied, 0, false);
@@ -123,7 +127,7 @@ fn a_copy_at_the_same_address_is_the_node_and_the_original_does_not_return() {
     world.crash(copied, 3, false);
     let original = world.disk_of(copied);
     world.boot(copied);
-    world.until("the copy takes part", |world| {
+    world.until("the copy participates", |world| {
         world.node(copied).is_some_and(|node| node.readiness().is_ok())
     });
 
@@ -158,5 +162,5 @@ fn an_old_copy_of_a_running_node_is_told_that_the_node_already_runs() {
         reason.contains("is already running at") && !reason.contains("roost leave"),
         "{reason}"
     );
-    assert_eq!(world.failure_reason(copied), None, "the node goes on");
+    assert_eq!(world.failure_reason(copied), None, "the node keeps running");
 }

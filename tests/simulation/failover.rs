@@ -13,21 +13,23 @@ const SEEDS: std::ops::Range<u64> = 1..6;
 fn start_settled(seed: u64, setup: Setup) -> (World, NodeId) {
     let mut world = World::start(seed, setup);
     world.pass(1_000);
-    let leader = world.leader().expect("there is one");
+    let leader = world.leader().expect("there is a leader");
     (world, leader)
 }
 
 /// Steps the world until a node other than `old` leads, and returns the elapsed time in ms.
 fn wait_for_new_leader(world: &mut World, old: NodeId) -> u64 {
     let since_us = world.now_us;
-    world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
+    world.until("another node is the leader", |world| {
+        world.leader().is_some_and(|leader| leader != old)
+    });
     (world.now_us - since_us) / 1_000
 }
 
 /// Returns the highest term among the running nodes.
 fn max_term(world: &World) -> u64 {
     let nodes = world.ids().into_iter().filter_map(|id| world.node(id));
-    nodes.map(|node| node.leadership().term).max().expect("a node runs")
+    nodes.map(|node| node.leadership().term).max().expect("a node is running")
 }
 
 #[test]
@@ -90,7 +92,7 @@ fn a_leader_hands_over_before_it_stops() {
         world.run_on(leader, |node| async move { node.cluster().hand_over().await });
         assert!(
             world.leader().is_some_and(|current| current != leader),
-            "seed {seed}: another one leads"
+            "seed {seed}: another node is the leader"
         );
         assert_eq!(max_term(&world), before + 1, "seed {seed}: after one election");
 

@@ -61,7 +61,7 @@ fn assert_no_violations(reports: &[(u64, Report)], test: &str) {
         failed.push(seed);
     }
 
-    assert!(failed.is_empty(), "of {} seeds these fail: {failed:?}", reports.len());
+    assert!(failed.is_empty(), "out of {} seeds, these failed: {failed:?}", reports.len());
 }
 
 /// Runs `seeds` on one thread per CPU and returns the reports, sorted by seed. Starts no further
@@ -118,9 +118,9 @@ fn no_seed_violates_an_invariant() {
 
     // A run in which nothing happens proves nothing.
     let count = reports.len() as u64;
-    assert!(sum(|r| r.acknowledged) >= 50 * count, "too little was written");
-    assert!(sum(|r| r.reads_checked) >= 50 * count, "too little was read");
-    assert!(sum(|r| r.faults) >= 5 * count, "too little went wrong");
+    assert!(sum(|r| r.acknowledged) >= 50 * count, "too few writes");
+    assert!(sum(|r| r.reads_checked) >= 50 * count, "too few reads");
+    assert!(sum(|r| r.faults) >= 5 * count, "too few faults");
 }
 
 #[test]

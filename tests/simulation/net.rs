@@ -232,7 +232,7 @@ impl Links {
             }
 
             while pipe.in_flight.front().is_some_and(|(due_us, _)| *due_us <= now_us) {
-                let chunk = pipe.in_flight.pop_front().expect("it is there").1;
+                let chunk = pipe.in_flight.pop_front().expect("a chunk is in flight").1;
                 pipe.arrived.push_back(chunk);
                 if let Some(reader) = pipe.reader.take() {
                     reader.wake();

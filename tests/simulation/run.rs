@@ -222,7 +222,7 @@ fn start_run(seed: u64) -> Run {
 impl Run {
     fn new(seed: u64, setup: Setup, random: &mut StdRng) -> Run {
         let mut world = World::start(seed, setup);
-        let leader = world.leader().expect("there is one");
+        let leader = world.leader().expect("there is a leader");
         world.run_on(leader, |node| async move {
             let paths = ["/k", "/etcd", "/m", "/q", "/e", "/t"].into_iter().chain(KEYS);
             let paths = paths.chain(["/m/a", "/m/b"]);
@@ -335,7 +335,7 @@ impl Run {
             self.step(false);
         }
 
-        let node = self.world.node(1).expect("all nodes run");
+        let node = self.world.node(1).expect("all nodes are running");
         self.checker.finish(&node.local());
     }
 

@@ -19,7 +19,7 @@ fn start_settled(seed: u64) -> World {
 
 /// Returns the leader and two followers.
 fn leader_and_followers(world: &World) -> (NodeId, NodeId, NodeId) {
-    let leader = world.leader().expect("there is one");
+    let leader = world.leader().expect("there is a leader");
     let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != leader).collect();
     (leader, others[0], others[1])
 }
@@ -59,7 +59,9 @@ fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
     // The leader's machine is suspended shortly before it would expire the session.
     world.pass(850);
     world.pause(old);
-    world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
+    world.until("another node is the leader", |world| {
+        world.leader().is_some_and(|leader| leader != old)
+    });
     assert!(renew(&mut world, through, session));
 
     // The old leader resumes, believes that no time has passed, and receives no messages.
@@ -71,7 +73,7 @@ fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
     set_isolated(&world, old, false);
     for _ in 0..8 {
         world.pass(250);
-        assert!(renew(&mut world, through, session), "it was renewed all the time");
+        assert!(renew(&mut world, through, session), "the session was renewed throughout");
     }
 }
 
@@ -79,14 +81,14 @@ fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
 fn a_node_that_voted_before_a_power_failure_does_not_vote_again_in_that_term() {
     let mut world = start_settled(3);
     let (old, _, _) = leader_and_followers(&world);
-    let term = world.node(old).expect("it runs").leadership().term;
+    let term = world.node(old).expect("the node is running").leadership().term;
     let mut leaders = BTreeMap::from([(term, old)]);
 
     world.crash(old, 0, true);
-    world.until("another one leads", |world| world.leader().is_some());
-    let new = world.leader().expect("there is one");
+    world.until("another node is the leader", |world| world.leader().is_some());
+    let new = world.leader().expect("there is a leader");
     let voter = world.ids().into_iter().find(|id| *id != new && *id != old);
-    let voter = voter.expect("there are three");
+    let voter = voter.expect("there are three voters");
 
     // Isolate the new leader before any node learns that it has won. Then restart its voter
     // together with the old leader.
@@ -101,19 +103,19 @@ fn a_node_that_voted_before_a_power_failure_does_not_vote_again_in_that_term() {
             let leadership = node.leadership();
             if leadership.leader == Some(node.id()) {
                 let first = *leaders.entry(leadership.term).or_insert(node.id());
-                assert_eq!(first, node.id(), "two lead in term {}", leadership.term);
+                assert_eq!(first, node.id(), "two leaders in term {}", leadership.term);
             }
         }
     }
 
-    assert!(leaders.len() >= 3, "the other two have found a leader: {leaders:?}");
+    assert!(leaders.len() >= 3, "the other two have elected a leader: {leaders:?}");
 }
 
 #[test]
 fn a_node_that_returns_from_a_partition_does_not_unseat_a_healthy_leader() {
     let mut world = start_settled(4);
     let (leader, isolated, _) = leader_and_followers(&world);
-    let term = world.node(leader).expect("it runs").leadership().term;
+    let term = world.node(leader).expect("the node is running").leadership().term;
 
     set_isolated(&world, isolated, true);
     world.pass(5_000);
@@ -137,14 +139,14 @@ fn a_wall_clock_jump_expires_neither_a_session_nor_a_ttl() {
     for hours in [1, -2, 3] {
         world.jump_wall(leader, hours * 3_600_000);
         world.pass(700);
-        assert!(renew(&mut world, through, session), "it was renewed all the time");
-        let tree = world.node(leader).expect("it runs").local();
-        assert!(tree.get("/ttl").is_some(), "its TTL is not over");
+        assert!(renew(&mut world, through, session), "the session was renewed throughout");
+        let tree = world.node(leader).expect("the node is running").local();
+        assert!(tree.get("/ttl").is_some(), "its TTL has not expired");
     }
 
     world.pass(6_000);
-    let tree = world.node(leader).expect("it runs").local();
-    assert!(tree.get("/ttl").is_none() && tree.session(session).is_none(), "now their time is up");
+    let tree = world.node(leader).expect("the node is running").local();
+    assert!(tree.get("/ttl").is_none() && tree.session(session).is_none(), "both have now expired");
 }
 
 #[test]
@@ -156,17 +158,18 @@ fn a_ttl_expires_on_time_when_the_leader_of_an_idle_cluster_changes() {
 
     world.pass(14_000);
     world.crash(old, 0, true);
-    world.until("another one leads", |world| world.leader().is_some());
+    world.until("another node is the leader", |world| world.leader().is_some());
     world.pass(4_000);
 
-    let is_present =
-        |world: &World| world.node(through).expect("it runs").local().get("/ttl").is_some();
-    assert!(is_present(&world), "its TTL is not over");
+    let is_present = |world: &World| {
+        world.node(through).expect("the node is running").local().get("/ttl").is_some()
+    };
+    assert!(is_present(&world), "its TTL has not expired");
 
     // Expiry may be delayed by the time that the old leader had not yet committed, and by the time
     // without a leader.
     world.pass(8_000);
-    assert!(!is_present(&world), "now its time is up");
+    assert!(!is_present(&world), "its TTL has now expired");
 }
 
 #[test]
@@ -177,7 +180,9 @@ fn a_deposed_leader_whose_clock_stood_still_does_not_serve_stale_reads() {
     world.pass(200);
 
     world.pause(old);
-    world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
+    world.until("another node is the leader", |world| {
+        world.leader().is_some_and(|leader| leader != old)
+    });
     world.run_on(through, |node| submit_ok(node, set_data_op("/x", b"new", None)));
 
     set_isolated(&world, old, true);
@@ -188,7 +193,7 @@ fn a_deposed_leader_whose_clock_stood_still_does_not_serve_stale_reads() {
     world.pass(150);
     set_isolated(&world, old, false);
 
-    world.until("the read is answered", |_| read.lock().is_some());
+    world.until("the read completes", |_| read.lock().is_some());
     let tree = read.lock().take().expect("it is there").expect("there is a leader");
     let data = tree.get("/x").and_then(|znode| znode.data().map(|data| data.to_vec()));
     assert_eq!(data.as_deref(), Some(&b"new"[..]));
@@ -213,7 +218,7 @@ fn sessions_survive_the_loss_of_three_in_ten_heartbeats() {
 
     // Losing three in a row expires the sessions.
     world.pass(4_000);
-    let tree = world.node(through).expect("it runs").local();
+    let tree = world.node(through).expect("the node is running").local();
     assert_eq!(tree.session_count(), 0);
 }
 
@@ -229,10 +234,10 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
         world.run_on(through, |node| submit_ok(node, set_data_op("/x", &[7; 500], None)));
     };
     let is_writing = |world: &World| {
-        let gauges = world.node(slow).expect("it runs").monitoring().gauges();
+        let gauges = world.node(slow).expect("the node is running").monitoring().gauges();
         gauges.iter().any(|(name, value)| *name == "roost_snapshot_building" && *value == 1.0)
     };
-    let zxid = |world: &World, id| world.node(id).expect("it runs").local().zxid();
+    let zxid = |world: &World, id| world.node(id).expect("the node is running").local().zxid();
 
     world.run_on(through, |node| submit_ok(node, create_op("/x", b"", CreateMode::Persistent)));
 
@@ -250,15 +255,15 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     }
     world.pass(1_000);
     set_isolated(&world, slow, false);
-    world.until("it has caught up", |world| zxid(world, slow) == zxid(world, through));
-    assert!(is_writing(&world), "it was too quick");
+    world.until("the slow node has caught up", |world| zxid(world, slow) == zxid(world, through));
+    assert!(is_writing(&world), "the write finished too early");
 
     world.until("its own snapshot is finished", |world| !is_writing(world));
     world.pass(100);
     world.crash(slow, 0, true);
     world.boot(slow);
-    world.until("it has started", |world| world.node(slow).is_some());
-    world.until("it has caught up", |world| zxid(world, slow) == zxid(world, through));
+    world.until("the slow node has started", |world| world.node(slow).is_some());
+    world.until("the slow node has caught up", |world| zxid(world, slow) == zxid(world, through));
 }
 
 /// Registers an instance at `address`, owned by `session`, and returns its path.
@@ -271,7 +276,7 @@ fn register(world: &mut World, through: NodeId, session: SessionId, address: &st
     let response = world.run_on(through, move |node| async move {
         node.submit(Request::new(session, Vec::new(), op)).await
     });
-    response.expect("there is a leader").result.expect("nothing refuses it");
+    response.expect("the request is accepted").result.expect("the request is accepted");
     path
 }
 
@@ -288,7 +293,7 @@ fn only_the_provider_whose_port_refuses_connections_is_dead_before_its_session_e
     let addresses = ["10.0.0.7:80", "10.0.0.8:80", "10.0.0.9:80"];
     let ports = world.ports.clone();
     let set =
-        |address: &str, outcome| ports.set(address.parse().expect("it is an address"), outcome);
+        |address: &str, outcome| ports.set(address.parse().expect("the address is valid"), outcome);
     let providers = addresses.map(|address| {
         set(address, ProbeOutcome::Answers);
         let session = open_session(&mut world, through, 9_000);
@@ -296,9 +301,9 @@ fn only_the_provider_whose_port_refuses_connections_is_dead_before_its_session_e
     });
 
     let is_dead = |world: &World, path: &str| {
-        let tree = world.node(through).expect("it runs").local();
-        let czxid = tree.get(path).expect("its session lives").stat().czxid;
-        tree.health(&ZnodePath::parse(path).expect("it is a path"), czxid).0 == Health::Gone
+        let tree = world.node(through).expect("the node is running").local();
+        let czxid = tree.get(path).expect("its session is still alive").stat().czxid;
+        tree.health(&ZnodePath::parse(path).expect("the path is valid"), czxid).0 == Health::Gone
     };
     let dead = &providers[0];
     let unresponsive = &providers[1];
@@ -318,9 +323,11 @@ fn only_the_provider_whose_port_refuses_connections_is_dead_before_its_session_e
 
     // The next leader still knows that the first provider is dead, and notices when it comes back.
     world.crash(old, 0, true);
-    world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
+    world.until("another node is the leader", |world| {
+        world.leader().is_some_and(|leader| leader != old)
+    });
     assert!(is_dead(&world, &dead.1));
     set(addresses[0], ProbeOutcome::Answers);
     assert!(renew(&mut world, through, dead.0));
-    world.until("it is listed again", |world| !is_dead(world, &dead.1));
+    world.until("the instance is listed again", |world| !is_dead(world, &dead.1));
 }

@@ -221,12 +221,12 @@ impl World {
             starts: 0,
             running: None,
         });
-        assert!(place.running.is_none(), "node {id} runs already");
+        assert!(place.running.is_none(), "node {id} is already running");
         place.starts += 1;
 
         self.links.reset_hanging_connections(id);
         let running = self.spawn_process(id, id, &self.slots[&id]);
-        self.slots.get_mut(&id).expect("it is there").running = Some(running);
+        self.slots.get_mut(&id).expect("the node exists").running = Some(running);
     }
 
     /// Starts a second process at another address, from a copy of a node's current disks.
@@ -266,7 +266,7 @@ impl World {
     /// Replaces the disks of a stopped node.
     pub(crate) fn replace_disk(&mut self, id: NodeId, (disk, snapshots): Disks) {
         let place = self.slots.get_mut(&id).expect("the node exists");
-        assert!(place.running.is_none(), "node {id} runs");
+        assert!(place.running.is_none(), "node {id} is running");
         (place.disk, place.snapshots) = (disk, snapshots);
     }
 
@@ -282,7 +282,7 @@ impl World {
     fn spawn_process(&self, id: NodeId, address: NodeId, place: &NodeSlot) -> Running {
         let seed = self.seed << 16 | address << 12 | place.starts;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime without I/O can be made");
+        let runtime = runtime.expect("a runtime without I/O can be built");
         let (clock, origin) = {
             let _inside = runtime.enter();
             (Clock::simulated(WALL_MS + self.now_us / 1_000), Instant::now())
@@ -325,7 +325,7 @@ impl World {
     /// Returns a node if it is running and has finished starting.
     pub(crate) fn node(&self, id: NodeId) -> Option<Node> {
         let started = self.slots[&id].started()?;
-        Some(started.unwrap_or_else(|reason| panic!("node {id} does not start: {reason}")))
+        Some(started.unwrap_or_else(|reason| panic!("node {id} failed to start: {reason}")))
     }
 
     /// Kills a node. `kept` is how many of its unsynced writes survive (see [`MemoryDisk::crash`]).
@@ -406,7 +406,7 @@ impl World {
     pub(crate) fn until(&mut self, what: &str, condition: impl Fn(&World) -> bool) {
         let deadline_us = self.now_us + 60_000_000;
         while !condition(self) {
-            assert!(self.now_us < deadline_us, "it takes more than a minute until {what}");
+            assert!(self.now_us < deadline_us, "timed out after a minute waiting until {what}");
             self.step();
         }
     }
@@ -425,12 +425,12 @@ impl World {
         id: NodeId,
         work: impl FnOnce(Node) -> F,
     ) -> Slot<T> {
-        let node = self.node(id).expect("the node runs");
+        let node = self.node(id).expect("the node is running");
         let slot = Slot::default();
         let result_slot: Slot<T> = slot.clone();
         let work = work(node);
 
-        let running = self.slots[&id].running.as_ref().expect("the node runs");
+        let running = self.slots[&id].running.as_ref().expect("the node is running");
         running.runtime.spawn(async move {
             let outcome = work.await;
             *result_slot.lock() = Some(outcome);
@@ -445,8 +445,8 @@ impl World {
         work: impl FnOnce(Node) -> F,
     ) -> T {
         let slot = self.spawn_on(id, work);
-        self.until("a node has done what it was asked", |_| slot.lock().is_some());
-        slot.lock().take().expect("it is there")
+        self.until("the node has completed the request", |_| slot.lock().is_some());
+        slot.lock().take().expect("the result is available")
     }
 
     /// Returns the node that considers itself the leader of the highest term among the running

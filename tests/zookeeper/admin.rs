@@ -274,7 +274,7 @@ async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
     let value = |name: &str| {
         let found: Vec<f64> =
             gauges.iter().filter(|gauge| gauge.0 == name).map(|gauge| gauge.1).collect();
-        assert_eq!(found.len(), 1, "{name} stands once");
+        assert_eq!(found.len(), 1, "{name} must appear exactly once");
         found[0]
     };
 
@@ -314,7 +314,7 @@ async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
             (.., Some(base)) => format!("cnt_{base}latency"),
             _ => name.to_owned(),
         };
-        assert!(mntr_names.contains(name.as_str()), "{name} in {mntr}");
+        assert!(mntr_names.contains(name.as_str()), "{name} is not in {mntr}");
     }
 }
 
@@ -329,7 +329,7 @@ async fn the_max_list_size_covers_multi_reads() {
     };
 
     client.call(get("/", false)).await.unwrap();
-    assert_eq!(longest(), 0, "data is no list");
+    assert_eq!(longest(), 0, "data is not a list");
 
     let Request::Read(list) = children("/", false) else { unreachable!("it reads") };
     for count in [1, 10, 100] {

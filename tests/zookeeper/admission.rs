@@ -52,7 +52,7 @@ async fn a_provider_with_an_address_that_is_not_allowed_is_not_registered() {
     let listed = client.call(children("/dubbo/Demo/providers", false)).await;
     let only = provider("127.0.0.1").rsplit('/').next().unwrap().to_owned();
     assert_eq!(listed, Ok(Response::Names(vec![only])));
-    assert!(cluster.node(1).local().get("/dubbo/other").is_none(), "a multi is all or nothing");
+    assert!(cluster.node(1).local().get("/dubbo/other").is_none(), "a multi is atomic");
 
     let denied = audit(&cluster, 1, |line| line.result == "denied");
     assert_eq!(denied.len(), 2, "{denied:?}");
@@ -102,7 +102,10 @@ async fn a_client_that_may_not_subscribe_to_a_list_cannot_watch_it_with_any_requ
     };
     client.call(Request::SetWatches(restored)).await.unwrap();
     assert_eq!(cluster.node(1).watching().watch_counts(), (1, 1, 1));
-    assert!(client.call(children(list, false)).await.is_ok(), "to look once is not to follow");
+    assert!(
+        client.call(children(list, false)).await.is_ok(),
+        "a one-time read is not a subscription"
+    );
     client.call(delete(&entry)).await.unwrap();
     assert_eq!(client.events, []);
 

@@ -96,7 +96,7 @@ impl Client {
     /// without responding.
     pub(crate) async fn connect(server: SocketAddr, hello: ConnectRequest) -> Option<Client> {
         let opening = Connection::connect(server, &hello);
-        let connection = unless_closed(in_time("the server answers", opening).await)?;
+        let connection = unless_closed(in_time("the server responds", opening).await)?;
         let ConnectResponse { session, password, timeout_ms, .. } = connection.session.clone();
         Some(Client { connection, session, password, timeout_ms, events: Vec::new() })
     }

@@ -26,7 +26,8 @@ fn write(path: &str, data: &str, flags: i32) -> Request {
 async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
     let (cluster, servers) = cluster(1).await;
     let node = cluster.node(1);
-    until("the view", || node.local().has(Feature::CuratorView).then_some(())).await;
+    until("the Curator view is enabled", || node.local().has(Feature::CuratorView).then_some(()))
+        .await;
 
     let mut provider = Client::new(servers[0]).await;
     let mut consumer = Client::new(servers[0]).await;
@@ -59,7 +60,7 @@ async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
     assert_eq!(events[1], (EventType::NodeChildrenChanged, "/services/web".to_owned()));
 
     provider.call(delete("/services/web")).await.unwrap();
-    assert!(node.local().get("/services/web").is_none(), "it goes with its empty directory");
+    assert!(node.local().get("/services/web").is_none(), "it is removed with its empty directory");
 
     // Delete the znodes in one multi, like zkCli's `deleteall`.
     for path in ["/services/web", "/services/web/providers"] {
@@ -71,7 +72,7 @@ async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
     });
     let Ok(Response::Results(Ops(results))) = provider.call(Request::Multi(Ops(ops.into()))).await
     else {
-        panic!("a multi has results")
+        panic!("expected multi results")
     };
     assert_eq!(results, [OpResult::Deleted, OpResult::Deleted]);
 }
@@ -80,7 +81,8 @@ async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
 async fn consumers_that_use_curator_count_as_subscribers_and_policies_apply_to_them() {
     let (cluster, servers) = cluster(1).await;
     let node = cluster.node(1);
-    until("the view", || node.local().has(Feature::CuratorView).then_some(())).await;
+    until("the Curator view is enabled", || node.local().has(Feature::CuratorView).then_some(()))
+        .await;
     let mut client = Client::new(servers[0]).await;
     for path in ["/services", "/services/web", "/services/web/providers"] {
         client.call(create(path, 0)).await.unwrap();
@@ -114,7 +116,7 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
 
     let (cluster, servers) = cluster(1).await;
     let node = cluster.node(1);
-    until("the feature", || node.local().has(Feature::HiddenKeys).then_some(())).await;
+    until("the feature is enabled", || node.local().has(Feature::HiddenKeys).then_some(())).await;
 
     let mut owner = Client::new(servers[0]).await;
     for path in ["/services", "/services/web", "/services/web/providers"] {

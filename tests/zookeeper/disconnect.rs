@@ -22,13 +22,16 @@ async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
         admin.call(create(path, 0)).await.unwrap();
     }
     admin.call(policy(POLICY)).await.unwrap();
-    assert!(admin.call(set("/roost/policies/disconnect/quick", "{}")).await.is_err(), "no policy");
+    assert!(
+        admin.call(set("/roost/policies/disconnect/quick", "{}")).await.is_err(),
+        "not a valid policy"
+    );
     cluster.settled().await;
 
     // After a node has stalled for a second, it ignores disconnects for a while. Retry if that
     // happens.
     for round in 0.. {
-        assert!(round < 15, "the node never was well for as long as a session's timeout");
+        assert!(round < 15, "the node was never healthy for a full session timeout");
         let connect = async |server: usize, path: &str| {
             let mut client =
                 Client::connect(servers[server], ConnectRequest::new(TIMEOUT_MS)).await.unwrap();

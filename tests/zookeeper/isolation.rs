@@ -46,7 +46,7 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
         let remaining = tokio::time::timeout(PATIENCE / 2, client.read_to_end()).await;
         assert_eq!(remaining.expect("the connection is closed"), []);
 
-        let mut resumed = in_time("another node takes it", async {
+        let mut resumed = in_time("another node accepts the session", async {
             loop {
                 if let Some(resumed) =
                     Client::connect(server_of(other), client.reconnect_request(0)).await
@@ -57,7 +57,10 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
         })
         .await;
         assert_eq!(resumed.session, client.session);
-        assert!(resumed.call(exists(&path, false)).await.is_ok(), "it still has its lock");
+        assert!(
+            resumed.call(exists(&path, false)).await.is_ok(),
+            "the client still holds its lock"
+        );
 
         cluster.rejoin(cut_off);
         cluster.settled().await;
@@ -84,7 +87,7 @@ async fn streams_sessions_and_writes_over_http_leave_an_isolated_node_too() {
     let created = Create { path: "/news".to_owned(), ..Create::default() };
     connected.create(&created).await.unwrap();
     let next_change = async { while !matches!(watch.next().await, Ok(WatchEvent::Change(_))) {} };
-    in_time("the stream goes on at the other node", next_change).await;
+    in_time("the stream continues on the other node", next_change).await;
 
     // The isolated node no longer waits for a leader, but still serves stale reads.
     let rejected = isolated.renew_session(&session.token).await.unwrap_err();
@@ -92,7 +95,10 @@ async fn streams_sessions_and_writes_over_http_leave_an_isolated_node_too() {
     let created = Create { path: "/more".to_owned(), ..Create::default() };
     assert!(isolated.create(&created).await.unwrap_err().is("no_leader"));
     assert!(isolated.get("/", ReadOptions::Stale).await.is_ok());
-    assert!(connected.renew_session(&session.token).await.is_ok(), "it lives on at the others");
+    assert!(
+        connected.renew_session(&session.token).await.is_ok(),
+        "the session stays alive on the other nodes"
+    );
 }
 
 /// Starts Consul and Eureka listeners on the node `id`, and returns their addresses.
@@ -132,7 +138,7 @@ async fn consul_and_eureka_clients_are_sent_elsewhere_too() {
     let blocking_query = get(format!("{list}?index={index}&wait=10m"));
     let cutting = async { cluster.isolate(cut_off) };
     let (response, ()) =
-        in_time("the query is answered", async { tokio::join!(blocking_query, cutting) }).await;
+        in_time("the query returns", async { tokio::join!(blocking_query, cutting) }).await;
 
     // Closing the connection lets a load balancer send the client's next request to another node.
     assert_eq!(
@@ -141,6 +147,6 @@ async fn consul_and_eureka_clients_are_sent_elsewhere_too() {
     );
     assert_eq!(get(apps).await.status().as_u16(), 503, "the client has other servers");
     let stale = get(list + "?stale").await;
-    assert_eq!(stale.status().as_u16(), 200, "reads go on");
+    assert_eq!(stale.status().as_u16(), 200, "reads still work");
     assert_eq!(stale.headers()["x-consul-knownleader"], "false");
 }

@@ -25,7 +25,11 @@ async fn an_invalid_frame_length_closes_the_connection() {
         let mut client = Client::new(server).await;
         client.send(&[exists("/", false)]).await;
         client.connection.push_raw(&length.to_be_bytes());
-        assert_eq!(client.read_to_end().await.len(), 1, "what came before is answered: {length}");
+        assert_eq!(
+            client.read_to_end().await.len(),
+            1,
+            "earlier requests get a response: {length}"
+        );
     }
 
     let mut client = Client::new(server).await;
@@ -48,7 +52,7 @@ async fn connections_per_address_are_limited_and_closing_one_frees_its_slot() {
     let mut last = clients.pop().unwrap();
     last.call(Request::CloseSession).await.unwrap();
     assert_eq!(last.read_to_end().await, []);
-    crate::harness::eventually("its place is free", async || {
+    crate::harness::eventually("its slot is free", async || {
         Client::connect(server, ConnectRequest::new(10_000)).await
     })
     .await;
@@ -67,13 +71,13 @@ async fn watches_over_the_connection_or_node_limit_are_rejected_without_disconne
     for path in ["/a", "/b", "/c"] {
         assert_eq!(first.call(exists(path, true)).await, absent);
     }
-    assert_eq!(first.call(exists("/d", true)).await, full, "its own bound");
+    assert_eq!(first.call(exists("/d", true)).await, full, "the per-client limit");
     assert_eq!(first.call(exists("/d", false)).await, absent);
 
     for path in ["/a", "/b"] {
         assert_eq!(second.call(exists(path, true)).await, absent);
     }
-    assert_eq!(second.call(exists("/c", true)).await, full, "the bound of the node");
+    assert_eq!(second.call(exists("/c", true)).await, full, "the per-node limit");
     assert_eq!(second.call(add_watch("/c", 0)).await, full);
 
     // A watch that has fired frees its slot.
@@ -168,7 +172,7 @@ async fn deferred_reads_resume_as_soon_as_the_output_buffer_has_capacity() {
             }
         }
     };
-    in_time("all is answered", requests).await;
+    in_time("all requests get a response", requests).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,7 +186,7 @@ async fn the_session_of_a_client_that_never_reads_its_replies_expires() {
     stuck.call(create("/lock", 1)).await.unwrap();
     // This produces 60 MB of replies, more than the socket and the server will buffer.
     stuck.send(&vec![crate::client::get("/large", false); 600]).await;
-    crate::harness::eventually("its lock is free", async || {
+    crate::harness::eventually("its lock is released", async || {
         other.call(exists("/lock", false)).await.err()
     })
     .await;
@@ -221,8 +225,8 @@ async fn pending_large_requests_are_bounded_and_all_get_a_response() {
         rounds = if accepted == waiting && waiting > 0 { rounds + 1 } else { 0 };
         accepted = waiting;
     }
-    assert!((accepted - 1) * BYTES < ZK_PENDING_BYTES_MAX, "{accepted} were taken");
-    assert!(!sending.is_finished(), "the rest is still to be sent");
+    assert!((accepted - 1) * BYTES < ZK_PENDING_BYTES_MAX, "{accepted} were accepted");
+    assert!(!sending.is_finished(), "the rest has not been sent yet");
 
     cluster.rejoin(cut_off);
     let mut client = sending.await.unwrap();
@@ -282,8 +286,8 @@ async fn hostile_bytes_are_rejected() {
             let _ = stream.write_all(&bytes).await;
             let _ = stream.shutdown().await;
             let mut response = Vec::new();
-            let _ = in_time("it is closed", stream.read_to_end(&mut response)).await;
-            assert_eq!(state(), before, "what is no hello opens nothing");
+            let _ = in_time("the connection is closed", stream.read_to_end(&mut response)).await;
+            assert_eq!(state(), before, "an invalid handshake opens no session");
             continue;
         }
 

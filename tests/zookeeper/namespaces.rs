@@ -230,7 +230,7 @@ async fn no_operation_reveals_a_namespace_to_a_client_without_access() {
 
     let rows = cases();
     let covered: BTreeSet<_> = rows.iter().map(|(request, _)| opcode_key(request)).collect();
-    assert_eq!(known_ops(), covered, "each op there is has a row, and each row an op");
+    assert_eq!(known_ops(), covered, "ops and rows match one to one");
 
     for (request, expected) in rows {
         let description = format!("{request:?}");
@@ -261,7 +261,7 @@ async fn no_operation_reveals_a_namespace_to_a_client_without_access() {
     a.call(set("/ns/a/services", "x")).await.unwrap();
     a.call(Request::Sync("/".to_owned())).await.unwrap();
     let paths: Vec<&str> = a.events.iter().map(|(.., path)| path.as_str()).collect();
-    assert_eq!(paths, ["/ns/a/services"], "by its watches of all that is below the root");
+    assert_eq!(paths, ["/ns/a/services"], "through its recursive watches on the root");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,7 +283,11 @@ async fn words_and_commands_hide_a_namespace_from_clients_without_access() {
         "conf", "cons", "crst", "dirs", "dump", "envi", "hash", "isro", "mntr", "ruok", "srst",
         "srvr", "stat", "wchc", "wchp", "wchs",
     ];
-    assert_eq!(words.len(), parse_words(&["*".to_owned()]).unwrap().len(), "all there are");
+    assert_eq!(
+        words.len(),
+        parse_words(&["*".to_owned()]).unwrap().len(),
+        "all commands are covered"
+    );
     for word in words {
         let output = send_word(default_words, word).await;
         assert!(!leaks_secret(&output), "{word}: {output}");
@@ -340,5 +344,5 @@ async fn an_exhausted_quota_does_not_affect_other_namespaces() {
     assert!(a.call(set("/ns/a/0", &"x".repeat(1_000))).await.is_ok());
 
     assert!(b.call(delete("/ns/b/sixth")).await.is_ok());
-    assert!(b.call(create_private("/ns/b/seventh", 0)).await.is_ok(), "there is room again");
+    assert!(b.call(create_private("/ns/b/seventh", 0)).await.is_ok(), "there is capacity again");
 }

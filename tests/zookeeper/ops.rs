@@ -20,7 +20,7 @@ fn check(path: &str, version: i32) -> WriteOp {
 fn into_write_op(request: Request) -> WriteOp {
     match request {
         Request::Write(op) => op,
-        other => panic!("no write: {other:?}"),
+        other => panic!("not a write: {other:?}"),
     }
 }
 
@@ -45,7 +45,8 @@ async fn only_valid_combinations_of_flags_and_ttl_are_created() {
             let plain = client.call(create_with(&path, flags)).await;
             assert_eq!(plain.is_ok(), (0..=4).contains(&flags), "flags {flags}: {plain:?}");
             if flags == 4 {
-                let znode = cluster.node(1).local().get(&path).expect("it was made").lifetime();
+                let znode =
+                    cluster.node(1).local().get(&path).expect("the znode was created").lifetime();
                 assert_eq!(znode, Lifetime::Persistent, "as in ZooKeeper");
             }
 
@@ -160,7 +161,7 @@ async fn a_multi_read_uses_one_state_and_its_reads_fail_independently() {
 
     let read = |request| match request {
         Request::Read(op) => op,
-        other => panic!("no read: {other:?}"),
+        other => panic!("not a read: {other:?}"),
     };
     let ops: Vec<ReadOp> =
         vec![read(get("/r", false)), read(get("/none", false)), read(children("/r", false))];

@@ -142,11 +142,11 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
     while let Some(part) = writers.join_next().await {
         written.extend(part.unwrap());
     }
-    assert_eq!(written.len(), 4 * WRITES, "each write made its own version");
+    assert_eq!(written.len(), 4 * WRITES, "each write created its own version");
 
     while let Some(seen) = watchers.join_next().await {
         for (version, zxid) in seen.unwrap() {
-            assert_eq!(written[&(version + 1)], zxid, "the change behind version {version}");
+            assert_eq!(written[&(version + 1)], zxid, "the change that follows version {version}");
         }
     }
 }
@@ -191,12 +191,12 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
             match client.next().await.unwrap() {
                 Message::Reply { xid: roost::jute::xids::PING, .. } => replies += 1,
                 Message::Reply { zxid, .. } => {
-                    assert!(zxid >= last, "a reply of {zxid} behind {last}");
+                    assert!(zxid >= last, "a reply at {zxid} after {last}");
                     last = zxid;
                     replies += 1;
                 }
                 Message::Event { zxid, .. } => {
-                    assert!(zxid >= last, "an event of {zxid} behind {last}");
+                    assert!(zxid >= last, "an event at {zxid} after {last}");
                     last = zxid;
                     events += 1;
                 }

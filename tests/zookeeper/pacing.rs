@@ -100,10 +100,10 @@ async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
             Message::Reply { xid: xids::PING, zxid, .. } => {
                 assert!(
                     zxid < changed,
-                    "{zxid} says that there are no more notices up to {changed}"
+                    "{zxid} implies that there are no more notifications up to {changed}"
                 );
             }
-            early => panic!("it is held back: {early:?}"),
+            early => panic!("expected it to be held back: {early:?}"),
         }
     }
 
@@ -114,13 +114,13 @@ async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
             assert_eq!((zxid, event.event), (changed, EventType::NodeDataChanged));
             assert_eq!(event.path, "/h");
         }
-        reply => panic!("the event comes before {reply:?} to {description}"),
+        reply => panic!("expected the event before the reply {reply:?} to {description}"),
     }
 
     let Message::Reply { zxid, .. } = client.next().await.unwrap() else {
-        panic!("{description} is answered")
+        panic!("expected a response to {description}")
     };
-    assert!(zxid >= changed, "{description}: {zxid} after an event of {changed}");
+    assert!(zxid >= changed, "{description}: {zxid} after an event at {changed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -101,7 +101,7 @@ async fn a_client_is_notified_of_missed_changes_when_it_regains_permission() {
         let (_, kind, path) = client.event().await;
         assert_eq!((kind, &*path), (EventType::NodeChildrenChanged, "/a"));
     }
-    assert_eq!(client.read_to_end().await, [], "so that it comes back and asks again");
+    assert_eq!(client.read_to_end().await, [], "so that the client reconnects and retries");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,7 +308,7 @@ async fn a_watch_stops_firing_once_its_permission_is_lost() {
     assert_eq!(writer.event().await.2, "/a");
 
     assert_eq!(first.call(Request::Ping).await, Ok(Response::Empty));
-    assert_eq!(first.events, [], "it has never logged in");
+    assert_eq!(first.events, [], "the client never authenticated");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -399,6 +399,10 @@ async fn deleting_a_user_closes_its_connections_even_if_the_name_is_reused() {
 
         other.call(crate::client::set("/", "x")).await.unwrap();
         client.send(&[get("/", false)]).await;
-        assert_eq!(client.read_to_end().await, [], "it gets neither an event nor an answer");
+        assert_eq!(
+            client.read_to_end().await,
+            [],
+            "the client gets neither an event nor a response"
+        );
     }
 }

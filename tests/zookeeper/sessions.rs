@@ -39,7 +39,7 @@ async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_s
     let cut_off = cluster.leader().await;
     cluster.isolate(cut_off);
     let node = cluster.node(cut_off);
-    until("it has had no leader for a while", || {
+    until("the node has had no leader for a while", || {
         (node.cluster().leaderless_ms() > 2_000).then_some(())
     })
     .await;
@@ -47,12 +47,12 @@ async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_s
     for hello in [ConnectRequest::new(30_000), client.reconnect_request(0)] {
         let connecting = Client::connect(servers[cut_off as usize - 1], hello);
         let result = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-        assert!(result.expect("the node closes the connection at once").is_none());
+        assert!(result.expect("the node closes the connection immediately").is_none());
     }
     assert_eq!(
         node.monitoring().writes_waiting(),
         0,
-        "done later, it would take sessions from their clients"
+        "applying it later would take sessions away from their clients"
     );
 }
 
@@ -130,7 +130,7 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
             let expired = Client::connect(*server, hello.clone()).await.unwrap();
             assert_eq!(expired.timeout_ms, 0);
             let tree = cluster.node(index as u64 + 1).local();
-            assert!(tree.get(&path).is_none(), "node {} has it still", index + 1);
+            assert!(tree.get(&path).is_none(), "node {} still has the znode", index + 1);
         }
     }
 }
@@ -179,9 +179,9 @@ async fn a_leader_crash_loses_neither_the_connection_nor_a_request() {
     }
 
     let Ok(Response::Names(names)) = client.call(children("/f", false)).await else {
-        panic!("the names of the children")
+        panic!("expected the names of the children")
     };
-    assert_eq!(names.len(), 400, "each once");
+    assert_eq!(names.len(), 400, "each name appears once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,7 +200,8 @@ async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_
     let server = servers[lagging as usize - 1];
     let connecting = tokio::spawn(Client::connect(server, client.reconnect_request(seen)));
     cluster.rejoin(lagging);
-    let mut resumed = connecting.await.unwrap().expect("it is welcome once the node has caught up");
+    let mut resumed =
+        connecting.await.unwrap().expect("the client is accepted once the node has caught up");
     assert_eq!(data(resumed.call(get("/seen", false)).await).0, "late");
 
     // A zxid that this cluster has never reached must come from another cluster.
@@ -249,9 +250,10 @@ async fn a_restarted_node_resumes_the_sessions_of_its_clients() {
     let server = open(&cluster, 1, section()).await;
 
     let hello = client.reconnect_request(0);
-    let mut resumed =
-        eventually("the node takes it back", async || Client::connect(server, hello.clone()).await)
-            .await;
+    let mut resumed = eventually("the node accepts the client again", async || {
+        Client::connect(server, hello.clone()).await
+    })
+    .await;
     assert_eq!(resumed.session, client.session);
     resumed.call(set("/kept", "still mine")).await.unwrap();
 }
@@ -274,11 +276,12 @@ async fn a_held_session_resumes_unchanged() {
     }
 
     // Removal protection lets only one of the two providers expire, and holds the other.
-    until("one is suspect", || (node.local().suspect_count() == 1).then_some(())).await;
+    until("one session is suspect", || (node.local().suspect_count() == 1).then_some(())).await;
     let is_remaining =
         |(provider, _): &(Client, String)| node.local().session(provider.session).is_some();
     let remaining = providers.into_iter().filter(is_remaining).collect::<Vec<_>>();
-    let [(provider, path)] = remaining.try_into().unwrap_or_else(|_| panic!("one has gone"));
+    let [(provider, path)] =
+        remaining.try_into().unwrap_or_else(|_| panic!("expected exactly one to remain"));
     let created = node.local().get(&path).unwrap().stat().czxid;
 
     let session = provider.session;

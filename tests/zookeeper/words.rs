@@ -13,7 +13,9 @@ pub(crate) async fn send_word(server: SocketAddr, word: &str) -> String {
     let mut stream = TcpStream::connect(server).await.unwrap();
     stream.write_all(word.as_bytes()).await.unwrap();
     let mut response = String::new();
-    in_time("the word is answered", stream.read_to_string(&mut response)).await.unwrap();
+    in_time("the four-letter command gets a response", stream.read_to_string(&mut response))
+        .await
+        .unwrap();
     response
 }
 
@@ -37,7 +39,7 @@ async fn four_letter_words_have_the_format_that_monitoring_tools_expect() {
 
     let mntr = send_word(server, "mntr").await;
     for line in ["zk_server_state\tleader", "zk_znode_count\t5", "zk_watch_count\t1"] {
-        assert!(mntr.lines().any(|actual| actual == line), "{line} in {mntr}");
+        assert!(mntr.lines().any(|actual| actual == line), "{line} is not in {mntr}");
     }
     assert!(mntr.lines().all(|line| line.starts_with("zk_") && line.contains('\t')), "{mntr}");
 
@@ -67,11 +69,11 @@ async fn four_letter_words_have_the_format_that_monitoring_tools_expect() {
     assert_eq!(send_word(server, "crst").await, "Connection stats reset.\n");
     let line = |text: &str, key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key).map(str::to_owned));
-        line.unwrap_or_else(|| panic!("{key} in {text}")).parse::<u64>().unwrap()
+        line.unwrap_or_else(|| panic!("{key} is not in {text}")).parse::<u64>().unwrap()
     };
     assert!(
         line(&send_word(server, "srvr").await, "Received: ") >= 2,
-        "the numbers of the server stay"
+        "the server's counters are kept"
     );
     assert!(send_word(server, "cons").await.contains("recved=0,sent=0,sid="));
     assert_eq!(send_word(server, "srst").await, "Server stats reset.\n");

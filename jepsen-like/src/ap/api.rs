@@ -327,6 +327,8 @@ impl Subscription {
         let parent = format!("/services/{}/providers", self.name);
         let path = |id: &str| format!("{parent}/{id}");
 
+        // A subscriber that has not been sent anything yet gets a snapshot. After that, it only
+        // gets the differences.
         let before = self.sent.replace(current.clone());
         let (event, data) = match before {
             None => {

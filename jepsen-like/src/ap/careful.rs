@@ -189,7 +189,7 @@ mod tests {
         let mut b = Careful::new(2);
         let added = a.publish(change("1", true), 100);
         let removed = a.publish(change("1", false), 90);
-        assert!(removed.stamp > added.stamp, "the clock does not go back with the wall");
+        assert!(removed.stamp > added.stamp, "stamps stay monotonic when the wall clock goes back");
         assert!(b.merge(removed, 100) && !b.merge(added, 100));
         assert!(ids(&b).is_empty() && a.digest() == b.digest());
     }

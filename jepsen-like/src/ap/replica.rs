@@ -315,7 +315,7 @@ pub(super) mod tests {
             assert_eq!(b.visible_instances(now(999)), a.visible_instances(now(999)), "{form:?}");
             assert!(
                 b.visible_instances(now(1_000)).is_empty(),
-                "the lease counts from where it was heard"
+                "the lease starts when the heartbeat was received"
             );
 
             b.receive(super::Push::Heard(vec![("s1".into(), 1_000)]), now(900));

@@ -46,12 +46,16 @@ pub(super) fn measure(
     callers.missing_ms = Distribution::new(missing_durations(lives, lists, frame));
 
     let different = divergence_durations(lists, frame);
+
+    // The percentage is relative to the length of the run, summed over all pairs of consumers.
     let pairs = u64::from(frame.consumers) * u64::from(frame.consumers.saturating_sub(1)) / 2;
     let total_ms = pairs as f64 * frame.end_us.saturating_sub(frame.start_us) as f64 / 1e3;
     callers.different_percent = different.iter().sum::<f64>() * 100.0 / total_ms.max(1.0);
     callers.different_ms = Distribution::new(different);
 
     for TimedEvent { what, .. } in events {
+        // `first` and `any` say whether the first attempt, or any attempt, succeeded. `provider` is
+        // the target of the first attempt.
         let Event::Called { consumer, start_us, first, any, provider } = what else { continue };
         let is_dead = lives.get(provider).is_some_and(|life| !life.is_serving(*start_us));
         callers.calls_to_dead += u64::from(!first && is_dead);
@@ -60,6 +64,9 @@ pub(super) fn measure(
         let lacks = |id: &String| list.is_none_or(|list| !list.contains(id));
         let is_lacking =
             || lives.iter().any(|(id, life)| life.must_be_listed(*start_us, frame) && lacks(id));
+
+        // A call whose first attempt went to a dead provider was counted above, so it is not
+        // counted again here.
         callers.calls_without_living += u64::from(!any && (*first || !is_dead) && is_lacking());
     }
     callers
@@ -129,6 +136,7 @@ fn divergence_durations(lists: &ConsumerLists<'_>, frame: &RunInfo) -> Vec<f64> 
 
     for first in 0..frame.consumers {
         for second in first + 1..frame.consumers {
+            // The two lists can only start or stop differing when one of them changes.
             let changes =
                 [first, second].map(|consumer| lists.get(&consumer)).into_iter().flatten();
             let times: BTreeSet<u64> = changes.flatten().map(|(at_us, _)| *at_us).collect();

@@ -94,6 +94,9 @@ pub(super) fn lifecycles(events: &[TimedEvent]) -> Lifecycles {
                     }
                     RequestKind::Renew if succeeded => life.renewals.push((*start_us, *at_us)),
                     RequestKind::Ping if succeeded => life.pings.push((*start_us, *at_us)),
+                    // The provider tried to remove a leftover registration of its own id. If the
+                    // outcome is unknown, the request may still take effect later and remove the
+                    // new registration.
                     RequestKind::Free if *result == RequestOutcome::Unknown => {
                         life.freed_us = life.freed_us.or(Some(*start_us));
                     }

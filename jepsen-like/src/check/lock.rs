@@ -60,6 +60,7 @@ pub fn check(holdings: &[Acquisition]) -> Verdict {
         let holder = format!("process {} (czxid {})", a.process, a.czxid);
         let next = format!("process {} (czxid {})", b.process, b.czxid);
 
+        // Rule 1: fencing tokens are unique and increase with real time.
         if a.czxid == b.czxid {
             violations
                 .push(format!("{holder} and {next} hold the lock with the same fencing token"));
@@ -67,6 +68,8 @@ pub fn check(holdings: &[Acquisition]) -> Verdict {
         if b.granted_us < a.asked_us {
             violations.push(format!("{next} was granted the lock before {holder} requested it"));
         }
+
+        // Rule 2: nobody else gets the lock while the holder may rely on it.
         if b.granted_us < a.valid_until_us() {
             violations.push(format!(
                 "{next} was granted the lock by {}, but {holder} could rely on it until {}",
@@ -74,6 +77,8 @@ pub fn check(holdings: &[Acquisition]) -> Verdict {
                 format_time(a.valid_until_us())
             ));
         }
+
+        // Rule 3: the release precedes the next acquisition in zxid order.
         if a.released_zxid.is_some_and(|zxid| zxid >= b.czxid) {
             violations
                 .push(format!("{holder} had not released the lock when {next} was granted it"));

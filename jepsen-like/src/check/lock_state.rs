@@ -82,8 +82,11 @@ pub fn find_outages(probes: &[Probe]) -> Vec<Period> {
         }
 
         match last_good {
+            // Nothing is known about the time before the first successful probe.
             None => outages.push((0, probe.end_us)),
             Some(last) => {
+                // Even if no probe failed, a long gap or a new term may hide an outage between the
+                // two probes.
                 let is_late = probe.end_us - last.start_us > PROBE_GAP_US_MAX;
                 if has_failed || is_late || last.term != probe.term {
                     outages.push((last.start_us, probe.end_us));
@@ -107,6 +110,8 @@ pub fn check_intact(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
         let Some(holding) = &claim.holding else { continue };
         let until_us = holding.valid_until_us();
         let missing = sightings_of(claim, sightings).find(|sighting| {
+            // A read only counts if all of it falls within the time in which the holder could rely
+            // on the lock.
             let is_held = sighting.start_us > holding.granted_us && sighting.end_us < until_us;
             is_held && !sighting.entries.contains_key(&claim.value)
         });

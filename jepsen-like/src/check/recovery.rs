@@ -38,6 +38,7 @@ pub fn check(recoveries: &[Recovery]) -> Verdict {
             }
         }
 
+        // Only persistent entries are in `written`, so any other entry belongs to the lock.
         for (entry, value) in found {
             if !written.contains_key(entry) {
                 report("a lock was restored", format!("{entry} is {value}"));

@@ -212,6 +212,7 @@ fn measure_curves(
     let consumers = f64::from(frame.consumers.max(1));
     let mut at_us = frame.start_us;
     while at_us < frame.end_us {
+        // A ghost is a provider that is listed but not serving.
         let mut ghosts = 0_usize;
         let mut missing = 0_usize;
         for consumer in 0..frame.consumers {
@@ -229,6 +230,7 @@ fn measure_curves(
         at_us += CURVE_STEP_US;
     }
 
+    // Integrate each curve over time.
     let step = CURVE_STEP_US as f64 / 1e6;
     measures.ghost_provider_seconds = measures.ghosts.iter().sum::<f64>() * step;
     measures.missing_provider_seconds = measures.missing.iter().sum::<f64>() * step;
@@ -300,6 +302,8 @@ fn measure_availability(events: &[TimedEvent], frame: &RunInfo, measures: &mut M
     let Measures { writes, lists, subscribes, site_writes, site_lists, site_subscribes, .. } =
         measures;
     let kinds = [(writes, site_writes), (lists, site_lists), (subscribes, site_subscribes)];
+
+    // Start every node and every site with empty buckets. There is one site per node.
     let [writes, lists, subscribes] = kinds.map(|(by_node, by_site)| {
         for number in 1..=frame.nodes {
             by_node.insert(number, empty.clone());
@@ -332,11 +336,14 @@ fn measure_convergence(events: &[TimedEvent], lives: &Lifecycles, frame: &RunInf
         (1..=frame.nodes).map(|node| (node, None)).collect();
 
     for TimedEvent { at_us, what } in events {
+        // Only the observer's lists count. They are the ones without a consumer.
         let Event::Listed { node, consumer: None, start_us, providers } = what else { continue };
         if *start_us < frame.healed_us || *at_us > frame.end_us {
             continue;
         }
 
+        // The list may reflect any moment during the request, so a provider is only missing if it
+        // had to be listed at both the start and the end.
         let has_missing = lives.iter().any(|(id, life)| {
             let is_required = |time_us| life.must_be_listed(time_us, frame);
             !providers.contains(id) && is_required(*start_us) && is_required(*at_us)
@@ -352,6 +359,8 @@ fn measure_convergence(events: &[TimedEvent], lives: &Lifecycles, frame: &RunInf
         }
     }
 
+    // The cluster has converged once its slowest node has. If any node's last list was wrong, it
+    // never converged.
     let latest =
         correct_since.values().copied().collect::<Option<Vec<u64>>>()?.into_iter().max()?;
     Some(latest.saturating_sub(frame.healed_us) as f64 / 1e3)
@@ -374,6 +383,8 @@ fn measure_delays(
                 let seen_us =
                     lists.iter().find(|(_, list)| list.contains(id)).map(|(at_us, _)| *at_us);
                 match seen_us {
+                    // A consumer may see the provider before the registration is acknowledged,
+                    // which counts as no delay.
                     Some(at_us) => notified.push(at_us.saturating_sub(registered) as f64 / 1e3),
                     None if life.must_be_listed(frame.end_us, frame) => {
                         measures.never_notified += 1;
@@ -382,6 +393,7 @@ fn measure_delays(
                 }
             }
 
+            // A consumer can only detect a crash if it listed the provider at that time.
             if list_at(held, consumer, life.down.map_or(0, |(down, _)| down))
                 .is_some_and(|list| list.contains(id))
                 && let Some((down, StopReason::Crashed)) = life.down

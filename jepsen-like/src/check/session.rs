@@ -78,6 +78,7 @@ impl SessionHistory {
 pub fn check(lives: &[SessionHistory]) -> Verdict {
     let mut violations = Vec::new();
     for life in lives {
+        // When the first response that reported the expiry arrived.
         let mut expired_us: Option<u64> = None;
         for event in &life.events {
             let until = life.guaranteed_until_us(event.end_us);
@@ -215,7 +216,7 @@ mod tests {
         let late = [life(&[(0, 5, Observation::Alive), (190, 191, Observation::ZnodeThere)])];
         assert_eq!(check_liveness(&late, 0, 85), Verdict::Ok);
         assert!(check_liveness(&late, 0, 84).is_violated());
-        assert_eq!(check_liveness(&late, 70, 20), Verdict::Ok, "a fault held it up");
+        assert_eq!(check_liveness(&late, 70, 20), Verdict::Ok, "a fault delayed it");
 
         let renewed = [
             (0, 5, Observation::Alive),

@@ -169,7 +169,7 @@ mod tests {
 
         let done = remove(Outcome::Ok(()));
         assert_eq!(check(&two, &done, &without), Verdict::Ok);
-        assert!(check(&two, &done, &with).is_violated(), "it came back");
+        assert!(check(&two, &done, &with).is_violated(), "the deleted znode reappeared");
 
         let unknown = remove(Outcome::Unknown("cut".into()));
         assert_eq!(check(&two, &unknown, &without), Verdict::Ok);
@@ -179,6 +179,6 @@ mod tests {
         assert!(check(&two, &failed, &without).is_violated(), "nobody deleted it");
 
         let again = [ok(1, "n-1", 5), ok(2, "n-1", 11)];
-        assert!(check(&again, &done, &found(&[])).is_violated(), "its name was given again");
+        assert!(check(&again, &done, &found(&[])).is_violated(), "its name was reused");
     }
 }

@@ -418,7 +418,7 @@ mod tests {
         assert!(with(vec![change(8, "/a", None)]).is_violated(), "a gap");
         assert!(with(vec![Notification::Progress { zxid: 6 }]).is_violated(), "a gap at the end");
         assert!(with(vec![change(5, "/a", Some(1))]).is_violated(), "a double");
-        assert!(with(vec![change(6, "/b", Some(3))]).is_violated(), "another value");
+        assert!(with(vec![change(6, "/b", Some(3))]).is_violated(), "wrong value");
         let foreign = vec![change(6, "/b", Some(2)), change(7, "/b", Some(9))];
         assert!(with(foreign).is_violated(), "nobody's");
     }

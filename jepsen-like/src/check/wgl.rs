@@ -116,8 +116,12 @@ fn actions(op: &KvOp) -> Vec<(&str, Action)> {
             let saw = seen.iter().map(|seen| Action::Saw(seen.map(|seen| seen.value)));
             keys.iter().map(String::as_str).zip(saw).collect()
         }
+
+        // A stale read need not be linearizable.
         (KvCall::ReadStale { .. }, _) => Vec::new(),
         (call, Some(KvResponse::Refused(refusal))) => rejection_actions(call, *refusal),
+        // A read without a response observed nothing. A write without one may have taken effect, so
+        // it is treated like an acknowledged write below.
         (KvCall::Read { .. } | KvCall::ReadAll { .. }, _) => Vec::new(),
         (KvCall::Create { key, value }, _) => vec![(key, Action::Create(*value))],
         (KvCall::Set { key, value }, _) => vec![(key, Action::Set(*value))],

@@ -72,6 +72,8 @@ pub fn check(history: &[KvOp]) -> Verdict {
     let unseen = place_unknown(history, &mut writes, &mut violations);
     let timelines = replay(&writes, &unseen, &mut violations);
 
+    // A delete with an unknown outcome leaves no trace, so it cannot be placed in the timelines.
+    // Once it has started, a read may find the key missing.
     let mut unknown_deletes: BTreeMap<&str, u64> = BTreeMap::new();
     for op in history.iter().filter(|op| op.is_unknown()) {
         if let KvCall::Delete { key } = &op.call {
@@ -130,6 +132,7 @@ fn check_real_time(history: &[KvOp]) -> Vec<String> {
             }
         }
 
+        // A read may have the same zxid as an earlier operation, but a write must get a new one.
         if let Some((before, earlier)) = newest
             && (zxid < before || (is_write && zxid == before))
         {
@@ -284,6 +287,9 @@ fn replay<'a>(
     for (&zxid, parts) in writes {
         for part in parts {
             let unseen = unseen.get(part.key).copied().unwrap_or_default();
+
+            // Each write with an unknown outcome that nobody observed may still have happened. It
+            // could have skipped a version, or created or deleted the key.
             let slack = unseen.count;
             let timeline = timelines.entry(part.key).or_default();
             let before = timeline.last_key_value().and_then(|(_, seen)| *seen);
@@ -292,6 +298,7 @@ fn replay<'a>(
             };
 
             let after = match (part.value, before) {
+                // A delete.
                 (None, _) => {
                     if before.is_none() && slack == 0 {
                         report("deleted a key that did not exist".into());
@@ -304,9 +311,14 @@ fn replay<'a>(
                     }
                     Some(Seen { value, version: 0, czxid: zxid, mzxid: zxid })
                 }
+
+                // An update of an existing key.
                 (Some(value), Some(existing)) => {
                     let next = existing.version + 1;
                     let required = part.expected_version.map(|version| version + 1);
+
+                    // Prefer the version that the server reported, then the one that a conditional
+                    // write implies.
                     let version = part.version.or(required).unwrap_or(next);
                     let is_possible = (next..=next + slack).contains(&version)
                         && required.is_none_or(|required| required == version);
@@ -315,6 +327,9 @@ fn replay<'a>(
                     }
                     Some(Seen { value, version, czxid: existing.czxid, mzxid: zxid })
                 }
+
+                // An update of a key that does not exist in the replay. This is only legal if an
+                // unobserved create started before the update ended.
                 (Some(value), None) => {
                     let version = part
                         .version

@@ -117,6 +117,8 @@ impl Nemesis<'_> {
         match fault {
             Fault::FsyncFail(_) | Fault::FsyncSlow { .. } => {
                 self.rig.untrace(node);
+
+                // Another fsync fault may still be active on this node.
                 self.apply_fsync_fault(node);
             }
             Fault::DiskFull(_) => self.rig.volume(node)?.free(),
@@ -124,6 +126,7 @@ impl Nemesis<'_> {
             Fault::PowerCut(_) | Fault::PowerCutAll => {
                 let mut all_lost_data = true;
                 for node in fault.nodes(self.schedule.nodes) {
+                    // The power stays off if an overlapping power cut also affects this node.
                     if !self.is_powered_off(node) {
                         all_lost_data &= self.rig.volume(node)?.restore_power()?;
                     }
@@ -143,6 +146,8 @@ impl Nemesis<'_> {
                 self.crashed.remove(&node);
                 self.replace_node(node)?;
             }
+
+            // The store is damaged only at the end of the fault, just before the node restarts.
             Fault::Tear { .. } | Fault::Flip { .. } => return self.damage(step, fault, node),
             _ => {}
         }

@@ -79,12 +79,15 @@ impl Evidence {
 
         match fault {
             Fault::Delay { ms, .. } => {
+                // Each probe returns how long it took in milliseconds, or 0 if it failed.
                 let addr = client.map(|(addr, _)| addr).unwrap_or_default();
                 let probe = tokio::spawn(async move {
                     let clock = Clock::start();
                     let response = probe_health(&addr).await;
                     response.map_or(0, |_| clock.now_ms())
                 });
+
+                // Only a switch delays connection attempts between nodes.
                 let dial = dial.filter(|_| rig.has_switch()).map(|mut dial| {
                     tokio::task::spawn_blocking(move || {
                         let clock = Clock::start();
@@ -98,6 +101,7 @@ impl Evidence {
             Fault::Slow { .. } => random(&100, |tally| tally.queued),
             Fault::Duplicate { percent, .. } => random(percent, |tally| tally.duplicated),
             Fault::Reorder { percent, .. } => random(percent, |tally| tally.reordered),
+            // All other link faults cut links.
             _ => {
                 let held = total_held(&links, cluster);
                 let probe =
@@ -155,6 +159,8 @@ impl Evidence {
             Evidence::Random { links, hits, before, percent } => {
                 let (hit_count, exposed) = count_hits(&links, hits, cluster);
                 let expected = (exposed - before.1) * percent / 100;
+
+                // Having no hits is acceptable if there was too little traffic to expect any.
                 hit_count > before.0 || expected < EXPECTED_HITS_MIN
             }
             Evidence::Clock(node) => rig.has_read_clock(node),

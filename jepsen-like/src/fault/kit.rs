@@ -36,6 +36,7 @@ impl Kit {
                     None => Some("libfaketime is not installed".into()),
                 },
                 Family::Fsync => trace::unsupported_reason(&std::env::temp_dir()),
+                // Both families need the same slow test, so run it only once.
                 Family::Full | Family::Power => {
                     file_systems.get_or_insert_with(volume::unsupported_reason).clone()
                 }
@@ -68,11 +69,15 @@ impl Kit {
             return Err(format!("cannot inject {family} faults: {reason}"));
         }
 
+        // Jumps must leave the monotonic clock alone, while drift must affect it. libfaketime is
+        // configured for one or the other for the whole run.
         if needed.contains(&Family::Clock) && needed.contains(&Family::Rate) {
             return Err("a run cannot combine clock jumps with clock drift".into());
         }
 
         for Step { fault, .. } in &schedule.steps {
+            // A node that has lost its data usually has to rejoin as a new member, which requires
+            // membership changes.
             let is_possible = match fault {
                 Fault::Wipe(_) => system.survives_wipe() || system.has_members(),
                 Fault::Tear { .. } | Fault::Flip { .. } => {

@@ -337,7 +337,7 @@ mod tests {
 
         let (echoed, took_ms) = echo(&namespaces, bytes.clone());
         assert!(echoed == bytes, "{} bytes of {}", echoed.len(), bytes.len());
-        assert!(took_ms >= 10, "there and back in {took_ms} ms");
+        assert!(took_ms >= 10, "the round trip took {took_ms} ms");
 
         let tally = links.stats(End::Node(1), End::Node(2));
         assert!(tally.lost > 0 && tally.duplicated > 0 && tally.reordered > 0, "{tally:?}");

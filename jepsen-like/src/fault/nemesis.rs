@@ -89,6 +89,9 @@ pub async fn run_nemesis(
 
     for (at_ms, is_begin, index) in changes {
         let step = &schedule.steps[index];
+
+        // A fault refers to a role, such as the leader, if resolving it changes it. The leader's
+        // number does not matter for this test.
         let has_role = step.fault != resolve_roles(&step.fault, 0, schedule.nodes);
         if is_begin && has_role {
             nemesis.supervise_until(at_ms.saturating_sub(LEADER_LOOKUP_LEAD_MS)).await?;
@@ -260,6 +263,8 @@ impl Nemesis<'_> {
         let is_power_cut = |fault: &Fault| matches!(fault, Fault::PowerCut(_) | Fault::PowerCutAll);
         let nodes = fault.nodes(self.schedule.nodes);
 
+        // Only one node may be without its data at a time, so skip the fault while another one is
+        // still rejoining.
         if loses_data(fault)
             && let Some((node, _)) = self
                 .recovering
@@ -300,6 +305,8 @@ impl Nemesis<'_> {
             active.is_alone = false;
         }
 
+        // Cut the power before the fault becomes active. Otherwise, `cut_power` would consider the
+        // nodes to be powered off already.
         self.cut_power(&fault)?;
         let evidence = Evidence::Known(false);
         self.active
@@ -331,11 +338,16 @@ impl Nemesis<'_> {
             Finding::Unseen if is_alone => {
                 self.result.ineffective.push(format!("`{fault}` at {from_ms} ms"));
             }
+
+            // An overlapping fault may have hidden the effect.
             Finding::Unseen => {}
             Finding::Broken(reason) => self.result.ineffective.push(reason),
         }
 
         let until_ms = self.clock.now_ms();
+
+        // A fatal fault is one that may make its nodes exit. They may still do so shortly after it
+        // ends.
         if is_fatal(&fault) {
             let nodes = fault.nodes(self.schedule.nodes).into_iter();
             self.fatal_until_ms.extend(nodes.map(|node| (node, until_ms)));
@@ -360,6 +372,8 @@ impl Nemesis<'_> {
         let down: BTreeSet<u8> = affected_by(keeps_down);
         let paused: BTreeSet<u8> = affected_by(|fault| matches!(fault, Fault::Pause(_)));
         let fatal: BTreeSet<u8> = affected_by(is_fatal);
+
+        // A node that exited because of a fault stays down until that fault ends.
         self.crashed.retain(|node| fatal.contains(node));
 
         for node in 1..=nodes {
@@ -367,6 +381,8 @@ impl Nemesis<'_> {
             match (should_run, self.cluster.pid(node).is_some()) {
                 (true, false) => {
                     self.cluster.start_node(node)?;
+
+                    // The new process must be subject to the faults that are still active.
                     self.apply_fsync_fault(node);
                     self.cluster.pause(node, paused.contains(&node));
                 }

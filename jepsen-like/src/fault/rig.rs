@@ -93,6 +93,8 @@ impl Rig {
                 rig.volumes.insert(node, Volume::create(image, data_dir)?);
             }
             if needed.contains(&Family::Clock) || needed.contains(&Family::Rate) {
+                // A jump only affects the wall clock, while a change of rate also affects the
+                // monotonic clock.
                 rig.add_clock(node, needed.contains(&Family::Clock))?;
             }
         }

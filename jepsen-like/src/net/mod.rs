@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(queue(forward, 0), Some(50_000));
         assert_eq!(queue(forward, 20_000), Some(80_000));
         assert_eq!(queue(forward, 20_000), None, "it would wait too long");
-        assert_eq!(queue(forward, 50_000), Some(100_000), "what was not carried is not in the way");
+        assert_eq!(queue(forward, 50_000), Some(100_000), "dropped data does not delay later data");
         assert_eq!(queue(backward, 20_000), Some(50_000));
         assert_eq!(queue(forward, 900_000), Some(50_000), "it was idle");
 

@@ -67,6 +67,7 @@ impl Proxy {
         let links = links.clone();
 
         let task = tokio::spawn(async move {
+            // The set owns the connections' tasks, so aborting this task also closes them.
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 tokio::select! {
@@ -190,6 +191,9 @@ async fn send(
         if link.jitter_ms > 0 {
             delay += Duration::from_millis(links.draw(ends, 0..=link.jitter_ms));
         }
+
+        // A proxy cannot drop bytes from a TCP stream, so a loss is simulated by the delay of a
+        // retransmission.
         if link.loss_percent > 0 {
             let is_lost = links.draw(ends, 0..=99) < u64::from(link.loss_percent);
             links.update_stats(ends, |tally| {
@@ -199,6 +203,7 @@ async fn send(
             delay += if is_lost { RETRANSMIT_DELAY } else { Duration::ZERO };
         }
 
+        // A read of zero bytes is the end of the stream, which is delayed like any other segment.
         let segment = (count > 0).then(|| buffer[..count].to_vec());
         let is_end = segment.is_none();
         in_flight.send((Instant::now() + delay, segment)).await.map_err(|_| ())?;

@@ -306,7 +306,7 @@ mod tests {
         }
 
         for forbidden in ["http:", "https:", "<script", "src=", "NaN", "inf"] {
-            assert!(!page.contains(forbidden), "{forbidden} is in it");
+            assert!(!page.contains(forbidden), "the page contains {forbidden}");
         }
     }
 

@@ -254,6 +254,9 @@ impl<'a> Spreads<'a> {
                 (0..self.systems.len()).filter(|system| self.has_enough_runs(index, &[*system]));
             let [best, worst] =
                 [Rank::Best, Rank::Worst].map(|rank| self.describe_rank(index, rank));
+
+            // A system is only ranked best if it clearly beats another one. If none does, either
+            // the systems are tied or fewer than two of them have enough runs.
             if !best.is_empty() {
                 let best = join_list(&best);
                 let worst = join_list(&worst);

@@ -52,6 +52,8 @@ fn count_violations(target: &str, all: &[RunResult]) -> Option<f64> {
 
 fn build_rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
     let mut rows = Vec::new();
+
+    // Linearizability is checked in each target's register run, which is only in `all`.
     let linearizability =
         results.iter().map(|result| count_violations(&result.target, all)).collect();
 
@@ -85,6 +87,8 @@ fn build_rows(results: &[&RunResult], all: &[RunResult]) -> Vec<Row> {
     row("never notified", true, 0, &|measures| Some(measures.never_notified as f64));
     row("crash detection, p50 ms", true, 0, &|measures| measures.detection_ms.quantile(0.5));
 
+    // During partitions, show availability separately for the clients that were cut off from the
+    // quorum and for the others.
     type Pick = fn(&Measures) -> &Availability;
     let kinds: [(&'static str, &'static str, Pick); 3] = [
         ("writes, cut off, %", "writes, majority, %", |measures| &measures.site_writes),

@@ -69,7 +69,7 @@ fn the_page_stands_alone_and_has_every_part() {
     }
 
     for forbidden in ["http:", "https:", "<script", "src=", "@import", "p<1>"] {
-        assert!(!page.contains(forbidden), "{forbidden} is in it");
+        assert!(!page.contains(forbidden), "the page contains {forbidden}");
     }
     assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
 }

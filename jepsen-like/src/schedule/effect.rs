@@ -46,7 +46,9 @@ pub fn resolve_roles(fault: &Fault, leader: u8, nodes: u8) -> Fault {
     let number = |who: NodeRef| match who {
         NodeRef::Number(node) => NodeRef::Number(node),
         NodeRef::Leader => NodeRef::Number(leader),
+        // The node after the leader, wrapping around.
         NodeRef::Follower => NodeRef::Number(leader % nodes + 1),
+        // The node before the leader, wrapping around.
         NodeRef::Last => NodeRef::Number(if leader > 1 { leader - 1 } else { nodes }),
     };
     let numbers = |list: &[NodeRef]| list.iter().map(|who| number(*who)).collect::<Vec<_>>();
@@ -229,6 +231,8 @@ impl Network {
                     self.cut(from, to);
                 }
             }
+
+            // Cut every link between nodes, except for those of the bridge node.
             Fault::Bridge(who) => {
                 let bridge = to_end(Party::Node(*who));
                 self.cut_nodes(nodes, |a, b| Some(a) != bridge && Some(b) != bridge);
@@ -248,6 +252,7 @@ impl Network {
                 link.loss_percent = link.loss_percent.max(*percent);
             }),
             Fault::Slow { parties, kb_per_second } => self.degrade_links(parties, ends, |link| {
+                // A limit of 0 means unlimited. Otherwise, the lower limit wins.
                 link.kb_per_second = match link.kb_per_second {
                     0 => *kb_per_second,
                     other => other.min(*kb_per_second),
@@ -377,6 +382,6 @@ mod tests {
 
         let network = network_with("duplicate n1 7%", 3);
         assert_eq!(network.link(End::Node(3), End::Node(1)).duplicate_percent, 7);
-        assert_eq!(network.faulty_links().count(), 4, "each of two links both ways");
+        assert_eq!(network.faulty_links().count(), 4, "two links, in both directions");
     }
 }

@@ -103,6 +103,8 @@ impl System for ZooKeeper {
         let data = place.dir.join("data");
         write_file(&data.join("myid"), &place.node.to_string())?;
 
+        // Give each server its own hosts file, in which the names of its peers resolve to their
+        // proxies.
         let mut names = "127.0.0.1 localhost\n".to_owned();
         let mut members = String::new();
         for (node, peer, election) in &place.named {

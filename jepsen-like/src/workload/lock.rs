@@ -127,6 +127,9 @@ impl Contender {
     /// lock, and leaves that session to expire.
     async fn acquire(&mut self, session: &Session, opened_us: u64) -> Option<Acquisition> {
         let timeout_us = session.timeout_ms * 1_000;
+
+        // `renewed_us` is when the last request that guaranteed a full timeout was sent.
+        // `last_renewal_us` is when the last renewal was attempted, whatever its result.
         let mut renewed_us = opened_us;
         let mut last_renewal_us = opened_us;
 
@@ -146,11 +149,16 @@ impl Contender {
                         released_zxid: None,
                     });
                 }
+
+                // Another client holds the lock, or the request definitely had no effect, so it is
+                // safe to retry.
                 Err(RequestError::Refused(Rejection::NodeExists) | RequestError::Failed(_)) => {}
                 Err(_) => return None,
             }
 
             self.back_off().await;
+
+            // Keep the session alive while waiting for the lock.
             if self.world.clock.now_us() > last_renewal_us + timeout_us / 4 {
                 last_renewal_us = self.world.clock.now_us();
                 let reply = self.clients.client().renew(session).await;
@@ -167,6 +175,7 @@ impl Contender {
     /// Holds the lock for a random time while renewing the session, then releases it and closes the
     /// session.
     async fn hold(&mut self, session: &Session, mut holding: Acquisition) -> Acquisition {
+        // Some holds outlast the session timeout, so that they depend on renewals.
         let for_ms = if self.random.random_bool(LONG_HOLD_FRACTION) {
             self.random.random_range(session.timeout_ms..=2 * session.timeout_ms)
         } else {
@@ -185,6 +194,8 @@ impl Contender {
             let sent_us = self.world.clock.now_us();
             let reply = self.clients.client().renew(session).await;
             match self.record(sent_us, reply) {
+                // Only `true` guarantees the session a full timeout, counted from when the renewal
+                // was sent.
                 Ok(true) => holding.renewed_us = sent_us,
                 Err(RequestError::Expired) => return holding,
                 _ => {}

@@ -33,6 +33,8 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
         ticks.tick().await;
 
         let start_us = world.clock.now_us();
+
+        // The write is either opening a session or, once there is one, registering under it.
         let (kind, write) = match &session {
             None => {
                 let opened = client.open(world.timeout_ms).await;
@@ -44,6 +46,8 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
         };
         let outcome = classify_reply(&write);
         log.record_request((node, node), kind, "", start_us, outcome);
+
+        // A refusal may mean that the session has expired, so open a new one on the next tick.
         if outcome == RequestOutcome::Refused {
             session = None;
         }

@@ -63,6 +63,8 @@ pub async fn run(world: &World, mix: Mix) -> Result<Recorded, String> {
     let mut clients: JoinSet<Result<(), String>> = JoinSet::new();
     let mut monotonic = BTreeSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
+        // Clients are assigned to the sites round-robin, so this selects the first two of each
+        // site.
         let is_monotonic = number / u32::from(world.nodes) < 2;
         if is_monotonic {
             monotonic.insert(number + 1);

@@ -74,7 +74,9 @@ fn plan_providers(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan>
     let quiet_from_ms = end_ms - (end_ms - begin_ms) / 5;
     let mut plans = Vec::new();
 
+    // Each slot runs a series of providers, one after the other.
     for slot in 0..u32::from(nodes) * SLOTS {
+        // Give each slot its own random sequence.
         let mut random = StdRng::seed_from_u64(seed ^ ((u64::from(slot) + 1) << 32));
         let site = (slot % u32::from(nodes)) as u8 + 1;
         let mut from_ms = begin_ms + u64::from(random.random_range(0..300_u32));
@@ -86,6 +88,8 @@ fn plan_providers(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan>
                 5..=7 => StopReason::Crashed,
                 _ => StopReason::Hung,
             };
+
+            // A provider that would stop during the quiet period runs until the end instead.
             let end = (until_ms < quiet_from_ms).then_some((until_ms, reason));
             plans.push(Plan { id: format!("p{slot}-{generation}"), site, from_ms, end });
 

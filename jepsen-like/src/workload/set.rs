@@ -78,6 +78,7 @@ async fn run_client(
         let added = reply.as_ref().ok().map(|added| added.name.clone());
         adds.end(pending, reply.map_or_else(|err| err.to_outcome(), Outcome::Ok));
 
+        // Delete a fraction of the elements that were added successfully.
         if let Some(name) = added.filter(|_| random.random_bool(DELETE_FRACTION)) {
             let client = clients.client();
             let call = KvCall::Delete { key: format!("{ROOT}/{name}") };

@@ -41,7 +41,7 @@ fn the_report_renders_in_a_browser() {
     assert!(output.status.success(), "{output:?}");
 
     let png = fs::read(&screenshot).unwrap();
-    assert!(png.starts_with(b"\x89PNG"), "{} is no picture", screenshot.display());
+    assert!(png.starts_with(b"\x89PNG"), "{} is not a PNG image", screenshot.display());
     // A screenshot of an empty page is about 10 KB. With the figures it is several times that.
     assert!(png.len() > 40_000, "only {} bytes: the page is empty", png.len());
     eprintln!("the picture is {}", screenshot.display());

@@ -42,7 +42,7 @@ fn both_forms_of_the_ap_registry_run_and_are_compared_in_one_report() {
     assert_eq!(code, 0, "{output}");
 
     let results = results(dir.path());
-    assert_eq!(results.len(), 2, "registers are no business of an AP registry");
+    assert_eq!(results.len(), 2, "register workloads do not apply to an AP registry");
     for result in &results {
         let measures = &result["measures"];
         assert!(measures["calls"].as_u64().unwrap() > 100, "{output}");
@@ -114,7 +114,7 @@ fn a_run_that_gets_sigterm_leaves_no_process_behind() {
 
     let mut nodes = children(run.id());
     while nodes.len() < 3 {
-        assert!(run.try_wait().unwrap().is_none(), "it ended by itself");
+        assert!(run.try_wait().unwrap().is_none(), "the process exited on its own");
         std::thread::sleep(std::time::Duration::from_millis(20));
         nodes = children(run.id());
     }

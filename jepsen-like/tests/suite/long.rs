@@ -62,7 +62,7 @@ fn each_outcome_is_counted_separately_and_none_stops_the_loop() {
             && invocations.lines().all(|line| line.contains("--nodes 5"))
     );
     let kept = fs::read_dir(dir.path().join("out")).unwrap().count();
-    assert_eq!(kept, 16, "what was good leaves nothing behind");
+    assert_eq!(kept, 16, "successful runs leave no files behind");
 }
 
 #[test]

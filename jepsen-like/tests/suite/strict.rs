@@ -94,7 +94,7 @@ fn the_suite_is_not_too_weak_for_the_sync_of_zookeeper() {
     assert!(result.verdicts[WITNESS].is_violated(), "{:?}", result.verdicts);
     assert!(
         result.is_success(),
-        "it is not promised, and all else was kept: {:?}",
+        "not guaranteed, and all other guarantees held: {:?}",
         result.verdicts
     );
 }

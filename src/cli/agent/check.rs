@@ -135,6 +135,8 @@ pub(super) async fn run_checks(
         ticks.tick().await;
         let result = check.run(check_timeout).await;
         let is_healthy = health.record(result.is_ok());
+
+        // Only wake the receivers if the state has changed.
         report.send_if_modified(|before| std::mem::replace(before, is_healthy) != is_healthy);
 
         if last_logged == Some(is_healthy) {

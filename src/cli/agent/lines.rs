@@ -22,6 +22,7 @@ pub(super) fn without_tag_lines(template: &str) -> String {
     let mut is_raw = false;
 
     while !rest.is_empty() {
+        // After a `raw` tag, everything up to `endraw` is text, even if it looks like a tag.
         let part = if is_raw { TemplatePart::Text(raw_text(rest)) } else { first_part(rest) };
         is_raw = false;
         match part {

@@ -176,6 +176,8 @@ impl Renderer {
         let mut has_warned = false;
 
         loop {
+            // Mark the changes as seen before rendering, so that one that arrives meanwhile causes
+            // another attempt.
             changes.mark_unchanged();
             names.mark_unchanged();
             match self.render() {
@@ -188,6 +190,7 @@ impl Renderer {
                     }
                     written => return written.map_err(local),
                 },
+                // Some of the template's services have not been loaded yet.
                 Ok(None) => {}
             }
 
@@ -436,7 +439,11 @@ mod tests {
         assert!(path("outer").is_symlink() && path("link").is_symlink());
         assert_eq!(fs::read_to_string(path("real/file")).unwrap(), "two");
         assert_eq!(fs::metadata(path("real/file")).unwrap().mode() & 0o777, 0o640);
-        assert_eq!(fs::read_dir(path("real")).unwrap().count(), 1, "nothing is left beside it");
+        assert_eq!(
+            fs::read_dir(path("real")).unwrap().count(),
+            1,
+            "no other files are left in the directory"
+        );
     }
 
     #[test]

@@ -297,6 +297,8 @@ impl RegisteredCommand {
                         "cannot keep the command registered: {error}; the command keeps running"
                     );
                     self.log_event("failed", Some(&error), &text);
+
+                    // Once the command has been registered, the outcome stays `Ok`.
                     if self.outcome.borrow().is_err() {
                         self.outcome.send_modify(|outcome| *outcome = Err(error.to_string()));
                     }
@@ -362,6 +364,8 @@ impl Signals {
                 status = child.wait() => {
                     return status.map_err(|err| local(format!("cannot wait for the command: {err}")));
                 }
+
+                // The command has outlived a termination signal, so it may merely have reloaded.
                 () = sleep_until(reregister_at.unwrap_or_else(Instant::now)), if reregister_at.is_some() => {
                     let is_reregistered = command.reregister_if_listening().await;
                     reregister_at = (!is_reregistered).then(|| Instant::now() + REREGISTER_DELAY);
@@ -370,9 +374,12 @@ impl Signals {
                 received = self.next() => received,
             };
 
+            // The terminal has already sent this signal to the command.
             if self.has_terminal && TERMINAL_SIGNALS.contains(&received) {
                 continue;
             }
+
+            // Deregister before forwarding the signal, so that no consumer calls a closed port.
             if TERMINATION_SIGNALS.contains(&received) {
                 command.deregister().await;
                 reregister_at = Some(Instant::now() + REREGISTER_DELAY);

@@ -65,6 +65,8 @@ impl BackupSource {
             let bytes = match (self.decryptor.take(), count) {
                 (None, 0) => return Ok(None),
                 (None, _) => read.to_vec(),
+                // At the end of the file, flush the decryptor. It is not put back, so the next read
+                // returns `None`.
                 (Some(decryptor), 0) => decryptor.finish()?,
                 (Some(mut decryptor), _) => {
                     let bytes = decryptor.push(read)?;

@@ -51,6 +51,7 @@ impl Workspace {
         data: &[u8],
         progress: &dyn Fn(u32),
     ) -> Result<(), CliError> {
+        // Allow 100 bytes per op for the path and the other fields.
         let ops_max = (OPS_BYTES_MAX / (data.len() + 100)).clamp(1, OPS_MAX);
         let multis = (0..keys).step_by(ops_max).map(|first| async move {
             let create = |index| MultiOp::Create {

@@ -204,6 +204,7 @@ pub(super) async fn pauses(
         writers.spawn(load.clone().drive(client, 0, Duration::ZERO));
     }
 
+    // Probe each endpoint with one writer and one reader.
     for index in 0..workspace.client.endpoints().len() {
         for read_percent in [0, 100] {
             let client = workspace.client_at(index)?.impatient();
@@ -215,6 +216,8 @@ pub(super) async fn pauses(
     let snapshots = load.wait_for_snapshots(args.snapshots, &bar(u64::from(args.snapshots))).await;
     load.is_over.store(true, Ordering::Relaxed);
 
+    // The first row is for writes and the second for reads. Flattened, they are in the order of
+    // `names` below.
     let mut rows = <[Latencies; 2]>::default();
     for (read_percent, latencies) in probes.join_all().await {
         let row = &mut rows[usize::from(read_percent > 0)];

@@ -201,6 +201,7 @@ impl BenchClient {
         match self.args.protocol {
             Protocol::Zookeeper => self.open_session().await,
             Protocol::Curator => {
+                // Act like a restarted application, which does not resume its session.
                 self.session = None;
                 self.open_session().await
             }
@@ -344,6 +345,7 @@ impl BenchClient {
             return Ok(Box::pin(pending()));
         }
         Ok(Box::pin(async move {
+            // Keep the connection open for as long as the response is being read.
             let _open = connection;
             read_to_end(response.into_body()).await;
         }))

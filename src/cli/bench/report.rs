@@ -195,7 +195,7 @@ mod tests {
         all.merge(&second);
 
         assert_eq!((all.count(), all.errors()["busy"]), (4, 2));
-        assert_eq!(all.slowest_second(MS(2_999)), Some(1), "the third second is not whole");
+        assert_eq!(all.slowest_second(MS(2_999)), Some(1), "the third second is incomplete");
         assert_eq!(all.slowest_second(MS(4_000)), Some(0), "a second without success counts");
         assert_eq!(all.slowest_second(MS(900)), None);
 

@@ -75,6 +75,8 @@ pub(super) async fn run(
     closing.join_all().await;
 
     let mut tallies = storm.tallies.lock();
+
+    // "both" measures opening a session and registering in it as one operation.
     let both = tallies.entry("both").or_default();
     let mut report = Report::new("storm", both.count(), elapsed, cpu);
     report.ops_slowest_second = both.slowest_second(elapsed);

@@ -192,6 +192,8 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
     }
 
     let login = is_secure.then(|| secure::prepare(&dir, host)).transpose()?;
+
+    // Only a new cluster needs the section that creates the administrator.
     let access = login.as_ref().filter(|_| existing.is_none()).map(DevLogin::access_section);
     let planned: Vec<Value> = (1..=count)
         .map(|number| plan_config(&dir, number, base_port, &secret, is_secure, access.as_ref()))
@@ -199,6 +201,8 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
 
     if existing.is_some() {
         let is_same = |(number, planned)| matches_plan(&file(number), planned);
+
+        // A directory for node `count + 1` means that the existing cluster has more nodes.
         if !(1..).zip(&planned).all(is_same) || dir.join((count + 1).to_string()).exists() {
             return Err(CliError::Usage(format!(
                 "{} contains a cluster with a different number of nodes or different ports: \
@@ -335,6 +339,7 @@ async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Resu
         }
     }
 
+    // Cancelling this token tells the supervisors that the cluster is ready.
     phase.ready.cancel();
     update_addresses(nodes).await?;
     announce(nodes, started.elapsed(), global)?;
@@ -475,9 +480,12 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
 
         if !phase.stop.is_cancelled() && is_removed(&node, &nodes).await {
             eprintln!("roost: node {id} was removed from the cluster and will not be restarted");
+
+            // Wait for the shutdown, because an early return would be taken for a failed start.
             return phase.stop.cancelled().await;
         }
 
+        // Count consecutive crashes. A node that had been running stably starts a new count.
         crashes = if started.elapsed() > STABLE_UPTIME { 1 } else { crashes + 1 };
         let log = node.log_file().display().to_string();
         if crashes >= STARTUP_CRASHES_MAX && !phase.ready.is_cancelled() {

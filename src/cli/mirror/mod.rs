@@ -406,6 +406,8 @@ async fn show_progress(
     let stopping = async {
         interrupted().await;
         mirror.stop.notify_one();
+
+        // Keep running, so that the mirror can stop cleanly and return its own result.
         std::future::pending::<()>().await;
     };
 
@@ -420,6 +422,9 @@ async fn show_progress(
                 let is_behind = lag_ms >= BEHIND_MS;
                 let now_ms = mirror.clock.now_ms();
                 let interval_ms = if is_behind { BEHIND_INTERVAL_MS } else { STATUS_INTERVAL_MS };
+
+                // Print the status when the mirror falls behind or catches up, and periodically in
+                // between.
                 if was_behind != Some(is_behind) || now_ms - shown_ms >= interval_ms {
                     print_status(mirror, is_behind, lag_ms, output)?;
                     (was_behind, shown_ms) = (Some(is_behind), now_ms);

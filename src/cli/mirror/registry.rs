@@ -67,7 +67,8 @@ impl Direction {
         };
         let mut plan = Plan::new(originals, current, &mut self.doubt, now_ms);
 
-        // Also remove a copy if its instance now registers in the target directly.
+        // Also remove a copy if its instance now registers in the target directly. An instance
+        // without a mark is not one of the mirror's copies.
         let has_moved = |name: &&InstanceKey| {
             current.get(*name).is_some_and(|instance| instance.mark.is_none())
         };

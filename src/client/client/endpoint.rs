@@ -27,6 +27,9 @@ impl Client {
         let first = self.endpoint_index();
         let mut requests = JoinSet::new();
         let mut responsive = None;
+
+        // Ask the endpoints in turn, starting with the current one. Earlier requests stay in
+        // flight, so a slow node can still be selected.
         for index in (first..first + count).map(|index| index % count) {
             let http = self.http.clone();
             let request = self.build_request(index, &Call::read("/readyz"));

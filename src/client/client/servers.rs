@@ -229,6 +229,8 @@ impl Servers {
 
         let mut request = Request::builder().method(method).uri(url.as_str());
         request = request.header(ACCEPT, "application/json");
+
+        // If etcd has issued a token, send that instead of the configured credentials.
         let authorization = match &*self.token.lock() {
             Some(Credentials::Token(token)) => Some(token.clone()),
             _ => server.credentials.as_ref().map(Credentials::authorization),
@@ -260,6 +262,8 @@ impl Servers {
             return Ok((status, text));
         }
         let message = format!("{address}: {status} {}", text.chars().take(200).collect::<String>());
+
+        // Report a server error as `Unreachable`, so that the caller tries the next server.
         if status.is_server_error() {
             return Err(Error::Unreachable(message));
         }

@@ -95,6 +95,7 @@ impl<E> Stream<E> {
     pub async fn next(&mut self) -> Result<E, Error> {
         loop {
             if let Some((resume, event)) = self.ready.pop_front() {
+                // Only move the resume point when the event is handed to the caller.
                 match resume {
                     Resume::Unchanged => {}
                     Resume::After(zxid) => self.since = Some(zxid),

@@ -252,7 +252,11 @@ async fn a_read_follows_the_redirect_of_a_proxy_and_a_write_does_not() {
 
     let seen = server.requests();
     let headers = ["roost-session", "authorization"].map(|name| seen[0].header(name));
-    assert_eq!((seen.len(), headers), (1, [None, None]), "its secrets are for the proxy");
+    assert_eq!(
+        (seen.len(), headers),
+        (1, [None, None]),
+        "the credentials are meant for the proxy only"
+    );
     task.abort();
 }
 

@@ -123,6 +123,8 @@ impl Transport {
 
         for _ in 0..REDIRECTS_MAX {
             let Some(to) = redirect_target(&from, &response).filter(|_| is_read) else { break };
+
+            // Do not leak credentials to another server.
             if (to.host(), to.port_u16()) != (from.host(), from.port_u16()) {
                 for name in SENSITIVE_HEADERS {
                     headers.remove(name);
@@ -254,7 +256,8 @@ mod tests {
             service_fn(|_: Name| pending::<io::Result<vec::IntoIter<SocketAddr>>>());
         let request = Request::get("http://roost-1:8081").body(Body::default()).unwrap();
         let response = pool(tcp_connector(hanging_resolver)).request(request);
-        let result = timeout(2 * CONNECT_TIMEOUT, response).await.expect("it ends in time");
+        let result =
+            timeout(2 * CONNECT_TIMEOUT, response).await.expect("the request finishes in time");
         assert!(result.unwrap_err().is_connect());
     }
 }

@@ -70,14 +70,14 @@ mod tests {
     fn three_consecutive_failures_eject_and_one_success_readmits() {
         let mut accrual = Accrual::default();
         assert!(!accrual.failed(OPTIONS, 0) && !accrual.failed(OPTIONS, 1));
-        assert!(!accrual.succeeded(), "it was not out");
+        assert!(!accrual.succeeded(), "it was not ejected");
 
         assert!(
             !accrual.failed(OPTIONS, 2) && !accrual.failed(OPTIONS, 3) && accrual.is_available()
         );
         assert!(accrual.failed(OPTIONS, 4) && !accrual.is_available());
         assert_eq!(accrual.probe_at_ms(), Some(5_004));
-        assert!(!accrual.failed(OPTIONS, 9), "a call that was under way changes nothing");
+        assert!(!accrual.failed(OPTIONS, 9), "a request already in flight changes nothing");
         assert_eq!(accrual.probe_at_ms(), Some(5_004));
 
         accrual.probing(OPTIONS, 5_010);

@@ -235,7 +235,11 @@ mod tests {
         assert_eq!(picks(&mut balancer), "cccc");
 
         balancer.update(&[bad, worse]);
-        assert_eq!(picks(&mut balancer).matches('a').count(), 2, "all are unhealthy, so none is");
+        assert_eq!(
+            picks(&mut balancer).matches('a').count(),
+            2,
+            "if all are unhealthy, all are treated as healthy"
+        );
     }
 
     #[test]
@@ -257,7 +261,7 @@ mod tests {
         assert_eq!(
             balancer.next_probe_ms(),
             Some(probe_at_ms + 5_000),
-            "a probe that fails is repeated"
+            "a failed probe is retried"
         );
 
         assert!(balancer.report(&due[0], true, probe_at_ms + 1));
@@ -291,7 +295,7 @@ mod tests {
         for now_ms in 0..9 {
             assert!(
                 !balancer.report(&first, false, now_ms),
-                "that call was on its way to the first"
+                "that request was in flight to the first instance"
             );
         }
 

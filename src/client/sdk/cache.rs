@@ -169,7 +169,7 @@ mod tests {
         assert!(cache.load("r", "a/b").is_none());
 
         let names = fs::read_dir(dir.path().join("deep/er")).unwrap();
-        assert_eq!(names.count(), 2, "nothing is left beside the lists");
+        assert_eq!(names.count(), 2, "only the list files remain");
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
 
         slow.file.write_all(b" a list").unwrap();
         assert_eq!(fs::read_to_string(&slow.path).unwrap(), "half of a list");
-        assert_eq!(cache.load("r", "web").unwrap().zxid, 7, "the other's is whole");
+        assert_eq!(cache.load("r", "web").unwrap().zxid, 7, "the other list is intact");
 
         slow.replace(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "half of a list");

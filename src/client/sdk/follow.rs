@@ -53,6 +53,8 @@ pub(super) async fn run_subscriber(
     loop {
         let services = wanted.borrow_and_update().clone();
         positions = subscriber.run_feed(&services, positions, &mut wanted).await;
+
+        // Wait briefly, so that services that are added together cause only one reconnect.
         sleep(REOPEN_DEBOUNCE).await;
     }
 }
@@ -176,6 +178,10 @@ impl RegistrySubscriber {
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
                     let is_newer = zxid > list.zxid();
                     let is_changed = list.change(zxid, entries, &removes, now_ms);
+
+                    // The guard, which keeps departed instances if a list would become empty, must
+                    // not keep those that deregistered deliberately. Skip this for a delta that the
+                    // list already reflects.
                     if is_newer {
                         list.forget(&left);
                     }
@@ -183,6 +189,8 @@ impl RegistrySubscriber {
                     list.end_guard(now_ms, hold_ms) || is_changed
                 });
 
+                // The list's checksum differs from the registry's, so compare as soon as the rate
+                // limit allows.
                 if is_mismatch {
                     self.compare_at = self.compare_at.min(self.compared_at + COMPARE_INTERVAL_MIN);
                 }
@@ -193,6 +201,7 @@ impl RegistrySubscriber {
                 self.exclude(is_up, refusal.service, error);
             }
             ServiceEvent::Progress { .. } => {
+                // No list has changed, but the event may mark the stream as up.
                 self.shared.update(self.index, is_up, "", |_| false);
             }
             // A reset is followed by snapshots, so there is nothing to do yet.
@@ -225,6 +234,7 @@ impl RegistrySubscriber {
             Err(_) => Vec::new(),
         };
 
+        // End expired guards here too, because a service may not receive any more events.
         for service in services {
             let end_guard = |list: &mut ServiceList| list.end_guard(now_ms, hold_ms);
             self.shared.update(self.index, false, service, end_guard);
@@ -245,11 +255,15 @@ impl RegistrySubscriber {
         if versions.refused.contains_key(service) {
             return false;
         }
+
+        // Access has just been granted, and the service was skipped until now.
         if self.forbidden.remove(service) {
             return true;
         }
 
         let list = self.shared.list(self.index, service).unwrap_or_default();
+
+        // A service that the registry does not list counts as empty, with a checksum of 0.
         let version = versions.versions.get(service);
         if list.sign()
             == version.and_then(|version| feed::parse_checksum(&version.sign)).unwrap_or(0)
@@ -258,6 +272,8 @@ impl RegistrySubscriber {
             return false;
         }
 
+        // The checksums differ. A service that no longer exists has no revision, so use the zxid at
+        // which it was first found missing.
         let changed_zxid = match version {
             Some(version) => version.revision,
             None => *self.gone.entry(service.clone()).or_insert(versions.zxid),

@@ -45,12 +45,12 @@ mod tests {
         let incarnations = Incarnations::default();
         assert!(!incarnations.refuses("web", 7), "nothing is known yet");
         incarnations.record("web", 0);
-        assert!(!incarnations.refuses("web", 7), "0 says nothing");
+        assert!(!incarnations.refuses("web", 7), "0 carries no information");
 
         incarnations.record("web", 8);
         incarnations.record("web", 12);
         incarnations.record("api", 9);
-        assert!(!incarnations.refuses("web", 0), "0 is nobody's");
+        assert!(!incarnations.refuses("web", 0), "0 belongs to no incarnation");
         let refused = |service| (7..=12).filter(|n| incarnations.refuses(service, *n)).collect();
         let (web, api): (Vec<u64>, Vec<u64>) = (refused("web"), refused("api"));
         assert_eq!((web, api), (vec![7, 9, 10, 11], vec![7, 8, 10, 11, 12]));
@@ -58,6 +58,6 @@ mod tests {
         for n in 100..100 + INCARNATIONS_MAX as u64 {
             incarnations.record("web", n);
         }
-        assert!(incarnations.refuses("web", 8), "that is long ago");
+        assert!(incarnations.refuses("web", 8), "that was long ago");
     }
 }

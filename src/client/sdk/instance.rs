@@ -122,7 +122,7 @@ pub(super) mod tests {
         assert_eq!(
             opaque,
             [("/ns/red/services/shop/u", expected[0]), ("/ns/red/services/shop/d", expected[1])],
-            "they count for the sign"
+            "they are included in the checksum"
         );
     }
 }

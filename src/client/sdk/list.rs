@@ -246,7 +246,7 @@ mod tests {
         assert!(list.replace(2, vec![instance("b", 2)], 0));
         assert_eq!((list.origin(), shown(&list)), (Origin::Registry, vec!["b"]));
         assert!(!list.restore(9, vec![instance("c", 9)]));
-        assert!(!list.replace(3, vec![instance("b", 2)], 0), "it is the same");
+        assert!(!list.replace(3, vec![instance("b", 2)], 0), "the list is unchanged");
 
         // A client that has lost its permission keeps the list, but it is no longer confirmed.
         let reason = || Error::Invalid("closed".to_owned());
@@ -269,7 +269,7 @@ mod tests {
 
         list.change(5, Entries::default(), &ids(&["b"]), 2_000);
         assert_eq!((shown(&list), list.is_guarded()), (vec!["a", "b"], true));
-        assert_eq!(list.sign(), 0, "the sign is of what the registry says");
+        assert_eq!(list.sign(), 0, "the checksum covers what the registry reports");
         assert!(!list.end_guard(601_000, 600_000));
 
         list.change(6, vec![instance("b", 6)], &[], 5_000);
@@ -317,7 +317,7 @@ mod tests {
             0,
         );
         assert_eq!((shown(&list), list.sign()), (vec!["a"], instance_checksum.wrapping_add(7)));
-        assert!(!list.change(2, opaque("x", 8), &[], 0), "nobody sees a difference");
+        assert!(!list.change(2, opaque("x", 8), &[], 0), "the change is not visible");
         assert_eq!(list.sign(), instance_checksum.wrapping_add(8));
 
         // A member is removed when it becomes opaque, and an opaque registration is added when it

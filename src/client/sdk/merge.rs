@@ -175,6 +175,6 @@ mod tests {
         assert_eq!((first(&[&guarded, &cached]), first(&[&cached, &guarded])), (7, 8));
 
         guarded.change(3, vec![Instance { weight: 6, ..instance("a", 3) }], &[], 0);
-        assert_eq!(first(&[&guarded, &live]), 6, "it is there again");
+        assert_eq!(first(&[&guarded, &live]), 6, "the instance is back");
     }
 }

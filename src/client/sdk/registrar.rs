@@ -190,6 +190,7 @@ impl Registrar {
         let mut keepers = Vec::new();
         let mut updates = Vec::new();
         for (index, registry) in registries.iter().enumerate() {
+            // Store the sessions to take over along with those of earlier runs.
             for provider in &providers {
                 if let Some(token) = &provider.registration.takes_over {
                     options.sessions.add(registry.name(), token);

@@ -145,12 +145,16 @@ mod tests {
         for n in 0..SESSIONS_NOTED_MAX {
             next.add("a/b", &format!("n{n}"));
         }
-        assert_eq!(open().tokens("a/b").first().map(String::as_str), Some("n0"), "the oldest went");
+        assert_eq!(
+            open().tokens("a/b").first().map(String::as_str),
+            Some("n0"),
+            "the oldest token was evicted"
+        );
 
         // Anyone who can read a token controls its session.
         let files: Vec<_> =
             fs::read_dir(dir.path().join("deep/er")).unwrap().map(Result::unwrap).collect();
-        assert_eq!(files.len(), 2, "nothing is left beside them: {files:?}");
+        assert_eq!(files.len(), 2, "no other files are left: {files:?}");
         for file in &files {
             let mode =
                 std::os::unix::fs::PermissionsExt::mode(&file.metadata().unwrap().permissions());

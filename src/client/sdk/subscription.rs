@@ -356,6 +356,7 @@ impl SubscriptionState {
         let entry = lists.services.get_mut(service);
         let is_changed = entry.is_some_and(|(by_registry, _)| change(&mut by_registry[index]));
 
+        // The state of a stream affects every service, not just this one.
         if came_up {
             lists.refresh_all(self.options.merge);
         } else if is_changed {

@@ -66,6 +66,8 @@ impl Reader {
             if self.checksum.clone().finalize().to_le_bytes() != checksum {
                 return Err(self.damaged_error());
             }
+
+            // The checksum is cumulative: it covers all earlier parts, including their checksums.
             self.checksum.update(checksum);
 
             let part = self.decode_part(kind, &self.buffer[start + PREFIX_BYTES..end])?;

@@ -111,6 +111,7 @@ async fn fetch_read_index(node: &Node) -> Result<u64, Error> {
             return Ok(index);
         }
 
+        // Retry after a delay, or as soon as the leadership changes.
         if let Ok(changed) = tokio::time::timeout(RETRY_DELAY, leadership.changed()).await {
             changed.map_err(|_| Error::Stopping)?;
         }

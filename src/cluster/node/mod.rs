@@ -326,6 +326,8 @@ impl Node {
                 _ => None,
             };
             let mut progress = self.inner.applier.progress();
+
+            // If `index` is `None`, the first comparison is always true.
             let is_caught_up =
                 |applied: &Progress| applied.index >= index && applied.zxid >= min_zxid;
             progress.wait_for(is_caught_up).await.map_err(|_| Error::Stopping)

@@ -98,6 +98,9 @@ impl Handler for PeerDispatcher {
     ) -> BoxFuture<'static, Result<Bytes, String>> {
         let member = self.require_member(caller);
         let from = caller.from;
+
+        // Only fellow members make the other calls. If this node has no cluster, such a call shows
+        // that it has lost its disk.
         if !matches!(kind, CallKind::Join | CallKind::About) {
             self.node.inner.cluster.membership.record_member_call(caller);
         }

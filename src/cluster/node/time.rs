@@ -71,8 +71,12 @@ mod tests {
         let mut anchor = Anchor::default();
         assert_eq!(anchor.advance(1, 5_000, 70), 5_000);
         assert_eq!(anchor.advance(1, 5_000, 90), 5_020);
-        assert_eq!(anchor.advance(3, 5_010, 100), 5_010, "another has led, and written its clock");
-        assert_eq!(anchor.advance(3, 9_000, 110), 9_000, "its last entry was still to be applied");
+        assert_eq!(
+            anchor.advance(3, 5_010, 100),
+            5_010,
+            "another leader has written its clock in the meantime"
+        );
+        assert_eq!(anchor.advance(3, 9_000, 110), 9_000, "its last entry had not been applied yet");
         assert_eq!(anchor.advance(3, 9_000, 150), 9_040);
     }
 }

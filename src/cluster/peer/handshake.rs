@@ -308,6 +308,7 @@ impl Established {
             return reject("the caller does not know the cluster's secret");
         };
 
+        // A `to` of 0 accepts any node.
         if hello.to != 0 && hello.to != identity.node {
             return reject(format!("this is node {}, not node {}", identity.node, hello.to));
         }
@@ -326,6 +327,8 @@ impl Established {
         let cluster = identity.cluster();
         let node = identity.node;
         let welcome_fields = encode_welcome_fields(cluster, node);
+
+        // Prove to the caller that this node knows the secret too.
         let proof = key.mac(&[b"acceptor", &body, &challenge, &welcome_fields]);
         let welcome = WelcomeFrame { cluster, node, proof: proof.finalize().into_bytes().into() };
         self.writer

@@ -137,6 +137,6 @@ mod tests {
         }
 
         let published = Secret::new(b"replace me by a random text");
-        assert_eq!(published.derive_token("x"), None, "everybody could compute it");
+        assert_eq!(published.derive_token("x"), None, "anyone could compute the token");
     }
 }

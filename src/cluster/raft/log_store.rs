@@ -235,7 +235,10 @@ mod tests {
             assert_eq!(decoded, entry);
             let EntryPayload::Normal(EncodedBatch(batch)) = decoded.payload else { unreachable!() };
             assert!(encoded.as_ptr_range().contains(&batch.as_ptr()) || length == 0);
-            assert!(decode_entry(&encoded.slice(..encoded.len() - 1)).is_err(), "it is cut off");
+            assert!(
+                decode_entry(&encoded.slice(..encoded.len() - 1)).is_err(),
+                "the entry is truncated"
+            );
         }
 
         let blank = Entry { log_id: log_id(3, 7), payload: EntryPayload::Blank };

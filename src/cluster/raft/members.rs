@@ -75,6 +75,8 @@ impl Consensus {
         loop {
             let (current, log_id) = self.wait_for_stable_membership().await?;
             let next = current.with_change(change).map_err(Error::Refused)?;
+
+            // Wait even if the node is a voter already, in which case `next` is `None`.
             if let MembershipChange::Promote(node) = change {
                 self.catch_up(*node).await?;
             }
@@ -382,6 +384,9 @@ impl Consensus {
         for _ in 0..CATCH_UP_ROUNDS_MAX {
             let start = self.metrics();
             let start_ms = self.clock.now_ms();
+
+            // Wait for one response at a time, so that the timeout only applies to silence and not
+            // to a slow transfer.
             loop {
                 let before = self.metrics();
                 let progress = self.wait_for_metrics(CATCH_UP_TIMEOUT, |now| {

@@ -189,7 +189,11 @@ mod tests {
         };
 
         let three = roster(&[1, 2, 3], &[4]);
-        assert_eq!(rejection(MembershipChange::Remove(3), &three, &[3]), None, "the dead one goes");
+        assert_eq!(
+            rejection(MembershipChange::Remove(3), &three, &[3]),
+            None,
+            "the dead node can be removed"
+        );
         assert_eq!(rejection(MembershipChange::Promote(4), &three, &[3]), None);
         let removing_live_node = rejection(MembershipChange::Remove(2), &three, &[3]).unwrap();
         assert!(
@@ -205,11 +209,11 @@ mod tests {
         assert_eq!(rejection(MembershipChange::Remove(2), &two, &[]), None);
         assert!(
             rejection(MembershipChange::Remove(2), &two, &[2]).is_some(),
-            "1 alone cannot decide it"
+            "node 1 alone is not a quorum"
         );
         assert!(
             rejection(MembershipChange::Promote(3), &two, &[3]).is_none(),
-            "two of three are left"
+            "two of three nodes remain"
         );
         assert!(rejection(MembershipChange::Promote(2), &roster(&[1], &[2]), &[2]).is_some());
     }

@@ -236,6 +236,8 @@ impl Snapshots {
         let meta = Meta::from_openraft(&meta);
 
         let written = blocking::run(move || snapshots.write(tree, &meta));
+
+        // A failed write is kept in `published`, whereas a failure to publish returns early.
         let published = match written.await.map_err(io::Error::other)? {
             Ok(stored) => Ok(self.publish(stored).await?),
             Err(err) => Err(err),
@@ -287,6 +289,8 @@ impl Snapshots {
         });
         let (tree, stored) = adopted.await?;
 
+        // Record the level before publishing, so that a binary that does not support it never opens
+        // this snapshot.
         self.require_level(tree.feature_level()).await?;
         self.publish(stored).await?;
         Ok(tree)

@@ -207,6 +207,8 @@ impl Entries {
         };
 
         let wanted = (range.end - range.start) as usize;
+
+        // If the range starts within the cache, all of it is cached.
         if let Some(skipped) = range.start.checked_sub(self.recent_first()) {
             let entries = self.recent.range(skipped as usize..).take(wanted);
             let entries = entries.map(|recent| &recent.entry);
@@ -217,6 +219,8 @@ impl Entries {
 
         let positions = self.stored.range((range.start - self.first) as usize..).take(wanted);
         let mut last: Option<EntryPosition> = None;
+
+        // A single read only covers entries that are close together in the same file.
         let is_near = |position: &&EntryPosition| {
             let last = last.replace(**position);
             last.is_none_or(|last| {

@@ -69,6 +69,8 @@ pub(super) fn encode<'a>(
         frame.extend_from_slice(bytes);
     };
 
+    // The record kinds are 0 for an entry, 1 for a truncation, 2 for a purge, and otherwise the
+    // discriminant of a `LogRecord`.
     for write in writes {
         match write {
             Write::Append(entries) => {
@@ -76,6 +78,8 @@ pub(super) fn encode<'a>(
                     put(0, entry.index, &entry.bytes);
                 }
             }
+
+            // Store the first index to remove, so that 0 can mean "keep nothing".
             Write::TruncateAfter(keep) => put(1, keep.map_or(0, |keep| keep + 1), &[]),
             Write::Purge { upto, marker } => put(2, *upto, marker),
             Write::Put(record, bytes) => put(*record as u8, 0, bytes),
@@ -103,6 +107,8 @@ fn decode(mut records: Bytes, file: u64, end: usize) -> Option<Frame> {
 
         let offset = end - records.len();
         let bytes = records.split_to(length);
+
+        // Kind 0 is an entry. Consecutive entries are merged into one append.
         if kind == 0 {
             positions.push(EntryPosition::new(file, offset as u64, &bytes));
             let entry = LogEntry { index: number, bytes };
@@ -116,6 +122,7 @@ fn decode(mut records: Bytes, file: u64, end: usize) -> Option<Frame> {
         // Copy the bytes. Records are long-lived, and a slice would keep the whole file in memory.
         let bytes = Bytes::copy_from_slice(&bytes);
         writes.push(match kind {
+            // `number` is the first index to remove, so 0 keeps nothing.
             1 => Write::TruncateAfter(number.checked_sub(1)),
             2 => Write::Purge { upto: number, marker: bytes },
             _ => {

@@ -261,6 +261,9 @@ impl LegacyStore {
         let mut log = Log::open_with_cache(disk, 0)?.0;
 
         let mut writes = Vec::new();
+
+        // The index that the next entry must have, once a purge or an earlier entry has determined
+        // it.
         let mut next = None;
         for (record, value) in &self.records {
             let record = match record.as_slice() {
@@ -269,6 +272,7 @@ impl LegacyStore {
                 b"vote" => LogRecord::Vote,
                 b"committed" => LogRecord::Committed,
                 b"snap" => LogRecord::Snapshot,
+                // The value is the last purged index, followed by the marker.
                 b"purged" if value.len() >= 8 => {
                     let upto = value.clone().get_u64_le();
                     let marker = value.slice(8..);

@@ -78,6 +78,8 @@ impl LogReader {
                 if entries.epoch() != epoch {
                     break;
                 }
+
+                // Always return the first entry, even if it exceeds `bytes_max`.
                 entries.locate(next..range.end, found.is_empty().into(), bytes_max - bytes)
             };
             let batch = match located {

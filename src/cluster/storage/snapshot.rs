@@ -407,6 +407,9 @@ impl SnapshotReader {
         while self.next < chunks {
             let value = self.values.next().transpose()?.filter(|(number, _)| *number == self.next);
             let (_, value) = value.ok_or_else(|| self.damaged("missing"))?;
+
+            // The header is a CRC-32 of the rest, followed by a flag that is 1 for the last
+            // fragment of a chunk.
             if value.len() < HEADER_BYTES
                 || crc32fast::hash(&value[4..]).to_le_bytes() != value[..4]
             {

@@ -166,7 +166,7 @@ impl WalHandle {
     pub fn write(&self, writes: Vec<Write>) -> io::Result<()> {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.submit(writes, Box::new(move |result| drop(sender.send(result))));
-        receiver.recv().expect("each job is done or has failed")
+        receiver.recv().expect("each job completes or fails")
     }
 }
 

@@ -295,12 +295,16 @@ impl WalWriter {
         let writes = self.current.iter_mut().flat_map(|job| mem::take(&mut job.writes));
         let writes: Vec<Write> = writes.collect();
         let started = (self.clock)();
+
+        // Fail the jobs even after a successful write if the log has been marked as broken.
         let result = self.log.persist(&writes).and_then(|()| self.wal.check());
         match &result {
             Ok(()) => {
                 let elapsed = (self.clock)().saturating_sub(started);
                 self.wal.shared.stats.lock().record_duration(elapsed);
             }
+
+            // Keep the first reason if there is one already.
             Err(err) => drop(self.wal.broken.set(err.to_string())),
         }
 

@@ -82,6 +82,7 @@ fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
             continue;
         };
 
+        // If writes already fail, there is no point in warning about the next failure.
         let (urgency, risk) = if !member.is_voter || !is_quorum_at_risk {
             (Urgency::Warning, "")
         } else if cluster.obstacle.is_some() {

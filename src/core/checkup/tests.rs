@@ -351,7 +351,7 @@ fn services_that_lost_providers_are_named_and_those_without_any_come_first() {
         ("no_providers", &["web".to_owned()][..])
     );
     let message = "services whose last instance expired: web (5 expired, most recently 12 min ago; 0 remaining)";
-    assert_eq!(finding.message, message, "the node that has seen most counts");
+    assert_eq!(finding.message, message, "the node with the highest count is reported");
 }
 
 #[test]
@@ -369,5 +369,8 @@ fn large_znodes_are_found() {
     apply(&mut tree, 5, Op::SetAcl { path, acl, aversion: None });
 
     let message = single_finding(&run_checkup(&tree, three_members()), "large_znode").message;
-    assert!(message.ends_with(": /large"), "who may not list /closed learns nothing: {message}");
+    assert!(
+        message.ends_with(": /large"),
+        "a user who may not list /closed learns nothing: {message}"
+    );
 }

@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(
             generate_digest("user:pass:word").split(':').count(),
             2,
-            "all behind the first colon"
+            "everything after the first colon"
         );
         assert!(generate_digest("nameless").starts_with("nameless:"));
     }

@@ -92,6 +92,9 @@ impl Configurators {
         is_drain: bool,
     ) {
         let (name, set_at) = by;
+
+        // A Dubbo provider has the rule list of its own interface. An instance of a Dubbo
+        // application has one for each interface that it provides.
         let (lists, is_application) = match rule_list_path(path) {
             Some(list) => (vec![list], false),
             None => (self.application_rule_lists(tree, path, claimed), true),
@@ -273,6 +276,8 @@ fn rule_path(
     append("roost", &setting.by);
 
     let address = addr(&target.host, target.port);
+
+    // The list's path ends in `<interface>/configurators`.
     let interface = target.list.split('/').nth_back(1)?;
     let service = percent_decode_str(interface).decode_utf8_lossy();
     let url = format!("override://{address}/{service}?{query}");

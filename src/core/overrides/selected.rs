@@ -88,6 +88,9 @@ pub(super) fn select_instances(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
             continue;
         }
         let Some(claimed) = overridable_claim(tree, path, znode) else { continue };
+
+        // A znode that is not confirmed to be an instance is only selected by patterns that do not
+        // start with a wildcard.
         let is_confirmed = tree.is_instance(path, znode);
 
         for rank in candidates.matching(path.as_str(), &claimed) {

@@ -410,7 +410,7 @@ mod tests {
 
         let path = "/config/db";
         let named = WriteRequest { path, data, is_ephemeral: false, authority: &[] };
-        assert!(write_denial(&config, &named).is_some(), "the pattern names it");
+        assert!(write_denial(&config, &named).is_some(), "the pattern matches it");
     }
 
     #[test]
@@ -515,7 +515,7 @@ mod tests {
 
         assert_eq!(try_subscribe(&both, "/services/web", Reach::Children, "10.2.0.1"), None);
         let subtree = try_subscribe(&both, "/services", Reach::Subtree, "10.2.0.1");
-        assert!(subtree.is_some(), "who follows all of it follows what is below");
+        assert!(subtree.is_some(), "watching the whole tree includes watching the subtree");
         let superuser = [id("super", "")];
         assert_eq!(subscribe_denial(&both, list, Reach::Entries, &superuser), None);
 

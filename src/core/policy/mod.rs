@@ -229,6 +229,8 @@ impl Policy {
 
         let mut fields = Fields::parse(data)?;
         let raw_pattern = fields.require_string("pattern")?;
+
+        // The pattern of a layout is a template, which must be converted to a plain pattern first.
         let pattern = match kind {
             Kind::Layout => Template::parse(&raw_pattern).map(|template| template.pattern()),
             _ => Ok(raw_pattern.clone()),

@@ -55,6 +55,7 @@ impl Pattern {
         };
         let parts = elements.iter().map(parse_element).collect::<Result<Vec<Segment>, String>>()?;
 
+        // The prefix is the literal path before the first wildcard.
         let literal = elements.iter().take_while(|element| **element != "*");
         let prefix: String = literal.flat_map(|name| ["/", name]).collect();
         let prefix = if prefix.is_empty() { "/" } else { &prefix };

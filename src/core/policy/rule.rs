@@ -176,6 +176,9 @@ impl Rule {
                 self.hosts.iter().any(|rule| rule.matches(host, authority))
             };
             let mut hosts = claim.addresses.iter();
+
+            // An allow rule must match every host of the registration, whereas a deny rule only
+            // needs to match one.
             let mismatched = match side {
                 Side::Allow => hosts.find(|host| !is_match(host)),
                 Side::Deny if hosts.any(|host| is_match(&host)) => None,

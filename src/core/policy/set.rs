@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(
             effective_name(&policies, path),
             Some("pause"),
-            "what ends by itself is an exception"
+            "anything that expires on its own is an exception"
         );
         assert_eq!(policies.removal(path), None);
 

@@ -529,7 +529,10 @@ mod tests {
         service.store(&mut provider.metadata);
         let data = serde_json::to_vec(&provider).unwrap();
         assert_eq!(CheckedService::parse_data(&data), Some((provider.clone(), service.clone())));
-        assert_eq!(provider.metadata["tags"], "v1,rule=Host(`a`,`b`)", "for clients of others");
+        assert_eq!(
+            provider.metadata["tags"], "v1,rule=Host(`a`,`b`)",
+            "for clients of other protocols"
+        );
 
         for stored in ["v1,rule=Host(`a`,`b`)", "v1"] {
             provider.metadata.insert("tags".to_owned(), stored.to_owned());
@@ -620,7 +623,7 @@ mod tests {
         let ttl = HealthCheck { ttl_ms: Some(9), ..check("c", CheckStatus::Passing) };
         service.add(ttl.clone(), 7);
         let kept = HealthCheck { ttl_ms: Some(9), failing_since_ms: Some(7), ..new };
-        assert_eq!(service.checks[1], kept, "a new definition has the old result");
+        assert_eq!(service.checks[1], kept, "a new definition keeps the old result");
     }
 
     #[test]

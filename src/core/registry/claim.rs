@@ -141,6 +141,9 @@ impl Claim {
     /// Adds the addresses and labels from the JSON fields that the supported frameworks use.
     fn add_json(&mut self, edition: Edition, json: &Map<String, Value>) {
         let object = |name: &str| json.get(name).and_then(Value::as_object);
+
+        // Serverset members keep their addresses in nested objects, so search those as well as the
+        // top level.
         let additional = object("additionalEndpoints").into_iter().flatten();
         let additional = additional.filter_map(|(_, value)| value.as_object());
         for object in
@@ -294,7 +297,7 @@ mod tests {
             "serviceEndpoint":{"host":"d"},"additionalEndpoints":{"admin":{"host":"e","port":1}}}"#;
         assert_eq!(hosts("x", several), ["a", "10.0.0.2", "d", "e", "b", "c"]);
         assert_eq!(hosts("10.0.0.4:80", b"motan://10.0.0.5:80/s?a=b c"), ["10.0.0.5"]);
-        assert_eq!(hosts("m", b"see http://10.0.0.1/x"), [""; 0], "a sentence is no URL");
+        assert_eq!(hosts("m", b"see http://10.0.0.1/x"), [""; 0], "a sentence is not a URL");
 
         let consumer = "consumer%3A%2F%2F10.0.0.5%2Forg.Demo%3Fenv%3Dtest%2520a";
         let consumer = read(consumer, None);
@@ -482,7 +485,7 @@ mod tests {
                 }
 
                 let claimed = layouts.claim_with_edition(edition, &format!("{path}/{name}"), data);
-                let claimed = claimed.expect("who is listed claims to be an instance");
+                let claimed = claimed.expect("every listed entry claims to be an instance");
                 let endpoints = listed.endpoints.iter().map(|endpoint| (&endpoint.host, endpoint.port));
                 for (host, port) in endpoints.chain([(&listed.host, listed.port)]) {
                     prop_assert!(claimed.has_address(&normalize_host(host), Some(port)), "{path} {claimed:?}");

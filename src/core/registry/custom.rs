@@ -175,9 +175,13 @@ impl CustomLayout {
             match element {
                 Element::Any => {}
                 Element::Name(expected) if **expected == *name => {}
+
+                // Dubbo's rules are in a `configurators` list next to the `providers` list that the
+                // template names.
                 Element::Name(_) if is_rules() => category = Category::Configurator,
                 Element::Name(_) => return None,
                 Element::Service => service = name,
+                // A template that captures the namespace itself is not repeated under `/ns/NAME`.
                 Element::Namespace if !outer_namespace.is_empty() => return None,
                 Element::Namespace => namespace = name,
                 Element::Group => group = Some(name),
@@ -399,7 +403,11 @@ mod tests {
         assert_eq!(list_at("/ns/red/our/web"), found(flat, "red", "web", None));
         assert_eq!(list_at("/our/x/g/web/live"), found(deep, "", "web", Some("g")));
         assert_eq!(list_at("/tenants/red/web"), found(named, "red", "web", None));
-        assert_eq!(list_at("/dubbo/x/providers"), found("dubbo", "", "x", None), "as built in");
+        assert_eq!(
+            list_at("/dubbo/x/providers"),
+            found("dubbo", "", "x", None),
+            "same as the built-in layout"
+        );
         for path in ["/our", "/our/x/g/web/dead", "/other/web", "/ns/red/tenants/blue/web", "/ns"] {
             assert_eq!(list_at(path), None, "{path}");
         }
@@ -427,7 +435,7 @@ mod tests {
             list_at("/services/a/x/web"),
             found("/services/{group}/x/{service}/{id}", "web")
         );
-        assert_eq!(list_at("/services/prod"), None, "a folder is no service");
+        assert_eq!(list_at("/services/prod"), None, "a folder is not a service");
         assert_eq!(list_at("/services/web"), found("curator", "web"));
         assert_eq!(list_at("/services/prod/providers"), found("roost", "prod"));
         assert_eq!(list_at("/services/prod/metadata"), None);

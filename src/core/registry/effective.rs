@@ -54,6 +54,7 @@ pub fn effective(
 
     let mut checked = CheckedService::from_metadata(&instance.metadata);
     if let Some(checked) = &mut checked {
+        // If an operator has overridden the status, the provider's original is in `hidden`.
         let hidden = hidden.get("/status").and_then(Value::as_str);
         let stored = hidden.unwrap_or(&instance.status).to_owned();
         let registered_status = checked.recover_registered_status(name, &stored);
@@ -143,7 +144,11 @@ mod tests {
         let status = |name, stored, check| effective_status(name, stored, None, Some(check)).0;
         assert_eq!(status("a@h", "out_of_service", &passing), "up");
         assert_eq!(status("a@h", "starting", &passing), "up");
-        assert_eq!(status("a@h", "starting", &failing), "starting", "it has never worked");
+        assert_eq!(
+            status("a@h", "starting", &failing),
+            "starting",
+            "the instance has never been healthy"
+        );
 
         let name = "10.0.0.7#80#DEFAULT#G@persistent";
         let probe = check(CRITICAL, false);

@@ -432,6 +432,8 @@ impl ExpiryQueue {
         now_ms: u64,
         zxid: Zxid,
     ) {
+        // If the list is full, so many clients have just disconnected that this one cannot be
+        // isolated.
         let mut is_isolated = self.recent_disconnects.len() < DISCONNECTS_SEEN_MAX;
         for (neighbour, registered) in neighbours {
             if let Some(entry) = self.sessions.get_mut(&neighbour)
@@ -659,7 +661,7 @@ mod tests {
             let due_ms = heard_ms + 1_030;
             assert!(
                 (due_ms..due_ms + 100).contains(&expired_ms),
-                "heard {heard_ms}, expired {expired_ms}"
+                "last heartbeat at {heard_ms}, expired at {expired_ms}"
             );
         }
     }
@@ -677,7 +679,11 @@ mod tests {
         queue.insert(S2, 1_000, 850);
         assert_eq!(first_expiry(&mut queue, 0..3_000), Some(1_700));
         assert!(queue.remove(S1));
-        assert_eq!(first_expiry(&mut queue, 1_700..3_000), Some(1_900), "not early, and it ends");
+        assert_eq!(
+            first_expiry(&mut queue, 1_700..3_000),
+            Some(1_900),
+            "the session expires, but not early"
+        );
     }
 
     #[test]
@@ -727,7 +733,7 @@ mod tests {
         assert_eq!(queue.next_deadline(), Some(9_000));
 
         queue.restart_all(8_950, 1);
-        assert_eq!(queue.next_deadline(), Some(10_000), "the new timeout counts from then on");
+        assert_eq!(queue.next_deadline(), Some(10_000), "the new timeout applies from then on");
     }
 
     #[test]
@@ -741,15 +747,15 @@ mod tests {
                 && !queue.start_grace_period(S3, 1, 0)
         );
 
-        assert_eq!(queue.expired(600, 9), [S2], "no grace lengthens a timeout");
-        assert!(!queue.start_grace_period(S2, 1, 600), "it is being closed");
+        assert_eq!(queue.expired(600, 9), [S2], "a grace period never extends a timeout");
+        assert!(!queue.start_grace_period(S2, 1, 600), "the session is being closed");
         assert_eq!(first_expiry(&mut queue, 600..3_000), Some(1_100));
         assert!(queue.remove(S1) && queue.remove(S2));
 
         queue.insert(S3, 5_000, 0);
         queue.start_grace_period(S3, 1_000, 2_000);
         queue.touch(S3, 5_000, 2_500);
-        assert_eq!(first_expiry(&mut queue, 7_400..9_000), Some(7_500), "heard of again");
+        assert_eq!(first_expiry(&mut queue, 7_400..9_000), Some(7_500), "heartbeats have resumed");
     }
 
     #[test]
@@ -797,7 +803,10 @@ mod tests {
         assert!(queue.is_postponed(S1) && !queue.is_closing(S1));
 
         assert!(queue.touch(S1, 1_000, 2_000));
-        assert!(!queue.is_postponed(S1) && !queue.make_due(S1, 2_000), "it is as any other again");
+        assert!(
+            !queue.is_postponed(S1) && !queue.make_due(S1, 2_000),
+            "the session is treated like any other again"
+        );
 
         // A new leader does not treat the restart as a heartbeat.
         queue.restart_all(2_500, 1);
@@ -888,7 +897,7 @@ mod tests {
         assert_eq!((queue.expired(2_499, 9), queue.expired(2_500, 9)), (vec![], vec![S1]));
 
         queue.restart_all(2_600, 2);
-        assert!(!queue.is_closing(S1), "what was proposed in another term does not count");
+        assert!(!queue.is_closing(S1), "proposals from another term do not count");
     }
 
     #[test]
@@ -910,7 +919,7 @@ mod tests {
     fn ending_a_hold_restores_the_normal_timeout() {
         let mut queue = ExpiryQueue::new(100, 1_000);
         queue.insert(S1, 1_000, 0);
-        assert!(!queue.end_hold(S1, 500), "it is not held");
+        assert!(!queue.end_hold(S1, 500), "the session is not held");
 
         queue.postpone(S1, 60_000);
         assert!(queue.end_hold(S1, 2_000) && !queue.is_postponed(S1) && !queue.end_hold(S2, 0));

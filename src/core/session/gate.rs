@@ -250,11 +250,11 @@ mod tests {
         }
 
         assert_eq!((steadiness.steady_ms(1_000), steadiness.steady_ms(1_100)), (1_000, 1_100));
-        assert_eq!(steadiness.steady_ms(1_101), 0, "it stands still at this moment");
-        assert_eq!(steadiness.steady_ms(999), 0, "a clock that goes back is none");
+        assert_eq!(steadiness.steady_ms(1_101), 0, "it is currently stalled");
+        assert_eq!(steadiness.steady_ms(999), 0, "a clock that goes backwards is not steady");
 
         steadiness.observe(1_101, true);
-        assert_eq!(steadiness.steady_ms(1_150), 49, "it stood still");
+        assert_eq!(steadiness.steady_ms(1_150), 49, "it stalled");
         steadiness.observe(1_200, false);
         assert_eq!(steadiness.steady_ms(1_200), 0);
         steadiness.observe(1_300, true);

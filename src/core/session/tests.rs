@@ -206,11 +206,11 @@ impl World {
 
         match self.gate.tick(observation) {
             Decision::Wait => {
-                assert!(!leads, "held at {} without a reason", self.now_ms);
+                assert!(!leads, "held at {} for no reason", self.now_ms);
                 self.is_disturbed = true;
             }
             Decision::Restart => {
-                assert!(leads && self.is_disturbed, "restarted at {} for nothing", self.now_ms);
+                assert!(leads && self.is_disturbed, "restarted unnecessarily at {}", self.now_ms);
                 self.is_disturbed = false;
 
                 self.paused_ms += self.now_ms - self.good_ms;
@@ -249,7 +249,7 @@ impl World {
                 self.queue.resume(self.now_ms, paused_ms);
             }
             Decision::Expire => {
-                assert!(leads && !self.is_disturbed, "expired at {} though", self.now_ms);
+                assert!(leads && !self.is_disturbed, "unexpectedly expired at {}", self.now_ms);
                 self.good_ms = self.now_ms;
                 self.expire();
             }
@@ -261,10 +261,10 @@ impl World {
         for session in self.queue.expired(self.now_ms, usize::MAX) {
             let truth = self.truth.get_mut(&session).expect("only known sessions expire");
             let full_until_ms = truth.full_until_ms + self.skipped_ms - truth.skipped_ms;
-            assert!(self.now_ms >= full_until_ms, "{session} early at {}", self.now_ms);
+            assert!(self.now_ms >= full_until_ms, "{session} expired early at {}", self.now_ms);
             truth.ending_in = Some(self.term);
             if let Some(named_ms) = truth.returned_ms.replace(self.now_ms) {
-                assert!(self.now_ms >= named_ms + RETRY_MS, "{session} named too often");
+                assert!(self.now_ms >= named_ms + RETRY_MS, "{session} was reported too often");
             }
         }
 

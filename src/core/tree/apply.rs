@@ -115,6 +115,9 @@ impl Tree {
         mode: CreateMode,
     ) -> Result<Reply, Code> {
         check_data(data)?;
+
+        // Only the tree writes health records. The next check covers the parents below `HEALTH`,
+        // but not `HEALTH` itself.
         if parent_path.as_str() == HEALTH {
             return Err(Code::BadArguments);
         }
@@ -159,6 +162,7 @@ impl Tree {
             return Err(Code::NoAuth);
         }
 
+        // A replacement is only charged for the bytes that it adds.
         let bytes = data.map_or(0, |data| data.len());
         let bytes = bytes.saturating_sub(replaced.map_or(0, |znode| znode.data_len()));
         self.check_quota(&path, u64::from(replaced.is_none()), bytes as u64)?;
@@ -424,6 +428,8 @@ impl Tree {
         let mut replies = Vec::with_capacity(ops.len());
         for (index, op) in ops.iter().enumerate() {
             let result = match op {
+                // A client without a session may open one in the first op. The remaining ops then
+                // run in that session.
                 Op::OpenSession { timeout_ms, password, owner }
                     if index == 0
                         && client.session.is_none()
@@ -459,7 +465,7 @@ mod tests {
     use crate::types::Requirement;
 
     fn apply(tree: &mut Tree, op: Op) -> Reply {
-        apply_op(tree, SessionId::NONE, op).expect("it is carried out")
+        apply_op(tree, SessionId::NONE, op).expect("the op is applied")
     }
 
     fn create(tree: &mut Tree, mode: CreateMode, name: &str) -> String {

@@ -148,6 +148,8 @@ impl Tree {
             self.record_replacement(path, before, after);
         }
         if before.is_some() != after.is_some() {
+            // Recording a deletion may evict the oldest deleted keys. Note them beforehand, so that
+            // the watch history can record which ones were lost.
             let oldest = if after.is_none() { self.oldest_deleted_keys(path) } else { Vec::new() };
             self.update_key_index(path, after.is_some());
             self.record_forgotten_keys(oldest);

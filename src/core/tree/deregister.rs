@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(
             try_create("/services/web/lock", "10.0.0.5", ephemeral),
             Ok(()),
-            "no registration"
+            "not a registration"
         );
 
         // The client's own address also matches, unless the tombstone has a port.

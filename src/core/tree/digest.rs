@@ -56,6 +56,7 @@ fn hash_metadata_at(path_hash: u64, znode: &Znode) -> RecordHash {
     };
     let acl = if znode.acl.is_empty() { 0 } else { hash_acl(&znode.acl) };
 
+    // The leading 1 is the tag for this kind of record.
     let hash = hash_fields([
         1,
         path_hash,

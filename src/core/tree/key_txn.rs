@@ -75,6 +75,8 @@ impl Tree {
                 && before.unwrap_or(self).evaluate_condition(client, condition, budget)?;
         }
 
+        // Locks and elections create their keys conditionally. Mark such writes, including those of
+        // nested transactions, so that the keys are not mistaken for instances.
         let has_conditions = !txn.conditions.is_empty() && self.has(Feature::LocksAreNotInstances);
         let client = OpClient { is_conditional: client.is_conditional || has_conditions, ..client };
 
@@ -135,6 +137,7 @@ impl Tree {
         query: &KeyQuery,
         budget: &mut KeyBudget,
     ) -> Result<KeyPage, Code> {
+        // Stop counting one key past the budget, which is enough to make `spend` fail.
         let count = self.keys.visible_to(query).take(budget.keys.saturating_add(1)).count();
         budget.spend(count, 0)?;
         let mut page = KeyPage { count: count as u64, ..KeyPage::default() };
@@ -149,7 +152,8 @@ impl Tree {
                 && is_between(znode.mzxid, query.modified)
         });
 
-        // Fetch one key more than the limit, to find out whether there are more.
+        // A limit of 0 means no limit. Otherwise, fetch one key more than the limit, to find out
+        // whether there are more.
         let limit = match query.limit {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),

@@ -214,6 +214,8 @@ impl Tree {
         let mut past = self.clone();
         for event in undone {
             let Some(key) = event.path.key() else { continue };
+
+            // Find the key's data and stat from before the event, if it existed then.
             let (data, stat) = match (event.kind, event.former.as_deref()) {
                 (EventKind::Deleted, _) => (&event.data, &event.stat),
                 (EventKind::DataChanged, Some((data, stat))) => (data, stat),

@@ -146,6 +146,7 @@ impl Loader {
 
     /// Checks that `record` is in the right section, and adds it to the tree.
     fn load_record(&mut self, record: Record) -> Result<(), String> {
+        // The sections of a snapshot, numbered in the order in which they must appear.
         let stage = match &record {
             Record::Level(_) => 0,
             Record::Clock { .. } => 1,
@@ -213,6 +214,8 @@ impl Loader {
                 self.tree.load_history(kind, name, zxid)?
             }
             Record::Znode { path, znode } => self.load_znode(path, znode)?,
+            // A key's state directly follows its znode, which is therefore still the innermost open
+            // one.
             Record::KeyState(state) => {
                 let last = self.open.last_mut().filter(|open| open.path.key().is_some());
                 let last = last.ok_or("the state of a key does not follow a key")?;

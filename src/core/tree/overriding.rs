@@ -162,6 +162,8 @@ impl Tree {
         };
 
         let mut effect = Patched::default();
+
+        // The overrides come in ascending order of precedence, so the last one to set a field wins.
         for (name, overrides) in self.overrides_for(incarnation, &entry) {
             for (pointer, value) in overrides.patch_for(&own).unwrap_or_default() {
                 effect.by.insert(pointer.clone(), name.clone());
@@ -200,6 +202,8 @@ impl Tree {
         for (name, policy) in self.policies().matching(Kind::Overrides, entry.path) {
             let PolicySpec::Overrides(overrides) = &policy.terms else { continue };
 
+            // An unconfirmed entry could be a lock, so it is only overridden if the pattern names
+            // its folder instead of starting with a wildcard.
             if policy.mode == Mode::Enforce
                 && (role == EntryRole::Instance || policy.pattern.has_literal_prefix())
                 && overrides.target.selects(entry.path, &claim)

@@ -178,8 +178,11 @@ mod tests {
             }
         }
 
-        assert!(table.changed_since(&PathTable::default()).is_none(), "it has another history");
-        assert_eq!(empty.len(), 0, "what was cloned before stays as it was");
+        assert!(
+            table.changed_since(&PathTable::default()).is_none(),
+            "the table has a different history"
+        );
+        assert_eq!(empty.len(), 0, "an earlier clone is unchanged");
     }
 
     #[test]

@@ -351,6 +351,9 @@ impl Tree {
         }
 
         let has_dead_providers = self.has(Feature::DeadPrograms);
+
+        // `stakes` is the number of providers that each protected service would lose with this
+        // session.
         let services = stakes.iter().filter_map(|(service, providers)| {
             Some((self.protection_state(service.as_str(), now_ms)?, *providers))
         });
@@ -542,7 +545,7 @@ mod tests {
             Op::AttachSession { session, password: PASSWORD, owner: None, timeout_ms: 1_000 };
         apply_op(&mut tree, SessionId::NONE, attach).unwrap();
         assert!(counts(&tree) == (2, 2, 2) && !tree.is_dead(session));
-        assert_ne!(tree.services().list(LIST).unwrap().sign, sign, "followers learn of it");
+        assert_ne!(tree.services().list(LIST).unwrap().sign, sign, "subscribers see the change");
     }
 
     #[test]

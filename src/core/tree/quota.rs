@@ -302,6 +302,6 @@ mod tests {
         assert!(Quota { bytes: 6, ..quota }.is_exceeded());
 
         let over = Quota { znodes: 9, ..quota };
-        assert!(over.has_capacity(0, 1), "what is over the limit may still change its data");
+        assert!(over.has_capacity(0, 1), "data can still be changed while over the limit");
     }
 }

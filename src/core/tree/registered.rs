@@ -199,7 +199,7 @@ mod tests {
             checked.report("c", (CheckStatus::Critical, "disk"), 2);
         };
         let (_, op) = tree.change_checks(&path, fail).unwrap();
-        apply_op(&mut tree, session, op.expect("it changes")).unwrap();
+        apply_op(&mut tree, session, op.expect("the change produces an op")).unwrap();
         assert!(tree.change_checks(&path, fail).unwrap().1.is_none(), "nothing changes");
 
         let (list, _) = tree.layouts().entry_at(&path).unwrap();

@@ -196,7 +196,7 @@ mod tests {
             let locks = tree.without_providers(old).unwrap().into_iter();
             locks.map(|(path, _)| path.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(lock_of(&tree), ["/lock"], "it goes before the client learns of it");
+        assert_eq!(lock_of(&tree), ["/lock"], "the lock is released before the client is notified");
 
         let code =
             |result: Result<Reply, Failure>| result.map(drop).map_err(|failure| failure.code);
@@ -206,7 +206,7 @@ mod tests {
             "another one"
         );
         assert_eq!(code(apply_op(&mut tree, new, provider(1))), Ok(()));
-        assert_eq!(tree.without_providers(old), None, "the rest of the session can end");
+        assert_eq!(tree.without_providers(old), None, "the rest of the session can be closed");
         assert_eq!(code(apply_op(&mut tree, new, lock())), Err(Code::NodeExists));
 
         // Once the client has returned, its registrations can no longer be replaced.

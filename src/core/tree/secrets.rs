@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(
             (tree.acls.lists.len(), tree.session_count()),
             (2, 1),
-            "with that of the built-in one"
+            "including that of the built-in one"
         );
     }
 }

@@ -314,12 +314,14 @@ mod tests {
     fn the_number_of_open_sessions_is_limited() {
         let mut tree = Tree::with_session_limit(2);
         let mut open = || tree.open_session(1, 1_000, [0; 16], None);
-        let Ok(Reply::Session { session, .. }) = open() else { panic!("there is room") };
+        let Ok(Reply::Session { session, .. }) = open() else {
+            panic!("expected capacity for another session")
+        };
         assert!(open().is_ok());
         assert_eq!(open(), Err(Code::QuotaExceeded));
 
         tree.close_session(session, None).unwrap();
-        assert!(tree.open_session(1, 1_000, [0; 16], None).is_ok(), "one has gone");
+        assert!(tree.open_session(1, 1_000, [0; 16], None).is_ok(), "one session was closed");
     }
 
     #[test]
@@ -337,7 +339,7 @@ mod tests {
         let sessions: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
         for session in sessions {
             tree.close_session(session, None).unwrap();
-            assert!(!tree.has_share_of_sessions("10.0.0.1"), "one has gone");
+            assert!(!tree.has_share_of_sessions("10.0.0.1"), "one session was closed");
         }
         assert!(tree.sessions_by_site.is_empty());
     }
@@ -362,7 +364,7 @@ mod tests {
         assert_eq!(tree.node_of(moved), Some(2));
 
         let lease = session(tree.grant(SessionId::NONE, 1_000, [0; 16]));
-        assert_eq!(tree.node_of(lease), None, "any node can have granted it");
+        assert_eq!(tree.node_of(lease), None, "any node could have granted the lease");
     }
 
     /// Returns the first lease and the first session of a cluster that is created at `wall_ms`.

@@ -589,7 +589,9 @@ mod tests {
         let (origin, authority) = Default::default();
         let txn = Txn { origin, ..Txn::new(session, authority, op) };
         match tree.apply(TxnTime::default(), &txn) {
-            Outcome::Applied(applied) => (applied.result.expect("it is done"), applied.events),
+            Outcome::Applied(applied) => {
+                (applied.result.expect("the transaction succeeds"), applied.events)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -717,7 +719,7 @@ mod tests {
         let suspect =
             r#"{"since_cluster_ms":0,"hold_until_cluster_ms":9,"services":[],"policy":"p"}"#;
         let events = create(&mut tree, session, &record, suspect);
-        assert!(events.len() > 1, "the notes about its instances");
+        assert!(events.len() > 1, "events for its instance records");
         assert!(events.iter().all(|event| tree.client_event(event, true).also.is_empty()));
         assert_eq!(seen(&tree), before);
     }
@@ -745,7 +747,7 @@ mod tests {
         );
 
         delete(&mut tree, "/services/old/providers/10.0.0.9:80");
-        assert_eq!(names(&tree, "/services/old", true), [""; 0], "an empty list of roost");
+        assert_eq!(names(&tree, "/services/old", true), [""; 0], "an empty roost list");
     }
 
     #[test]

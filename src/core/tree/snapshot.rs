@@ -164,6 +164,9 @@ impl SnapshotWriter {
             (Some(Record::Znode { path, .. }), _) => {
                 self.znode_or_end(self.tree.next_in_preorder(&ZnodePath::root(), path))
             }
+
+            // `Source` and `KeyState` are written together with the preceding record, and never
+            // become `last`.
             (Some(Record::End { .. } | Record::Source(_) | Record::KeyState(_)), _) => return None,
         };
 

@@ -228,6 +228,8 @@ impl Tree {
             self.record_history(ReplacedValues, key, before.mzxid);
         }
 
+        // An instance leaves its service when its znode is deleted, or is changed so that it no
+        // longer counts as an entry.
         if let Some((list, _)) = self.layouts().entry_at(path)
             && list.namespace.is_empty()
             && list.category.is_instances()

@@ -162,7 +162,7 @@ mod tests {
         for number in numbers.into_iter().chain(edge_cases) {
             let lease = SessionId::from_lease(number);
             assert!(lease.is_lease() && lease.lease_number() == number, "{number:#x}: {lease}");
-            assert_ne!(lease.0 >> SESSION_NODE_SHIFT, 0xff, "ZooKeeper's clients would see a TTL");
+            assert_ne!(lease.0 >> SESSION_NODE_SHIFT, 0xff, "ZooKeeper clients would see a TTL");
         }
         assert!(SessionId::from_lease(0).is_none());
 

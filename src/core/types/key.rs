@@ -45,9 +45,12 @@ impl ZnodePath {
         let mut name = relative;
         if let Some((directories, last)) = relative.rsplit_once('/') {
             for part in directories.split('/') {
+                // Only the last segment of a key's path starts with `=`.
                 if part.starts_with('=') {
                     return None;
                 }
+
+                // A lone `^` stands for a directory with an empty name.
                 if part != "^" {
                     unescape(part, &mut key)?;
                 }
@@ -335,7 +338,7 @@ mod tests {
         assert_eq!(beginnings("/s/user", "/s/uses"), Some(user));
         assert_eq!(beginnings("/s/user", ""), None);
         assert_eq!(beginnings("/s/", "/s0"), None);
-        assert_eq!(beginnings("\0", "\0"), None, "these are all keys");
+        assert_eq!(beginnings("\0", "\0"), None, "this range covers all keys");
         assert_eq!(beginnings("/s/.", "/s//"), None, "the directory `.` is `^2E`");
     }
 }

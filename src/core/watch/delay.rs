@@ -356,7 +356,7 @@ mod tests {
     fn a_subscriber_is_delayed_until_the_earliest_of_its_times() {
         let mut delays = DelayQueue::default();
         let mut delay = Delay::default();
-        assert!(!delays.delay(1, &mut delay, 10, 10), "its time has come");
+        assert!(!delays.delay(1, &mut delay, 10, 10), "it is already due");
         assert!(delays.delay(1, &mut delay, 30, 10));
         assert!(delays.delay(1, &mut delay, 20, 10));
         assert!(delays.delay(1, &mut delay, 40, 10));
@@ -376,7 +376,7 @@ mod tests {
         let due_ms = |which| timing.selection_due_ms(&delay, 7, &which, 2);
         assert_eq!(due_ms(Selection::Only([0].into())), 5_470);
         assert_eq!((due_ms(Selection::Only([1].into())), due_ms(Selection::All)), (0, 0));
-        assert_eq!(timing.due_ms(&delay, 2, 0), 5_000, "its wave runs");
+        assert_eq!(timing.due_ms(&delay, 2, 0), 5_000, "its wave is in progress");
     }
 
     #[test]
@@ -385,7 +385,7 @@ mod tests {
         let mut delay = Delay::default();
         let at = |now_ms| Moment { now_ms, cluster_ms: 0 };
         let timing = Timing { at: at(1_000), window_ms: 100, ..Timing::default() };
-        assert!(timing.due_ms(&delay, 0, 0) <= 1_000, "never delivered: at once");
+        assert!(timing.due_ms(&delay, 0, 0) <= 1_000, "never delivered, so due immediately");
 
         delays.delivered(1, &mut delay, at(950));
         assert_eq!(timing.due_ms(&delay, 0, 0), 1_050);
@@ -446,7 +446,7 @@ mod tests {
 
         let steps = (23_010..32_010).step_by(1_000).map(|now_ms| old.moment(now_ms).cluster_ms);
         let times: Vec<u64> = steps.collect();
-        assert_eq!(times[..3], [523_000, 523_500, 524_000], "it does not stand still");
+        assert_eq!(times[..3], [523_000, 523_500, 524_000], "the clock does not stall");
         assert!(
             times.is_sorted() && times.last() == Some(&new.moment(31_010).cluster_ms),
             "{times:?}"

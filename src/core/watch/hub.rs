@@ -315,8 +315,11 @@ impl Hub {
 
         let lost = messages.is_none();
         self.counters.overflows += u64::from(lost && !was_lost);
+
+        // `pending` still holds the length that the mailbox had on entry.
         self.counters.pending -= pending - subscriber.pending();
 
+        // If anything is left, the subscriber must call again without being woken.
         subscriber.signalled = !subscriber.is_drained();
         self.delays.release(id, &mut subscriber.delay);
         let more = subscriber.signalled && !lost;
@@ -611,7 +614,7 @@ pub(super) mod tests {
         assert_eq!(
             take(&mut hub, id, 9),
             (vec![5], false, true, 5),
-            "4 was looked at, 5 was delivered"
+            "4 was examined, 5 was delivered"
         );
         assert_eq!(take(&mut hub, id, 1), (vec![6], false, true, 6));
         assert_eq!(take(&mut hub, id, 1), (vec![7], false, false, 7));
@@ -656,7 +659,7 @@ pub(super) mod tests {
 
         let more = Watched::from(filter(WatchKind::Data, "/b"));
         assert_eq!(hub.watch(first, vec![more.clone(), more.clone()]).unwrap(), 1);
-        assert_eq!(hub.watch(first, vec![more.clone()]).unwrap(), 0, "it watches it already");
+        assert_eq!(hub.watch(first, vec![more.clone()]).unwrap(), 0, "the watch already exists");
         let third = filter(WatchKind::Data, "/c").into();
         assert!(matches!(hub.watch(first, vec![third]), Err(Error::Refused(_))));
 
@@ -691,10 +694,10 @@ pub(super) mod tests {
         hub.publish(Change::new(Zxid(1), vec![event(Created, "/b")]), &NOW);
         publish(&mut hub, 2..=9);
 
-        assert_eq!(take(&mut hub, reader, 9), (vec![], true, false, 0), "found when it takes");
+        assert_eq!(take(&mut hub, reader, 9), (vec![], true, false, 0), "detected on take");
 
         hub.publish(Change::new(Zxid(10), vec![event(DataChanged, "/b")]), &NOW);
-        assert_eq!(hub.counters().pending, 0, "found when it is written to");
+        assert_eq!(hub.counters().pending, 0, "detected on write");
         assert_eq!(take(&mut hub, writer, 9), (vec![], true, false, 0));
         assert_eq!(hub.counters().overflows, 2);
     }
@@ -752,7 +755,7 @@ pub(super) mod tests {
         hub.publish(Change::new(Zxid(1), vec![event(DataChanged, "/a")]), &at(10));
         assert_eq!(take(&mut hub, id, 9).0, [1]);
         hub.publish(Change::new(Zxid(7), vec![event(DataChanged, "/elsewhere")]), &at(15));
-        assert_eq!(hub.upto(id), Some(Zxid(7)), "what happened concerns others");
+        assert_eq!(hub.upto(id), Some(Zxid(7)), "the changes affect only other subscribers");
 
         hub.publish(Change::new(Zxid(8), vec![event(DataChanged, "/a")]), &at(20));
         assert_eq!((hub.counters().held, hub.upto(id)), (1, Some(Zxid(7))));
@@ -774,7 +777,7 @@ pub(super) mod tests {
 
         hub.publish(Change::new(Zxid(2), change()), &at(20));
         assert_eq!((woken(), hub.next_due_ms(), hub.counters().held), (1, Some(110), 1));
-        assert_eq!(hub.upto(id), Some(Zxid(1)), "what waits is not delivered");
+        assert_eq!(hub.upto(id), Some(Zxid(1)), "pending changes do not count as delivered");
 
         hub.release_until(109, moment(109));
         assert_eq!(woken(), 1);
@@ -784,7 +787,7 @@ pub(super) mod tests {
         hub.publish(Change::new(Zxid(3), change()), &at(120));
         assert_eq!(woken(), 2);
         hub.publish(Change::new(Zxid(4), change()), &at(130));
-        assert_eq!((woken(), hub.counters().held), (3, 0), "two of at most three wait");
+        assert_eq!((woken(), hub.counters().held), (3, 0), "two are waiting, out of at most three");
         assert_eq!(take(&mut hub, id, 9).0, [3, 4]);
     }
 
@@ -813,7 +816,7 @@ pub(super) mod tests {
             assert_eq!(change(&mut hub, zxid, &windowed), (0, Some(50), overflows), "{zxid}");
         }
         assert_eq!((hub.counters().held, hub.counters().pending), (1, 0));
-        assert_eq!(hub.upto(id), Some(Zxid(0)), "what it has lost was not delivered");
+        assert_eq!(hub.upto(id), Some(Zxid(0)), "lost changes do not count as delivered");
 
         hub.release_until(50, Moment { now_ms: 50, cluster_ms: 50 });
         assert_eq!((woken(), take(&mut hub, id, 9)), (1, (vec![], true, false, 0)));
@@ -829,7 +832,11 @@ pub(super) mod tests {
         }
         assert_eq!((hub.counters().overflows, hub.counters().held), (2, 1));
 
-        assert_eq!(change(&mut hub, 25, &urgent), (2, None, 2), "woken at once because it is lost");
+        assert_eq!(
+            change(&mut hub, 25, &urgent),
+            (2, None, 2),
+            "woken immediately because it is lost"
+        );
         assert_eq!(take(&mut hub, id, 9), (vec![], true, false, 20));
     }
 
@@ -845,7 +852,7 @@ pub(super) mod tests {
         assert!(hub.defer(id, WAIT, 0) && hub.upto(id) == Some(Zxid(1)));
 
         hub.publish(Change::new(Zxid(4), change("/a")), &NOW);
-        assert_eq!(hub.counters().held, 0, "what needs no wave does not wait for it");
+        assert_eq!(hub.counters().held, 0, "changes that need no wave do not wait for one");
         assert_eq!(take(&mut hub, id, 9), (vec![2], false, true, 3));
         assert_eq!(take(&mut hub, id, 9), (vec![4], false, false, 4));
 
@@ -861,7 +868,7 @@ pub(super) mod tests {
         let at = |now_ms| Timing { at: moment(now_ms), ..SPREAD };
         hub.publish(Change::new(Zxid(1), vec![event(DataChanged, "/elsewhere")]), &at(10));
         let (id, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
-        assert!(!hub.defer(id, WAIT, 20), "nothing concerns it");
+        assert!(!hub.defer(id, WAIT, 20), "no change affects it");
         hub.unsubscribe(id);
 
         hub.publish(Change::new(Zxid(2), vec![event(DataChanged, "/a")]), &at(30));

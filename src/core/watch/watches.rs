@@ -308,6 +308,8 @@ impl Watches {
                 return true;
             }
 
+            // The audience is sorted by watcher, so checking the last id is enough to avoid
+            // duplicates.
             if wanted(mode) && notified.last() != Some(&id) {
                 notified.push(id);
             }

@@ -154,9 +154,12 @@ impl Contents {
                 let (path, data, acl): (String, _, Vec<Acl>) =
                     (reader.read()?, reader.read()?, reader.read()?);
                 let is_plain = matches!(kind, opcodes::CREATE | opcodes::CREATE2);
+
+                // Only a plain create has the ephemeral flag on the wire.
                 let is_ephemeral = is_plain && reader.read()?;
 
-                // Version 3.3 did not write the parent's child counter.
+                // Version 3.3 did not write the parent's child counter. In that case, -1 tells
+                // `create` to increment it.
                 let created = if reader.rest().is_empty() { -1 } else { reader.read()? };
                 let owner = match kind {
                     opcodes::CREATE_TTL => ZnodeKind::Ttl(reader.read()?).owner(),

@@ -29,7 +29,8 @@ pub(super) fn replay(
         Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => {
             let expected = contents.zxid + 1;
 
-            // A later log must continue with this transaction, or start a new epoch.
+            // A later log must continue with this transaction, or start a new epoch. The epoch is
+            // the upper 32 bits of a zxid.
             if let Some(next) = next
                 && next > expected
                 && next >> 32 == expected >> 32

@@ -38,10 +38,10 @@ mod tests {
         let mut groups = ArrivalBatcher::default();
         for period in 0..9 {
             let waits = (1..CLIENTS_MIN).map(|_| groups.join(period * PERIOD_MS));
-            assert_eq!(waits.max(), Some(0), "few clients come in each period");
+            assert_eq!(waits.max(), Some(0), "only a few clients arrive in each period");
         }
         assert_eq!(groups.join(9 * PERIOD_MS - 1), 1, "this is one too many");
-        assert_eq!(groups.join(9 * PERIOD_MS + 10), PERIOD_MS - 10, "the rush goes on");
-        assert_eq!(groups.join(11 * PERIOD_MS), 0, "it is over");
+        assert_eq!(groups.join(9 * PERIOD_MS + 10), PERIOD_MS - 10, "the burst continues");
+        assert_eq!(groups.join(11 * PERIOD_MS), 0, "the burst is over");
     }
 }

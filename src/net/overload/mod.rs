@@ -524,7 +524,10 @@ mod tests {
     async fn burst_is_batched_while_the_gate_is_underused() {
         let gate = Gate::new("a session", Clock::simulated(0), 2);
         for _ in 0..15 {
-            assert!(gate.gather().now_or_never().is_some(), "few clients do not wait");
+            assert!(
+                gate.gather().now_or_never().is_some(),
+                "clients do not wait when there are only a few"
+            );
         }
 
         let mut gathering = Box::pin(gate.gather());

@@ -362,7 +362,7 @@ mod tests {
         let (probed, _) =
             send(get("http://localhost/a"), &[&redirect_to(&format!("http://localhost:{port}/b"))])
                 .await;
-        assert_eq!(probed.0, ProbeOutcome::Silent, "nothing listens there: {probed:?}");
+        assert_eq!(probed.0, ProbeOutcome::Silent, "nothing is listening there: {probed:?}");
 
         let no_redirects = HttpRequest { follows: false, ..get("http://localhost/a") };
         let (probed, _) = send(no_redirects, &[&redirect_to("/b")]).await;

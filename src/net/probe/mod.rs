@@ -202,6 +202,8 @@ impl Probe {
             };
         }
 
+        // A call that fails without a message carries its status in the headers instead of the
+        // trailers.
         if let Some(code) = response.headers().get("grpc-status").filter(|code| *code != "0") {
             let reason = format!("gRPC status {}", code.to_str().unwrap_or("?"));
             return Err(ProbeFailure::new(self, &reason));

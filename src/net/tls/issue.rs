@@ -213,8 +213,8 @@ mod tests {
 
         assert!(names.iter().all(|name| serves(name, &node, NOW_S)));
         assert!(!serves("roost-2", &node, NOW_S) && !serves("10.0.0.2", &node, NOW_S));
-        assert!(!serves("roost-1", &node, NOW_S + 5 * DAY_S + 1), "it has expired");
-        assert!(!serves("roost-1", &node, NOW_S - 2 * 3_600), "it is not valid yet");
+        assert!(!serves("roost-1", &node, NOW_S + 5 * DAY_S + 1), "the certificate has expired");
+        assert!(!serves("roost-1", &node, NOW_S - 2 * 3_600), "the certificate is not valid yet");
         let ann = authority.issue(Subject::Client("ann"), 5, NOW_S).unwrap();
         assert!(calls(&node) && calls(&ann) && !serves("ann", &ann, NOW_S));
 

@@ -107,6 +107,8 @@ pub(super) fn replacement_problem(
         ));
     }
 
+    // If the current `tls.ca` trusts the current certificate, both it and the new `tls.ca` must
+    // trust the new one.
     match current.roots.filter(|roots| is_trusted(current.chain, roots)) {
         Some(roots) if !is_trusted(new.chain, roots) => Some(
             "the new certificate was issued by a CA that is not in tls.ca yet: first append \
@@ -120,6 +122,8 @@ pub(super) fn replacement_problem(
         ),
         Some(_) => None,
         None if is_confirmed => None,
+        // `tls.ca` is no evidence here, so only accept the same CA as before, or one that the
+        // system trusts.
         None => {
             let is_other_ca = root_key_id(current.chain) != root_key_id(new.chain)
                 && !system_roots().is_ok_and(|roots| is_trusted(new.chain, &roots));
@@ -182,8 +186,8 @@ mod tests {
                 (own.issue(&["roost-2"], now_s), "is not valid for roost-1"),
                 (other.issue(&["roost-1"], now_s), "was issued by a"),
             ] {
-                let text =
-                    problem_with(roots, &new).unwrap_or_else(|| panic!("{expected}: it is taken"));
+                let text = problem_with(roots, &new)
+                    .unwrap_or_else(|| panic!("{expected}: unexpectedly accepted"));
                 assert!(text.contains(expected), "{text}");
             }
         }
@@ -205,6 +209,6 @@ mod tests {
         let mut both = own.1.clone();
         both.extend(other.1.roots.iter().cloned());
         let new = other.issue(&["roost-1"], now_s);
-        assert_eq!(problem_with(Some(&both), &new), None, "the authority is replaced step by step");
+        assert_eq!(problem_with(Some(&both), &new), None, "the CA is rotated in stages");
     }
 }

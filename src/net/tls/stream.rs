@@ -67,6 +67,7 @@ impl Stream<TcpStream> {
 
             let ready = socket.ready(wanted).await?;
             if has_unsent && ready.is_writable() {
+                // Flush only what the socket accepts right now, without waiting.
                 stream.flush().now_or_never().transpose()?;
             }
             if reads && ready.is_readable() || writes && ready.is_writable() {

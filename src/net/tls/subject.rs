@@ -74,6 +74,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue, form: SubjectFormat) -> S
     let id = attribute.oid.to_string();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == id).map(|(_, keyword)| *keyword);
 
+    // Decode the value as text only if the format treats its type as a string.
     let string_tags = if form == SubjectFormat::Jdk {
         &STRING_TAGS[..]
     } else {
@@ -102,6 +103,9 @@ fn format_attribute(attribute: &AttributeTypeAndValue, form: SubjectFormat) -> S
 fn escape(text: &str, form: SubjectFormat) -> String {
     let count = text.chars().count();
     let is_blank = |c: char| c == ' ' || c == '\r';
+
+    // The JDK escapes all leading and trailing blanks, whereas the legacy format only escapes a
+    // space in the first or last position.
     let content_start = text.chars().take_while(|c| is_blank(*c)).count();
     let content_end = count - text.chars().rev().take_while(|c| is_blank(*c)).count();
 

@@ -127,7 +127,7 @@ async fn one_port_serves_clients_with_and_without_tls() {
         assert_eq!(port.detect_tls(&socket, peer, TIMEOUT).await.unwrap(), greeting, "{mode:?}");
         let mut prefix = [0; 3];
         socket.read_exact(&mut prefix).await.unwrap();
-        assert_eq!(&prefix, b"GET", "greeting reads nothing");
+        assert_eq!(&prefix, b"GET", "the greeting consumes no bytes");
 
         if mode != TlsMode::Off {
             let (client_end, server_end) = connect(&port, &fixture.client(None), "localhost").await;
@@ -186,16 +186,22 @@ async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
     let is_rejected = || tls.examine(false).2.is_some_and(|err| err.contains("a different CA"));
     let rejected = async {
         while !is_rejected() {
-            connect(&port, &fixture.client(None), "localhost").await.0.expect("the earlier one");
+            connect(&port, &fixture.client(None), "localhost")
+                .await
+                .0
+                .expect("the previous certificate is still in use");
         }
     };
-    tokio::time::timeout(TIMEOUT, rejected).await.expect("the new one is refused");
-    connect(&port, &fixture.client(None), "localhost").await.0.expect("the earlier one");
+    tokio::time::timeout(TIMEOUT, rejected).await.expect("the new certificate is rejected");
+    connect(&port, &fixture.client(None), "localhost")
+        .await
+        .0
+        .expect("the previous certificate is still in use");
 
     tls.confirm_authority();
     let loaded =
         async { while connect(&port, &other.client(None), "localhost").await.0.is_err() {} };
-    tokio::time::timeout(TIMEOUT, loaded).await.expect("the new one is in use");
+    tokio::time::timeout(TIMEOUT, loaded).await.expect("the new certificate is in use");
 }
 
 #[tokio::test]
@@ -249,7 +255,7 @@ async fn queued_handshake_is_abandoned_when_the_client_disconnects() {
 
     drop(connecting);
     let noticed = tokio::time::timeout(Duration::from_millis(ARRIVAL_MS_MAX / 2), accepting).await;
-    assert!(noticed.expect("it does not wait on").is_none());
+    assert!(noticed.expect("it stops waiting").is_none());
 }
 
 #[tokio::test]

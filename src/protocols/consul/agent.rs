@@ -30,6 +30,8 @@ pub(super) async fn agent_self(request: ConsulRequest) -> Response {
     let datacenter = &request.server.datacenter;
     let status = request.server.node.cluster().local_status();
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();
+
+    // Consul capitalizes the Raft state.
     let (first, rest) = status.state.split_at(1);
 
     response::json(&json!({

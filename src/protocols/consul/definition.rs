@@ -429,6 +429,9 @@ fn resolve_probe(
         let hint = "put them in the Header field, such as {\"Authorization\": [\"Basic …\"]}";
         return Err(format!("{kind} contains credentials, which are not supported there: {hint}"));
     }
+
+    // A colon inside the brackets of an IPv6 address does not start a port. Only HTTP has a default
+    // port.
     let (target_host, port) = match authority.rsplit_once(':') {
         Some((target_host, port)) if !port.ends_with(']') => {
             (target_host, port.parse::<u16>().ok())
@@ -519,7 +522,7 @@ mod tests {
         assert!(web.service.enable_tag_override);
         let check = &web.service.checks[0];
         assert_eq!((check.id.as_str(), check.ttl_ms), ("c", Some(10_000)));
-        assert_eq!(check.deregister_after_ms, Some(60_000), "a minute is the least");
+        assert_eq!(check.deregister_after_ms, Some(60_000), "the minimum is one minute");
     }
 
     #[test]
@@ -529,7 +532,7 @@ mod tests {
             (one[0].id.as_str(), one[0].name.as_str()),
             ("service:web", "Service 'web' check")
         );
-        assert_eq!(one[0].status, CheckStatus::Critical, "until it is reported");
+        assert_eq!(one[0].status, CheckStatus::Critical, "critical until the first report");
 
         let two = checks(
             json!([{"TTL": "10s", "Status": "passing"}, {"TCP": "localhost:80", "Interval": "10s"}]),

@@ -264,6 +264,8 @@ impl Parser {
         if self.is_word_at(1, "in") || self.is_word_at(1, "not") && self.is_word_at(2, "in") {
             let test = Operator::Contains(self.parse_value()?);
             let negated = self.consume("not");
+
+            // Skip the `in`.
             self.tokens.pop();
             return Ok(Filter::Test { field: self.parse_selector()?, test, negated });
         }

@@ -252,6 +252,7 @@ async fn limit_and_count(
     request: Request,
     next: Next,
 ) -> Response {
+    // Status reports for checks have their own limit, separate from that of other writes.
     let check_action = request.uri().path().strip_prefix("/v1/agent/check/");
     let is_check_update = check_action
         .is_some_and(|action| !action.starts_with("register") && !action.starts_with("deregister"));

@@ -69,6 +69,7 @@ impl CatalogEntry {
         let reason = || registered.status_reason().map(str::to_owned);
         let checks = visible_checks(&id, &record.checks, status, registered.health.0, reason);
 
+        // Round up, so that a small weight does not become 0.
         let passing = instance.weight.div_ceil(WEIGHT_SCALE);
         let listed = ConsulInstance {
             service: service.to_owned(),
@@ -84,6 +85,8 @@ impl CatalogEntry {
             enable_tag_override: record.enable_tag_override,
         };
 
+        // A change of health also counts as a modification. `health.1` is the zxid of the latest
+        // one.
         let modified = registered.stat.mzxid.max(registered.health.1).0;
         CatalogEntry {
             instance: listed,

@@ -150,6 +150,8 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
                 body.entry(&listed.service).or_default().extend(&listed.tags);
             }
 
+            // Hash the registrations instead of the body, so that a blocking query also returns
+            // after a change that leaves the names and tags the same.
             let content: Vec<_> =
                 entries.iter().map(|entry| (&entry.instance, entry.create_index)).collect();
             (Some(hash(&content)), json!(body))

@@ -65,6 +65,8 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
 
         let segments = RawPathParams::from_request_parts(parts, server).await;
         let segments = segments.map_err(|err| ConsulError::bad_request(err.body_text()))?;
+
+        // Routes have at most one path parameter.
         let path_param =
             segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
         let mut options =
@@ -87,6 +89,8 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
         let (client, host) =
             resolve_client_host(client.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), server);
 
+        // Leave the blocking parameters and the token out of the hash, so that requests that differ
+        // only in those can share a cached response.
         let affects_body = |pair: &&str| {
             !["index=", "wait=", "token="].iter().any(|prefix| pair.starts_with(*prefix))
         };

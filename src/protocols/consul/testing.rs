@@ -47,12 +47,12 @@ pub(super) fn check(request: &[u8]) {
     }
 
     // The definition survives a round trip through the znode's data.
-    let mut provider =
-        Instance::new("roost", &definition.host, definition.port).expect("others can call it");
+    let mut provider = Instance::new("roost", &definition.host, definition.port)
+        .expect("the instance is valid for other clients");
     provider.metadata.clone_from(&definition.meta);
     definition.service.store(&mut provider.metadata);
     let (_, stored) = CheckedService::parse_data(&provider.to_data(Default::default()))
-        .expect("a registration is found again");
+        .expect("the registration can be read back");
     assert_eq!(stored, definition.service);
 }
 
@@ -64,7 +64,7 @@ fn assert_safe_check(check: &HealthCheck, host: &str) {
         return;
     };
 
-    let (_, rest) = probe.split_once("://").expect("it has a scheme");
+    let (_, rest) = probe.split_once("://").expect("the probe has a scheme");
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
     let addr: SocketAddr = rest[..end].parse().unwrap_or_else(|err| panic!("{err}: {probe:?}"));
 

@@ -50,12 +50,15 @@ impl Projection for VisibleInstances {
     }
 
     fn note_instance(&mut self, _: Zxid, key: &Key, entry: Arc<CatalogEntry>, is_present: bool) {
+        // Adds or subtracts the entry's contribution. A wrapping sum does not depend on the order
+        // of the changes.
         let adjust = |sum: &mut u64, number: u64| {
             *sum = if is_present { sum.wrapping_add(number) } else { sum.wrapping_sub(number) };
         };
         adjust(&mut self.digests.registrations, hash(&(&entry.instance, entry.create_index)));
         adjust(&mut self.digests.checks, hash(&*entry));
 
+        // The extra `None` tag counts all instances of the service, including those without tags.
         for tag in entry.instance.tags.iter().cloned().map(Some).chain([None]) {
             let tag = (key.0.clone(), tag);
             let count = self.tags.entry(tag.clone()).or_default();

@@ -194,6 +194,8 @@ impl<'a> Query<'a> {
                     if self.next_change().await? {
                         return Ok(None);
                     }
+
+                    // The content has not changed, so return the index that the client already has.
                     body.index = self.known.index;
                 }
 
@@ -203,6 +205,8 @@ impl<'a> Query<'a> {
                     return Err(ServiceError::with_message(Code::AuthFailed, message).into());
                 }
 
+                // A consistent query has already confirmed the quorum, so the local state is recent
+                // enough.
                 if self.request.options.consistency == ConsistencyMode::Consistent {
                     (server.node.local(), confirmed_meta(ConsistencyMode::Consistent))
                 } else {
@@ -211,6 +215,7 @@ impl<'a> Query<'a> {
             }
         };
 
+        // Remember what was sent at this index, for comparison when the client blocks on it.
         server.response_hashes.record(self.request.cache_key(&tree), &body);
         Ok(Some(body.to_response(meta)))
     }
@@ -257,6 +262,8 @@ async fn read_services(
     let index = services.iter().map(|service| service.revision.0).max().unwrap_or_default();
     let (visibilities, zxids): (Vec<u64>, Vec<u64>) =
         services.iter().map(|service| (service.visibility, service.zxid.0)).unzip();
+
+    // The first half of the key identifies the request, and the second the state that it reads.
     let key = (request.cache_key_for(&visibilities), hash(&(index, zxids)));
     if let Some(cached) = request.server.response_cache.get(key) {
         return Ok(cached);
@@ -290,6 +297,8 @@ pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
         let index = view.last_change().0;
         let key = (request.cache_key_for(&view.visibility), digest(&view.projection.digests));
         let cached = request.server.response_cache.get(key);
+
+        // On a cache miss, copy out what is needed to build the body.
         let cached = cached.ok_or_else(|| (snapshot(&view), view.projection.len()));
         // Release the catalog before building the body, so that other clients can use it.
         drop(view);
@@ -304,6 +313,8 @@ pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
                 request.server.response_cache.build(key, count, build).await
             }
         };
+
+        // A cached body may have been built at an earlier index, so use the current one.
         if let Some(response) = query.respond(IndexedBody { index, ..result }).await? {
             return Ok(response);
         }

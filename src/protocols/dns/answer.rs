@@ -157,6 +157,7 @@ impl Zone {
             DnsQuestion::Service(_) => {
                 let targets = match lookup {
                     Lookup::Service(targets) => targets,
+                    // The name has no records, but it exists because there are services under it.
                     Lookup::Parent => return true,
                     Lookup::NotFound => return false,
                 };
@@ -197,6 +198,8 @@ impl Zone {
             && let Some(host) = targets.iter().find_map(|target| self.target_name(target))
         {
             let alias = Record::from_rdata(name.clone(), self.ttl_s, RData::CNAME(CNAME(host)));
+
+            // An address query gets the CNAME too, although it asked for a different type.
             if matches!(kind, RecordType::A | RecordType::AAAA) || matches_type(kind, &alias) {
                 response.add_answer(alias);
             }

@@ -84,6 +84,8 @@ async fn serve_tcp(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &Ca
         let Some(permit) = server.connections.take(ClientNetwork::from_ip(peer.ip()), 1) else {
             continue;
         };
+
+        // Do not let DNS clients use the file descriptors that are reserved for operators.
         let Some((ConnectionClass::Client, descriptor)) =
             server.node.sessions().admit(peer.ip(), &stream)
         else {
@@ -98,6 +100,8 @@ async fn serve_tcp(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &Ca
             if let Some(Err(error)) = result {
                 tracing::debug!(%error, %peer, "DNS connection closed");
             }
+
+            // Move both permits into the task, so that they are held until the connection closes.
             drop((permit, descriptor));
         });
     }

@@ -25,7 +25,7 @@ pub(super) fn check(query: &[u8]) {
         return;
     }
 
-    let domain = parse_domain("consul").expect("it is a domain");
+    let domain = parse_domain("consul").expect("the domain is valid");
     let zone = Zone { domain, datacenter: "dc1".to_owned(), ttl_s: 1, negative_ttl_s: 1 };
     let target = |port: u16| DnsTarget {
         host: match port % 3 {
@@ -47,11 +47,11 @@ pub(super) fn check(query: &[u8]) {
 
     for transport in [Transport::Udp, Transport::Tcp] {
         let (bytes, is_truncated) =
-            encode(&request, &response, transport).expect("an answer can be sent");
+            encode(&request, &response, transport).expect("the response can be encoded");
         let limit = if transport == Transport::Udp { DNS_UDP_BYTES_MAX } else { u16::MAX };
         assert!(bytes.len() <= usize::from(limit), "{}", bytes.len());
 
-        let decoded = Message::from_vec(&bytes).expect("an answer can be read");
+        let decoded = Message::from_vec(&bytes).expect("the response can be decoded");
         assert_eq!(decoded.metadata.id, request.metadata.id);
         assert!(!is_query(&decoded));
         let is_complete = decoded.answers.len() == response.answers.len();

@@ -105,6 +105,7 @@ impl EtcdClient {
                     let authenticate =
                         Caller::authenticate(&server.0.node, peer.as_ref(), credentials.clone());
                     let caller = authenticate.await.map_err(|err| match credentials {
+                        // etcd has a separate error for a client that sent no credentials at all.
                         None if err.has_code(types::Code::AuthFailed) => {
                             EtcdError::UserEmpty.into()
                         }

@@ -75,6 +75,9 @@ impl KeyWatch {
         let path = root.as_str();
         let reach = reach_of(watch_kind(&range));
         let access = node.access();
+
+        // The client needs the permission to subscribe, and the policies must also admit the
+        // subscription.
         access
             .permit_subscription(SessionId::NONE, &authority, path, reach)
             .map_err(node_error_status)?;

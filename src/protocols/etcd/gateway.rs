@@ -132,6 +132,7 @@ impl MessageField {
                 (value.as_bool().map(|flag| varint(flag.into())), &["true or false"])
             }
             FieldKind::Int => {
+                // The JSON mapping of protobuf allows integers to be written as strings.
                 let parsed: Option<i64> = value.as_i64().or_else(|| text?.parse().ok());
                 (parsed.map(|value| varint(value as u64)), &["an integer"])
             }
@@ -144,6 +145,8 @@ impl MessageField {
                 (text.and_then(|text| BASE64.decode(text).ok()).map(delimited), &["base64"])
             }
             FieldKind::Enum(names) => {
+                // An enum value is given by its number or by its name, whose position in `names` is
+                // its number.
                 let position = || names.iter().position(|name| value == name);
                 let choice = value.as_i64().or_else(|| i64::try_from(position()?).ok());
                 let choice = choice.and_then(|choice| i32::try_from(choice).ok());

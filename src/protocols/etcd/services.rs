@@ -151,6 +151,8 @@ impl EtcdServer {
         };
 
         let mut keys = entry.response(routable_keys).await;
+
+        // An empty range end selects a single key.
         if range.end.is_empty() {
             let single = keys.get_key_value(&range.key[..]);
             keys =

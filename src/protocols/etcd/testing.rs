@@ -8,7 +8,7 @@ use super::{gateway, size};
 
 fn read(json: &[u8]) -> Result<TxnRequest, String> {
     let messages = gateway::from_json(TxnRequest::fields(), json)?;
-    Ok(TxnRequest::decode(&*messages[0]).expect("it was encoded here"))
+    Ok(TxnRequest::decode(&*messages[0]).expect("the test encoded this message"))
 }
 
 /// Checks that `request`, whether it is protobuf or JSON, survives a round trip through both

@@ -327,6 +327,8 @@ impl WatchStream {
         };
         watch.upto = watch.upto.max(upto);
 
+        // Advance the position of an idle client, so that it can still resume after a disconnect.
+        // If it did not ask for progress notifications, only an event can do that.
         if events.is_empty() && Instant::now() >= watch.idle_at {
             watch.idle_at = Instant::now() + IDLE_INTERVAL;
             if watch.request.progress_notify {
@@ -342,6 +344,8 @@ impl WatchStream {
             handle.upto = watch.upto;
         }
         self.waiting.push(watch.next().boxed());
+
+        // This watch may have held back the response to a progress request.
         self.report_progress(Zxid(0));
         Ok(())
     }

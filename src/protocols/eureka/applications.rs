@@ -374,13 +374,19 @@ impl Applications {
         self.changes.retain(|_, change| change.at + lifetime(change) > now);
 
         let is_complete_again = self.incomplete_until.take_if(|until| *until <= now).is_some();
+
+        // The delta has overflowed. Clients must fetch the full list until the dropped changes
+        // would have expired anyway.
         if self.changes.len() > EUREKA_CHANGES_MAX {
             self.changes.clear();
             self.incomplete_until = Some(now + retention);
         }
 
+        // Wait for twice the lifetime, so that changes are pruned in batches.
         let due = self.changes.values().map(|change| change.at + 2 * lifetime(change));
         self.prune_at = due.chain(self.incomplete_until).min();
+
+        // Invalidate cached responses if the delta has changed.
         self.generation += u64::from(is_complete_again || self.changes.len() != old_len);
     }
 
@@ -400,6 +406,8 @@ impl Applications {
 
         let every = |_: &EurekaInstance| true;
         let single = |name: &Arc<str>, app: &App, id: &str| {
+            // Failing probes only affect an instance's status while the application has a healthy
+            // instance.
             let instance = app.get(id, app.healthy_count > 0)?;
             Some(vec![(name.clone(), vec![(instance.clone(), Action::Added)])])
         };
@@ -546,7 +554,7 @@ mod tests {
                 assert_eq!(
                     visible_ids(&mut index, &tree),
                     ["shop-8080@10.0.0.7"],
-                    "the other one is left"
+                    "the other instance remains"
                 );
             }
         }

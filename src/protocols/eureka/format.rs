@@ -79,6 +79,8 @@ fn decode_body(body: &[u8]) -> Result<Cow<'_, str>, String> {
 fn element_to_json(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
     ensure!(depth <= DEPTH_MAX, "the body is nested more than {DEPTH_MAX} levels deep");
 
+    // In Eureka's JSON, attributes are prefixed with `@`, and the text of an element that has
+    // attributes is stored under `$`.
     let mut fields = Map::new();
     for attribute in element.attributes() {
         fields.insert(format!("@{}", attribute.name()), attribute.value().into());
@@ -89,6 +91,7 @@ fn element_to_json(element: Node<'_, '_>, depth: usize) -> Result<Value, String>
         has_children = true;
         let name = child.tag_name().name();
         let name = match element.tag_name().name() {
+            // Netflix's XML format doubles the underscores in metadata keys.
             METADATA => name.replace("__", "_"),
             _ => name.to_owned(),
         };
@@ -96,6 +99,9 @@ fn element_to_json(element: Node<'_, '_>, depth: usize) -> Result<Value, String>
     }
 
     let text = element.text().unwrap_or_default().trim();
+
+    // An element with only text becomes a string, but `metadata` is an object even when it is
+    // empty.
     if fields.is_empty() && element.tag_name().name() != METADATA {
         return Ok(text.into());
     }

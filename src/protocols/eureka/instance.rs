@@ -178,6 +178,8 @@ pub(super) fn parse_registration(
 
     let port = parse_port(fields, "port")?;
     let secure_port = parse_port(fields, "securePort")?;
+
+    // Register the first enabled port. If neither is enabled, fall back to `port`.
     let enabled = [port, secure_port].into_iter().flatten().find(|(_, is_enabled)| *is_enabled);
     let (number, _) = enabled.or(port).unwrap_or_default();
     ensure!(
@@ -187,6 +189,9 @@ pub(super) fn parse_registration(
     );
 
     let status = string_field(fields, "status").unwrap_or_default();
+
+    // The registry has no equivalent of `DOWN` or `UNKNOWN`, so keep the original status to report
+    // it back to Eureka clients.
     let (status, eureka_status) = match status.to_ascii_uppercase().as_str() {
         "UP" | "" => ("up", None),
         "STARTING" => ("starting", None),
@@ -204,6 +209,8 @@ pub(super) fn parse_registration(
         |name: &str| string_field(lease?, name)?.parse::<u64>().ok().filter(|seconds| *seconds > 0);
     let timeout_ms = lease("durationInSecs").unwrap_or(DURATION_S_DEFAULT).saturating_mul(1_000);
 
+    // Keep the fields that have no equivalent in the registry. `ip_addr` and `port` are omitted if
+    // they can be derived from the registration.
     let eureka = EurekaMetadata {
         host_name,
         ip_addr: Some(ip).filter(|ip| *ip != host || ip.parse::<IpAddr>().is_err()),
@@ -450,7 +457,10 @@ mod tests {
 
         expected["ipAddr"] = "::ffff:10.0.0.7".into();
         let (registration, _) = parse_registration("shop", &fields(expected)).unwrap();
-        assert_eq!(registration.host, "10.0.0.7", "the registry has the usual form of an address");
+        assert_eq!(
+            registration.host, "10.0.0.7",
+            "the registry stores the address in canonical form"
+        );
     }
 
     #[test]

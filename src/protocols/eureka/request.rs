@@ -78,6 +78,8 @@ pub(super) fn route_request(method: &str, path: &str) -> Result<EurekaOperation,
         ("PUT", ["apps", name, id, "metadata"]) => {
             EurekaOperation::SetMetadata(app(name), owned(id))
         }
+
+        // The path exists, but does not support this method.
         (
             _,
             ["apps"]

@@ -27,7 +27,7 @@ pub(super) fn check(request: &[u8]) {
         [Format::Json, Format::Xml].map(|format| page::render_single_instance(&listed, format));
     // A single malformed instance would make the whole response unreadable for every client.
     parse_instance(xml.as_bytes()).unwrap_or_else(|err| panic!("{err}: {xml}"));
-    let reparsed = registered(json.as_bytes()).unwrap_or_else(|| panic!("it is refused: {json}"));
+    let reparsed = registered(json.as_bytes()).unwrap_or_else(|| panic!("rejected: {json}"));
     assert_eq!(
         page::render_single_instance(&reparsed, Format::Json),
         json,

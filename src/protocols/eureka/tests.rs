@@ -373,7 +373,7 @@ async fn a_restarting_client_does_not_clear_an_operators_status_override() {
         assert_eq!(fixture.register(&spring_instance("i", 8080, own, dirty)).await, 204);
         let instance = fixture.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
         // The override applies immediately, without waiting for the leader to correct the status.
-        assert_eq!(instance["status"], "OUT_OF_SERVICE", "the program says {own}");
+        assert_eq!(instance["status"], "OUT_OF_SERVICE", "the application reports {own}");
         assert_eq!(instance["lastDirtyTimestamp"], dirty.to_string());
     }
 
@@ -395,7 +395,7 @@ async fn a_changed_registration_keeps_its_session() {
     };
     let (first, zxid) = owner_and_zxid();
     assert_eq!(fixture.register(&instance).await, 204);
-    assert_eq!(owner_and_zxid(), (first, zxid), "the same registration is no write");
+    assert_eq!(owner_and_zxid(), (first, zxid), "an identical registration causes no write");
 
     instance["metadata"]["zone"] = "b".into();
     assert_eq!(fixture.register(&instance).await, 204);
@@ -440,7 +440,7 @@ async fn an_unchanged_list_is_rendered_once_and_compressed_on_request() {
 
     let mut decompressed = Vec::new();
     GzDecoder::new(&compressed.body[..]).read_to_end(&mut decompressed).unwrap();
-    assert_eq!(decompressed, plain.body, "also the version is the same");
+    assert_eq!(decompressed, plain.body, "the version is the same, too");
     fixture.node.stop().await;
 }
 

@@ -125,6 +125,8 @@ pub(super) async fn modify(
         return Ok(());
     };
 
+    // The required permission depends on whether the request sets a status, clears one, or does
+    // neither.
     let sets_status = match operation {
         EurekaOperation::SetStatus(..) => Some(true),
         EurekaOperation::ClearStatus(..) => Some(false),
@@ -140,6 +142,8 @@ pub(super) async fn modify(
             let metadata = params.into_iter().collect();
             return services::set_values(node, caller, &path, None, metadata).await;
         }
+
+        // Setting the status to `UNKNOWN` also removes the override.
         (EurekaOperation::ClearStatus(..), _) | (_, "UNKNOWN") => None,
         (_, "UP") => Some("up"),
         (_, "STARTING") => Some("starting"),

@@ -175,6 +175,8 @@ async fn put_record(
 ) -> Result<Zxid, ServiceError> {
     let path = ZnodePath::parse(path)?;
     let set_by = client_display_name(&caller.authority);
+
+    // Add a superuser identity for this write only. The audit log still names the caller.
     caller.authority.push(on_behalf());
     let wall_ms = server.node().wall_ms();
 
@@ -222,6 +224,8 @@ async fn remove_record(
         (Code::NoNode, None | Some(0)) => {
             Some(ServiceError::with_message(Code::NoNode, format!("{kind} {name} does not exist")))
         }
+
+        // A grant was changed or deleted concurrently, so plan again.
         (Code::NoNode | Code::BadVersion, _) => None,
         (code, _) => Some(ServiceError::from_code(code)),
     };
@@ -525,6 +529,8 @@ pub(crate) async fn who_am_i(
 
     let access = tree.access();
     let superuser = is_super(&caller.authority);
+
+    // A superuser may do anything, and so may everyone else while logins are not required.
     let patterns = if superuser || !access.are_logins_required() {
         vec![permitted("/**", Right::Administer)]
     } else {

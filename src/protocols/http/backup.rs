@@ -89,6 +89,8 @@ pub(crate) async fn get_backup(
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(send_chunks(writer, zxid, sender, server.stop().clone(), permit).boxed());
     let mut response = answer::bytes_at(answer::OCTETS, zxid, chunked_body(receiver));
+
+    // `send_chunks` has its own timeout for slow clients, so disable the server's write timeout.
     response.extensions_mut().insert(OwnTimeLimit);
     Ok(read::with_age(&view, response))
 }

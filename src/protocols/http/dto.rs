@@ -79,6 +79,9 @@ impl CreateOptions {
         if self.ttl_ms.is_some() != (self.mode == Mode::Ttl) {
             return reject("mode ttl requires ttl_ms, and no other mode accepts it".to_owned());
         }
+
+        // Only the TTL modes use this value. The default merely lets the other modes pass the
+        // check.
         let ttl_ms = in_range("ttl_ms", self.ttl_ms.unwrap_or(TTL_MS_MAX), 1..=TTL_MS_MAX)?;
         if self.mode == Mode::Ephemeral && !self.has_session {
             return reject(

@@ -295,6 +295,8 @@ fn merge_incidents(
         checkup.findings.iter().any(|finding| finding.code == "refused_clients");
     let mut incidents = fleet.incidents();
     incidents.retain(|incident| match incident.cause {
+        // These instances deregistered themselves and no client depends on them, so they are not a
+        // problem.
         Cause::Left => false,
         Cause::Died | Cause::Silent => !is_rejecting_clients,
         _ => true,
@@ -304,6 +306,8 @@ fn merge_incidents(
         incident.services.iter().map(|(index, _)| fleet.services[*index].full_name()).collect()
     };
     let covered: BTreeSet<String> = incidents.iter().flat_map(service_names).collect();
+
+    // Drop a per-service finding only if incidents cover all of its services.
     checkup.findings.retain(|finding| {
         !SERVICE_FINDING_CODES.contains(&&*finding.code)
             || !finding.services.iter().all(|name| covered.contains(name))
@@ -448,6 +452,8 @@ fn prior_change(
     }
 
     let times_ms = incident.from_ms.saturating_sub(LOOKBACK_MS)..=incident.from_ms;
+
+    // `changes` is sorted newest first, so the first match is the most recent one.
     let line = changes
         .iter()
         .find(|line| times_ms.contains(&line.at_ms) && affects_incident(line, incident))?;

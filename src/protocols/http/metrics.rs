@@ -134,6 +134,8 @@ impl Meters {
             // Derive the count from the buckets, so that the two always agree.
             let mut total = 0;
             for (index, count) in meter.buckets.iter().enumerate() {
+                // Each bucket's bound is twice the previous one, and the last bucket is unbounded.
+                // Prometheus expects cumulative counts.
                 let bound_s = (FIRST_BUCKET_US << index) as f64 / 1e6;
                 let bound = if index < BUCKETS { bound_s.to_string() } else { "+Inf".to_owned() };
                 total += load(count);

@@ -217,6 +217,6 @@ mod tests {
             assert!(is_allowed(Method::GET, &[untrusted]), "{untrusted}");
         }
 
-        assert!(is_allowed(Method::POST, &[]), "other clients do not say where they come from");
+        assert!(is_allowed(Method::POST, &[]), "other clients do not send an origin");
     }
 }

@@ -65,6 +65,7 @@ fn describe_op(readable: &ReadableTree<'_>, simulated: &Tree, op: Op) -> Option<
         _ => return None,
     };
 
+    // Omit roost's own records.
     if path.as_str().starts_with("/roost/") {
         return None;
     }

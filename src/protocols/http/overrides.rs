@@ -60,6 +60,9 @@ pub(crate) async fn list_effects(
     let limit = read::page_limit(params.limit)?;
     let below = ZnodePath::parse(params.below.as_deref().unwrap_or("/"))?;
     let after = params.after.as_deref().map(ZnodePath::parse).transpose()?;
+
+    // The client pages by the paths of the affected znodes, but the scan is over their effect
+    // records. The first page starts at the folder's path, which sorts before all records.
     let after = after.map(|after| Effect::record_path(&after)).transpose()?;
     let after = after.map_or(EFFECTS.to_owned(), |record| record.to_string());
 
@@ -82,6 +85,8 @@ pub(crate) async fn list_effects(
         let path = target.to_string();
         let (before, after, by) = match effect {
             Effect::Patched(Patched { shown, before, by }) => (before, shown, by),
+            // The override created a Dubbo rule. The record holds no values, so compute them by
+            // applying the rule to its provider.
             Effect::Made { policy, .. } => {
                 let (before, after) =
                     providers.before_and_after(&view.tree, &caller.authority, &target);
@@ -122,6 +127,9 @@ impl ProviderCache {
         configurator: &ZnodePath,
     ) -> (Values, Values) {
         let empty = || (Values::new(), Values::new());
+
+        // Rules live in `<interface>/configurators`, and their providers in
+        // `<interface>/providers`.
         let interface = configurator.parent().and_then(|list| list.parent());
         let list = interface.and_then(|interface| interface.child("providers").ok());
         let (Some(list), Ok(rule)) = (list, registry::parse_rule(configurator.name())) else {
@@ -142,6 +150,9 @@ impl ProviderCache {
 
         let mut overridden = registered.clone();
         DubboRules::new([rule]).apply(&mut overridden);
+
+        // `original_values` returns the receiver's side of the fields that differ, so calling it
+        // both ways gives the values before and after.
         (registered.original_values(&overridden), overridden.original_values(registered))
     }
 }

@@ -177,7 +177,11 @@ fn build_overview<'a>(
 ) -> Overview<'a> {
     let text = params.text.to_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
+
+    // Services without instances, consumers or recent losses are included only on request.
     let is_used = |service: &&ServiceCondition<'_>| params.empty || service.is_used();
+
+    // Conditions are ordered worst first, so `<= Degraded` means down or degraded.
     let is_wanted = |service: &&ServiceCondition<'_>| {
         let has_words = || {
             let full_name = format!("{}/{}", service.namespace, service.name).to_lowercase();
@@ -222,6 +226,7 @@ fn build_overview<'a>(
         labels: params.by.as_deref().map(|by| fleet.by_label(service, by)),
     };
 
+    // `next` is a service name, so it is only returned when paging in name order.
     let last = page.last().filter(|_| params.after.is_some() && remaining.next().is_some());
     Overview {
         next: last.map(|last| &*last.name),

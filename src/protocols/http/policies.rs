@@ -480,6 +480,7 @@ pub(crate) async fn remove_policy(
 
     let mut paths = vec![path];
     if kind == Kind::Overrides {
+        // An override for a whole service may be stored as several policies. Delete them together.
         paths.extend(find_additional_parts(&server.latest().await?.tree, kind, &name));
     }
     let ops = paths.into_iter().map(|path| Op::Delete { path, version: None }).collect();

@@ -504,7 +504,7 @@ mod tests {
         };
         let existing = policy_path(Kind::Overrides, "present");
         put(&mut tree, SessionId::NONE, &existing, &override_for("a"));
-        assert!(!node::planned_effects(&tree).is_empty(), "it has not been done yet");
+        assert!(!node::planned_effects(&tree).is_empty(), "the effects have not been applied yet");
 
         let data = override_for("b");
         let policy = Policy::parse(Kind::Overrides, data.as_bytes()).unwrap();

@@ -90,6 +90,9 @@ pub(crate) async fn get_protection(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PageParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
+
+    // The scan is over the paths of the suspect records. The first page starts at the folder's
+    // path, which sorts before all records.
     let after = match params.after.as_deref() {
         None => SUSPECTS.to_owned(),
         Some(text) => {
@@ -126,6 +129,7 @@ pub(crate) async fn get_protection(
         (body, 0)
     });
 
+    // Besides the services of the suspects on this page, report those that have recorded losses.
     services.extend(tree.services_with_losses().map(|service| service.to_string()));
     let state_of =
         |service: &String| Some(ProtectedService::new(&tree.protection_state(service, now_ms)?));
@@ -212,6 +216,8 @@ pub(crate) async fn confirm_removal(
     let selected: Vec<SessionId> = suspects.by_ref().take(CONFIRMS_PER_REQUEST_MAX).collect();
     let more = suspects.next().is_some();
 
+    // A session that was requested by its ID must be suspect. The other selectors may match
+    // nothing.
     if session.is_some() && selected.is_empty() {
         let message = "this session is not suspect: it is either alive or already closed";
         return Err(ServiceError::with_message(Code::NoNode, message).with_zxid(tree.zxid()));

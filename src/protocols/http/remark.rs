@@ -133,6 +133,7 @@ pub(crate) async fn remark(
     let tree = server.latest().await?.tree;
     let authority = &caller.authority;
     let instances = match (incident, service) {
+        // Undoing requires the permission on the instance that the existing remark is tied to.
         _ if undo => {
             let existing =
                 tree.get(record_path.as_str()).and_then(|znode| Remark::read(znode.data()?));
@@ -148,6 +149,9 @@ pub(crate) async fn remark(
         (_, name) => server.lost_instances(&caller, &namespace, &name.unwrap_or_default()).await?,
     };
     let may_steer = |path: &&ZnodePath| tree.may(authority, path.as_str(), Right::Steer);
+
+    // If the caller may steer none of the instances, pick any, so that the check below rejects the
+    // request.
     let instance =
         instances.iter().find(may_steer).or(instances.first()).map_or("/", ZnodePath::as_str);
     node.access().permit_at(caller.session, authority, instance, Right::Steer)?;

@@ -250,6 +250,8 @@ fn webhook_message(
 
     let labels = json!({"alertname": "RoostIncident", "incident": id, "severity": severity});
     let annotations = json!({"summary": text});
+
+    // Alertmanager uses Go's zero time as the end of an alert that is still firing.
     let never = || "0001-01-01T00:00:00Z".to_owned();
     let alert = json!({
         "status": status, "labels": labels, "annotations": annotations, "generatorURL": url, "fingerprint": id,

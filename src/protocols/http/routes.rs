@@ -41,6 +41,9 @@ fn render_document(operations: OpenApi) -> String {
 /// useful for its OpenAPI document.
 fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
     let routes = Routes { server, api: OpenApiRouter::with_openapi(openapi::base_document()) };
+
+    // The boolean argument of `namespaced` and `for_operators` says whether the route counts
+    // towards the concurrency limit.
     routes
         .with_znode_path(routes!(
             znodes::get_znode,

@@ -402,6 +402,8 @@ pub(crate) async fn search_znodes(
     }
 
     let view = fresh.view(&server).await?;
+
+    // Fail if the root of the search does not exist or the caller may not read it.
     read::get_readable(&view, below.as_str(), &caller)?;
     long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
         let mut descendants = tree.descendants_after(below.as_str(), &after).peekable();

@@ -49,6 +49,7 @@ pub(super) async fn expand(
         part.insert("pattern".to_owned(), Value::from(pattern.as_str()));
         complete_etcd_id(&tree, &mut part);
 
+        // Additional parts are numbered from 2, because the first part has the plain name.
         let part_name = match index {
             0 => name.to_owned(),
             _ => format!("{name}{PART_SEPARATOR}{}", index + 1),

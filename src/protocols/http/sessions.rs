@@ -208,6 +208,9 @@ pub(crate) async fn get_session(
 
     let tree = &view.tree;
     let authority = &caller.authority;
+
+    // A session sees all of its own znodes. Other callers see only those that they could find by
+    // walking the tree, and that the subscription policies allow.
     let is_shown = |path: &&ZnodePath| {
         caller.session == id
             || tree.is_discoverable(path, authority) && tree.discloses(path, authority)

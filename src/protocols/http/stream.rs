@@ -290,6 +290,8 @@ impl SnapshotEncoder {
                 continue;
             };
 
+            // Continue the current watch after the last path visited, or close it if no znodes are
+            // left.
             if let Some(path) = self.next_path(last.as_ref()) {
                 let is_written = self.write_znode(&path, !has_written, out);
                 self.position =

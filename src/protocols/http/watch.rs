@@ -160,6 +160,8 @@ pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpRe
     let (WatchParams { watch, since }, PollParams { wait_ms }) =
         parse_query(&url, fields::from_shared_query)?;
     let wait_ms = in_range("wait_ms", wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
+
+    // End the poll before a proxy would time it out, even if the client asked to wait longer.
     let deadline = Instant::now() + Duration::from_millis(wait_ms.min(POLL_ANSWERED_MS_MAX));
     let (mut subscription, viewer) = subscribe(&server, caller, parse_filters(&watch)?, since)?;
 

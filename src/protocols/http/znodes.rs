@@ -218,6 +218,7 @@ pub(crate) async fn set_data(
     let (status, stat, zxid) = match submitted {
         (Reply::DataSet { stat }, zxid) if !create_only => (StatusCode::OK, stat, zxid),
         (Reply::Created { stat, .. }, zxid) if create_only => (StatusCode::CREATED, stat, zxid),
+        // The reply belongs to an earlier request that used the same idempotency key.
         (_, zxid) => return Err(write::idempotency_key_mismatch(zxid)),
     };
     let body = Changed { stat: Stat::from(&stat), zxid: zxid.0 };
@@ -303,6 +304,7 @@ pub(crate) async fn get_children(
 
     let after = after.as_ref().map_or("", ZnodePath::as_str);
     let (children, more) = read::collect_page(znode.children_after(after), limit, |child| {
+        // A child that the caller may not read is still listed, but without its data and stat.
         let readable = view.tree.readable(child.as_str(), &caller.authority).ok();
         let text = readable.filter(|_| params.values).map(|child| EncodedData::new(child.data()));
         let (data, encoding) = text.map(|text| (text.data, text.encoding)).unzip();

@@ -188,7 +188,7 @@ mod tests {
 
         let err = read_body(request(9, &second), &pool, "it", 10).await.unwrap_err();
         assert_eq!((err.parts().0, err.parts().1.code), (429, "busy"));
-        assert_eq!(pool.taken(), 85, "what was refused takes no room");
+        assert_eq!(pool.taken(), 85, "a rejected request uses no capacity");
 
         assert_eq!(read_body(request(8, &third), &pool, "it", 10).await.unwrap().len(), 8);
         drop((first, third, others));

@@ -197,6 +197,7 @@ where
         () = shutdown => {}
     }
 
+    // Let the requests in progress finish, for as long as the client keeps reading.
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         _ = requests.serve(connection) => {}

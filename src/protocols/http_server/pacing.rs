@@ -61,6 +61,7 @@ impl FrameScanner {
     fn scan(&mut self, bytes: &[u8], batch: &FrameBatch) -> usize {
         let mut rest = bytes;
         while !rest.is_empty() && !batch.is_full() {
+            // Skip what is left of the preface or of the previous frame's payload.
             if self.skip > 0 {
                 let skipped = self.skip.min(rest.len());
                 self.skip -= skipped;
@@ -68,6 +69,7 @@ impl FrameScanner {
                 continue;
             }
 
+            // A frame header may be split across reads, so collect it until it is complete.
             let copied = (FRAME_HEADER_BYTES - self.header_len).min(rest.len());
             rest.copy_to_slice(&mut self.header[self.header_len..][..copied]);
             self.header_len += copied;
@@ -75,10 +77,12 @@ impl FrameScanner {
                 break;
             }
 
+            // The header starts with the length of the payload, as a 24-bit integer.
             let [high, middle, low, kind, flags, ..] = self.header;
             self.header_len = 0;
             self.skip = u32::from_be_bytes([0, high, middle, low]) as usize;
 
+            // Count only the frames that make h2 close the connection when they pile up.
             let is_small_data =
                 kind == DATA && flags & END_STREAM == 0 && self.skip < SMALL_FRAME_BYTES;
             if is_small_data || kind == RST_STREAM {
@@ -120,6 +124,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedSocket<S> {
             return Poll::Pending;
         }
 
+        // Deliver the bytes that did not fit into an earlier batch before reading more.
         if !deferred.is_empty() {
             let available = deferred.len().min(buffer.remaining());
             let allowed = scanner.scan(&deferred[..available], batch);
@@ -130,6 +135,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedSocket<S> {
         let start = buffer.filled().len();
         ready!(Pin::new(socket).poll_read(context, buffer))?;
 
+        // Hold back everything that arrived after the batch became full.
         let end = start + scanner.scan(&buffer.filled()[start..], batch);
         *deferred = Bytes::copy_from_slice(&buffer.filled()[end..]);
         buffer.set_filled(end);

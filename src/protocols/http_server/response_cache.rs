@@ -186,10 +186,10 @@ mod tests {
         tokio::time::advance(IDLE_MAX / 2).await;
         make((3, 1), Text(ANSWERS_BYTES_MAX / 2, 0)).await;
         let cached = || [1, 2, 3, 4].map(|request| cache.get((request, 1)).is_some());
-        assert_eq!(cached(), [false, true, true, false], "nobody has asked for the first one");
+        assert_eq!(cached(), [false, true, true, false], "the first entry was not requested");
 
         tokio::time::advance(SWEEP_INTERVAL).await;
         make((4, 1), Text(ANSWERS_BYTES_MAX / 2, 0)).await;
-        assert_eq!(cached(), [false, false, false, true], "there is no room for all");
+        assert_eq!(cached(), [false, false, false, true], "not all entries fit");
     }
 }

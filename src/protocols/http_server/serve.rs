@@ -152,6 +152,8 @@ pub(crate) async fn serve(
             continue;
         };
 
+        // When descriptors run short, the connection may be admitted for an operator only. It
+        // cannot serve ordinary clients, so that is logged as a rejection too.
         let admitted = node.sessions().admit(peer.ip(), &stream);
         if !matches!(admitted, Some((ConnectionClass::Client, _))) {
             let reason = "too few file descriptors are left for their address: raise the hard \
@@ -177,6 +179,8 @@ pub(crate) async fn serve(
                 () = connection => {}
                 () = force_close.cancelled() => {}
             }
+
+            // Move both permits into the task, so that they are held until the connection ends.
             drop((permit, descriptor));
         });
     }
@@ -462,7 +466,7 @@ mod tests {
         while seen.matches(text).count() < times {
             let mut bytes = [0; 4096];
             let count = stream.read(&mut bytes).await.unwrap();
-            assert!(count > 0, "the connection ended after {seen}");
+            assert!(count > 0, "the connection closed after {seen}");
             seen.push_str(std::str::from_utf8(&bytes[..count]).unwrap());
         }
         seen
@@ -529,7 +533,7 @@ mod tests {
         let mut rest = Vec::new();
         streaming.read_to_end(&mut rest).await.unwrap();
         assert!(rest.ends_with(b"0\r\n\r\n"), "the stream ends properly: {}", rest.escape_ascii());
-        assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
+        assert!(TcpStream::connect(address).await.is_err(), "the listener is closed");
     }
 
     #[tokio::test]
@@ -560,7 +564,7 @@ mod tests {
             .gauges()
             .into_iter()
             .find(|(name, _)| *name == "roost_watch_messages");
-        found.expect("there is such a gauge").1
+        found.expect("the gauge exists").1
     }
 
     #[tokio::test]
@@ -591,7 +595,7 @@ mod tests {
         let taken = messages_taken(&node);
         assert!(
             taken < WRITES as f64 / 2.0,
-            "{taken} of {WRITES} were taken though it reads nothing"
+            "{taken} of {WRITES} were accepted although the client reads nothing"
         );
 
         stop.cancel();

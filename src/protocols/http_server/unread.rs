@@ -130,6 +130,9 @@ impl ReadTracker {
     ) -> Result<Response, NoCapacity> {
         let hint = response.body().size_hint();
         let is_small = hint.upper().is_some_and(|bytes| bytes < COUNTED_BYTES_MIN as u64);
+
+        // A small response is not charged. With HTTP/2 it is wrapped anyway, because only its
+        // chunks show whether the client is reading.
         if response.body().is_end_stream() || is_small && self.unread.is_none() {
             return Ok(response);
         }
@@ -343,8 +346,14 @@ mod tests {
         }
         assert_eq!(memory.taken(), 70_000);
 
-        assert!(first.track(response_of(2, 10_000), None).is_err(), "its address has its share");
-        assert!(first.track(response_of(2, 1_000), None).is_ok(), "a small one needs none");
+        assert!(
+            first.track(response_of(2, 10_000), None).is_err(),
+            "its address has used up its quota"
+        );
+        assert!(
+            first.track(response_of(2, 1_000), None).is_ok(),
+            "a small response needs no quota"
+        );
         sent.push(second.track(response_of(2, 10_000), None).ok().unwrap());
         assert_eq!(memory.taken(), 80_000);
 
@@ -422,6 +431,9 @@ mod tests {
                 Err(frame) => break frame.into_trailers().unwrap(),
             }
         };
-        assert_eq!(trailers["grpc-status"], "14", "after another status, it would be over");
+        assert_eq!(
+            trailers["grpc-status"], "14",
+            "with any other status, the client would give up"
+        );
     }
 }

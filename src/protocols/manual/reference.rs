@@ -79,6 +79,7 @@ pub(super) fn configuration() -> String {
         let uncommented = line.strip_prefix("# ").unwrap_or(line);
         match uncommented.split_once(" = ").filter(|(key, _)| is_name(key)) {
             Some((key, value)) => {
+                // A key that is not commented out has no default.
                 let default =
                     if uncommented == line { String::new() } else { format!("`{value}`") };
                 table.add_row(&[&format!("`{key}`"), &default, &link_pages(description.trim())]);

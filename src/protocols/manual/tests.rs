@@ -40,7 +40,7 @@ fn the_container_build_context_includes_all_pages() {
     let ignored = include_str!("../../../packaging/container/Dockerfile.dockerignore").lines();
     for folder in ignored.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let excluded = PAGES.iter().find(|page| Path::new(page.file).starts_with(folder));
-        assert!(excluded.is_none(), "without {folder}, the program does not compile");
+        assert!(excluded.is_none(), "without {folder}, the binary does not compile");
     }
 }
 
@@ -80,10 +80,10 @@ fn every_page_and_heading_referenced_in_the_sources_exists() {
 
         references += 1;
         let page = manual.site().get(&format!("{page}.html"));
-        let page = page.unwrap_or_else(|| panic!("a message names docs/{name}"));
+        let page = page.unwrap_or_else(|| panic!("a message refers to docs/{name}"));
         let id = format!("id=\"{anchor}\"");
         let has_anchor = anchor.is_empty() || std::str::from_utf8(page).unwrap().contains(&id);
-        assert!(has_anchor, "a message names docs/{name}");
+        assert!(has_anchor, "a message refers to docs/{name}");
     }
 
     assert!(references > 20, "{references}");

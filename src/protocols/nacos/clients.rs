@@ -304,6 +304,8 @@ impl NacosClient {
             Topic::Config(name) => {
                 let mut fields = json!(name);
                 fields["module"] = "config".into();
+
+                // Strip the opening brace, which `push_message` supplies.
                 let fields = fields.to_string().split_off(1);
                 return Some(push_message("ConfigChangeNotifyRequest", vec![fields.into()]));
             }
@@ -314,6 +316,7 @@ impl NacosClient {
         // The client may have unsubscribed in the meantime.
         let subscription = state.subscriptions.get_mut(topic)?;
         let Ok(mut list) = list else {
+            // Remember the topic, so that it is retried periodically.
             state.denied.insert(topic.clone());
             return None;
         };
@@ -406,7 +409,7 @@ mod tests {
         for number in 0..NACOS_SERVICES_FOLLOWED_MAX {
             subscribe(&client, number).unwrap();
         }
-        assert!(subscribe(&client, 0).is_ok(), "it follows this one already");
+        assert!(subscribe(&client, 0).is_ok(), "the client is already subscribed to this one");
         assert!(!subscribe(&client, NACOS_SERVICES_FOLLOWED_MAX).unwrap_err().is_temporary());
 
         drop(client);

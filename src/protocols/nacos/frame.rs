@@ -79,6 +79,8 @@ impl ClientMessage {
         // Reserve the memory before parsing.
         let bytes = estimate_memory(&json);
         let is_small = bytes <= SMALL_BYTES_MAX;
+
+        // A message that can never fit is rejected as malformed, rather than for lack of capacity.
         if !is_small && bytes > budget.share_max() {
             let reason = format!(
                 "the {kind} needs {bytes} bytes of memory: the limit is {}",

@@ -170,6 +170,9 @@ impl NacosServer {
                 let json = format!(
                     r#"{{"resultCode":500,"errorCode":{code},"message":{message},"requestId":{id},"success":false,"lastModified":0,"beta":false}}"#
                 );
+
+                // Clients retry a request that is answered with `ERROR_RESPONSE`, possibly on
+                // another node.
                 encode_message(if is_temporary { ERROR_RESPONSE } else { kind }, json)
             }
         }
@@ -267,6 +270,9 @@ impl NacosServer {
                     let topic = Arc::new(Topic::Instances(name.clone(), filter.clusters.clone()));
                     if parse_param(fields, "subscribe")?.unwrap_or(true) {
                         client.subscribe(&topic)?;
+
+                        // Push the list as well, because some clients ignore the one in the
+                        // response.
                         client.topics.mark_due(topic);
                     } else {
                         client.unsubscribe(&topic);
@@ -422,6 +428,7 @@ impl PushStream {
                     Some(Err(_)) | None => "this node is shutting down or has too many subscriptions",
                 },
                 () = std::future::ready(()), if !changed.is_empty() => {
+                    // Topics are ordered by urgency, so this takes the most urgent one.
                     let next = client.as_ref().zip(changed.pop_first());
                     let Some((client, topic)) = next else { continue };
                     match client.build_push(&topic).await {
@@ -480,12 +487,16 @@ mod tests {
     async fn request_waits_only_for_a_setup_that_has_started() {
         let server = NacosServer::new(Node::lone().await, CancellationToken::new());
         let origin = GrpcClient { connection: Connection::detached(1), peer: None };
-        let result = server.client(&origin).now_or_never().expect("the answer comes at once");
+        let result =
+            server.client(&origin).now_or_never().expect("the result is available immediately");
         assert_eq!(result.err().map(|(code, _)| code), Some(code::UNREGISTERED));
 
         let setup_done = origin.connection.handshake.get_or_init(CancellationToken::new);
         let mut lookup = Box::pin(server.client(&origin));
-        assert!(lookup.as_mut().now_or_never().is_none(), "the introduction is on its way");
+        assert!(
+            lookup.as_mut().now_or_never().is_none(),
+            "the connection setup is still in flight"
+        );
         let _client = NacosClient::new(&server, None, Some(1), "");
         setup_done.cancel();
         assert!(lookup.await.is_ok());

@@ -321,6 +321,8 @@ impl NacosRequest<'_> {
                 ServiceError::bad_arguments(format!("beat: expected an instance as JSON: {err}"))
             })?,
         };
+
+        // The cluster may be passed as a parameter instead of inside the beat.
         for field in ["clusterName", "cluster"] {
             if let Some(cluster) = fields.get(field) {
                 beat_fields.entry(field).or_insert_with(|| cluster.clone());
@@ -331,7 +333,10 @@ impl NacosRequest<'_> {
         let instance = InstanceParams::parse(&beat_fields)?;
         let path = instance_path(&node.local(), &name, &instance)?;
 
+        // 10200 is the Nacos code for an accepted beat.
         let mut code = 10_200;
+
+        // An instance without a port is never stored, so there is nothing to renew.
         if instance.has_port() && !services::renew(node, &self.caller, &path).await? {
             if full_beat.is_empty() {
                 code = 20_404;

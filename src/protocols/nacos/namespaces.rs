@@ -63,6 +63,8 @@ impl NacosRequest<'_> {
         }
 
         let render = |(id, display_name): (&str, &str)| {
+            // In Nacos, type 0 is the default namespace, whose ID is empty, and type 2 is a custom
+            // one.
             let kind = if id.is_empty() { 0 } else { 2 };
             json!({ "namespace": id, "namespaceShowName": display_name, "namespaceDesc": null, "quota": 200,
                 "configCount": 0, "type": kind })

@@ -23,7 +23,7 @@ pub(super) fn check(request: &[u8]) {
     let Some(json) = listed_json(&name, &fields) else { return };
     // A single malformed instance would make the service's whole list unreadable for a client.
     let reparsed: Value = serde_json::from_str(&json).unwrap_or_else(|err| panic!("{err}: {json}"));
-    let reparsed = reparsed.as_object().expect("it is an object");
+    let reparsed = reparsed.as_object().expect("the value is an object");
     assert_eq!(listed_json(&name, reparsed), Some(json), "a copy differs from its original");
 }
 

@@ -52,11 +52,14 @@ pub(super) async fn register(
     let tree = server.node().local();
     let ((unhealthy_ms, grace_ms), is_ephemeral) = (instance.timeouts_ms(), instance.is_ephemeral);
 
+    // Reuse the path of an existing registration, which may differ in the cluster.
     let path = instance_path(&tree, name, &instance)?;
     let mut registration = instance.into_registration(name)?;
     registration.id = Some(path.name().to_owned());
 
     let timeout_ms = match liveness {
+        // A persistent instance depends on its health check instead of its client. Registering it
+        // again keeps the check's latest result.
         _ if !is_ephemeral => {
             let mut checked =
                 CheckedService::from_metadata(&registration.metadata).unwrap_or_default();

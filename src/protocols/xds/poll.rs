@@ -74,6 +74,8 @@ async fn fetch_endpoints(
     }
 
     server.catch_up().await?;
+
+    // The version is a hash of the assignments, so it changes only when they do.
     let mut version = Xxh3::new();
     let mut assignments = Vec::new();
     for name in names {

@@ -186,6 +186,7 @@ impl ResourceStream {
     /// Returns the next response. An error is the status that closes the stream.
     async fn next(&mut self) -> Result<Parts, Status> {
         loop {
+            // Responses with all clusters can be megabytes in size, so they are rate limited.
             let may_send_clusters = self.variant == Variant::Incremental
                 || !self.clusters.is_wildcard
                 || self.next_all_clusters_at <= Instant::now();
@@ -212,14 +213,18 @@ impl ResourceStream {
                     None => return Err(Status::new(Code::Ok, "")),
                 },
                 () = sleep_until(self.retry_at), if !self.denied.is_empty() => {
+                    // Check whether the client may now read the services that it was denied.
                     self.endpoints.mark_changed(std::mem::take(&mut self.denied));
                 }
                 update = subscriber.next(IDLE_WAIT) => match update {
+                    // The topic `None` stands for all services. The change logs say which ones have
+                    // changed.
                     Some(Ok(update)) if update.topics.contains(&None) => self.read_change_logs().await?,
                     Some(Ok(update)) => self.endpoints.mark_changed(update.topics.into_iter().flatten()),
                     Some(Err(err)) => return Err(to_status(err)),
                     None => return Err(Status::new(Code::Unavailable, "this node is shutting down")),
                 },
+                // Wake up when the rate limit allows the pending clusters to be sent.
                 () = sleep_until(self.next_all_clusters_at), if self.clusters.is_due => {}
             }
         }
@@ -391,9 +396,13 @@ impl ResourceStream {
     async fn read_change_logs(&mut self) -> Result<(), Status> {
         let ResourceStream { clusters, endpoints, .. } = self;
         let view = self.server.0.catalogue.all(&self.authority, "").await;
+
+        // Keep the view from being evicted from the catalog while this stream uses it.
         self._view = Arc::downgrade(OwnedMutexGuard::mutex(&view));
         let projection = &view.projection;
 
+        // The previous position is valid only if the client's visibility is still the same. Without
+        // a valid position, or if a log does not reach back that far, `changed` returns `None`.
         let current = (hash(&view.visibility), projection.zxid);
         let previous = self.position.replace(current);
         let since =
@@ -413,6 +422,9 @@ impl ResourceStream {
                 clusters.is_due |= !changed.is_empty();
                 clusters.due.extend(changed);
             }
+
+            // The stream does not track which clusters a wildcard client has, so it cannot compute
+            // the difference. A client that reconnects lists them.
             None if previous.is_some() && self.variant == Variant::Incremental => {
                 let message =
                     "the client has missed changes, or its permissions have changed: reconnect";
@@ -511,6 +523,9 @@ impl ResourceStream {
         {
             let result = self.server.load_assignment(&self.authority, &name, self.is_envoy).await;
             let (assignment, revision) = result.map_err(to_status)?;
+
+            // Schedule another permission check. All denied services share one timer, which the
+            // first of them starts.
             if assignment.is_denied {
                 if self.denied.is_empty() {
                     self.retry_at = Instant::now() + DENIED_RETRY_INTERVAL;

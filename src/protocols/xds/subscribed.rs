@@ -224,21 +224,41 @@ mod tests {
 
         assert_eq!(request(&mut sub, &["a", "b"], ""), ["a", "b"]);
         sub.record_sent(1);
-        assert_eq!(request(&mut sub, &["a", "b"], "1"), nothing, "it has the response");
+        assert_eq!(
+            request(&mut sub, &["a", "b"], "1"),
+            nothing,
+            "the client already has the response"
+        );
 
         sub.record_sent(2);
-        assert_eq!(request(&mut sub, &["a", "b", "c"], "1"), ["c"], "it answers an older one");
+        assert_eq!(
+            request(&mut sub, &["a", "b", "c"], "1"),
+            ["c"],
+            "the request acknowledges an older response"
+        );
 
         sub.record_sent(3);
         assert_eq!(request(&mut sub, &["a", "c"], "3"), nothing);
-        assert_eq!(request(&mut sub, &["c", "b", "a"], "3"), ["b"], "it had given it up");
+        assert_eq!(
+            request(&mut sub, &["c", "b", "a"], "3"),
+            ["b"],
+            "the client had unsubscribed from it"
+        );
 
         sub.record_sent(4);
         assert_eq!(request(&mut sub, &["a", "b", "c"], "4"), nothing);
-        assert_eq!(request(&mut sub, &["a", "b", "c"], "4"), ["a", "b", "c"], "it has lost them");
+        assert_eq!(
+            request(&mut sub, &["a", "b", "c"], "4"),
+            ["a", "b", "c"],
+            "the client has lost them"
+        );
         assert_eq!(request(&mut sub, &["b", "a", "c"], "4"), ["a", "b", "c"], "in any order");
 
-        assert_eq!(sub.apply_full_request(&[], "4").len(), 3, "it wants nothing any more");
+        assert_eq!(
+            sub.apply_full_request(&[], "4").len(),
+            3,
+            "the client has unsubscribed from everything"
+        );
         assert!(sub.memory(1, 1) == 0 && !sub.is_wildcard && sub.due.is_empty());
     }
 
@@ -272,17 +292,17 @@ mod tests {
         );
 
         sub.apply_delta_request(&[], &[], none());
-        assert!(take_due(&mut sub).is_empty() && !sub.is_wildcard, "it has answered");
+        assert!(take_due(&mut sub).is_empty() && !sub.is_wildcard, "the client has responded");
 
         sub.apply_delta_request(&["a"], &["b"], none());
-        assert_eq!(take_due(&mut sub), ["a"], "it may have dropped its copy");
+        assert_eq!(take_due(&mut sub), ["a"], "the client may have dropped its copy");
         assert!(sub.update_version("a", 2) && !sub.contains("b"));
 
         sub.apply_delta_request(&["*"], &[], none());
         sub.is_due = false;
         sub.apply_delta_request(&[], &["a"], none());
         let is_due = sub.is_due && take_due(&mut sub) == ["a"];
-        assert!(sub.is_wildcard && is_due, "it may still get it as one of all");
+        assert!(sub.is_wildcard && is_due, "the client may still receive it through the wildcard");
 
         sub.apply_delta_request(&[], &["*"], none());
         assert!(!sub.is_wildcard && sub.memory(1, 1) == 0);

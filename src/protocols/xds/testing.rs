@@ -75,7 +75,7 @@ pub(super) fn check(mut requests: &[u8]) {
                     resource,
                 ]
                 .concat();
-                let response = DiscoveryResponse::decode(&*response).expect("it is one");
+                let response = DiscoveryResponse::decode(&*response).expect("the response decodes");
                 assert_eq!(response.resources[0].type_url, kind.type_url());
             }
         }
@@ -100,7 +100,7 @@ pub(super) fn check(mut requests: &[u8]) {
                 let resource = encode_resource(kind, name);
                 let head = resource_prefix(Variant::Incremental, name, "1", resource.len());
                 let response = DeltaDiscoveryResponse::decode(&*[head, resource].concat());
-                assert_eq!(response.expect("it is one").resources[0].name, *name);
+                assert_eq!(response.expect("the response decodes").resources[0].name, *name);
             }
         }
     }

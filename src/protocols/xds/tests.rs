@@ -173,7 +173,7 @@ async fn client_gets_each_list_immediately_and_after_changes() {
 
     client.send_request(ResourceKind::Cluster, &["*"]);
     let all = client.next().await.unwrap().resources;
-    assert_eq!(all.len(), 1, "only web exists and may be followed");
+    assert_eq!(all.len(), 1, "only web exists and may be watched");
 
     let mut outsider = Client::new(&router, "8.8.8.8").await;
     assert!(outsider.next().await.is_none());
@@ -394,13 +394,13 @@ async fn total_size_of_subscriptions_is_limited() {
     assert!(first.next().await.is_some());
     let mut second = Client::new(&router, "10.0.0.8").await;
     second.send_request(ResourceKind::Endpoints, &names);
-    assert!(second.next().await.is_none(), "there is no room for both");
+    assert!(second.next().await.is_none(), "there is not enough capacity for both");
 
     let known: Vec<(&str, &str)> = names.iter().map(|name| (*name, "1")).collect();
     let mut returning = Client::with_method(&router, "10.0.0.8", INCREMENTAL).await;
     returning.send_delta(ResourceKind::Cluster, &["*"], &[], &known);
     let response: Option<DeltaDiscoveryResponse> = returning.call.next().await;
-    assert!(response.is_none(), "what it has from an earlier stream counts, too");
+    assert!(response.is_none(), "resources from an earlier stream count, too");
 
     drop(first);
     let taken = || server.0.names.taken();

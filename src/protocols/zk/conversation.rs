@@ -258,6 +258,7 @@ impl ConnectionState {
             },
         };
 
+        // Accept no more requests after one that ends the connection.
         self.is_closing = matches!(
             task,
             PendingWork::Fatal(..) | PendingWork::Write { shape: ReplyKind::Close, .. }
@@ -274,6 +275,8 @@ impl ConnectionState {
                 break;
             }
 
+            // The op is taken out when it is submitted. If the channel rejects it, it hands the op
+            // back.
             if let PendingWork::Write { op, shape } = &mut request.work
                 && let Some(taken) = op.take()
                 && let Err((error, returned)) = self.channel.submit(taken)

@@ -231,12 +231,15 @@ mod tests {
             perform_handshake(&node, IpAddr::from([127, 0, 0, 1]), connect_request()).await
         };
         let Ok(HandshakeOutcome::Connected { mut channel, .. }) = connect().await else {
-            panic!("there is room")
+            panic!("expected free capacity")
         };
         assert!(matches!(connect().await, Err(TOO_MANY_SESSIONS)));
 
         let close = Op::CloseSession { session: channel.session(), unless_moved_from: None };
         assert!(submit(&mut channel, Box::new(close)).await.unwrap().result.is_ok());
-        assert!(matches!(connect().await, Ok(HandshakeOutcome::Connected { .. })), "one has gone");
+        assert!(
+            matches!(connect().await, Ok(HandshakeOutcome::Connected { .. })),
+            "one slot was freed"
+        );
     }
 }

@@ -43,6 +43,7 @@ pub(super) fn classify(server: &ZkServer, channel: &mut Channel, request: Reques
             PendingWork::Write { op: Some(Box::new(op)), shape: ReplyKind::Close }
         }
         Request::Sync(path) => PendingWork::Sync { path, is_complete: false },
+        // `setWatches` is the same as `setWatches2` without any persistent watches.
         Request::SetWatches(one_shot) => {
             let (persistent, persistent_recursive) = Default::default();
             let body = SetWatches2 { one_shot, persistent, persistent_recursive };
@@ -58,6 +59,8 @@ pub(super) fn classify(server: &ZkServer, channel: &mut Channel, request: Reques
             PendingWork::Reconfig { request: Box::new(body), outcome: None }
         }
         Request::Reconfig(_) => ready_reply(server, Err(errors::RECONFIG_DISABLED)),
+        // Everything else is a read. It is rejected if it would set a watch that the client may not
+        // have.
         request => {
             server.node.monitoring().record_request(client_address(channel), || describe(&request));
             match requested_watch(&request).map(|(path, mode)| channel.admit_watch(path, mode)) {
@@ -104,7 +107,8 @@ fn authenticate(server: &ZkServer, channel: &mut Channel, auth: &Auth) -> Pendin
         return fail_auth(server, Code::AuthFailed);
     }
 
-    // The superuser's identity is granted only after the throttling of password guesses.
+    // Do not grant the superuser's identity until the request has passed the throttle on password
+    // guesses.
     let credentials = password_to_verify(server, auth);
     if let Some((name, _)) = &credentials
         && is_super(&identities)

@@ -118,6 +118,9 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
     let (received, sent) = metrics.packets();
     let (_, paths, watches) = server.node.watching().watch_counts();
     let (local, remote) = server.connections_by_origin();
+
+    // The sizes of the last, the smallest and the largest response. Their gauges are -1 until there
+    // has been a response.
     let responses = *metrics.responses.lock();
     let response =
         |select: fn((u64, u64, u64)) -> u64| responses.map_or(-1.0, |sizes| select(sizes) as f64);
@@ -178,6 +181,9 @@ fn cluster_gauges(server: &ZkServer) -> Vec<Gauge> {
 
     // The remaining metrics exist only on the leader.
     let Some((last, min, max)) = measures.leading_proposal_bytes() else { return gauges };
+
+    // Counts the other voters, or the other non-voters, that are fewer than 1,000 log entries
+    // behind.
     let caught_up = |voter| {
         let members = status.members.iter();
         let others = members.filter(|member| member.member.node != status.node);

@@ -279,6 +279,9 @@ pub(super) fn handle_watch_request(
             };
 
             let result = watches.add(&path, mode).map_err(|_| errors::SYSTEM_ERROR);
+
+            // Unlike the other watch requests, `addWatch` has a reply body, which holds an error
+            // code.
             Some(result.map(|()| Response::Number(errors::OK)))
         }
         Request::CheckWatches(body) => Some(watcher_modes(body.kind).and_then(|modes| {

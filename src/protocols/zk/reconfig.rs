@@ -192,6 +192,7 @@ fn has_same_addresses(current: &Member, requested: &Member) -> bool {
 
 /// Parses one member specification, and returns it with whether it is a voter.
 fn parse_member(text: &str) -> Option<(Member, bool)> {
+    // The format is `server.<id>=<host>:<peer port>:<HTTP port>[:<role>][;[<host>:]<client port>]`.
     let (id, rest) = text.strip_prefix("server.")?.split_once('=')?;
     let (servers, client) = match rest.split_once(';') {
         Some((servers, client)) => (servers, Some(client)),
@@ -211,6 +212,7 @@ fn parse_member(text: &str) -> Option<(Member, bool)> {
         return None;
     }
 
+    // If the client address has no host, or the wildcard host, use the member's host.
     let zk_addr = match client.map(|client| client.rsplit_once(':').unwrap_or((host, client))) {
         Some((client_host, client_port)) => {
             let host = if client_host == "0.0.0.0" { host } else { client_host };

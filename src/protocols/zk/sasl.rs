@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(
             check(client_response("ann", "secret", "n1"), "n2"),
             None,
-            "an answer is of use once"
+            "a response can be used only once"
         );
         assert_eq!(check(client_response("ann", "secret", "n1").replace("auth,", ""), "n2"), None);
 

@@ -123,7 +123,7 @@ mod tests {
 
         let open = Op::OpenSession { timeout_ms: TIMEOUT_MS, password: [0; 16], owner: None };
         let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
-            panic!("it opens")
+            panic!("expected it to open")
         };
 
         node.advance_time(4 * u64::from(TIMEOUT_MS)).await;

@@ -89,7 +89,7 @@ impl Workload {
         }
         executor.spawn_background(probe_quorum(create_client(102)));
 
-        let latest = world.node(leader).expect("the leader runs").local();
+        let latest = world.node(leader).expect("the leader is running").local();
         Workload { executor, history, latest, end_us }
     }
 

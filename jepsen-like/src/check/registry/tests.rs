@@ -124,7 +124,11 @@ fn a_ping_is_not_a_write_and_only_counts_as_a_renewal_after_recovery() {
     let unlisted = [events.clone(), vec![cached_list(2, &["a"]), cached_list(8, &[])]].concat();
     let measures = measure_sorted(unlisted);
     assert_eq!(measures.writes[&1].iter().map(|second| second.1).sum::<u32>(), 1);
-    assert_eq!(measures.lost, ["a"], "who is heard long after the last fault has to be listed");
+    assert_eq!(
+        measures.lost,
+        ["a"],
+        "an instance with heartbeats long after the last fault must be listed"
+    );
 
     // Pings count from second 16, which is two timeouts after the last fault.
     assert_eq!(measures.missing_provider_seconds, 4.0);

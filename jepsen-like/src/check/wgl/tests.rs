@@ -50,7 +50,7 @@ fn a_read_may_see_either_side_of_a_write_that_it_overlaps() {
 #[test]
 fn a_stale_read_is_reported_with_its_key_and_process() {
     let history = [create(1, (0, 1), 1), set(2, (2, 3), 2, done()), read(3, (4, 5), Some(1))];
-    let Verdict::Violated(lines) = check(&history) else { panic!("not found") };
+    let Verdict::Violated(lines) = check(&history) else { panic!("expected a violation") };
     assert!(lines[0].contains(KEY) && lines[0].contains("process 3"), "{lines:?}");
 }
 

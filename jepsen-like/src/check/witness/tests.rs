@@ -34,8 +34,10 @@ fn stale(times: (u64, u64), key: &str, zxid: u64, seen: Option<Seen>) -> KvOp {
 }
 
 fn assert_violation(history: &[KvOp], text: &str) {
-    let Verdict::Violated(lines) = check(history) else { panic!("nothing found: {history:?}") };
-    assert!(lines.iter().any(|line| line.contains(text)), "{text:?} is not said: {lines:?}");
+    let Verdict::Violated(lines) = check(history) else {
+        panic!("expected a violation: {history:?}")
+    };
+    assert!(lines.iter().any(|line| line.contains(text)), "{text:?} is not reported: {lines:?}");
 }
 
 #[test]

@@ -132,7 +132,7 @@ mod tests {
 
         assert!(
             group_events(&json!(null)).is_empty(),
-            "a message that only says that the watch is there"
+            "a message that only confirms the watch has no events"
         );
     }
 
@@ -161,11 +161,11 @@ mod tests {
         let late = json!({ "error": "etcdserver: request timed out", "code": 14 });
         assert!(
             matches!(classify_error(&late, true), RequestError::Unknown(_)),
-            "it may be done yet"
+            "the write may still be applied"
         );
         assert!(
             matches!(classify_error(&late, false), RequestError::Failed(_)),
-            "a read does nothing"
+            "a read has no side effects"
         );
     }
 }

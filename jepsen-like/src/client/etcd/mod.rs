@@ -111,12 +111,17 @@ impl EtcdClient {
         let compare: Vec<Value> = writes
             .iter()
             .map(|(key, _)| match version {
+                // etcd's versions start at 1, while znode versions start at 0. In etcd, version 0
+                // means that the key does not exist.
                 Some(version) => compare(key, "VERSION", "EQUAL", i64::from(version) + 1),
                 None => compare(key, "VERSION", "GREATER", 0),
             })
             .collect();
 
         let puts = writes.iter().map(|(key, value)| put(key, value.to_string().as_bytes(), 0));
+
+        // Both branches read the keys: on success to get the new versions, and on failure to tell a
+        // missing key from a wrong version.
         let gets = writes.iter().map(|(key, _)| get(key));
         let success: Vec<Value> = puts.chain(gets.clone()).collect();
         let failure: Vec<Value> = gets.collect();
@@ -174,6 +179,9 @@ impl EtcdClient {
             KvCall::Read { key } => read(&self.range(key, None, false).await?),
             KvCall::ReadStale { key } => {
                 let response = self.range(key, None, true).await?;
+
+                // etcd cannot wait for a minimum revision, so reject a response that is older than
+                // what the client has already seen.
                 if revision(&response) >= seen_zxid {
                     read(&response)
                 } else {

@@ -158,6 +158,7 @@ async fn forward_pushes(
     };
 
     loop {
+        // Sending only fails if the subscription was dropped, so nobody sees this error.
         if sender.send(Ok(Update::Snapshot(parse_instances(&info)))).await.is_err() {
             return RequestError::Failed("connection refused".into());
         }

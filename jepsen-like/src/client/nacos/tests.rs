@@ -140,7 +140,7 @@ async fn instances_are_registered_again_when_their_client_reconnects() {
     let count = || server.lock().unwrap().count("registerInstance");
     assert_eq!((count(), first.renew(&session).await), (2, Ok(true)));
     assert_eq!((count(), second.renew(&session).await), (2, Ok(true)));
-    assert_eq!(count(), 4, "at another node");
+    assert_eq!(count(), 4, "on another node");
 
     server.lock().unwrap().has_forgotten = true;
     assert_eq!((second.renew(&session).await, count()), (Ok(true), 6), "on another connection");

@@ -41,6 +41,9 @@ impl Connection {
         seen_zxid: u64,
     ) -> Reply<Connection> {
         let is_new = matches!(request, SessionRequest::New { .. });
+
+        // Opening a new session counts as a write, so its outcome is unknown if no response
+        // arrives.
         let failed =
             |reason: String| RequestError::no_response(is_new, format!("{addr}: {reason}"));
 

@@ -163,6 +163,8 @@ impl ZkClient {
         match call {
             KvCall::Read { key } => parse_read(self.read(key, get(key), true).await?),
             KvCall::ReadStale { key } => {
+                // A server only checks the client's last zxid in the handshake, so reconnect if
+                // this one may be behind.
                 self.own_connection(seen_zxid).await?;
                 parse_read(self.read(key, get(key), false).await?)
             }
@@ -173,6 +175,8 @@ impl ZkClient {
                     other => Err(unexpected(&other)),
                 }
             }
+
+            // Version -1 matches any version.
             KvCall::Set { key, value } => self.set(key, *value, -1).await,
             KvCall::Cas { key, version, to, .. } => self.set(key, *to, *version).await,
             KvCall::Delete { key } => done(self.write(WriteOp::delete(key)).await?.0, None),
@@ -439,10 +443,13 @@ mod tests {
         assert_eq!(write_error(-103), RequestError::Refused(Rejection::BadVersion));
         assert_eq!(write_error(-112), RequestError::Expired);
         assert!(matches!(write_error(-118), RequestError::Denied(_)), "the session was moved");
-        assert!(matches!(write_error(-4), RequestError::Unknown(_)), "the server lost the others");
+        assert!(
+            matches!(write_error(-4), RequestError::Unknown(_)),
+            "the server lost its connection to its peers"
+        );
         assert!(
             matches!(classify_error(-4, opcodes::GET_DATA), RequestError::Failed(_)),
-            "a read does nothing"
+            "a read has no side effects"
         );
     }
 }

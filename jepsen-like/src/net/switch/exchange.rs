@@ -93,6 +93,8 @@ impl Exchange {
                 tally.queued += u64::from(wait_us.is_some());
                 tally.lost += u64::from(wait_us.is_none());
             });
+
+            // The link's queue is full, so the frame is dropped.
             let Some(wait_us) = wait_us else { return };
             delay_us += wait_us;
         }

@@ -216,12 +216,16 @@ impl Contender {
             let mut outcome = self.hold(lease).await;
             holding.renewed_us = lease.renewed_us;
             if !matches!(outcome, Err(Stop::Hung)) {
-                // After a failure, closing the session releases the lock.
+                // The holder stops relying on the lock here even after a failure, because the
+                // caller then closes the session, which releases the lock.
                 holding.release_sent_us = Some(self.context.now_us());
             }
             if outcome.is_ok() {
                 outcome = self.release(lease, &entry, index).await;
             }
+
+            // Record the acquisition before returning any error, because the lock was held either
+            // way.
             self.context.recorded().claims[index].holding = Some(holding);
             outcome?;
 
@@ -261,6 +265,8 @@ impl Contender {
             let reply = self.clients.client().claim(&lease.session, &path, value, claiming).await;
             match self.record(start_us, reply) {
                 Ok(entry) => break entry,
+                // The entry is taken, or the request definitely had no effect, so it is safe to
+                // retry.
                 Err(RequestError::Refused(Rejection::NodeExists) | RequestError::Failed(_)) => {}
                 Err(_) => return Err(Stop::Failed),
             }
@@ -271,11 +277,14 @@ impl Contender {
             return Ok(entry);
         }
 
+        // With the queue recipes, the entry is only a place in the queue. Wait until it is the
+        // oldest one.
         loop {
             let start_us = self.context.now_us();
             let reply = self.clients.client().oldest_child(self.lock.directory).await;
             match self.record(start_us, reply) {
                 Ok(Some(oldest)) if oldest == entry.name => return Ok(entry),
+                // The queue is empty, so this client's own entry is gone.
                 Ok(None) => return Err(Stop::Failed),
                 Ok(Some(_)) | Err(_) => {}
             }

@@ -50,6 +50,7 @@ const ACTIONS: [Action; 5] =
 /// Repeatedly runs all actions in random order. After the schedule has ended, repeats only those
 /// that have not succeeded yet.
 pub(super) async fn run(context: Context) -> Result<(), String> {
+    // 200 selects the nemesis's own random sequence. The contenders use numbers from 100.
     let mut nemesis = Nemesis { random: context.world.random(200), context, site: 1 };
     let mut missing = BTreeSet::from(ACTIONS);
 
@@ -66,6 +67,8 @@ pub(super) async fn run(context: Context) -> Result<(), String> {
             if nemesis.perform(action).await {
                 missing.remove(&action);
             }
+
+            // The contenders keep running until every action has succeeded once.
             nemesis.context.is_nemesis_covered.store(missing.is_empty(), Ordering::Relaxed);
             sleep(Duration::from_millis(nemesis.random.random_range(PAUSE_MS))).await;
         }

@@ -49,6 +49,8 @@ type Abandoned = Box<dyn Error + Send + Sync>;
 /// Runs the cases round robin. After the schedule has ended, repeats only those that have not
 /// completed yet.
 pub(super) async fn run(context: Context) -> Result<(), String> {
+    // Why each case has not completed yet. Once a case has completed, its entry stays `None` even
+    // if a later round fails.
     let mut problems = vec![Some("it never started".to_owned()); CASES.len()];
 
     for (number, index) in (0..CASES.len()).cycle().enumerate() {

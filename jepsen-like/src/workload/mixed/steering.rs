@@ -129,6 +129,9 @@ pub(super) async fn run(context: Context, lane: usize) -> Result<(), String> {
         .iter()
         .flat_map(|script| script.layouts.iter().map(move |layout| (script, *layout)));
     let cases: Vec<(&Script, Layout)> = all.skip(lane).step_by(LANES).collect();
+
+    // Why each case has not completed yet. Once a case has completed, its entry stays `None` even
+    // if a later round is abandoned.
     let mut problems = vec![Some("it never started".to_owned()); cases.len()];
 
     for (number, index) in (0..cases.len()).cycle().enumerate() {
@@ -140,6 +143,8 @@ pub(super) async fn run(context: Context, lane: usize) -> Result<(), String> {
         }
 
         let (script, layout) = cases[index];
+
+        // The round's number names its service, so it must be unique across lanes.
         let round = run_round(&context, script, layout, number * LANES + lane).await?;
         if problems[index].is_some() {
             problems[index].clone_from(&round.abandoned);
@@ -276,6 +281,8 @@ impl<'a> RoundRunner<'a> {
         let selects_service = line.contains("--service");
         match operator::run(&self.context.endpoints, self.site, &line).await {
             Ok(()) => self.steps.push(step),
+            // A retried command may not find what its first attempt removed. Record this, and let
+            // the checker decide whether it was legitimate.
             Err(err) if selects_service && err.is_not_found() => {
                 self.steps.push(Step::NotFound(err.to_string()));
             }
@@ -372,6 +379,8 @@ impl<'a> RoundRunner<'a> {
             }
         };
 
+        // The session sends no heartbeats. Once it may have expired, a missing instance proves
+        // nothing.
         if self.context.now_us() >= self.expiry_us {
             return Err("the session may have expired".into());
         }

@@ -39,7 +39,10 @@ async fn first_request_waits_for_the_list_and_each_call_has_a_timeout() {
     let fake = FakeRegistry::start([list], versions).await;
 
     let web = registry(&fake.endpoint).service("web");
-    assert!(matches!(web.pick(), Err(LookupError::NoKnownProviders { .. })), "it just began");
+    assert!(
+        matches!(web.pick(), Err(LookupError::NoKnownProviders { .. })),
+        "it has only just started"
+    );
     let response = web.request(|picked| async move { Ok::<_, Infallible>(picked.addr()) }).await;
     assert_eq!(response.as_deref(), Ok("127.0.0.1:1"));
 
@@ -123,7 +126,7 @@ async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_reco
         retried += u32::from(pool.request(|picked| connect(picked.addr())).await.is_err());
     }
 
-    assert!(errors <= 3 && retried == 0, "{errors} errors, {retried} with a second attempt");
+    assert!(errors <= 3 && retried == 0, "{errors} errors, {retried} retried");
     assert_eq!(pool.unavailable(), addrs[..1]);
 
     let _healed = TestServer::spawn(TcpListener::bind(&addrs[0]).await.unwrap());
@@ -243,7 +246,7 @@ async fn wait_until(
             changes.changed().await.unwrap();
         }
     };
-    tokio::time::timeout(TIMEOUT, waiting).await.expect("it is so in time");
+    tokio::time::timeout(TIMEOUT, waiting).await.expect("the condition is met in time");
 }
 
 fn version(revision: u64, sign: u64) -> serde_json::Value {
@@ -442,5 +445,5 @@ async fn removed_instance_is_no_longer_probed_even_without_picks() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, forgotten).await.expect("there is nobody to look after");
+    tokio::time::timeout(TIMEOUT, forgotten).await.expect("nothing is left to track");
 }

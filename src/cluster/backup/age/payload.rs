@@ -136,6 +136,8 @@ impl Decryptor {
         self.buffer.extend_from_slice(file);
         let mut start = 0;
 
+        // The file starts with the header and a nonce. Until both are complete, the header is
+        // parsed again on every call.
         if self.chunks.is_none() {
             let Some((header, length)) = Header::read(&self.buffer)? else {
                 return Ok(Vec::new());

@@ -64,7 +64,7 @@ fn keys_use_the_age_encoding_and_typos_are_detected() {
     for other in ["", RECIPIENT, &KEY.to_lowercase()] {
         assert!(Identity::parse(other).is_none(), "{other}");
     }
-    assert!(!format!("{:?}", key()).contains("GFPYYS"), "it is secret");
+    assert!(!format!("{:?}", key()).contains("GFPYYS"), "the key must not appear in debug output");
 }
 
 #[test]

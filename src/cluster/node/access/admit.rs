@@ -112,6 +112,7 @@ impl NodeAccess<'_> {
             return Ok(());
         }
 
+        // `rule` is either `policy` or `policy/rule-id`.
         let name = rule.split('/').next().unwrap_or_default();
         let author = root.policies().get(Kind::Admission, name).map_or("", |policy| &policy.set_by);
         let cause = format!("admission policy {name}, set by {author}: {why}");

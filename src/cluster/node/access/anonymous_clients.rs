@@ -152,6 +152,8 @@ fn would_lose_access<'a>(
         {
             true
         }
+
+        // A client with registrations is judged by those alone.
         _ if ephemerals.peek().is_some() => ephemerals.any(loses),
         Some(before) => before.grants_for(authority).any(|(_, grant)| {
             // A grant for a path that does not exist cannot be in use.
@@ -265,6 +267,8 @@ impl NodeAccess<'_> {
         let mut found = Vec::new();
         let mut has_more = false;
         let mut unknown = BTreeSet::new();
+
+        // A node that has just started may not have seen all of its clients, and counts as unknown.
         let knows_all = self.check_clients_known().is_ok();
 
         let local = knows_all.then(|| self.local_anonymous_clients());
@@ -288,6 +292,8 @@ impl NodeAccess<'_> {
                     unknown.insert(id);
                     continue;
                 };
+
+                // This response has no `more` flag, so assume that a full list was cut off.
                 has_more |= clients.len() >= CLIENTS_NOTED_MAX;
                 let clients = clients.into_iter();
                 found
@@ -298,6 +304,9 @@ impl NodeAccess<'_> {
         let root = self.node.local();
         let before = access_after(None, &root);
         let after = access_after(change, &root);
+
+        // Without a change, compare the current grants with a state in which everything is
+        // permitted.
         let before = change.map(|_| &before);
         let all = merge_clients(&root, found, |session| {
             would_lose_access(&root, before, &after, &[], root.ephemerals(session))
@@ -431,7 +440,10 @@ mod tests {
             |index: usize| node.access().track_stream(&[AclId::new("ip", &index.to_string())]);
         let mut readers: Vec<_> = (0..=CLIENTS_NOTED_MAX).map(reader).collect();
         assert!(node.access().local_anonymous_clients().more);
-        assert!(node.access().local_clients(&node.local()).is_sorted(), "the same are left out");
+        assert!(
+            node.access().local_clients(&node.local()).is_sorted(),
+            "the same clients are omitted each time"
+        );
 
         readers.pop();
         assert!(!node.access().local_anonymous_clients().more);

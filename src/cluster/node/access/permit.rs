@@ -354,6 +354,8 @@ fn system_znode_permission(
     }
     if let Some(first) = patterns.first().cloned() {
         let is_covered = |pattern: &Pattern| access.covers(authority, pattern, right);
+
+        // Report the first pattern that is not covered, if there is one.
         let path = patterns.iter().find(|pattern| !is_covered(pattern)).unwrap_or(&first);
         let is_met = is_covered(path);
         return Some(RequiredPermission { path: path.as_str().to_owned(), right, is_met });
@@ -365,6 +367,7 @@ fn system_znode_permission(
         .and_then(|record| Drain::target_path(&record).or_else(|| Effect::target_path(&record)))
     {
         Some(target) => need(target.as_str(), Right::Steer),
+        // Anyone who may steer something may create the parents of such records.
         None if is_new && is_folder(data) => {
             let is_met = access.may_anywhere(authority, Right::Steer);
             Some(RequiredPermission { path: path.to_owned(), right: Right::Steer, is_met })

@@ -83,7 +83,7 @@ mod tests {
         assert_eq!(
             refusals.latest(RETENTION_MS + 7).len(),
             1,
-            "their last attempts are an hour ago"
+            "their last attempts were an hour ago"
         );
 
         // A client that guesses user names does not evict the other clients.

@@ -195,6 +195,7 @@ impl Applier {
             subscribers.notify(now_ms, tree, change);
         }
 
+        // Deliver delayed notifications now if their path has had an urgent change.
         let Subscribers { channels, urgent, .. } = subscribers;
         channels.release_for_paths(urgent);
         urgent.clear();
@@ -202,6 +203,7 @@ impl Applier {
         // Advance the hub to the tree's zxid even if the last transactions had no events.
         subscribers.hub.publish(Change::new(tree.zxid(), Vec::new()), &Timing::default());
 
+        // Wake the task that delivers delayed notifications if the next one is now due earlier.
         if let Some(due_ms) = subscribers.next_due_ms()
             && previous_due_ms.is_none_or(|previous_ms| due_ms < previous_ms)
         {

@@ -296,6 +296,7 @@ impl ChannelTable {
         for (index, event) in events.iter().enumerate() {
             let ClientEvent { hidden_from, also, listed, is_owner_only } = client_event(event);
 
+            // Only its owner can see a hidden instance.
             let recipients = if is_owner_only {
                 owner_of(event).map(Recipients::Only)
             } else {

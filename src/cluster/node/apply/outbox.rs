@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(
             seqs(&outbox.take_unsent(9, 1)),
             [3],
-            "one goes even when it is larger than the bound"
+            "one entry is sent even if it exceeds the limit"
         );
         assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [4, 5]);
         assert!(outbox.take_unsent(9, usize::MAX).is_empty());

@@ -216,6 +216,8 @@ impl NodeMonitoring<'_> {
             lost.into_iter().partition(|(path, _)| is_visible(path));
         let mut losses: Vec<ServiceLoss> = visible.into_iter().map(to_loss).collect();
 
+        // Keep the hidden services without providers separate, so that the client still learns that
+        // there are some.
         let (empty, others): (Vec<ServiceLoss>, Vec<ServiceLoss>) =
             hidden.into_iter().map(to_loss).partition(|service| service.left == 0);
         for (name, services) in [(HIDDEN_EMPTY_SERVICE, empty), (HIDDEN_SERVICES, others)] {

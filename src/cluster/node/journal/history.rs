@@ -172,6 +172,9 @@ pub(super) fn instance_changes(change: &AppliedChange<'_>) -> (Vec<HistoryEntry>
     }
 
     let is_removal = |(_, (what, _)): &(&Event, ChangeCause)| *what == Happened::Removed;
+
+    // The leader can remove an instance on a person's behalf when a drain ends, so removals have an
+    // author even without a client.
     let has_author = change.is_from_client && !lists.is_empty() || ended.iter().any(is_removal);
     let author = if has_author { change.author() } else { Author::default() };
 

@@ -203,6 +203,7 @@ impl Journal {
             self.records.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
         }
 
+        // Skip building provider lines if this second's limit has been reached already.
         let is_rate_limited = self.full_second.load(Ordering::Relaxed) == at.at_ms / 1_000;
         let lines = audit::audit_lines(change, !is_rate_limited);
         let (happenings, departures) = history::instance_changes(change);

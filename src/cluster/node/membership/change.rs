@@ -205,7 +205,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), finished).await.expect("it is finished");
+        tokio::time::timeout(Duration::from_secs(60), finished).await.expect("it finishes in time");
     }
 
     #[tokio::test]

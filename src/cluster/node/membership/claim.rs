@@ -403,14 +403,18 @@ mod tests {
         assert!(reason.contains("node 3 was removed"), "{reason}");
         assert!(
             removed_objection(3, &own, &known(Some(10), false)).is_some(),
-            "it has seen it itself"
+            "the node has seen the removal itself"
         );
         assert_eq!(
             removed_objection(3, &own, &known(Some(9), false)),
             None,
-            "the other one is behind"
+            "the other node is behind"
         );
-        assert_eq!(removed_objection(3, &own, &known(None, false)), None, "it knows nothing");
+        assert_eq!(
+            removed_objection(3, &own, &known(None, false)),
+            None,
+            "the other node has no information"
+        );
         assert_eq!(removed_objection(3, &own, &known(Some(11), true)), None);
         assert_eq!(removed_objection(3, &claim(false, None, 1), &known(Some(11), false)), None);
     }

@@ -79,6 +79,7 @@ pub(crate) async fn run(node: Node, interval: Duration) {
 /// Polls the version of every member, and raises the feature level if all of them support a higher
 /// one.
 async fn poll_members(node: &Node, term: u64) {
+    // Keep nodes from joining between the poll and the raise.
     let _level_guard = node.inner.cluster.programs.level_lock.lock().await;
 
     let members = node.consensus().status().members;
@@ -93,6 +94,7 @@ async fn poll_members(node: &Node, term: u64) {
     });
     let programs = join_all(queries).await;
 
+    // A member whose version is unknown counts as level 0, and so prevents a raise.
     let supported_by_all = programs
         .iter()
         .map(|(_, program)| program.as_ref().map_or(0, |program| program.feature_level))
@@ -351,7 +353,10 @@ mod tests {
     async fn wait_for_level(node: &Node, level: FeatureLevel) {
         let mut progress = node.inner.applier.progress();
         let waiting = progress.wait_for(|_| node.local().feature_level() == level);
-        tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the level").unwrap();
+        tokio::time::timeout(Duration::from_secs(60), waiting)
+            .await
+            .expect("the level is reached in time")
+            .unwrap();
     }
 
     /// Creates a znode and returns its ctime.
@@ -443,7 +448,7 @@ mod tests {
             kind: CallKind,
             _: Bytes,
         ) -> BoxFuture<'static, Result<Bytes, String>> {
-            assert_eq!(kind, CallKind::About, "nothing else is asked of it");
+            assert_eq!(kind, CallKind::About, "no other request is sent to it");
             let number = kind.number();
             std::future::ready(Err(format!("no call of kind {number} is known here"))).boxed()
         }

@@ -119,12 +119,14 @@ impl NodeCluster<'_> {
             addresses::probe_addresses(self.node, self.node.cluster_id(), &member_addrs).await;
         probed.map_err(Error::Refused)?;
 
-        // Reuse the id from an earlier attempt that did not finish.
+        // The id is random, except that its low 32 bits are `id_suffix`.
         let generate_id = || {
             let random =
                 ClusterId::from(self.node.random()) << 64 | ClusterId::from(self.node.random());
             random >> u32::BITS << u32::BITS | ClusterId::from(id_suffix)
         };
+
+        // Reuse the id from an earlier attempt that did not finish.
         let cluster_id = self.node.cluster_id().unwrap_or_else(generate_id);
         self.node.inner.cluster.membership.adopt(cluster_id).await.map_err(Error::Refused)?;
 
@@ -487,7 +489,7 @@ mod tests {
             let path = roost_core::types::ZnodePath::root();
             vec![roost_core::watch::Filter { path, kind: roost_core::watch::WatchKind::Subtree }]
         };
-        assert!(nodes[1].subscribe(filter(), None, 0).is_err(), "it has nothing to show");
+        assert!(nodes[1].subscribe(filter(), None, 0).is_err(), "the node has no state to serve");
 
         // The backup comes from a cluster that an older version created.
         let before = 0x1234_5678_9abc_def0_u128 << 64 | 0x77;

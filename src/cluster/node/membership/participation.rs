@@ -262,6 +262,8 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
     let mut agreed = Consents::default();
     let mut term = 0;
     let mut has_leader_consent = false;
+
+    // Together with this node, `voters / 2` other voters form a quorum.
     let is_enough = |agreed: Consents| match step {
         ClaimStep::Acts => agreed.all >= voters / 2,
         _ => {
@@ -278,6 +280,8 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
         };
         participation.acknowledged.merge(verdict.known.acknowledged.iter().copied());
         match verdict.objection {
+            // This process is not an older version, so another one responded at this node's
+            // address.
             _ if is_own && is_older => {
                 let reason = claim::already_running_objection(node.id(), &member.peer_addr);
                 return (Participation::Excluded(reason), term);
@@ -304,11 +308,16 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
         let is_at_address = verdict.found == AddressOccupant::Itself;
         has_leader_consent =
             verdict.known.leads && is_at_address && !is_older && step == ClaimStep::Asks;
+
+        // Only `Asks` with the leader's consent and `Registers` with enough voters finish early.
+        // Otherwise, wait for every member.
         if has_leader_consent || step == ClaimStep::Registers && is_enough(agreed) {
             break;
         }
     }
 
+    // Tell the operator if the claim is held up and some voters did not find this process at the
+    // node's address.
     if step == ClaimStep::Asks
         && !has_leader_consent
         && !is_enough(agreed)
@@ -465,6 +474,6 @@ mod tests {
         assert_eq!(Acknowledged::open(Some(file.clone())).all(), [(1, 10), (2, 21)]);
 
         fs::write(&file, "1 10\n2").unwrap();
-        assert_eq!(Acknowledged::open(Some(file)).all(), [(1, 10)], "the rest was cut off");
+        assert_eq!(Acknowledged::open(Some(file)).all(), [(1, 10)], "the rest was truncated");
     }
 }

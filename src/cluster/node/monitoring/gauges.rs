@@ -92,6 +92,8 @@ impl NodeMonitoring<'_> {
 
         let (watches, (channels, notices, delayed_channels), window_ms, events_per_s) = {
             let mut subscribers = applier.subscribers.lock();
+
+            // Recording zero events just reads the current values.
             let window_ms = subscribers.pacer.record(now_ms, 0);
             let events_per_s = subscribers.events.record(now_ms, 0);
             (subscribers.hub.counters(), subscribers.channels.counts(), window_ms, events_per_s)

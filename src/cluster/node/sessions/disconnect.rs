@@ -28,6 +28,8 @@ impl NodeSessions<'_> {
     /// also leave a node that has problems.
     pub fn on_client_disconnect(self, session: SessionId, owner: Option<Owner>) {
         let root = self.node.local();
+
+        // Ignore the disconnect if the session has moved to another connection.
         let record = root.session(session).filter(|record| record.owner() == owner);
         let Some(timeout_ms) = record.map(|record| record.timeout_ms()) else { return };
 

@@ -195,7 +195,7 @@ mod tests {
     async fn register(node: &Node, port: u16) -> SessionId {
         let open = Op::OpenSession { timeout_ms: TIMEOUT_MS, password: [0; 16], owner: None };
         let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
-            panic!("it opens")
+            panic!("expected it to open")
         };
 
         let data = format!(r#"{{"host":"10.0.0.5","port":{port}}}"#);
@@ -223,7 +223,7 @@ mod tests {
             let session = register(&node, port).await;
             disconnect(&node, session).await;
         }
-        assert_eq!(providers(&node), 4, "none has been silent for its timeout");
+        assert_eq!(providers(&node), 4, "no instance has reached its heartbeat timeout");
 
         node.advance_time(u64::from(TIMEOUT_MS) + 2_000).await;
         assert_eq!((providers(&node), node.local().suspect_count()), (0, 0));

@@ -142,10 +142,12 @@ impl NodeWatching<'_> {
             Some(SubscriberInfo { node, session: None, upto: subscriber.upto, address })
         });
         let channels = channels.into_iter().map(|(session, oldest_pending)| {
+            // A channel has received everything before its oldest pending notification.
             let upto = oldest_pending.map_or(at, |pending| Zxid(pending.0.saturating_sub(1)));
             SubscriberInfo { node, session: Some(session), upto, address: None }
         });
 
+        // Take one extra to find out whether the list is cut off.
         let mut all: Vec<SubscriberInfo> =
             streams.chain(channels).take(FOLLOWERS_MAX + 1).collect();
         let more = all.len() > FOLLOWERS_MAX;

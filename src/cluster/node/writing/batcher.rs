@@ -44,6 +44,8 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
             }
         }
 
+        // While an entry is in flight, wait until the next one is full or about as large as recent
+        // ones.
         let is_ready = match in_flight.len() {
             0 => !pending.is_empty(),
             BATCHES_IN_FLIGHT_MAX.. => false,
@@ -85,6 +87,7 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
                 let took_us = applier.clock.now_micros().saturating_sub(started_us);
                 applier.counters.proposals.lock().record_duration(took_us);
             } else {
+                // The entry may have been lost. Break its lanes, so that their origins resend.
                 for lane in &lanes {
                     lane.cancel();
                 }
@@ -148,6 +151,8 @@ impl Pending {
             if taken > 0 && !is_broken {
                 lanes.push(chunk.lane.clone());
             }
+
+            // The entry is full. Leave the rest of this chunk for the next one.
             if taken < chunk.txns.len() {
                 chunk.txns.drain(..taken);
                 break;

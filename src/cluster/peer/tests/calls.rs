@@ -83,7 +83,7 @@ async fn a_call_over_the_in_flight_limit_waits_for_a_free_slot() {
     // All slots are taken on both sides, so this call cannot overtake the others.
     let over_limit = peer.call(CallKind::Vote, Bytes::new(), Duration::from_millis(20)).await;
     assert_eq!(over_limit, Err(PeerError::Timeout));
-    assert_eq!(node.started.available_permits(), 0, "one call more than allowed has begun");
+    assert_eq!(node.started.available_permits(), 0, "one more call than allowed has started");
 
     node.gate.add_permits(1);
     node.started.acquire().await.unwrap().forget();

@@ -23,7 +23,7 @@ async fn a_cut_link_fails_pending_calls_immediately_and_a_later_call_reconnects(
     let before = tokio::time::Instant::now();
     links.set_link("a", "b", false);
     assert!(matches!(call.await.unwrap(), Err(PeerError::Unreachable(_))));
-    assert!(before.elapsed() < Duration::from_millis(1), "only the clock of the test moves");
+    assert!(before.elapsed() < Duration::from_millis(1), "only the test clock advances");
     assert!(matches!(echo(&peer, b"").await, Err(PeerError::Unreachable(_))));
 
     links.set_link("a", "b", true);
@@ -82,7 +82,7 @@ async fn calls_fail_fast_during_a_bounded_backoff() {
     assert!(matches!(echo(&peer, b"").await, Err(PeerError::Unreachable(_))));
 
     let node = Node::start(&links.at("b"), "b", 2).await;
-    assert!(matches!(echo(&peer, b"").await, Err(PeerError::Unreachable(_))), "within the pause");
+    assert!(matches!(echo(&peer, b"").await, Err(PeerError::Unreachable(_))), "during the backoff");
     tokio::time::advance(Duration::from_millis(500)).await;
     assert!(echo(&peer, b"").await.is_ok());
     node.stop().await;

@@ -119,13 +119,16 @@ async fn callers_are_checked_again_after_the_node_joins_a_cluster() {
 
     newcomer.set_cluster(CLUSTER);
     joiner.set_cluster(CLUSTER);
-    assert!(echo(&member, b"").await.is_ok(), "a member's connection goes on");
+    assert!(echo(&member, b"").await.is_ok(), "a member's connection stays open");
 
     // The existing connection is closed without a response. The next attempt gets the reason.
     assert!(matches!(echo(&foreign, b"").await, Err(PeerError::Unreachable(_))));
     assert_eq!(expect_rejection(&foreign).await, "cluster 7 is here");
     assert!(matches!(echo(&joiner_peer, b"").await, Err(PeerError::Unreachable(_))));
-    assert!(echo(&joiner_peer, b"").await.is_ok(), "it says by now where it belongs");
+    assert!(
+        echo(&joiner_peer, b"").await.is_ok(),
+        "the joiner now reports which cluster it belongs to"
+    );
     node.stop().await;
 }
 

@@ -90,7 +90,7 @@ impl Handler for Fixture {
                 CallKind::Join => Err("the cluster is full".to_owned()),
                 CallKind::Append => {
                     begun.add_permits(1);
-                    gate.acquire().await.expect("nobody closes it").forget();
+                    gate.acquire().await.expect("the gate is never closed").forget();
                     Ok(payload)
                 }
                 CallKind::Snapshot => Ok(Bytes::from(vec![0; 17 << 20])),

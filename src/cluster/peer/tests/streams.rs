@@ -85,7 +85,7 @@ async fn a_slow_receiver_makes_the_sender_wait() {
     let mut sent = 0;
     while tokio::time::timeout(Duration::from_secs(1), sender.send(item.clone())).await.is_ok() {
         sent += 1;
-        assert!(sent < 100, "100 MiB are under way and nobody has read any");
+        assert!(sent < 100, "100 MiB are in flight and none has been read");
     }
 
     for _ in 0..sent {

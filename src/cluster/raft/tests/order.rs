@@ -66,11 +66,8 @@ async fn a_vote_is_ordered_after_earlier_entries_and_only_readable_once_durable(
     assert_eq!(reader.read_vote().await.unwrap(), None);
 
     assert!(writer.step());
-    assert_eq!(recover(&disk).await, (0, Some(0), None), "the entry alone");
-    assert!(
-        (&mut saving).now_or_never().is_none(),
-        "a vote that a crash could take back is not given"
-    );
+    assert_eq!(recover(&disk).await, (0, Some(0), None), "only the entry is recovered");
+    assert!((&mut saving).now_or_never().is_none(), "a vote is not granted until it is durable");
 
     assert!(writer.step());
     saving.now_or_never().expect("it is saved").unwrap();

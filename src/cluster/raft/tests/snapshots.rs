@@ -267,7 +267,7 @@ async fn a_damaged_or_partial_snapshot_is_rejected_and_leaves_nothing_behind() {
     assert_eq!(bed.sink.tree.lock().digest(), Tree::new().digest());
 
     bed.send(1, &meta, |_| ()).await;
-    assert_eq!(bed.outcome().await, Ok(()), "and a good one is taken after all of these");
+    assert_eq!(bed.outcome().await, Ok(()), "a valid one is still accepted after all of these");
 }
 
 #[tokio::test]
@@ -299,7 +299,7 @@ async fn an_outdated_snapshot_leaves_nothing_behind() {
     // Send it from a leader of an earlier term, and then again in the current term.
     for term in [4, 5] {
         bed.send(term, &meta, |_| ()).await;
-        assert_eq!(bed.outcome().await, Ok(()), "it is answered");
+        assert_eq!(bed.outcome().await, Ok(()), "a response is sent");
         assert_eq!(bed.disks.generations(), kept, "term {term}");
     }
 

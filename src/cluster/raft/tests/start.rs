@@ -131,7 +131,7 @@ async fn wait_for_fatal_error(consensus: &Consensus) -> String {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), polling).await.expect("it stops")
+    tokio::time::timeout(Duration::from_secs(60), polling).await.expect("polling stops in time")
 }
 
 /// Returns batches from a future version of roost: one in a newer batch format, and one with an
@@ -146,7 +146,7 @@ fn future_batches() -> [Bytes; 2] {
     let mut txn = txns[0].to_vec();
     // The op's discriminant follows the origin, the session and three empty fields.
     let offset = 24 + 8 + 1 + 8 + 1;
-    assert_eq!(txn[offset..offset + 4], [0; 4], "the place of the op in a transaction");
+    assert_eq!(txn[offset..offset + 4], [0; 4], "the position of the op in a transaction");
     txn[offset..offset + 4].copy_from_slice(&[250; 4]);
     [format.into(), batch::encode(time, &[txns[0].clone(), txn.into()])]
 }
@@ -167,7 +167,7 @@ async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
         let result = consensus.propose(unknown).await.await;
         assert_eq!(result, Err(Error::Stopping));
         let expected = "written by a newer version of roost: upgrade this node";
-        let reason = consensus.fatal_error().expect("it has stopped");
+        let reason = consensus.fatal_error().expect("consensus has stopped");
         assert!(reason.contains(expected), "{reason}");
         assert_eq!(seen.tree.lock().digest(), before);
         consensus.shutdown().await;

@@ -209,7 +209,7 @@ fn an_old_store_that_has_lost_data_is_rejected() {
                 LogFiles::open(dir.path()).err().unwrap_or_else(|| panic!("{what} is missing"));
             assert!(is_damaged(&err), "{what}: {err}");
             // On a full disk, a leftover would also stop the earlier version from running.
-            assert!(!dir.path().join("log.new").exists(), "{what}: a part of the new log is left");
+            assert!(!dir.path().join("log.new").exists(), "{what}: a partial new log remains");
         }
     }
 }

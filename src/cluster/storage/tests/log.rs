@@ -343,7 +343,7 @@ fn damage_anywhere_in_a_log_is_found_when_it_is_opened() {
     let assert_rejected = |damaged: &[u8], what: &str| {
         std::fs::write(&file, damaged).unwrap();
         let err = Log::open(open_files(dir.path())).err();
-        let err = err.unwrap_or_else(|| panic!("{what} was not noticed"));
+        let err = err.unwrap_or_else(|| panic!("{what} was not detected"));
         assert!(is_damaged(&err), "{what}: {err}");
         let message = err.to_string();
         assert!(message.contains(dir.path().to_str().unwrap()) && message.contains("new node id"));
@@ -390,11 +390,14 @@ fn without_a_mark_damage_is_detected_by_later_commits() {
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[used / 2..used / 2 + 5_000].fill(0);
     std::fs::write(&file, &bytes).unwrap();
-    assert!(Log::open(open_files(dir.path())).is_err(), "commits after the gap are there");
+    assert!(Log::open(open_files(dir.path())).is_err(), "there are commits after the gap");
 
     bytes[used / 2..].fill(0);
     std::fs::write(&file, &bytes).unwrap();
-    assert!(Log::open(open_files(dir.path())).is_ok(), "nothing tells this from a power cut");
+    assert!(
+        Log::open(open_files(dir.path())).is_ok(),
+        "this is indistinguishable from a power failure"
+    );
 }
 
 #[test]

@@ -145,7 +145,7 @@ impl Harness<'_> {
 
         let found = possible.iter().find(|model| model.is_recovered(&log, &recovered));
         let found =
-            (*found.unwrap_or_else(|| panic!("{recovered:?} is none of {possible:?}"))).clone();
+            (*found.unwrap_or_else(|| panic!("{recovered:?} is not one of {possible:?}"))).clone();
 
         // Like a node, make a commit before anything else.
         log.write_now(vec![Write::Put(LogRecord::Identity, Bytes::from("node"))]).unwrap();

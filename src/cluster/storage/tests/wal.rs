@@ -187,7 +187,7 @@ fn a_full_queue_makes_the_caller_wait_until_there_is_capacity() {
         let mut waited = 0;
         for _ in 0..8 {
             let (index, completed) = submitted.recv().unwrap();
-            assert!(completed + 5 > index, "{index} was taken with {completed} answered");
+            assert!(completed + 5 > index, "{index} was accepted with only {completed} completed");
             waited += u64::from(index > 4);
             disk.hold(index < 4);
         }
@@ -255,7 +255,11 @@ fn a_read_that_races_with_a_truncation_does_not_mix_histories() {
 
         let mut expected = vec![entry(0, 1, LARGE)];
         expected.extend((1..4).map(|index| entry(index, 2, 9)));
-        assert_eq!(reader.read(0..4, usize::MAX).unwrap(), expected, "cut before read {reads}");
+        assert_eq!(
+            reader.read(0..4, usize::MAX).unwrap(),
+            expected,
+            "truncated before read {reads}"
+        );
     }
 }
 

@@ -26,11 +26,11 @@ fn settle(tree: &mut Tree) {
     for op in plan(tree) {
         apply(tree, SessionId::NONE, op);
     }
-    assert_eq!(plan(tree), [], "one look is enough");
+    assert_eq!(plan(tree), [], "a single pass is enough");
     for op in config_center::plan(tree) {
         apply(tree, SessionId::NONE, op);
     }
-    assert_eq!(config_center::plan(tree), [], "one look is enough");
+    assert_eq!(config_center::plan(tree), [], "a single pass is enough");
 }
 
 /// Returns the decoded URLs of the configurators.
@@ -247,7 +247,7 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_config_center() 
     let rule = |weight: u32| format!(r#"["10.0.0.5:20880"] ["g/com.a.Demo:1.0"] "{weight}""#);
 
     let version = tree.get(&handwritten).unwrap().stat().version;
-    assert_eq!(version, 0, "what somebody else wrote stays");
+    assert_eq!(version, 0, "data written by someone else is kept");
     delete(&mut tree, &handwritten);
     settle(&mut tree);
 
@@ -265,7 +265,7 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_config_center() 
     assert_eq!(
         config_center_rules(&tree),
         files(&[rule(0)]),
-        "the override has nothing left to say"
+        "the override no longer has any effect"
     );
 
     delete(&mut tree, record.as_str());
@@ -442,7 +442,11 @@ fn spring_cloud_instance_keeps_its_owner_and_regains_its_own_status() {
 
     delete(&mut tree, &policy_path(Kind::Overrides, "o"));
     settle(&mut tree);
-    assert_eq!(value(&tree, instance, status), "UP", "what it said itself");
+    assert_eq!(
+        value(&tree, instance, status),
+        "UP",
+        "the status that the instance reported itself"
+    );
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
 }
 

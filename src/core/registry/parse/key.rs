@@ -128,12 +128,15 @@ fn parse_json_value(
     name: &str,
     text: &str,
 ) -> Result<(Instance, KeyFormat), String> {
+    // Every node runs this while it applies transactions, so rule out most values before parsing
+    // them.
     if text.len() > JSON_BYTES_MAX || !FIELD_NAMES.iter().any(|field| text.contains(field)) {
         return Err(unknown_format());
     }
     let data = Some(text.as_bytes());
     let json = parse_object(data).map_err(|_| unknown_format())?;
 
+    // Recognize the framework by its fields. See the table at the top of this file.
     let instance = if json.contains_key("Op") {
         from_json(edition, "etcd", &ENDPOINT, &json)?
     } else if json.get("id").and_then(Value::as_str) == Some(name) {

@@ -234,11 +234,15 @@ pub fn parse_rule_with_edition(edition: Edition, name: &str) -> Result<DubboRule
         host.is_some() && (port.is_none() || given("configVersion").is_some());
     let is_out_of_scope =
         || is_for_one_consumer || given("side").is_some_and(|side| side != "consumer");
+
+    // The first edition applies a rule regardless of its scope.
     let applies = !is_disabled
         && given("application").is_none()
         && (edition == Edition::First || !is_out_of_scope());
     let change = |name: &str| param(name).filter(|_| applies);
 
+    // A parameter written as `~key=value` is a condition on the provider. Any other parameter that
+    // is not reserved sets a label.
     let labels = url
         .parameters
         .iter()
@@ -346,8 +350,11 @@ mod tests {
         let mut shown = provider("10.0.0.1:1/S");
         DubboRules::new([parse_rule(&encode(&text)).unwrap()]).apply(&mut shown);
 
-        assert_eq!(shown.metadata[key], "100% of x&y; 'z' =", "an escape of a separator is that");
-        assert!(text.contains("100% of x%26y"), "Dubbo shows all but separators as they are");
+        assert_eq!(shown.metadata[key], "100% of x&y; 'z' =", "an escaped separator is decoded");
+        assert!(
+            text.contains("100% of x%26y"),
+            "Dubbo shows everything except separators verbatim"
+        );
     }
 
     #[test]

@@ -301,7 +301,7 @@ impl World {
         let woken = Arc::new(AtomicBool::new(false));
         let flag = woken.clone();
         let wake = Box::new(move || {
-            assert!(!flag.swap(true, Ordering::Relaxed), "woken although it has not taken all");
+            assert!(!flag.swap(true, Ordering::Relaxed), "woken again before it took everything");
         });
 
         let hub = &mut self.nodes[node].hub;
@@ -405,7 +405,11 @@ impl World {
         for (index, node) in self.nodes.iter().enumerate() {
             let clients = self.clients.iter().flatten().filter(|client| client.node == index);
             let held = clients.filter(|client| misses(self, client)).count();
-            assert_eq!(held, node.hub.counters().held, "as many as miss something are held back");
+            assert_eq!(
+                held,
+                node.hub.counters().held,
+                "every subscriber with pending changes is held back"
+            );
         }
     }
 

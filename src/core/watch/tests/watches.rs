@@ -189,14 +189,18 @@ fn watches_are_limited_per_connection_and_in_total() {
     for mode in [WatchMode::Data, WatchMode::Child, WatchMode::Persistent] {
         assert_eq!(watches.add(first, &path(1), mode), Ok(()));
     }
-    assert_eq!(watches.add(first, &path(2), WatchMode::Data), Err(WatchesFull), "its own bound");
-    assert_eq!(watches.add(first, &path(1), WatchMode::Data), Ok(()), "it is set already");
+    assert_eq!(
+        watches.add(first, &path(2), WatchMode::Data),
+        Err(WatchesFull),
+        "the per-client limit"
+    );
+    assert_eq!(watches.add(first, &path(1), WatchMode::Data), Ok(()), "the watch is already set");
 
     for mode in [WatchMode::Data, WatchMode::Child] {
         assert_eq!(watches.add(second, &path(3), mode), Ok(()));
     }
     let result = watches.add(second, &path(4), WatchMode::Data);
-    assert_eq!(result, Err(WatchesFull), "the bound of all");
+    assert_eq!(result, Err(WatchesFull), "the global limit");
 
     assert!(watches.remove(first, path(1).as_str(), WatchMode::Data));
     assert_eq!(watches.add(second, &path(4), WatchMode::Data), Ok(()));

@@ -221,7 +221,7 @@ async fn request_whose_body_never_arrives_times_out() {
     };
 
     let (response, ()) = tokio::join!(tokio::time::timeout(TEST_TIMEOUT * 2, sending), stalling);
-    assert_eq!(response.expect("it is answered").status, 408);
+    assert_eq!(response.expect("a response arrives").status, 408);
     bed.node.stop().await;
 }
 
@@ -236,7 +236,7 @@ async fn host_with_stalled_requests_does_not_block_other_hosts() {
     let other_host = bed.put("/v1/agent/service/register", json!({"Name": "web", "Port": 80}));
     let response = tokio::select! {
         biased;
-        _ = futures::future::join_all(unfinished) => panic!("they are finished"),
+        _ = futures::future::join_all(unfinished) => panic!("the requests finished unexpectedly"),
         response = other_host => response,
     };
     assert_eq!(response.status, 200, "{}", response.text());

@@ -174,7 +174,7 @@ async fn service_lifecycle_from_registration_to_deregistration() {
     bed.register(json!({"Name": "web", "ID": "web-1", "Port": 80, "Tags": ["v1"], "Meta": {"zone": "a"}, "Check": {"TTL": "10s"}}))
         .await;
     let after = bed.get("/v1/health/service/web").await.index();
-    assert_eq!(after, before, "what changes nothing is no write");
+    assert_eq!(after, before, "a no-op causes no write");
 
     bed.put("/v1/agent/check/fail/service:web-1?note=broken", Value::Null).await;
     assert_eq!(bed.get("/v1/agent/health/service/name/web").await.status, 503);
@@ -228,7 +228,11 @@ async fn two_hosts_that_register_the_same_id_are_two_instances() {
 
     let request_line = "PUT /v1/agent/service/deregister/redis";
     assert_eq!(bed.send("10.0.0.8", request_line, "").await.status, 200);
-    assert_eq!(bed.send("10.0.0.8", request_line, "").await.status, 404, "the other host's stays");
+    assert_eq!(
+        bed.send("10.0.0.8", request_line, "").await.status,
+        404,
+        "the other host's instance remains"
+    );
     assert_eq!(bed.get("/v1/catalog/service/redis").await.json()[0]["Node"], HOST);
     bed.node.stop().await;
 }

@@ -51,7 +51,7 @@ async fn reregistration_keeps_the_status_of_a_check() {
 
     let provider = "/services/vault/providers/vault:10.0.0.7:8200@10.0.0.7";
     let data = bed.node.local().registered(&ZnodePath::parse(provider).unwrap()).unwrap();
-    assert_eq!(data["status"], "up", "for the clients of other protocols");
+    assert_eq!(data["status"], "up", "for clients of other protocols");
     bed.node.stop().await;
 }
 

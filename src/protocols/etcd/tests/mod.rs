@@ -494,7 +494,7 @@ async fn watch_with_an_expired_token_closes_with_a_resumable_error() {
     node.submit(expire).await.unwrap().result.unwrap();
 
     let last = TestResponse::read(stream).await.json();
-    assert_eq!(last["error"]["code"], 14, "Go's clients give up after another one: {last}");
+    assert_eq!(last["error"]["code"], 14, "Go clients give up on any other code: {last}");
 }
 
 #[tokio::test]

@@ -142,7 +142,7 @@ async fn services_of_all_protocols_are_found_as_keys() {
     let value = BASE64_STANDARD.decode(found["kvs"][0]["value"].as_str().unwrap()).unwrap();
     let value: Value = serde_json::from_slice(&value).unwrap();
     assert_eq!(value, json!({"Op": 0, "Addr": "10.0.0.7:80", "Metadata": null}));
-    assert_eq!(found["count"], "1", "another service begins with the same letters");
+    assert_eq!(found["count"], "1", "another service has the same prefix");
 
     let next = found["header"]["revision"].as_str().unwrap().parse::<i64>().unwrap() + 1;
     let key = "roost/shop/services/shop/providers/a";

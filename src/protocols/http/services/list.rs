@@ -234,6 +234,9 @@ pub(crate) async fn get_service(
         let service = ServiceView::new(tree, &caller.authority, selection)?;
         let zxid = tree.zxid();
         let since = params.since.map(Zxid);
+
+        // The history is only needed for a delta. If `since` is ahead of this state, or the history
+        // no longer reaches back to it, the delta holds the full list instead.
         let past = since.filter(|since| *since <= zxid && !is_current);
         let is_selected = |list: &List<'_>| service.selection.includes_list(list);
         let past =
@@ -324,6 +327,9 @@ pub(crate) async fn list_conflicts(
         let Some(service) = service else { continue };
 
         last = Some(name);
+
+        // Count each service as well as its instances, so that empty services also use up the
+        // budget.
         examined += 1 + view::counts(tree, &caller.authority, &service.selection).0;
         for (loser, winner) in service.instances().conflicts {
             let conflict = Conflict::new(loser, winner);

@@ -289,12 +289,15 @@ impl EventSource for LiveRegistration {
             delivery = self.subscription.next(wait) => delivery,
         };
 
+        // There is no delivery only if the node is shutting down.
         if let Some(delivery) = delivery {
             if let Some(removal) = self.detect_removal(&delivery) {
                 self.handle_removal(removal);
             }
 
             let is_due = Instant::now() >= self.next_heartbeat;
+
+            // Register again if the instance has been removed. Otherwise, keep its session alive.
             if self.incarnation.is_none() && !self.is_finished {
                 self.retry_register(is_due).await;
             } else if is_due && !self.is_finished {

@@ -202,6 +202,9 @@ impl ServicesStream {
         out: &mut Vec<u8>,
     ) -> bool {
         let zxid = tree.zxid();
+
+        // The watches were set for the Dubbo applications that provided each service at the time,
+        // so they are out of date if those have changed.
         let has_moved = |(selection, _): &(Selection, Option<Zxid>)| {
             selection.clone().resolve(&tree).applications != selection.applications
         };
@@ -213,6 +216,8 @@ impl ServicesStream {
             self.services.iter().any(|(selection, _)| selection.has_custom_layout(&tree));
         self.has_started = true;
         self.changed.clear();
+
+        // After a reset, send full lists instead of deltas.
         if reset.is_some() {
             for (_, since) in &mut self.services {
                 *since = None;

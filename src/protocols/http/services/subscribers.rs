@@ -91,6 +91,7 @@ pub(crate) async fn get_subscribers(
         zxid: zxid.0,
     };
 
+    // Only a caller that may read the root gets to see client addresses.
     let sees_addresses = tree.may(&caller.authority, "/", Right::Read);
     let hosts =
         found.iter().flat_map(|found| &found.all).filter_map(|client| client.address.as_deref());

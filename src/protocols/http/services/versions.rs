@@ -108,6 +108,8 @@ pub(crate) async fn versions(
             Ok(version) => {
                 versions.insert(name.clone(), version);
             }
+
+            // Services that do not exist are omitted from the response.
             Err(err) if err.has_code(Code::NoNode) => {}
             Err(err) if err.has_code(Code::NoAuth) => {
                 refused.insert(name.clone(), err.into_message());

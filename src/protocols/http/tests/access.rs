@@ -65,7 +65,7 @@ async fn anonymous_clients_are_at_risk_without_a_grant() {
         client["at_risk"].as_bool().unwrap()
     };
 
-    assert!(is_at_risk("").await, "logins would end its registration");
+    assert!(is_at_risk("").await, "requiring authentication would remove its registration");
     let grant = json!({"may": "register", "pattern": "/services/**", "to": ["anyone"]}).to_string();
     assert!(api.send("PUT /v1/access/grants/all", &ROOT, grant).await.status < 300);
     assert!(!is_at_risk("").await && is_at_risk("?without=all").await);

@@ -291,9 +291,9 @@ async fn fuzzed_requests_get_documented_responses() {
 
     assert!(
         rejected > cases / 3,
-        "{rejected} of {cases} were refused: they are not hostile enough"
+        "only {rejected} of {cases} were rejected: the inputs are too benign"
     );
-    assert!(rejected < cases, "nothing got through");
+    assert!(rejected < cases, "every request was rejected");
     let alive = Call::parse("post /v1/znodes/still-here", &api.document);
     assert_eq!(api.send(&alive).await.status(), 201);
     api.stop().await;

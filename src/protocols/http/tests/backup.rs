@@ -49,7 +49,10 @@ async fn an_unread_backup_is_aborted_and_frees_its_permit() {
     tokio::time::resume();
 
     for response in unread {
-        assert!(to_bytes(response.into_body(), usize::MAX).await.is_err(), "it ends with an error");
+        assert!(
+            to_bytes(response.into_body(), usize::MAX).await.is_err(),
+            "the body ends with an error"
+        );
     }
     assert_eq!(api.send(GET, &SUPER, "").await.status, 200);
 }

@@ -80,7 +80,7 @@ async fn the_document_is_complete() {
     assert!(references.len() > 50);
     for reference in references {
         let pointer = reference.strip_prefix('#').unwrap();
-        assert!(document.pointer(pointer).is_some(), "{reference} leads nowhere");
+        assert!(document.pointer(pointer).is_some(), "{reference} does not resolve");
     }
 }
 
@@ -144,7 +144,7 @@ async fn responses_match_their_schemas() {
         let responses = &document["paths"][template][&method]["responses"];
         let described = responses.get(response.status.to_string()).unwrap_or(&responses["default"]);
         let schema = &described["content"]["application/json"]["schema"];
-        assert!(schema.is_object(), "{request_line} answers {} without a schema", response.status);
+        assert!(schema.is_object(), "{request_line} returns {} without a schema", response.status);
 
         let mut root = document.clone();
         for (name, value) in schema.as_object().unwrap() {

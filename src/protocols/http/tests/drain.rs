@@ -75,7 +75,7 @@ async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
     // A stalled subscriber does not delay the response beyond `wait_ms`.
     let again = api.send(DRAIN, &auth, r#"{"deadline_ms":600000,"wait_ms":100}"#).await.json();
     assert_eq!(counts(&again), (1, 1));
-    assert!(again["zxid"].as_u64() > drained["zxid"].as_u64(), "another deadline: {again}");
+    assert!(again["zxid"].as_u64() > drained["zxid"].as_u64(), "a different deadline: {again}");
 
     // Registering again does not cancel the drain.
     register(&api, &token).await;
@@ -83,7 +83,7 @@ async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
     assert!(audit.to_string().contains("a restart"), "{audit}");
     assert!(
         !audit.to_string().contains("super"),
-        "what the node lends is not the client's: {audit}"
+        "an identity lent by the node is not logged as the client's: {audit}"
     );
 
     // Shorten the deadline, and keep the session alive until it passes.
@@ -102,7 +102,7 @@ async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
     assert_eq!(
         (&reregistered["status"], &reregistered["weight"]),
         (&json!("up"), &json!(7)),
-        "it is another one"
+        "it is a different instance"
     );
 }
 

@@ -59,7 +59,7 @@ async fn health_changes_reach_reads_deltas_and_streams() {
 
     set_health(&api, "b", false).await;
     let changed = api.send("GET /v1/services/web", &tag, "").await;
-    assert_eq!(changed.status, 200, "the tag is another");
+    assert_eq!(changed.status, 200, "the tag has changed");
     assert_eq!(healths(&changed.json()["providers"])[1], ("b".to_owned(), "unhealthy".to_owned()));
     let delta = api.get(&format!("/v1/services/web?since={since}")).await.json();
     assert_eq!(
@@ -157,7 +157,8 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
     let before = api.get("/v1/services/web").await.json();
 
     // All sessions time out, but removal protection holds two of them.
-    advance_until(&api.node, "two are held", || api.node.local().suspect_count() == 2).await;
+    advance_until(&api.node, "two sessions are held", || api.node.local().suspect_count() == 2)
+        .await;
     let held = api.get("/v1/services/web").await.json();
     let all = healths(&held["providers"]);
     assert!(all.len() == 2 && all.iter().all(|(_, health)| health == "suspect"), "{all:?}");
@@ -174,7 +175,10 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
     let renew = format!("PUT /v1/sessions/{session}");
     let auth = [("roost-session", token.as_str())];
     assert_eq!(api.send(&renew, &auth, "").await.status, 200);
-    advance_until(&api.node, "it is heard of", || api.node.local().suspect_count() == 1).await;
+    advance_until(&api.node, "one session resumes heartbeats", || {
+        api.node.local().suspect_count() == 1
+    })
+    .await;
     flush_writes(&api.node).await;
 
     let now = healths(&api.get("/v1/services/web").await.json()["providers"]);

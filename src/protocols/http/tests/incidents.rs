@@ -119,7 +119,7 @@ async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_k
         let data = tree.get(path).and_then(|znode| znode.data()).map(|data| data.to_vec());
         data.is_some_and(|data| String::from_utf8_lossy(&data).contains("out_of_service"))
     };
-    advance_until(&api.node, "the override has its effect", is_out).await;
+    advance_until(&api.node, "the override takes effect", is_out).await;
 
     assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "down")]));
     let incidents = api.get("/v1/incidents").await.json();
@@ -177,7 +177,7 @@ async fn a_service_is_down_since_it_lost_its_last_instance_and_that_incident_com
     register(&api, 45_000, &[("web", "10.0.4.1")]).await;
     register(&api, 600_000, &[("api", "10.0.5.1"), ("db", "10.0.5.1")]).await;
     let lost = || api.node.monitoring().departures().len() + api.node.local().suspect_count();
-    advance_until(&api.node, "both hosts are silent", || lost() == 4).await;
+    advance_until(&api.node, "both hosts have stopped sending heartbeats", || lost() == 4).await;
 
     let body = api.get("/v1/incidents").await.json();
     let incidents = body["incidents"].as_array().unwrap().iter();
@@ -270,7 +270,10 @@ async fn advice_names_an_unresponsive_node_if_the_providers_were_connected_to_it
     let set = api.send("PUT /v1/policies/removal/web", &[], policy.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.json());
     register(&api, 4_000, &[("web", "10.0.3.1"), ("web", "10.0.4.1")]).await;
-    advance_until(&api.node, "web is silent", || api.node.local().suspect_count() == 1).await;
+    advance_until(&api.node, "web has stopped sending heartbeats", || {
+        api.node.local().suspect_count() == 1
+    })
+    .await;
 
     // The session is connected to node 1, so only that node's failure changes the advice.
     let caller = Caller::new(vec![superuser()]);
@@ -311,7 +314,11 @@ async fn incidents_can_be_acknowledged_and_services_retired() {
     let incident = &api.get("/v1/incidents").await.json()["incidents"][0];
     assert_eq!(incident["acknowledged"], Value::Null);
 
-    assert_eq!(remark(&api, json!({"service": "web", "reason": "r"})).await, 400, "it lives");
+    assert_eq!(
+        remark(&api, json!({"service": "web", "reason": "r"})).await,
+        400,
+        "the service is live"
+    );
     assert_eq!(remark(&api, json!({"service": "none", "reason": "r"})).await, 404);
     assert_eq!(remark(&api, json!({"service": "db", "reason": "it moved"})).await, 200);
     assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "ok")]));

@@ -295,7 +295,11 @@ async fn a_lagging_stream_gets_one_reset_and_full_lists() {
     assert_eq!(copies["web"], checksum_of(&api, "web").await);
 
     register(&api, &token, "web", "b", 1).await;
-    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "delta", "one reset, and it goes on");
+    assert_eq!(
+        next_event(&mut stream, &mut buffer).await.0,
+        "delta",
+        "the stream continues after one reset"
+    );
 
     // A client that resumes gets a delta, or nothing if the service is unchanged. A zxid from the
     // future causes a reset.
@@ -327,7 +331,7 @@ async fn a_lost_delta_is_detected_by_the_next_checksum() {
     register(&api, &token, "web", "c", 1).await;
     let (_, _, data) = next_event(&mut stream, &mut buffer).await;
     copy.apply(&data);
-    assert_ne!(json!(copy.checksum()), data["sign"], "it has missed something");
+    assert_ne!(json!(copy.checksum()), data["sign"], "the copy has missed a change");
     assert_ne!(copy.checksum(), checksum_of(&api, "web").await);
 
     let whole = api.get("/v1/services/web?since=18446744073709551615").await.json();
@@ -358,21 +362,21 @@ async fn a_resumed_stream_waits_for_its_wave() {
     assert_eq!(
         (kind.as_str(), &data["service"]),
         ("delta", &json!("web")),
-        "one is asked for anew"
+        "one service is requested again"
     );
 
     let (mut stream, mut buffer) = open_stream(&api, json!([known])).await;
     tokio::time::pause();
     let keep_alive = stream.next().await.unwrap().unwrap();
     tokio::time::resume();
-    assert_eq!(&keep_alive[..], b":\n\n", "it stands where it stood");
+    assert_eq!(&keep_alive[..], b":\n\n", "the position is unchanged");
 
     // A change that comes with an effect is urgent, and does not wait for the wave.
     let ops = json!([{"op": "create", "path": "/services/web/providers/c"},
         {"op": "create", "path": "/roost/effects/c"}]);
     assert_eq!(api.post("/v1/multi", json!({ "ops": ops }).to_string()).await.status, 200);
     let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
-    assert_eq!((kind.as_str(), id), ("delta", Some(api.node.local().zxid().0)), "what is urgent");
+    assert_eq!((kind.as_str(), id), ("delta", Some(api.node.local().zxid().0)), "an urgent change");
     assert_eq!((&data["full"], data["upsert"].as_array().unwrap().len()), (&json!(false), 1));
 }
 

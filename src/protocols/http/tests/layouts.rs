@@ -194,13 +194,17 @@ async fn a_custom_layout_can_be_tested_set_replaced_and_removed() {
     for (id, word) in [("n-2", "JSON"), ("n-3", "path"), ("leader", "path")] {
         assert!(by_id(id)["reason"].as_str().unwrap().contains(word), "{tested}");
     }
-    assert_eq!(api.get("/v1/services/pay?namespace=red").await.status, 404, "a test sets nothing");
+    assert_eq!(
+        api.get("/v1/services/pay?namespace=red").await.status,
+        404,
+        "a dry run changes nothing"
+    );
 
     let url = "/v1/policies/layout/mesh";
     assert_eq!(protected_count(&api, list), 0);
     assert_eq!(api.send(&format!("PUT {url}"), &[], mesh().to_string()).await.status, 200);
     assert_index_consistent(&api);
-    assert_eq!(protected_count(&api, list), 1, "what is listed is protected");
+    assert_eq!(protected_count(&api, list), 1, "listed instances are protected");
 
     let pay = async || api.get("/v1/services/pay?namespace=red").await;
     let shown = pay().await.json();
@@ -254,7 +258,7 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
     let mapping = "/v1/znodes/dubbo/mapping/org.Pay";
     assert_eq!(api.post(&format!("{mapping}?parents=true"), "shop").await.status, 201);
     let pay = async |query: &str| api.get(&format!("/v1/services/org.Pay{query}")).await;
-    assert_eq!(pay("").await.json()["providers"], json!([]), "nobody offers it yet");
+    assert_eq!(pay("").await.json()["providers"], json!([]), "no instance provides it yet");
 
     let dubbo_instance = |port: u16| {
         let payload = json!({"metadata": {"dubbo.metadata.revision": "r1"}});
@@ -273,7 +277,7 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
             .collect()
     };
     let shown = pay("").await.json();
-    assert_eq!(ports(&shown), [20880], "what is not Dubbo's does not offer it");
+    assert_eq!(ports(&shown), [20880], "non-Dubbo instances do not provide it");
     assert_eq!(shown["providers"][0]["layout"], "dubbo_application");
     let listed = api.get("/v1/services?prefix=org.Pay").await.json();
     assert_eq!(listed["services"][0]["layouts"], json!(["curator"]), "{listed}");
@@ -302,7 +306,7 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
     assert_stream_ends(stream).await;
     let delta = pay(&format!("?since={since}")).await.json();
     assert_eq!((&delta["full"], delta["upsert"].as_array().unwrap().len()), (&json!(true), 4));
-    assert_eq!(ports(&pay("").await.json()), [20881, 20880], "by id");
+    assert_eq!(ports(&pay("").await.json()), [20881, 20880], "sorted by id");
     assert_index_consistent(&api);
 
     let since = api.node.local().zxid().0;
@@ -316,10 +320,6 @@ async fn an_interface_has_the_instances_of_the_applications_that_its_mapping_nam
     let delta = pay(&format!("?since={since}")).await.json();
     let (mut stream, mut buffer) = open_stream(&api, known).await;
     let (kind, _, update) = next_event(&mut stream, &mut buffer).await;
-    assert_eq!(
-        (kind.as_str(), &update),
-        ("snapshot", &delta),
-        "of the applications nothing is left"
-    );
+    assert_eq!((kind.as_str(), &update), ("snapshot", &delta), "no applications remain");
     assert_eq!((&delta["full"], delta["upsert"].as_array().unwrap().len()), (&json!(true), 1));
 }

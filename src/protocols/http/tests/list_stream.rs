@@ -30,7 +30,7 @@ impl ListReader {
             }
 
             let chunk = futures::StreamExt::next(&mut self.stream).await;
-            let chunk = chunk.expect("the stream goes on").unwrap();
+            let chunk = chunk.expect("the stream continues").unwrap();
             self.buffer.push_str(std::str::from_utf8(&chunk).unwrap());
         }
     }
@@ -59,7 +59,7 @@ async fn the_full_list_is_sent_initially_and_after_every_change() {
     let (_, token) = api.open_session().await;
     let accept = [("accept", "text/html;q=0.5, text/event-stream")];
     let mut lists = ListReader::open(&api, "/v1/services/web", &accept).await;
-    assert_eq!(ids(&lists.list().await), [""; 0], "it may begin before the service does");
+    assert_eq!(ids(&lists.list().await), [""; 0], "the stream may start before the service exists");
 
     let instance = |id: &str| json!({"id": id, "host": "h", "port": 1});
     assert_eq!(api.register(&token, "web", instance("a")).await.status, 201);
@@ -67,7 +67,7 @@ async fn the_full_list_is_sent_initially_and_after_every_change() {
     assert_eq!(api.register(&token, "other", instance("x")).await.status, 201);
     assert_eq!(api.register(&token, "web", instance("b")).await.status, 201);
     let list = lists.list().await;
-    assert_eq!(list, api.get("/v1/services/web").await.json(), "in the form of a plain answer");
+    assert_eq!(list, api.get("/v1/services/web").await.json(), "same format as a plain response");
 
     // A client that reads late gets only the latest list.
     for port in 2..9 {
@@ -82,7 +82,7 @@ async fn the_full_list_is_sent_initially_and_after_every_change() {
     tokio::time::pause();
     // Wait for less than the session timeout.
     let more = tokio::time::timeout(Duration::from_secs(3), lists.next()).await;
-    assert!(more.is_err(), "there is nothing more to tell: {more:?}");
+    assert!(more.is_err(), "no more events are expected: {more:?}");
 
     // This client was subscribed to another cluster, which had a higher zxid.
     let later = [("last-event-id", "1000000")];
@@ -91,7 +91,7 @@ async fn the_full_list_is_sent_initially_and_after_every_change() {
 
     let mut quiet = ListReader::open(&api, "/v1/services/none?watch=true", &[]).await;
     assert_eq!(ids(&quiet.list().await), [""; 0]);
-    assert!(quiet.next().await.contains("event: progress"), "a sign of life");
+    assert!(quiet.next().await.contains("event: progress"), "a heartbeat");
 }
 
 #[tokio::test]

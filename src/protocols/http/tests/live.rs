@@ -59,8 +59,14 @@ async fn a_registration_lasts_while_the_request_is_open_plus_the_timeout() {
 
     drop(live);
     advance_time(Duration::from_millis(3_000)).await;
-    assert!(api.node.local().session(session).is_some(), "a broken connection costs nothing");
-    advance_until(&api.node, "it is gone", || api.node.local().session(session).is_none()).await;
+    assert!(
+        api.node.local().session(session).is_some(),
+        "the session survives a broken connection"
+    );
+    advance_until(&api.node, "the session has expired", || {
+        api.node.local().session(session).is_none()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -116,9 +122,12 @@ async fn a_request_with_the_same_key_resumes_without_a_write() {
     assert_eq!(api.get("/v1/services/web").await.json()["providers"][0]["weight"], 7);
 
     let first = session_id(&first);
-    advance_until(&api.node, "it is gone", || api.node.local().session(first).is_none()).await;
+    advance_until(&api.node, "the session has expired", || {
+        api.node.local().session(first).is_none()
+    })
+    .await;
     let fresh = LiveStream::open(&api, uri, &keyed, body).await.expect_registered().await;
-    assert_ne!(session_id(&fresh), first, "it was too late, so it registers again");
+    assert_ne!(session_id(&fresh), first, "the client was too late, so it registers again");
 }
 
 #[tokio::test]
@@ -135,7 +144,10 @@ async fn a_request_waits_until_the_previous_runs_session_expires() {
     assert!(data["message"].as_str().unwrap().contains(&before.to_string()), "{data}");
 
     drop(dead);
-    advance_until(&api.node, "it is gone", || api.node.local().session(before).is_none()).await;
+    advance_until(&api.node, "the session has expired", || {
+        api.node.local().session(before).is_none()
+    })
+    .await;
     assert_ne!(session_id(&live.expect_registered().await), before);
 
     // A new registration immediately replaces one that removal protection is holding.
@@ -182,7 +194,10 @@ async fn a_request_registers_again_if_its_session_has_expired() {
         let first = session_id(&live.expect_registered().await);
 
         // If the client does not read, no heartbeats are sent, and its session is not renewed.
-        advance_until(&api.node, "it is gone", || api.node.local().session(first).is_none()).await;
+        advance_until(&api.node, "the session has expired", || {
+            api.node.local().session(first).is_none()
+        })
+        .await;
         assert_ne!(session_id(&live.expect_registered().await), first);
 
         let path = format!("/v1/services/{service}/providers/127.0.0.1:9001?force=true");
@@ -201,7 +216,7 @@ async fn a_drain_survives_the_client_resuming_its_registration() {
     assert_eq!(
         (&drained["notified"], &drained["lagging"]),
         (&json!(0), &json!(0)),
-        "nobody follows it"
+        "it has no subscribers"
     );
 
     let before = api.node.local().zxid();

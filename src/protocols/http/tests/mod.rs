@@ -143,7 +143,7 @@ async fn next_event(
             continue;
         }
 
-        let chunk = stream.next().await.expect("the stream goes on").unwrap();
+        let chunk = stream.next().await.expect("the stream continues").unwrap();
         buffer.push_str(std::str::from_utf8(&chunk).unwrap());
     }
 }
@@ -164,7 +164,7 @@ async fn advance_until(node: &Node, what: &str, condition: impl Fn() -> bool) {
         }
         advance_time(Duration::from_secs(1)).await;
     }
-    panic!("it takes more than a minute until {what}");
+    panic!("timed out after a minute waiting until {what}");
 }
 
 /// Advances the clock without really waiting. No disk write may be in flight, because the paused

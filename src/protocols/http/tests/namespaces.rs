@@ -147,7 +147,7 @@ async fn no_operation_leaks_a_foreign_namespace() {
     let has_effect = || {
         two.api.node.local().get("/roost/effects").is_some_and(|effects| effects.num_children() > 0)
     };
-    advance_until(&two.api.node, "the override has its effect", has_effect).await;
+    advance_until(&two.api.node, "the override takes effect", has_effect).await;
 
     let document = two.api.get("/openapi.json").await.json();
     let row = |line: &str| {
@@ -157,7 +157,7 @@ async fn no_operation_leaks_a_foreign_namespace() {
     let rows: Vec<_> = lines(include_str!("namespaces.txt")).map(row).collect();
     let covered = rows.iter().map(|(_, request)| request.operation(&document));
     let covered = covered.chain(CLUSTER_OPERATIONS.map(str::to_owned)).collect();
-    assert_eq!(operations(&document), covered, "each has a row, and each row is one");
+    assert_eq!(operations(&document), covered, "operations and rows match one to one");
 
     for (status, Request { method, uri, body, .. }) in rows {
         let (actual_status, response) =
@@ -219,11 +219,11 @@ async fn a_watch_on_the_root_gets_no_events_from_a_foreign_namespace() {
     let rejected = two.request(B, b, "POST /v1/deregister", &removal).await;
     assert_eq!(
         rejected.0, 403,
-        "who has a namespace may not leave marks outside of it: {}",
+        "a namespaced user may not write outside the namespace: {}",
         rejected.1
     );
     let by_ops = two.request(OPS, b, "POST /v1/deregister", &removal).await;
-    assert_eq!(by_ops.0, 403, "nor do operators in it: {}", by_ops.1);
+    assert_eq!(by_ops.0, 403, "neither may operators in the namespace: {}", by_ops.1);
     assert_eq!(two.request(B, b, &format!("DELETE {uri}/hidden-instance"), "").await.0, 200);
 
     for kind in ["subtree:/", "subtree:/ns", "children:/ns"] {
@@ -231,7 +231,11 @@ async fn a_watch_on_the_root_gets_no_events_from_a_foreign_namespace() {
         let (status, response) = two.request(A, &two.a, &poll, "").await;
         assert_eq!((status, revealed("", &response)), (200, vec![]), "{response}");
         let polled: Value = serde_json::from_str(&response).unwrap();
-        assert_eq!(polled["changes"], json!([]), "{kind}: nor that something happened at all");
+        assert_eq!(
+            polled["changes"],
+            json!([]),
+            "{kind}: does not even reveal that something changed"
+        );
         let seen = two.request(B, b, &poll, "").await.1;
         assert!(kind == "children:/ns" || !revealed("", &seen).is_empty(), "{kind}: {seen}");
     }

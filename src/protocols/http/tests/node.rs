@@ -117,7 +117,11 @@ async fn a_node_reports_not_initialized_until_init() {
     let member = json!({"node": 1, "peer_addr": "1:1", "http_addr": "1:2"});
     let init = api.post("/v1/cluster/init", json!({ "members": [member] }).to_string()).await;
     assert_eq!(init.status, 200);
-    assert_eq!(api.post("/v1/znodes/a", "").await.status, 201, "it waits for the election");
+    assert_eq!(
+        api.post("/v1/znodes/a", "").await.status,
+        201,
+        "the request waits for the election"
+    );
     assert_eq!(api.get("/readyz").await.status, 200);
 }
 
@@ -216,7 +220,7 @@ async fn cors_allows_only_trusted_origins() {
     assert_eq!((unread.status, unread.header("access-control-allow-origin")), (200, None));
 
     let plain = api.send("OPTIONS /v1/znodes/a", &[], "").await;
-    assert_eq!(plain.status, 405, "it is no question of a browser");
+    assert_eq!(plain.status, 405, "it is not a CORS preflight request");
 }
 
 /// A fake AdminServer with a single command.

@@ -91,7 +91,7 @@ async fn a_service_whose_providers_report_a_failure_is_not_ok() {
     assert_eq!(set.status, 200, "{}", set.text());
     let has_effect =
         || api.node.local().get("/roost/effects").is_some_and(|all| all.num_children() == 1);
-    advance_until(&api.node, "the override has an effect", has_effect).await;
+    advance_until(&api.node, "the override takes effect", has_effect).await;
     assert_eq!(api.get("/v1/overview?troubled=true").await.json()["matched"], 1);
 }
 
@@ -287,7 +287,7 @@ async fn a_client_can_ask_what_it_may_do() {
     let required = api.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
     assert_eq!(required.status, 200);
     let me = api.send("GET /v1/whoami", &credentials, "").await.json();
-    assert_eq!(me["may"], json!([]), "she may do nothing that concerns the whole cluster");
+    assert_eq!(me["may"], json!([]), "she has no cluster-wide permissions");
     let steers = json!([{"pattern": "/services/**", "may": ["read", "follow", "steer"]}]);
     assert_eq!(me["patterns"], steers);
 }

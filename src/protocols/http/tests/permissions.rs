@@ -56,7 +56,7 @@ async fn create_roles(api: &TestApi) -> Vec<Role> {
     let admin = [("authorization", &*roles.last().unwrap().authorization)];
     let required = r#"{"required":true}"#;
     let rejected = api.send("PUT /v1/access/logins", &[], required).await;
-    assert_eq!(rejected.error(), (409, "refused".to_owned()), "nobody locks itself out");
+    assert_eq!(rejected.error(), (409, "refused".to_owned()), "users cannot lock themselves out");
     let set = api.send("PUT /v1/access/logins", &admin, required).await;
     assert_eq!(set.status, 200, "{}", set.json());
     roles

@@ -221,12 +221,12 @@ async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
     assert_eq!(put_policy(&api, "admission", "shop", policy("observe")).await.status, 200);
     for (request_line, body) in &requests {
         let response = api.send_streaming(request_line, &[], *body).await;
-        assert_eq!(response.status(), 200, "what observes lets through: {request_line}");
+        assert_eq!(response.status(), 200, "observe mode allows the request: {request_line}");
     }
     // A service with two lists that the policy covers is logged once for each.
     assert!(audited("observed") >= requests.len() && audited("denied") == 0);
     assert_eq!(gauge("roost_policy_observed"), audited("observed") as f64);
-    assert_eq!(gauge("roost_subscriptions"), 0.0, "the streams are gone again");
+    assert_eq!(gauge("roost_subscriptions"), 0.0, "the streams are closed");
 
     assert_eq!(put_policy(&api, "admission", "shop", policy("enforce")).await.status, 200);
     for (request_line, body) in &requests {
@@ -314,7 +314,7 @@ async fn an_observing_override_is_logged_once_per_instance() {
     for (id, expected) in [("a", vec![line("a")]), ("b", vec![line("a"), line("b")])] {
         let provider = json!({"id": id, "host": "10.0.0.1", "port": 1, "weight": 7});
         api.register(&token, "web", provider).await;
-        advance_until(&api.node, "it is noted", || audited() == expected).await;
+        advance_until(&api.node, "the audit log has the entry", || audited() == expected).await;
     }
     assert_eq!(api.get("/v1/services/web").await.json()["providers"][0]["weight"], 7);
 }
@@ -335,7 +335,7 @@ async fn polls_that_miss_their_wave_are_notified_at_the_end_of_a_round() {
 
     // This client's address is in the fifth of ten waves.
     let is_past = || api.node.local().cluster_ms() % 10_000 >= 5_000;
-    advance_until(&api.node, "its wave is over", is_past).await;
+    advance_until(&api.node, "its wave has finished", is_past).await;
 
     let since = api.node.local().zxid().0;
     api.post("/v1/znodes/services/web/providers/a", "").await;

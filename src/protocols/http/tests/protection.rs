@@ -19,7 +19,7 @@ pub(super) async fn with_unresponsive_providers(count: u16) -> TestApi {
 /// Advances the clock until `count` sessions are suspect.
 pub(super) async fn wait_for_suspects(api: &TestApi, count: usize) {
     let condition = || api.node.local().suspect_count() == count;
-    advance_until(&api.node, "they are held", condition).await;
+    advance_until(&api.node, "the sessions are held", condition).await;
 }
 
 async fn confirm(api: &TestApi, body: Value) -> TestResponse {
@@ -134,7 +134,7 @@ async fn protection_can_only_be_turned_off_temporarily() {
         assert_eq!(api.node.local().suspect_count(), 0);
         api.node.local().session_count() == 0
     };
-    advance_until(&api.node, "all are gone", all_expired).await;
+    advance_until(&api.node, "all have expired", all_expired).await;
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn a_restarted_provider_replaces_only_its_own_unresponsive_registration() 
     let (_, token) = api.open_session().await;
 
     let rejected = api.register(&token, "web", registration(&json!(9_999))).await;
-    assert_eq!(rejected.error(), (409, "node_exists".to_owned()), "it is another program");
+    assert_eq!(rejected.error(), (409, "node_exists".to_owned()), "it is a different process");
     assert_eq!(rejected.json()["retry_after_ms"], 1_000);
 
     let again = api.register(&token, "web", registration(&silent["port"])).await;
@@ -194,7 +194,7 @@ async fn a_restarted_provider_replaces_only_its_own_unresponsive_registration() 
 
     let (_, other) = api.open_session().await;
     let rejected = api.register(&other, "web", registration(&silent["port"])).await;
-    assert_eq!(rejected.error(), (409, "node_exists".to_owned()), "it is not silent");
+    assert_eq!(rejected.error(), (409, "node_exists".to_owned()), "it is still sending heartbeats");
     assert!(rejected.json()["message"].as_str().unwrap().contains("takes_over"));
 }
 
@@ -208,7 +208,7 @@ async fn a_delta_distinguishes_expired_from_deregistered_instances() {
     assert_eq!(api.send(leave, &[("roost-session", &token)], "").await.status, 200);
 
     let is_gone = || api.node.local().get(&format!("{WEB}/p1")).is_none();
-    advance_until(&api.node, "the silent provider is gone", is_gone).await;
+    advance_until(&api.node, "the instance without heartbeats has expired", is_gone).await;
     let delta = api.get(&format!("/v1/services/web?since={since}")).await.json();
     let paths = ["p1", "p2"].map(|id| format!("{WEB}/{id}"));
     assert_eq!((&delta["remove"], &delta["silent"]), (&json!(paths), &json!(paths[..1])));

@@ -146,7 +146,7 @@ async fn a_long_poll_returns_before_proxies_time_out() {
     };
     tokio::select! {
         response = api.get(&uri) => assert_eq!(response.json()["changes"], json!([])),
-        () = waiting => panic!("it still waits"),
+        () = waiting => panic!("it is still waiting"),
     }
 }
 

@@ -123,7 +123,7 @@ async fn an_override_takes_precedence_over_dubbo_rules_and_reports_the_declared_
     let has_effect = || {
         api.node.local().get("/roost/effects").is_some_and(|effects| effects.num_children() == 1)
     };
-    advance_until(&api.node, "the override has its effect", has_effect).await;
+    advance_until(&api.node, "the override takes effect", has_effect).await;
 
     let [five, six] = [row("10.0.0.5", 0, "draining"), row("10.0.0.6", 7, "up")];
     assert_eq!(current_rows(&api).await, [five, six]);

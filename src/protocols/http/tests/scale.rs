@@ -197,7 +197,7 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
         assert_eq!(
             (cost, delta_cost),
             (alone_cost, alone_delta),
-            "{service}: no other is looked at"
+            "{service}: no other service is examined"
         );
         assert!(cost < 10 * INSTANCES_PER_SERVICE as u64, "{cost} lookups");
     }

@@ -29,14 +29,18 @@ async fn a_restarted_provider_takes_over_its_registration_with_its_previous_sess
     ] {
         let (status, code) = register(&new_token, token).await.error();
         assert_eq!((status, code.as_str()), expected_error);
-        assert_eq!(owner().await, old, "nothing is done");
+        assert_eq!(owner().await, old, "nothing has changed");
     }
 
     let before = api.node.local().zxid();
     assert_eq!(register(&new_token, Some(&old_token)).await.status, 201);
     assert_eq!(owner().await, new);
-    assert_eq!(api.node.local().zxid().0, before.0 + 1, "nobody sees a moment without it");
-    assert_eq!(register(&new_token, Some(&old_token)).await.status, 200, "it has its own by now");
+    assert_eq!(api.node.local().zxid().0, before.0 + 1, "the replacement is atomic");
+    assert_eq!(
+        register(&new_token, Some(&old_token)).await.status,
+        200,
+        "it now has its own registration"
+    );
 
     // The old session no longer owns the registration, so closing it removes nothing.
     let close = format!("DELETE /v1/sessions/{old}");
@@ -82,7 +86,11 @@ async fn a_registration_succeeds_despite_concurrent_writes() {
     assert_eq!(first.status, 201);
 
     let retry = api.send(uri, &auth, body).await;
-    assert_eq!((retry.status, retry.json()), (201, first.json()), "a retry gets the first answer");
+    assert_eq!(
+        (retry.status, retry.json()),
+        (201, first.json()),
+        "a retry gets the original response"
+    );
 
     let other_service = r#"{"service":"other","id":"i","host":"h","port":1}"#;
     assert_eq!(

@@ -278,7 +278,7 @@ async fn revealing_operations(
         let request_line = format!("{} {uri}", request.method);
         let pending = read_response(api, &request_line, &token, fill(&request.body));
         let text = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await;
-        if contains_secret(&text.unwrap_or_else(|_| panic!("{operation} says nothing"))) {
+        if contains_secret(&text.unwrap_or_else(|_| panic!("{operation} sends no response"))) {
             revealing.insert(operation);
         }
     }
@@ -325,7 +325,7 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
         json!({"pattern": format!("{PROVIDERS_PATH}/*"), "weight": 7, "reason": "r"}).to_string();
     assert!(api.send("PUT /v1/policies/overrides/o", &[], weight_override).await.status < 300);
     let has_effects = || api.node.local().get(EFFECTS).is_some_and(|all| all.num_children() == 2);
-    advance_until(&api.node, "the override has an effect", has_effects).await;
+    advance_until(&api.node, "the override takes effect", has_effects).await;
 
     // Without a rule, many operations reveal the instance.
     let all = revealing_operations(&ports, &session, false).await;
@@ -341,7 +341,7 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
         "dump",
         "DNS",
     ] {
-        assert!(all.contains(operation), "{operation} shows it to everybody else: {all:?}");
+        assert!(all.contains(operation), "{operation} shows it to all other users: {all:?}");
     }
 
     let deny_rule = json!({
@@ -398,7 +398,7 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
     let listed = watch_requests.iter().map(Request::opcode).chain(OPCODES_WITHOUT_WATCH);
     let listed: BTreeSet<i32> = listed.collect();
     let known: BTreeSet<i32> = (-100..1_000).filter(is_known).collect();
-    assert_eq!(known, listed, "of ZooKeeper's protocol");
+    assert_eq!(known, listed, "ZooKeeper protocol");
 
     let source: String = include_str!("../../consul/mod.rs").split_whitespace().collect();
     let routes = source.split(".route(\"").skip(1);
@@ -408,11 +408,11 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
         .into_iter()
         .chain(CONSUL_REGISTRATION_ROUTES)
         .collect();
-    assert_eq!(routes, listed, "of Consul's clients");
+    assert_eq!(routes, listed, "Consul API");
 
     let listed = BTreeSet::from(EUREKA_QUERIES.map(|(name, _)| name.to_owned()));
     let source = include_str!("../../eureka/request.rs");
-    assert_eq!(enum_variants(source, "Query"), listed, "of Eureka's clients");
+    assert_eq!(enum_variants(source, "Query"), listed, "Eureka API");
 
     // The tests in `permissions` check that the rows cover the whole HTTP API.
     let mut revealing = revealing_operations(&ports, &session, true).await;

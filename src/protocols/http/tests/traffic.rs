@@ -62,7 +62,7 @@ async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
 
     let dry_run = deregister(&api, json!({"ip": "10.0.0.5", "dry_run": true})).await;
     assert_eq!((removed_paths(&dry_run).len(), &dry_run.json()["dry_run"]), (201, &json!(true)));
-    assert_eq!(api.node.local().ephemeral_count(), 202, "nothing was done");
+    assert_eq!(api.node.local().ephemeral_count(), 202, "nothing has changed");
 
     let request = json!({"ip": "10.0.0.5", "block_ms": 60_000, "reason": "the host burns"});
     let key = [("idempotency-key", "k")];
@@ -83,7 +83,11 @@ async fn deregistering_a_host_is_atomic_and_blocks_new_registrations() {
     }
 
     let retry = api.send("POST /v1/deregister", &key, request.to_string()).await;
-    assert_eq!(removed_paths(&retry), removed_paths(&response), "a retry gets the first answer");
+    assert_eq!(
+        removed_paths(&retry),
+        removed_paths(&response),
+        "a retry gets the original response"
+    );
 
     // The provider is still running. It cannot register again, whichever ID or protocol it uses.
     let rejected = register(&api, &token, "s1", "other", "10.0.0.5", json!({})).await;

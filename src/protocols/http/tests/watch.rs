@@ -92,7 +92,7 @@ async fn a_watch_of_children_alone_carries_no_data() {
     let mut stream = with_data.into_body().into_data_stream();
     let mut buffer = String::new();
     let (_, _, data) = next_event(&mut stream, &mut buffer).await;
-    assert_eq!(data["changes"][0]["data"], "1", "both from the one encoding of the change");
+    assert_eq!(data["changes"][0]["data"], "1", "both come from a single encoding of the change");
 }
 
 #[tokio::test]
@@ -129,12 +129,12 @@ async fn a_stream_from_a_zxid_that_the_cluster_never_reached_is_reset() {
 
     api.send("PUT /v1/znodes/w", &[], "2").await;
     let (kind, id, _) = next_event(&mut stream, &mut buffer).await;
-    assert_eq!((kind.as_str(), id), ("change", Some(2)), "and goes on from there");
+    assert_eq!((kind.as_str(), id), ("change", Some(2)), "the stream continues from there");
 
     let poll = api.get("/v1/poll?watch=data:/w&since=18446744073709551615").await.json();
     assert_eq!((&poll["reset"], &poll["snapshot"]["zxid"]), (&json!(true), &json!(2)));
     let known = api.get("/v1/poll?watch=data:/w&since=2").await.json();
-    assert_eq!(known["reset"], false, "the latest zxid is not beyond the cluster");
+    assert_eq!(known["reset"], false, "the latest zxid is not ahead of the cluster");
 }
 
 #[tokio::test]
@@ -144,10 +144,7 @@ async fn streams_and_polls_end_when_the_node_stops() {
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
     assert_eq!(next_event(&mut stream, &mut buffer).await.0, "snapshot");
-    assert!(
-        stream.next().now_or_never().is_none(),
-        "a snapshot is not followed by news of nothing"
-    );
+    assert!(stream.next().now_or_never().is_none(), "a snapshot is not followed by an empty event");
 
     api.stop.cancel();
     assert!(stream.next().await.is_none());
@@ -225,16 +222,16 @@ async fn a_client_that_does_not_read_its_snapshot_cannot_pin_the_tree_forever() 
 
     advance_time(Duration::from_millis(SNAPSHOT_SENT_MS_MAX - 1_000)).await;
     for stream in &mut streams {
-        assert!(stream.next().await.unwrap().is_ok(), "it may take its time");
+        assert!(stream.next().await.unwrap().is_ok(), "a slow reader is allowed");
     }
     assert!(old_tree.upgrade().is_some());
 
     // At the deadline, the tree is released and the streams are cut off.
     advance_time(Duration::from_millis(1_001)).await;
-    assert!(old_tree.upgrade().is_none(), "the state is kept");
+    assert!(old_tree.upgrade().is_none(), "the old state is still retained");
     for mut stream in streams {
         let end = stream.next().await;
-        assert!(end.is_none_or(|chunk| chunk.is_err()), "half of it looks like all");
+        assert!(end.is_none_or(|chunk| chunk.is_err()), "a truncated response looks complete");
     }
 }
 

@@ -37,7 +37,11 @@ async fn creating_missing_parents_tolerates_a_concurrent_create() {
     assert_eq!(first.status, 201);
 
     let retry = api.send("POST /v1/znodes/x/y/z?parents=true", &key, "mine").await;
-    assert_eq!((retry.status, retry.json()), (201, first.json()), "a retry gets the first answer");
+    assert_eq!(
+        (retry.status, retry.json()),
+        (201, first.json()),
+        "a retry gets the original response"
+    );
 
     let exists = api.post("/v1/znodes/x/y/z?parents=true", "").await;
     assert_eq!(exists.error(), (409, "node_exists".to_owned()));

@@ -236,6 +236,8 @@ impl NacosServer {
         // This node may not yet have the content that the client read, or the current details.
         self.node().read(Consistency::Linearizable, Zxid(0)).await?;
 
+        // Store only the attributes that have a non-default value. They go into a child znode of
+        // the entry.
         let attributes = DETAILS.into_iter().map(|field| (field, string_param(params, field)));
         let attributes = attributes.filter(|attribute| {
             !attribute.1.is_empty() && *attribute != ("type", DEFAULT_FORMAT.into())
@@ -245,6 +247,8 @@ impl NacosServer {
         let json = json!(attributes).to_string();
 
         let plan = |tree: &Tree| {
+            // Without `cas_md5` the write is unconditional, so neither the MD5 nor the version is
+            // checked.
             let current = tree.get(name.path.as_str()).filter(|_| !cas_md5.is_empty());
             let current_md5 = current.and_then(|znode| entry_content(znode)).map(content_md5);
             if current_md5.is_some_and(|current| current != cas_md5) {
@@ -262,6 +266,8 @@ impl NacosServer {
                 None => tree.create_missing_ops([&name.path]),
             };
             let data = Data::new(content.as_bytes());
+
+            // The version makes the write fail if the entry has changed since its MD5 was compared.
             let version = current.map(|znode| znode.stat().version);
             ops.push(Op::SetData { path: name.path.clone(), data: Some(data), version });
             Ok(ops)
@@ -287,6 +293,7 @@ impl NacosServer {
 
         let details = name.details_path()?;
         let plan = |tree: &Tree| {
+            // The details are a child of the entry, so they have to be deleted first.
             let existing =
                 [&details, &name.path].into_iter().filter(|path| tree.get(path.as_str()).is_some());
             Ok(existing.map(|path| Op::Delete { path: path.clone(), version: None }).collect())

@@ -65,6 +65,7 @@ impl NacosRequest<'_> {
         let name = ConfigName::parse(self.fields)?;
         let entry = match self.server.read_config(&self.caller.authority, &name).await {
             Err(err) if err.has_code(Code::NoNode) => {
+                // 20004 is the Nacos error code for a resource that was not found.
                 return Ok(error_response_with(self.version, (StatusCode::NOT_FOUND, 20_004), err));
             }
             entry => entry?,

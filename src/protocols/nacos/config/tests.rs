@@ -89,7 +89,7 @@ async fn only_one_of_two_concurrent_cas_publishes_succeeds() {
     let data = Some(Data::new(b"2"));
     let concurrent_write = Op::SetData { path: path.clone(), data, version: None };
     fixture.node.submit_before_next_write(SessionId::NONE, concurrent_write);
-    assert_eq!(cas("3", md5_of_1).await, 409, "another client is faster");
+    assert_eq!(cas("3", md5_of_1).await, 409, "another client wrote first");
     assert_eq!(&**fixture.node.local().get(path.as_str()).unwrap().data().unwrap(), b"2");
     assert_eq!(cas("4", "c81e728d9d4c2f636f067f89cc14862c").await, 200);
     fixture.node.stop().await;
@@ -203,7 +203,7 @@ async fn grpc_client_publishes_and_is_notified_of_changes_by_others() {
 
     client.request("ConfigBatchListenRequest", listen("", false)).await;
     let name = ConfigName::new("", "DEFAULT_GROUP", "a").unwrap();
-    assert!(!has_listener(server.server.node(), &name).await, "nobody listens any more");
+    assert!(!has_listener(server.server.node(), &name).await, "no listener remains");
 
     assert_eq!(other.request("ConfigRemoveRequest", entry(json!({}))).await.1["success"], true);
     assert_eq!(query(&mut client).await.1["errorCode"], 300);
@@ -248,7 +248,11 @@ async fn reading_needs_read_and_publishing_needs_write() {
         let known = [(name.clone(), String::new())];
         let changed = server.listen(&client, &caller.authority, &known).await.unwrap();
         assert_eq!(changed.len(), usize::from(reads), "{user}");
-        assert_eq!(has_listener(&node, &name).await, reads, "{user} hears of changes");
+        assert_eq!(
+            has_listener(&node, &name).await,
+            reads,
+            "whether {user} is notified of changes"
+        );
         if !writes {
             assert!(
                 server
@@ -276,6 +280,6 @@ async fn policies_also_apply_to_entries_that_do_not_exist_yet() {
     let known = [(name.clone(), String::new())];
 
     assert!(server.listen(&client, &[], &known).await.unwrap().is_empty());
-    assert!(!has_listener(&node, &name).await, "the client hears of the entry");
+    assert!(!has_listener(&node, &name).await, "the client is notified of the entry");
     node.stop().await;
 }

@@ -21,7 +21,8 @@ pub(crate) fn check(message: &[u8]) {
     let Some(decoded) = read(Bytes::copy_from_slice(message)) else { return };
     let round_tripped =
         encode_message(&decoded.kind, Value::Object(decoded.fields.clone()).to_string());
-    let round_tripped = read(round_tripped.0.concat().into()).expect("it was written here");
+    let round_tripped =
+        read(round_tripped.0.concat().into()).expect("the test encoded this message");
     assert_eq!((round_tripped.kind, round_tripped.fields), (decoded.kind, decoded.fields));
 }
 
@@ -39,7 +40,7 @@ mod tests {
         ) {
             let json = serde_json::json!({ name: text, "a": [number, { "b": null }] });
             let message = encode_message(&kind, json.to_string()).0.concat();
-            let decoded = read(message.clone().into()).expect("it was written here");
+            let decoded = read(message.clone().into()).expect("the test encoded this message");
             prop_assert_eq!((decoded.kind, Value::Object(decoded.fields)), (kind, json));
             check(&message);
             check(&message[..cut.index(message.len())]);

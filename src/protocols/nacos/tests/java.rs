@@ -185,11 +185,11 @@ async fn status_set_by_springs_endpoint_survives_reregistration() {
     assert_eq!(weights().await, json!([]));
 
     assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
-    assert_eq!(weights().await, json!([]), "the program has registered again");
+    assert_eq!(weights().await, json!([]), "the application has registered again");
 
     assert_eq!(update("true", "8080", "2.0").await, 200);
     assert_eq!(weights().await, json!([2.0]));
-    assert_eq!(update("true", "8081", "1.0").await, 400, "it is not registered");
+    assert_eq!(update("true", "8081", "1.0").await, 400, "the instance is not registered");
     fixture.node.stop().await;
 }
 
@@ -199,7 +199,7 @@ async fn old_dubbo_consumers_and_health_checks_get_the_responses_that_they_expec
     let consumer = [SHOP[0], SHOP[1], ("port", "0")];
     assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &consumer).await.text(), "ok");
     let beat = fixture.request("PUT /nacos/v1/ns/instance/beat", &consumer).await.json();
-    assert_eq!(beat["code"], 10_200, "it does not have to register again");
+    assert_eq!(beat["code"], 10_200, "the instance does not have to register again");
     assert_eq!(fixture.request("DELETE /nacos/v1/ns/instance", &consumer).await.text(), "ok");
     assert_eq!(fixture.node.local().session_count(), 0);
 

@@ -100,7 +100,7 @@ async fn client_with_heartbeats_is_registered_and_listed_by_every_api_version() 
         )
     };
 
-    assert_eq!(beat(&SHOP).await, (20_404, 5_000), "it has to register");
+    assert_eq!(beat(&SHOP).await, (20_404, 5_000), "the instance has to register");
     let response = fixture
         .request("POST /nacos/v1/ns/instance", &[&SHOP[..], &[("weight", "2")]].concat())
         .await;
@@ -223,7 +223,7 @@ async fn client_authenticates_once_or_sends_its_password_each_time() {
     assert_eq!(
         fixture.request("POST /nacos/v1/ns/instance", &fields).await.status,
         200,
-        "no login is required"
+        "no authentication is required"
     );
 
     let put = async |resource: &str, body: Value| {
@@ -491,7 +491,7 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
     let deregister =
         with(json!({"type": "deregisterInstance", "instance": {"ip": "10.0.0.7", "port": 8081}}));
     assert_eq!(reconnected.request("InstanceRequest", deregister).await.1["resultCode"], 200);
-    assert_eq!(node.local().session_count(), 1, "the rest of the batch stays");
+    assert_eq!(node.local().session_count(), 1, "the rest of the batch remains");
 
     server.stop().await;
 }
@@ -528,13 +528,13 @@ async fn node_without_memory_for_large_messages_still_serves_small_ones() {
 
     let reservation = messages.all_but(0);
     let rejected = client.call("Request/request", Body::from(encode_frame(kind, &large))).await;
-    assert!(rejected.collect().await.unwrap().to_bytes().is_empty(), "there is an answer");
+    assert!(rejected.collect().await.unwrap().to_bytes().is_empty(), "unexpected response body");
     let small = client.request(kind, json!({"serviceName": "shop"})).await;
     assert_eq!(small.0, "QueryServiceResponse");
 
     drop(reservation);
     assert_eq!(client.request(kind, large).await.0, "QueryServiceResponse");
-    assert_eq!(messages.taken(), 0, "the request is answered");
+    assert_eq!(messages.taken(), 0, "the request has completed");
     server.stop().await;
 }
 

@@ -39,7 +39,7 @@ async fn operator_update_overrides_the_registration_until_it_is_reverted() {
         assert_eq!(shown().await.0, number);
     }
     let metadata = json!({"version": "1", "zone": "a"});
-    assert_eq!(shown().await, (0.1, metadata.clone(), true), "it names no metadata");
+    assert_eq!(shown().await, (0.1, metadata.clone(), true), "the request specifies no metadata");
 
     call("PUT", &[&SHOP[..], &[("metadata", r#"{"zone":"b"}"#)]].concat()).await;
     // Register again as after a reconnect, with the provider's own weight and changed metadata.
@@ -128,10 +128,10 @@ async fn provider_that_registers_through_several_protocols_is_one_instance() {
 
     let listed = fixture.request("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!(listed["hosts"].as_array().unwrap().len(), 1, "{listed}");
-    assert_eq!(listed["hosts"][0]["weight"], 2.0, "what was registered with Nacos");
+    assert_eq!(listed["hosts"][0]["weight"], 2.0, "the weight registered through Nacos");
     let tree = fixture.node.local();
     let zk_view = tree.client_view("/services/shop", &[], true).unwrap();
-    assert_eq!(zk_view.num_children(), 1, "for clients of ZooKeeper");
+    assert_eq!(zk_view.num_children(), 1, "for ZooKeeper clients");
     fixture.node.stop().await;
 }
 

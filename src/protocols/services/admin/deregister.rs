@@ -96,6 +96,7 @@ async fn deregister_own(
             ops.extend(block.ops(&node.local(), &tombstones, node.wall_ms())?);
         }
 
+        // The ops after the deletions write the tombstones, so their errors refer to `block_ms`.
         let attribute_to_block =
             |cause: ServiceError| cause.attribute_to_field(paths.len(), "block_ms");
         let outcome = node.submit(caller.request(round, Op::Multi(ops))).await;

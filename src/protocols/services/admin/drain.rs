@@ -163,6 +163,8 @@ pub(crate) async fn drain_many(
     // Check permissions up front, so that a dry run does not reveal more than the real request.
     let (paths, denied): (Vec<_>, Vec<_>) =
         paths.into_iter().partition(|path| may_drain(&tree, &caller, path));
+
+    // Fail only if every instance is denied. Otherwise, the denied ones are listed in the response.
     if paths.is_empty()
         && let Some(path) = denied.first()
     {

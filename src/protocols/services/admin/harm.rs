@@ -30,7 +30,8 @@ pub(crate) struct Impact {
 pub(crate) fn removal_impact(tree: &Tree, leaving: &[ZnodePath]) -> Impact {
     let leaving: BTreeSet<&ZnodePath> = leaving.iter().collect();
 
-    // Count the instances that each service would lose.
+    // Count the instances that each service would lose. Other registrations, such as consumers, add
+    // the service to the map but do not count.
     let mut services: BTreeMap<(String, String), u64> = BTreeMap::new();
     for list in leaving.iter().filter_map(|path| tree.layouts().list_at(path.parent_str()?)) {
         let service = (list.namespace.to_owned(), list.service.to_string());

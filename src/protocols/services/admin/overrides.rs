@@ -200,13 +200,18 @@ pub(crate) async fn set_values(
         registered.metadata.get(key) != Some(value) && !is_protocol_specific_key(key)
     });
 
+    // The caller's permissions were checked above, so change the override with the registry's own
+    // rights.
     let registry = caller.on_behalf();
+
+    // Nothing is left to override. Delete the override, and wait until none of its values apply.
     if weight.is_none() && merged.is_empty() {
         delete_override(node, &registry, name).await?;
         wait_for_patch(node, path, |patched| !patched.by.values().any(|by| by == name)).await;
         return Ok(());
     }
 
+    // The values to wait for, keyed by their JSON pointers in the instance's data.
     let mut expected: BTreeMap<String, Value> =
         map_of(merged.iter().map(|(key, value)| (pointer_to("/metadata", key), json!(value))));
     let set_by = client_display_name(&caller.authority);

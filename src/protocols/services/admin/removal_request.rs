@@ -183,6 +183,8 @@ impl RemovalRequest {
                 tree.ephemerals(*session).filter_map(select).collect()
             }
             _ => {
+                // Search the named services and all ephemerals. One match beyond the limit is
+                // enough to tell that the limit is exceeded.
                 let ephemerals = tree.sessions().flat_map(|(_, session)| session.ephemerals());
                 let unlisted = ephemerals.filter(|path| !listed.contains(*path));
                 let all = listed.iter().chain(unlisted);
@@ -190,6 +192,8 @@ impl RemovalRequest {
             }
         };
 
+        // A session is closed as a whole, so the limit applies to it only if each registration
+        // needs a tombstone.
         let is_session = matches!(self.filter, RegistrationFilter::Session(_));
         if is_session && self.block.is_some() && found.len() > DEREGISTER_ZNODES_MAX {
             let message = format!(
@@ -247,6 +251,8 @@ impl RemovalRequest {
         }
 
         let paths = match &self.filter {
+            // Block the address itself, with one tombstone for each distinct pattern, or everywhere
+            // if there are no patterns.
             RegistrationFilter::Instances(Target::Address(host, port)) => {
                 let mut scopes: Vec<Pattern> = Vec::new();
                 for pattern in self.patterns.iter().chain(&self.service_patterns) {

@@ -153,6 +153,8 @@ pub(crate) fn check_authenticated(
     let access = root.access();
 
     if !access.are_logins_required() {
+        // The founder is the administrator in this node's configuration. Until it has been written
+        // to the tree, only the founder and the superuser are accepted.
         let Some(founder) = node.access().founder() else { return Ok(()) };
         let authority = identified.authority()?;
         let is_founder = |id: &AclId| id.scheme == USER_SCHEME && id.id == founder;
@@ -183,6 +185,7 @@ pub(crate) fn check_authenticated(
     };
 
     match result {
+        // Ask an anonymous client to authenticate, instead of reporting a missing permission.
         Err(_) if !is_authenticated => {
             let address = peer.map_or("", |peer| &peer.address);
             node.access().record_login_rejection(address, "the client is not authenticated");

@@ -241,6 +241,8 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
         loop {
             let mut topics = std::mem::take(&mut state.lock().due);
             if topics.is_empty() {
+                // The subscription is created with the first topic, and is then handed over to this
+                // task.
                 if subscription.is_none() {
                     *subscription = state.lock().new_subscription.take();
                 }
@@ -250,6 +252,9 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                     let Some(subscription) = subscription.as_mut() else {
                         return std::future::pending().await;
                     };
+
+                    // Let changes accumulate, so that they are reported at most once per
+                    // `min_interval`.
                     sleep_until(not_before.min(deadline)).await;
                     subscription.next(deadline.saturating_duration_since(Instant::now())).await
                 };
@@ -261,6 +266,8 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                         Delivery::Idle { upto } => {
                             return Some(Ok(Update { tree: node.local(), topics, upto }));
                         }
+
+                        // A snapshot does not say what has changed, so report every topic.
                         Delivery::Snapshot { .. } => state.lock().topics.keys().cloned().collect(),
                         Delivery::Messages { messages, .. } => state.lock().affected_topics(&messages),
                     },

@@ -370,7 +370,8 @@ impl<'a> Fleet<'a> {
         let (Some(service), Some(znode)) = (service, self.tree.get(path.as_str())) else { return };
 
         let stat = znode.stat();
-        // A dead instance only counts as dead, and not also as held or unhealthy.
+        // The instance must be `Gone` exactly when `is_registered` is false. A dead instance
+        // therefore counts only as dead, and not also as held or unhealthy.
         if is_registered == (self.tree.health(path, stat.czxid).0 == Health::Gone) {
             return;
         }

@@ -136,6 +136,9 @@ impl Fleet<'_> {
         let sessions =
             problems.iter().map(|member| member.session).filter(|session| !session.is_none());
         let mut services: Vec<(usize, u64)> = services.into_iter().collect();
+
+        // List the services in the worst condition first, and among those, the ones with the most
+        // problems.
         services.sort_by_key(|(index, count)| (self.services[*index].condition, Reverse(*count)));
 
         // Reuse the ID of a recorded incident, so that it stays stable when the earliest problems
@@ -241,6 +244,7 @@ impl Fleet<'_> {
             };
 
             for (main, _) in service.instances().all {
+                // If an override has changed the instance, report it as the reason.
                 let by = self.tree.patched(main.path).by;
                 let because =
                     by.values().next().and_then(|by| effect_reason(self.tree, main.path, by));

@@ -44,6 +44,8 @@ impl Fleet<'_> {
     /// Returns advice on what to investigate first. `lost` is the node that has to be brought back
     /// before anything else.
     pub(crate) fn advice(&self, node: &Node, incident: &Incident, lost: Option<NodeId>) -> String {
+        // A silent application may still be running: its credentials may have been rejected, or its
+        // only node may be down.
         let has_rejected_clients = node.access().has_recent_rejections();
         if incident.cause == Cause::Silent
             && !has_rejected_clients
@@ -116,6 +118,8 @@ impl Fleet<'_> {
         let first: Vec<String> =
             incident.instances.first().map(ToString::to_string).into_iter().collect();
 
+        // An application also falls silent if its credentials are rejected, or if its only node is
+        // down.
         let may_be_running = node.access().has_recent_rejections() || lost.is_some();
         if *cause == Cause::Silent && *registered > 0 && !may_be_running {
             actions.push(confirm_dead_action(incident, first.clone()));

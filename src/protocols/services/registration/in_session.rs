@@ -272,6 +272,9 @@ pub(crate) async fn register_all(
         Reply::Multi(replies) => replies,
         reply => vec![reply],
     };
+
+    // Taking over a registration adds a `Deregister` op. Drop its reply, so that each entry has
+    // exactly one.
     replies.retain(|reply| !matches!(reply, Reply::Deregistered { .. }));
     let session = match replies.first() {
         Some(Reply::Session { session, .. }) => Some(*session),
@@ -399,6 +402,7 @@ pub(crate) async fn register_in_session(
     secret: Option<Password>,
     timeout_ms: u32,
 ) -> Result<(u64, Zxid), ServiceError> {
+    // This has an effect only if the session was restored from a backup.
     node.sessions().resume(caller.session, timeout_ms).await?;
     let mut opening = caller.session.is_none().then(|| Op::OpenSession {
         timeout_ms,
@@ -411,6 +415,8 @@ pub(crate) async fn register_in_session(
     if !node.local().has(Feature::SessionInMulti)
         && let Some(op) = opening.take()
     {
+        // `for_next_request` drops the idempotency key. Keep it, so that a retry gets the same
+        // session.
         let idempotency_key = caller.idempotency_key.clone();
         let opener = Caller { idempotency_key, ..caller.for_next_request() };
         caller.session = match write::submit(node, opener, op).await? {
@@ -421,6 +427,8 @@ pub(crate) async fn register_in_session(
     }
 
     let registered = register_all(node, caller, std::slice::from_ref(entry), opening).await;
+
+    // A session that was opened separately is not rolled back with the failed registration.
     if is_opened && registered.is_err() {
         discard_session(node, caller).await;
         caller.session = SessionId::NONE;

@@ -86,6 +86,9 @@ pub(crate) async fn register(
     let checked = CheckedService::from_metadata(&registration.metadata);
     if let Some(checked) = &checked {
         let declared_status = registration.status.as_deref().unwrap_or(STATUS_DEFAULT);
+
+        // Before `Feature::StatusOfProgram`, the stored status also reflects the results of the
+        // checks.
         registration.status = Some(node.local().stored_status(checked, declared_status).to_owned());
     }
 
@@ -114,6 +117,8 @@ pub(crate) async fn register(
         }
         result?;
 
+        // Registering shows that the provider is alive, even if it was considered dead or
+        // unhealthy.
         revive(node, &entry.path, false).await?;
         return Ok(entry.path);
     }
@@ -133,6 +138,7 @@ async fn try_register(
         owner_if_same_protocol(&tree, &entry.path, protocol).unwrap_or(SessionId::NONE);
     let old_timeout_ms = tree.session(caller.session).map(|record| record.timeout_ms());
 
+    // This is a new registration, so keep or discard the overrides that an earlier one left behind.
     if owner_of(&tree, &entry.path).is_none() {
         admin::instance_overrides(&tree, &entry.path, Some(&entry.data))
             .before_register(node, caller)

@@ -128,12 +128,15 @@ async fn client_that_missed_notifications_gets_no_more_responses() {
         let mut reading = conversation().await;
         receive(&mut reading, &get());
         assert_eq!(reading.advance(0), Ok(()));
-        assert!(!std::mem::take(reading.output()).is_empty(), "before it has missed any");
+        assert!(!std::mem::take(reading.output()).is_empty(), "before it has missed any events");
 
         receive(&mut reading, &get());
         reading.channel().disconnect(reason);
         assert!(reading.advance(0).is_err(), "{reason:?}");
-        assert!(reading.output().is_empty(), "a read of what it has not heard of: {reason:?}");
+        assert!(
+            reading.output().is_empty(),
+            "a read of a change it was not notified of: {reason:?}"
+        );
 
         let mut writing = conversation().await;
         receive(&mut writing, &set(1));
@@ -141,7 +144,7 @@ async fn client_that_missed_notifications_gets_no_more_responses() {
         writing.channel().notified().await;
         writing.channel().disconnect(reason);
         assert!(writing.advance(0).is_err(), "{reason:?}");
-        assert!(writing.output().is_empty(), "the answer to a write: {reason:?}");
+        assert!(writing.output().is_empty(), "the response to a write: {reason:?}");
     }
 }
 
@@ -150,7 +153,7 @@ async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
     let mut conversation = conversation().await;
     receive(&mut conversation, &Request::Sasl(None));
     assert_eq!(conversation.advance(0), Ok(()));
-    assert!(!std::mem::take(conversation.output()).is_empty(), "the challenge comes at once");
+    assert!(!std::mem::take(conversation.output()).is_empty(), "the challenge is sent immediately");
 
     receive(&mut conversation, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
     assert_eq!(conversation.advance(0), Ok(()));

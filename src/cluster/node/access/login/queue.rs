@@ -77,11 +77,14 @@ impl Queue {
         let Waiting { slots, addresses } = &mut *waiting;
 
         let address = addresses.get(&source.address);
+
+        // Attempts with the same address, user and password share a slot.
         let is_new = !slots.contains_key(&key);
         if address.is_some_and(|address| address.clients >= LOGINS_CLIENTS_PER_ADDRESS_MAX) {
             return None;
         }
         if is_new {
+            // This range covers every password for this address and user.
             let user_slots =
                 slots.range((source.clone(), [0; 32])..=(source.clone(), [u8::MAX; 32]));
             if user_slots.count() >= LOGINS_WAITING_PER_USER_MAX

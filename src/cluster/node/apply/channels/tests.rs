@@ -174,7 +174,7 @@ impl World {
             self.plain.poll(id, &mut inbox);
             assert!(
                 self.plain.take_notices(id, false, Moment::default, &mut inbox),
-                "without a window none is held"
+                "without a window, nothing is held back"
             );
             if !inbox.notices.is_empty() {
                 client.waits_since_ms.get_or_insert(self.now_ms);
@@ -189,7 +189,7 @@ impl World {
         for waker in self.paced.take_wakeups() {
             let woken = self.clients.iter_mut().find(|client| Arc::ptr_eq(&client.waker, &waker));
             let client = woken.expect("a bell of a channel");
-            assert!(!client.is_woken, "rung although it has not looked");
+            assert!(!client.is_woken, "woken again before it polled");
             client.is_woken = true;
         }
 
@@ -215,7 +215,7 @@ proptest! {
 
         world.run(Step::Wait(WINDOWS_MS[3]));
         for index in 0..CHANNELS {
-            prop_assert!(world.poll(index, false), "nobody is held back any more");
+            prop_assert!(world.poll(index, false), "no client is held back any longer");
             let id = world.clients[index].id.unwrap();
             world.paced.close(id);
         }

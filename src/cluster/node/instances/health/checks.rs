@@ -42,6 +42,7 @@ pub(super) fn check_probes<'a>(
     tree: &'a Tree,
     reach: &'a ProbeScope,
 ) -> impl Iterator<Item = Option<(Subject, ProbeConfig)>> + 'a {
+    // Visit every service in the default namespace.
     let lists = tree.services().named("", "", "").flat_map(|(_, lists)| lists.iter());
     let lists = lists.filter(move |path| {
         let list = tree.layouts().list_at(path.as_str());
@@ -159,6 +160,7 @@ pub(super) fn record_result(
     }
 
     if service.has_ttl() {
+        // Health is ordered from best to worst, so this matches `Healthy` and `Suspect`.
         let is_back = tree.health(path, czxid).0 < Health::Unhealthy
             && service.worst_status() != CheckStatus::Critical;
         if let Some(session) = znode.ephemeral_owner().filter(|_| is_back) {

@@ -257,6 +257,8 @@ impl HealthChecker {
             let finding = czxid.and_then(|czxid| root.finding(path, czxid));
             let is_dead =
                 finding.is_some_and(|(finding, _)| finding.absence == Some(Absence::Refused));
+
+            // Whether the client has sent a heartbeat since the probe started.
             let is_back = |session, since_ms| {
                 node.inner.applier.expiry.lock().has_heartbeat_since(session, since_ms)
             };

@@ -119,7 +119,11 @@ impl ProbeSchedule {
         state.at_ms = (state.at_ms + interval_ms).max(now_ms);
         self.queue.insert((state.at_ms, subject.clone()));
 
+        // An inconclusive probe neither extends nor ends the streak.
         let outcome = outcome?;
+
+        // An outcome that differs only in its message counts as recorded until `MESSAGE_UPDATE_MS`
+        // after the last report.
         let is_recorded = match (recorded(&subject, state.config.czxid), &outcome) {
             (Some(Err(previous)), Err(message)) | (Some(Ok(Some(previous))), Ok(Some(message))) => {
                 previous == *message || now_ms < state.reported_ms.saturating_add(MESSAGE_UPDATE_MS)
@@ -128,6 +132,9 @@ impl ProbeSchedule {
         };
 
         let is_success = outcome.is_ok();
+
+        // The streak counts consecutive successes, or consecutive failures, that differ from the
+        // recorded outcome.
         if is_recorded || state.streak_is_success != is_success {
             state.streak = 0;
             state.streak_is_success = is_success;
@@ -273,7 +280,7 @@ mod tests {
         assert_eq!(
             (schedule.next_ms(), schedule.start_due(9_000)),
             (None, None),
-            "it is asked once at a time"
+            "only one probe runs at a time"
         );
 
         // The instance registers again during the third probe.

@@ -43,6 +43,7 @@ impl ProbeSelection {
 
         let mut is_complete = true;
         for candidate in candidates.by_ref().take(sought_max) {
+            // A candidate that cannot be probed still counts towards `sought_max`.
             let Some((subject, config)) = candidate else { continue };
             if wanted.len() >= probed_max {
                 is_complete = false;
@@ -53,6 +54,8 @@ impl ProbeSelection {
         is_complete &= candidates.next().is_none();
 
         let is_probed = |path: &ZnodePath| {
+            // `None` sorts before every check id, so this finds the instance itself or its first
+            // check.
             let next = wanted.range((path.clone(), None::<String>)..).next();
             next.is_some_and(|((next, _), _)| next == path)
         };

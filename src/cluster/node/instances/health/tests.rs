@@ -116,7 +116,7 @@ fn new_providers_are_found_without_a_full_scan() {
 
     set_policy(&mut tree, "all", "/a", "");
     checker.sync_providers(&Arc::new(tree), 0);
-    assert!(checker.needs_full_scan, "the policy says how to ask the known ones");
+    assert!(checker.needs_full_scan, "the policy determines how known instances are probed");
 }
 
 /// Returns the path and data of a Consul instance that has one check.

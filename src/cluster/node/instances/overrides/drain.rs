@@ -105,6 +105,9 @@ impl NodeInstances<'_> {
             };
 
             let mut authority = leaving.authority.clone();
+
+            // A client that may drain the instance need not have write permission on the znodes
+            // that consumers read.
             authority.push(on_behalf());
             let request = Txn::new(leaving.session, authority, op);
             let response = self.node.submit(request).await?;

@@ -177,7 +177,9 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), expiry).await.expect("it ends");
+        tokio::time::timeout(Duration::from_secs(30), expiry)
+            .await
+            .expect("the expiry finishes in time");
 
         node.stop().await;
     }

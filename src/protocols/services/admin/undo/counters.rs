@@ -26,6 +26,7 @@ impl Counters {
     ) -> Counters {
         let mut counters = Counters(known.clone());
 
+        // Where a parent's counter is unknown, infer it from the numbers in its children's names.
         for znode in znodes {
             if let Some(number) = sequence_number(znode.path.name())
                 && number < FIRST_TIMESTAMP
@@ -36,6 +37,7 @@ impl Counters {
             }
         }
 
+        // Use the history only for folders that are being restored or already have a counter here.
         let restored: BTreeSet<&ZnodePath> = znodes.iter().map(|znode| &znode.path).collect();
         for (path, counter) in history.iter().flat_map(Deletion::counters) {
             if restored.contains(path) || counters.0.contains_key(path) {

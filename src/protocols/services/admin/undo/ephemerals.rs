@@ -274,6 +274,8 @@ impl Restorer<'_> {
         let Some(deletion) = self.deletion else { return Ok(()) };
         let tree = self.node.local();
         let mut locks: Vec<&DeletedZnode> = znodes.iter().collect();
+
+        // Any znode that is not known to be an instance or a consumer may be a lock.
         locks.retain(|znode| {
             matches!(
                 deleted_znode_role(&tree, znode, self.deletion),
@@ -287,6 +289,8 @@ impl Restorer<'_> {
         let missed = load_missed_writes(self.node, deletion, created);
         let mut released: Vec<(ZnodePath, Zxid)> = Vec::new();
         for DeletedZnode { path, session, .. } in locks {
+            // If this node cannot tell which writes were rejected in the meantime, assume that the
+            // lock was released.
             if missed.as_ref().is_none_or(|missed| missed.has_noticed_deletion(path, *session)) {
                 released.push((path.clone(), created));
                 self.response.restored.retain(|restored| restored != path.as_str());

@@ -177,6 +177,8 @@ impl Restorer<'_> {
             for path in lagging {
                 let Some(folder) = tree.get(path.as_str()) else { continue };
                 let authority = &self.caller.authority;
+
+                // An ephemeral znode cannot have children, so its counter does not matter.
                 if folder.ephemeral_owner().is_some() {
                     continue;
                 }
@@ -191,6 +193,8 @@ impl Restorer<'_> {
                 }
             }
         } else {
+            // At this feature level, a counter only advances when children are created. Report the
+            // folders for which the restored children are not enough.
             for path in self.counters.find_lagging(tree, znodes) {
                 self.skip(&path, COUNTER_NEEDS_UPGRADE);
                 stuck.insert(path, NUMBER_NEEDS_UPGRADE);
