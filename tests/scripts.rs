@@ -371,6 +371,7 @@ fn format_reply(reply: &Reply, stat: bool) -> String {
         Reply::Held { for_ms } => format!("held for {for_ms} ms"),
         Reply::Deregistered { paths } => format!("deregistered {paths:?}"),
         Reply::Keys(result) => format!("{result:?}"),
+        Reply::ConsulKeys(outcome) => format!("{outcome:?}"),
     }
 }
 

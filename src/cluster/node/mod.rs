@@ -253,6 +253,9 @@ impl Node {
         if matches!(request.op, Op::Keys(_) | Op::Grant { .. }) {
             self.cluster().require(Feature::Keys).await?;
         }
+        if matches!(request.op, Op::ConsulKeys(_) | Op::OpenConsulSession { .. }) {
+            self.cluster().require(Feature::ConsulKeys).await?;
+        }
 
         self.normalize_idempotency_key(&mut request)?;
         let _turn = self.sessions().turn_for(&request).await?;

@@ -139,8 +139,13 @@ impl StateMachine {
     }
 }
 
-/// Returns whether `txn` is an etcd range delete, which can take a long time.
+/// Returns whether `txn` is an etcd range delete or works on a prefix of Consul's keys. Both can
+/// take a long time.
 fn deletes_ranges(txn: &Txn) -> bool {
+    if let Op::ConsulKeys(operations) = &txn.op {
+        return operations.iter().any(|operation| operation.verb.takes_prefix());
+    }
+
     let is_range = |request: &KeyRequest| matches!(request, KeyRequest::Delete { range, .. } if !range.end.is_empty());
     matches!(&txn.op, Op::Keys(keys) if keys.has_request(is_range))
 }

@@ -50,6 +50,14 @@ limits! { ZNODES
     /// Maximum size of the response to a range request outside of a transaction, in bytes. Clients
     /// that request more are told to paginate with a limit.
     pub const KEY_RANGE_BYTES_MAX: usize = 128 << 20;
+    /// Maximum number of operations in a Consul transaction, as in Consul. Larger transactions are
+    /// rejected with 413.
+    pub const CONSUL_OPERATIONS_MAX: usize = 128;
+    /// Maximum size of the value of a Consul key, in bytes, as in Consul. Larger values are
+    /// rejected with 413.
+    pub const CONSUL_VALUE_BYTES_MAX: usize = 512 << 10;
+    /// Maximum lock delay of a Consul session, in ms, as in Consul. Longer delays are cut to this.
+    pub const CONSUL_LOCK_DELAY_MS_MAX: u64 = 60_000;
     /// Maximum number of rules in one ACL. Longer ACLs are rejected with `invalid_acl`.
     pub const ACL_RULES_MAX: usize = 128;
     /// Maximum length of the scheme and of the ID in an ACL rule, in bytes. Longer values are

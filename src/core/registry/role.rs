@@ -15,7 +15,7 @@ use super::edition::Edition;
 use super::instance::parse_object;
 use super::parse::{self, EntryFormat, ValueSource};
 use super::place::{Category, LayoutKind, List, PROVIDERS};
-use crate::types::{Event, SessionId, is_below_keys};
+use crate::types::{Event, SessionId, is_below_keys, is_consul_path};
 
 /// The number of digits that ZooKeeper appends to the name of a sequential znode.
 const SEQUENCE_DIGITS: usize = 10;
@@ -75,7 +75,7 @@ impl Layouts {
         let Some((parent, name)) = entry.path.rsplit_once('/') else {
             return EntryRole::Other;
         };
-        if entry.path.starts_with("/roost/") {
+        if entry.path.starts_with("/roost/") || is_consul_path(entry.path) {
             return EntryRole::Other;
         }
 

@@ -27,7 +27,7 @@ impl KeyBudget {
         KeyBudget { keys: usize::MAX, bytes: KEY_RANGE_BYTES_MAX };
 
     /// Deducts `keys` and `bytes`. Fails with `BadArguments` if the budget is exceeded.
-    fn spend(&mut self, keys: usize, bytes: usize) -> Result<(), Code> {
+    pub(super) fn spend(&mut self, keys: usize, bytes: usize) -> Result<(), Code> {
         if keys > self.keys || bytes > self.bytes {
             return Err(Code::BadArguments);
         }

@@ -28,6 +28,9 @@
 
 mod apply;
 mod change;
+mod consul_read;
+mod consul_sessions;
+mod consul_txn;
 mod counter;
 mod deregister;
 mod digest;

@@ -346,6 +346,9 @@ impl Tree {
         reason: Silence,
         now_ms: u64,
     ) -> ExpiryDecision {
+        if self.is_consul_session_without_ttl(id) {
+            return ExpiryDecision::Lives;
+        }
         if self.must_end_on_time(id) {
             return ExpiryDecision::Ends(None);
         }

@@ -275,7 +275,9 @@ impl Tree {
             return Err(Code::SessionMoved);
         }
 
-        let mut paths: Vec<ZnodePath> = session.ephemerals().cloned().collect();
+        self.end_consul_locks(id);
+
+        let mut paths: Vec<ZnodePath> = self.ephemerals(id).cloned().collect();
         if id.is_lease() {
             paths.sort_by_cached_key(ZnodePath::key);
         }

@@ -114,6 +114,10 @@ table! {
         /// [`RaiseCounter`](super::Op::RaiseCounter), and nodes share the counters of deleted
         /// znodes.
         RestoredCounters = 5,
+        /// Consul clients can use keys, sessions and locks. Adds the ops
+        /// [`ConsulKeys`](super::Op::ConsulKeys) and
+        /// [`OpenConsulSession`](super::Op::OpenConsulSession).
+        ConsulKeys = 5,
     }
 
     /// Returns the feature level that activates the feature.

@@ -26,12 +26,17 @@ impl ZnodePath {
     /// Returns the path of the znode that stores `key`. Fails if the key is empty or too long for a
     /// path.
     pub fn from_key(key: &[u8]) -> Result<ZnodePath, PathError> {
+        ZnodePath::from_key_below(KEYS, key)
+    }
+
+    /// Like [`ZnodePath::from_key`], for keys that are stored under `root`.
+    pub(super) fn from_key_below(root: &str, key: &[u8]) -> Result<ZnodePath, PathError> {
         if key.is_empty() {
             return Err(PathError { reason: "the key is empty".to_owned() });
         }
 
         let name_start = directory_end(key);
-        let mut text = directory_path(&key[..name_start]);
+        let mut text = directory_path(root, &key[..name_start]);
         text.push_str("/=");
         escape(&key[name_start..], &mut text);
         ZnodePath::parse(&text)
@@ -39,7 +44,12 @@ impl ZnodePath {
 
     /// Returns the key that is stored at this path, or `None` if this is not the path of a key.
     pub fn key(&self) -> Option<Data> {
-        let relative = self.as_str().strip_prefix(KEYS)?.strip_prefix('/')?;
+        self.key_below(KEYS)
+    }
+
+    /// Like [`ZnodePath::key`], for keys that are stored under `root`.
+    pub(super) fn key_below(&self, root: &str) -> Option<Data> {
+        let relative = self.as_str().strip_prefix(root)?.strip_prefix('/')?;
         let mut key = Vec::with_capacity(relative.len());
 
         let mut name = relative;
@@ -62,7 +72,7 @@ impl ZnodePath {
 
         // Each key has exactly one path, so reject paths with unnecessary escapes.
         let is_canonical = if relative.contains('^') {
-            ZnodePath::from_key(&key).is_ok_and(|path| path == *self)
+            ZnodePath::from_key_below(root, &key).is_ok_and(|path| path == *self)
         } else {
             !key.is_empty()
         };
@@ -71,13 +81,13 @@ impl ZnodePath {
 }
 
 /// Returns the offset at which the last segment of `key` starts.
-fn directory_end(key: &[u8]) -> usize {
+pub(super) fn directory_end(key: &[u8]) -> usize {
     key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)
 }
 
 /// Returns the znode path for the directory part of a key. `key` must be empty or end with a slash.
-fn directory_path(key: &[u8]) -> String {
-    let mut text = KEYS.to_owned();
+pub(super) fn directory_path(root: &str, key: &[u8]) -> String {
+    let mut text = root.to_owned();
     let Some((_, parts)) = key.split_last() else { return text };
 
     for part in parts.split(|byte| *byte == b'/') {
@@ -102,7 +112,7 @@ fn escape_byte(byte: u8, out: &mut String) {
 }
 
 /// Appends `bytes` to `out`, escaping `^` and everything that is not allowed in a path.
-fn escape(bytes: &[u8], out: &mut String) {
+pub(super) fn escape(bytes: &[u8], out: &mut String) {
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
             if char == '^' || is_forbidden_char(char) {
@@ -173,7 +183,7 @@ impl KeyRange {
         }
 
         let prefix = self.common_prefix();
-        ZnodePath::parse(&directory_path(&prefix[..directory_end(prefix)]))
+        ZnodePath::parse(&directory_path(KEYS, &prefix[..directory_end(prefix)]))
     }
 
     /// If the common prefix of the range ends in the middle of a segment, returns two path
@@ -190,9 +200,9 @@ impl KeyRange {
             return None;
         }
 
-        let mut as_last_segment = directory_path(parent) + "/=";
+        let mut as_last_segment = directory_path(KEYS, parent) + "/=";
         escape(name, &mut as_last_segment);
-        Some([directory_path(&[prefix, b"/"].concat()), as_last_segment])
+        Some([directory_path(KEYS, &[prefix, b"/"].concat()), as_last_segment])
     }
 
     /// Returns the prefix that all keys in the range have in common.

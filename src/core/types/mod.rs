@@ -4,6 +4,7 @@
 mod acl;
 mod address;
 mod code;
+mod consul;
 mod data;
 mod error;
 mod feature;
@@ -21,6 +22,11 @@ mod table;
 pub use acl::{Acl, AclId, AclList, Perms, parse_acl};
 pub use address::{bare_host, is_ip_address, normalize_host, parse_address};
 pub use code::Code;
+pub(crate) use consul::consul_path_prefixes;
+pub use consul::{
+    CONSUL_KEYS, CONSUL_SESSIONS, ConsulConflict, ConsulEntry, ConsulFailure, ConsulOperation,
+    ConsulOutcome, ConsulSession, ConsulVerb, is_consul_path,
+};
 pub use data::{Data, Event, EventKind, EventType, Stat};
 pub use error::{Error, truncate_message};
 pub use feature::{FEATURE_LEVEL_MAX, Feature, FeatureLevel, Requirement};

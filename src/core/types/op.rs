@@ -5,8 +5,8 @@ use std::cell::Cell;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
-    Acl, AclId, Code, Data, Event, KeyTxn, KeyTxnReply, Origin, Owner, Requirement, SessionId,
-    Stat, ZnodePath, Zxid, table,
+    Acl, AclId, Code, ConsulOperation, ConsulOutcome, ConsulSession, Data, Event, KeyTxn,
+    KeyTxnReply, Origin, Owner, Requirement, SessionId, Stat, ZnodePath, Zxid, table,
 };
 
 /// The secret with which a client proves that it owns a session.
@@ -250,6 +250,25 @@ pub enum Op {
         path: ZnodePath,
         next: u32,
     },
+    /// Runs operations on Consul's keys, all or none. Needs
+    /// [`Feature::ConsulKeys`](super::Feature::ConsulKeys).
+    ///
+    /// Conditions that are not met are reported in the reply. The op fails with:
+    ///
+    /// - `BadArguments` if a key is invalid, or if the operations read or delete too much.
+    /// - `NotEmpty` if a client of another protocol has created znodes under a key.
+    /// - `NoAuth` or `QuotaExceeded`, like any other op.
+    ConsulKeys(Vec<ConsulOperation>),
+    /// Grants a lease and creates the record that makes it a Consul session. Needs
+    /// [`Feature::ConsulKeys`](super::Feature::ConsulKeys).
+    OpenConsulSession {
+        /// The UUID by which clients know the session, generated at random by the origin node.
+        id: String,
+        settings: Box<ConsulSession>,
+        timeout_ms: u32,
+        /// The lease's secret, generated at random by the origin node.
+        password: Password,
+    },
 }
 
 impl Op {
@@ -269,7 +288,10 @@ impl Op {
     pub fn opens_session(&self) -> bool {
         match self {
             Op::Multi(ops) => matches!(ops.first(), Some(Op::OpenSession { .. })),
-            op => matches!(op, Op::OpenSession { .. } | Op::Grant { .. }),
+            op => matches!(
+                op,
+                Op::OpenSession { .. } | Op::Grant { .. } | Op::OpenConsulSession { .. }
+            ),
         }
     }
 
@@ -377,7 +399,7 @@ pub enum Reply {
     Checked,
     /// The reply to `Multi`, with one item per op, in order.
     Multi(#[serde(deserialize_with = "flat")] Vec<Reply>),
-    /// The reply to `OpenSession`, `AttachSession` and `Grant`.
+    /// The reply to `OpenSession`, `AttachSession`, `Grant` and `OpenConsulSession`.
     Session {
         session: SessionId,
         timeout_ms: u32,
@@ -396,6 +418,7 @@ pub enum Reply {
         for_ms: u64,
     },
     Keys(KeyTxnReply),
+    ConsulKeys(ConsulOutcome),
 }
 
 /// The reason why a transaction was rejected.

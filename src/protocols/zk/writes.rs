@@ -185,6 +185,7 @@ fn to_op_result(reply: Reply, with_stat: bool) -> OpResult {
         | Reply::Removed { .. }
         | Reply::Deregistered { .. }
         | Reply::Held { .. }
+        | Reply::ConsulKeys(_)
         | Reply::Keys(_) => OpResult::Deleted,
     }
 }

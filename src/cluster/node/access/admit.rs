@@ -14,6 +14,7 @@ use roost_core::tree::{Lifetime, Tree, is_health_path};
 use roost_core::types::{AclId, Error, Op, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
 
+use super::consul::consul_writes;
 use super::keys::TxnAccesses;
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
@@ -122,7 +123,7 @@ impl NodeAccess<'_> {
 }
 
 /// Calls `check` on a single op, on each op of a multi along with its index, or on each single-key
-/// op of an etcd transaction.
+/// op of an etcd or Consul transaction.
 pub(super) fn check_each(
     root: &Tree,
     op: &Op,
@@ -130,6 +131,9 @@ pub(super) fn check_each(
 ) -> Result<(), Error> {
     if let Op::Keys(txn) = op {
         return TxnAccesses::from_txn(root, txn).ops.iter().try_for_each(|op| check(op, None));
+    }
+    if let Op::ConsulKeys(operations) = op {
+        return consul_writes(operations).try_for_each(|op| check(&op, None));
     }
 
     let is_multi = matches!(op, Op::Multi(_));

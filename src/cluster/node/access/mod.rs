@@ -11,6 +11,7 @@
 
 pub(crate) mod admit;
 pub(crate) mod anonymous_clients;
+mod consul;
 pub(crate) mod founder;
 mod keys;
 pub(crate) mod login;

@@ -12,6 +12,7 @@ use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
 
 use super::admit::check_each;
+use super::consul::missing_consul_permission;
 use super::keys::TxnAccesses;
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
@@ -67,6 +68,11 @@ impl NodeAccess<'_> {
         let root = self.node.local();
         if !root.access().are_logins_required() || is_super(authority) {
             return Ok(());
+        }
+
+        if let Some((path, right)) = missing_consul_permission(&root, authority, op) {
+            let action = (right.name(), path.as_str());
+            return Err(self.reject_not_permitted((session, authority), action, right, None));
         }
 
         let mut rejected: Option<RejectedOp> = None;

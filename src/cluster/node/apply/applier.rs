@@ -254,7 +254,10 @@ impl Applier {
             // since.
             (_, Reply::Session { session, .. }) if tree.session(*session).is_none() => {}
             (
-                Op::OpenSession { .. } | Op::AttachSession { .. } | Op::Grant { .. },
+                Op::OpenSession { .. }
+                | Op::AttachSession { .. }
+                | Op::Grant { .. }
+                | Op::OpenConsulSession { .. },
                 Reply::Session { session, timeout_ms },
             ) => {
                 expiry.insert(*session, *timeout_ms, now_ms);

@@ -188,7 +188,7 @@ impl<'a> AppliedChange<'a> {
             Op::Keys(_) if event.kind == EventKind::Deleted => {
                 !self.spans_sessions && is_same_address()
             }
-            Op::Keys(_) | Op::CloseSession { .. } => true,
+            Op::Keys(_) | Op::ConsulKeys(_) | Op::CloseSession { .. } => true,
             _ => false,
         };
 
