@@ -11,12 +11,13 @@
 
 mod compat;
 
-pub use roost_core::{api, limits, registry, types};
+pub use compat::types;
+pub use roost_core::{api, limits, registry};
 
 #[cfg(feature = "client")]
-pub use roost_client::{client, sdk};
+pub use compat::tls;
 #[cfg(feature = "client")]
-pub use roost_net::tls;
+pub use roost_client::{client, sdk};
 
 #[cfg(feature = "server")]
 pub use roost_protocols::config;
@@ -24,11 +25,11 @@ pub use roost_protocols::config;
 pub mod server;
 
 #[doc(hidden)]
-pub use compat::{batch, codec};
+pub use compat::{access, batch, codec, identity};
 #[doc(hidden)]
 pub use roost_core::{
-    access, checkup, ensure, identity, jute, opaque, policy, session, system, table, tree, values,
-    watch, with_optional_fields,
+    checkup, ensure, jute, opaque, policy, session, system, table, tree, values, watch,
+    with_optional_fields,
 };
 
 // The name of `system` in version 0.5 and earlier.
@@ -44,8 +45,11 @@ pub use roost_net::{probe, text, threads};
 
 #[cfg(feature = "server")]
 #[doc(hidden)]
+pub use compat::raft;
+#[cfg(feature = "server")]
+#[doc(hidden)]
 pub use roost_cluster::{
-    backup, blocking, fair_limit, file_access, node, ordered_watch, peer, raft, storage,
+    backup, blocking, fair_limit, file_access, node, ordered_watch, peer, storage,
 };
 #[cfg(feature = "server")]
 #[doc(hidden)]

@@ -399,9 +399,9 @@ fn reload(tree: &Tree) -> Result<Tree, String> {
     let mut writer = SnapshotWriter::new(tree.clone());
     let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {
-        loader.push(&chunk)?;
+        loader.feed(&chunk).map_err(|err| err.to_string())?;
     }
-    loader.finish()
+    loader.into_tree().map_err(|err| err.to_string())
 }
 
 /// Recomputes the tree's derived state by scanning it, and compares the results with what the tree
@@ -562,8 +562,8 @@ for (position, byte) in flips {
         bytes.truncate(cut.map_or(whole.len(), |cut| cut as usize % whole.len()));
 
         let mut loader = Loader::default();
-        let pushed: Result<(), String> = bytes.chunks(7).try_for_each(|chunk| loader.push(chunk));
-        let loaded = pushed.and_then(|()| loader.finish());
+        let pushed = bytes.chunks(7).try_for_each(|chunk| loader.feed(chunk));
+        let loaded = pushed.and_then(|()| loader.into_tree());
         prop_assert_eq!(loaded.is_ok(), bytes == whole);
     }
 }

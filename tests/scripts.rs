@@ -328,9 +328,9 @@ fn reload(tree: &Tree) -> Result<Tree, String> {
     let mut writer = SnapshotWriter::new(tree.clone());
     let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {
-        loader.push(&chunk)?;
+        loader.feed(&chunk).map_err(|err| err.to_string())?;
     }
-    loader.finish()
+    loader.into_tree().map_err(|err| err.to_string())
 }
 
 fn format_applied(applied: &Applied, stat: bool) -> Output {

@@ -50,8 +50,8 @@ fn main() -> Outcome<()> {
 /// Returns the configurations of a server and of a client that trusts it.
 fn configurations() -> Outcome<(Arc<ServerConfig>, ClientConfig)> {
     let now_s = Clock::system().wall_ms() / 1_000;
-    let authority = Authority::create(DAYS, now_s)?;
-    let issued = Authority::read(&authority.certificate, &authority.key)?.issue(
+    let authority = Authority::generate(DAYS, now_s)?;
+    let issued = Authority::from_pem(&authority.certificate, &authority.key)?.issue_certificate(
         Subject::Node(&[HOST.to_owned()]),
         DAYS,
         now_s,

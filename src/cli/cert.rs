@@ -114,7 +114,7 @@ pub(super) fn execute(command: CertCommand, global: &GlobalArgs) -> Result<(), C
     let now_s = Clock::system().wall_ms() / 1_000;
     let (dir, name, issued) = match &command {
         CertCommand::Ca { place, days } => {
-            (&place.dir, AUTHORITY, Authority::create(*days, now_s).map_err(local)?)
+            (&place.dir, AUTHORITY, Authority::generate(*days, now_s).map_err(local)?)
         }
         CertCommand::Node { names, place, days } => {
             let first = names[0].as_str();
@@ -177,8 +177,8 @@ pub(super) fn issue(
     };
     let ca_error = |reason| local(format!("{}: {reason}", dir.join("ca.crt").display()));
 
-    let authority = Authority::read(&read("crt")?, &read("key")?).map_err(ca_error)?;
-    authority.issue(subject, days, now_s).map_err(ca_error)
+    let authority = Authority::from_pem(&read("crt")?, &read("key")?).map_err(ca_error)?;
+    authority.issue_certificate(subject, days, now_s).map_err(ca_error)
 }
 
 /// Writes a node's certificate and key into its directory, replacing existing ones. They are

@@ -87,7 +87,7 @@ fn show_entry(
         Err(reason) if position.committed => {
             return Err(local(format!("log entry {} is {reason}", position.index)));
         }
-        Err(reason) => return show_text(&reason),
+        Err(reason) => return show_text(&reason.to_string()),
     };
 
     for mut txn in txns {

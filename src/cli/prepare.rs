@@ -51,8 +51,9 @@ pub struct PrepareArgs {
 struct NodeNames(Vec<String>);
 
 fn parse_node_names(text: &str) -> Result<NodeNames, String> {
-    let parsed: Vec<String> =
-        text.split(',').map(|name| check_name(name.trim())).collect::<Result<_, String>>()?;
+    let parsed: Result<Vec<String>, _> =
+        text.split(',').map(|name| check_name(name.trim())).collect();
+    let parsed = parsed.map_err(|err| err.to_string())?;
     if parsed[0].contains('*') {
         return Err(
             "the first name is the node's address and cannot contain a wildcard (*)".to_owned()
@@ -82,7 +83,7 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
     };
 
     let now_s = Clock::system().wall_ms() / 1_000;
-    let authority = Authority::create(AUTHORITY_DAYS, now_s).map_err(local)?;
+    let authority = Authority::generate(AUTHORITY_DAYS, now_s).map_err(local)?;
     cert::write(dir, "ca", &authority)?;
     let secret = new_cluster_secret();
     let password = new_secret();

@@ -139,7 +139,7 @@ fn stream_backup(
     let mut head_sender = Some(head_sender);
     let mut is_wanted = true;
     let result = for_each_chunk(file, identity, |chunk| {
-        for part in reader.push(&chunk)? {
+        for part in reader.feed(&chunk).map_err(|err| err.to_string())? {
             if let (Part::Head(head), Some(head_sender)) = (part, head_sender.take()) {
                 // The receiver may have been dropped.
                 let _ = head_sender.send(head);
@@ -150,7 +150,9 @@ fn stream_backup(
         Ok(is_wanted)
     });
 
-    let complete = result.and_then(|()| if is_wanted { reader.finish() } else { Ok(()) });
+    let complete = result.and_then(|()| {
+        if is_wanted { reader.check_complete().map_err(|err| err.to_string()) } else { Ok(()) }
+    });
     complete.map_err(|reason| {
         // Abort the upload, so that it does not look complete. If it has already ended, the send
         // fails harmlessly.

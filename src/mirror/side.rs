@@ -91,8 +91,9 @@ impl Side {
         let _ = socket.set_nodelay(true);
 
         let Some(files) = &self.tls else { return Ok(Box::new(socket)) };
-        let connector = Connector::new(files).map_err(MirrorError::Lost)?;
-        connector.connect(socket, address).await.map_err(MirrorError::Lost)
+        let connector =
+            Connector::from_files(files).map_err(|err| MirrorError::Lost(err.to_string()))?;
+        connector.handshake(socket, address).await.map_err(|err| MirrorError::Lost(err.to_string()))
     }
 
     async fn open_at(&self, address: &str, session: &mut Session) -> Result<Connection> {

@@ -1,5 +1,6 @@
 //! Task helpers and dedicated thread pools, which keep one kind of work from delaying another.
 
+use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -28,6 +29,16 @@ fn spawn_boxed(task: BoxedTask) -> JoinHandle<()> {
     tokio::spawn(task)
 }
 
+/// The operating system could not create the threads of a pool.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot start the \"{name}\" threads: {cause}")]
+pub struct ThreadsError {
+    /// The name of the threads.
+    pub name: &'static str,
+    /// The operating system's error.
+    pub cause: io::Error,
+}
+
 /// A dedicated thread pool that runs tasks. Dropping it stops the threads as soon as their blocking
 /// work has finished.
 #[derive(Debug)]
@@ -36,16 +47,14 @@ pub struct Threads(Option<Runtime>);
 impl Threads {
     /// Starts `count` worker threads called `name`. Fails if the operating system cannot create
     /// them.
-    pub fn start(name: &'static str, count: usize) -> Result<Threads, String> {
+    pub fn new(name: &'static str, count: usize) -> Result<Threads, ThreadsError> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(count)
             .thread_name(name)
             .thread_keep_alive(BLOCKING_THREADS_IDLE)
             .enable_all()
             .build();
-        runtime
-            .map(|runtime| Threads(Some(runtime)))
-            .map_err(|err| format!("cannot start the \"{name}\" threads: {err}"))
+        runtime.map(|runtime| Threads(Some(runtime))).map_err(|cause| ThreadsError { name, cause })
     }
 
     /// Spawns `task` on this pool. Any tasks that it spawns also run on this pool.
@@ -64,5 +73,15 @@ impl Drop for Threads {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Threads {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `new`, which has a typed error")]
+    pub fn start(name: &'static str, count: usize) -> Result<Threads, String> {
+        Threads::new(name, count).map_err(|err| err.to_string())
     }
 }

@@ -38,7 +38,7 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
             member.and_then(|text| serde_json::from_slice(text.as_bytes()).ok());
         let is_for_nodes = config.peer.tls != TlsMode::Off;
         let hosts = member.map_or_else(Vec::new, |member| advertised_hosts(&member, is_for_nodes));
-        record(tls::check(files, hosts, is_for_nodes));
+        record(tls::check(files, hosts, is_for_nodes).map_err(|err| err.to_string()));
     }
 
     record(check_directory(&config.node.data_dir));
@@ -149,9 +149,10 @@ mod tests {
     fn certificate_must_cover_the_advertised_hosts() {
         let dir = tempfile::tempdir().unwrap();
         let now_s = Clock::system().wall_ms() / 1_000;
-        let root = Authority::create(1, now_s).unwrap();
-        let root = Authority::read(&root.certificate, &root.key).unwrap();
-        let issued = root.issue(Subject::Node(&["roost-1".to_owned()]), 1, now_s).unwrap();
+        let root = Authority::generate(1, now_s).unwrap();
+        let root = Authority::from_pem(&root.certificate, &root.key).unwrap();
+        let issued =
+            root.issue_certificate(Subject::Node(&["roost-1".to_owned()]), 1, now_s).unwrap();
 
         let [file, certificate, key, member] =
             ["node.toml", "crt", "key", MEMBER_FILE].map(|name| dir.path().join(name));

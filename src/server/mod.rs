@@ -100,7 +100,7 @@ pub async fn run(
     let messenger = webhook::messenger(&config.incidents.webhook).map_err(StartError::permanent)?;
 
     // Bind all client ports before starting the node.
-    let tls = tls_files(&config).map(Tls::start).transpose()?;
+    let tls = tls_files(&config).map(Tls::from_files).transpose().map_err(|err| err.to_string())?;
     let http_listener = listen("http", config.http.listen)?;
     let hosts: Arc<[String]> =
         config.http.origins.iter().map(|origin| origin.host().to_owned()).collect();
@@ -111,7 +111,8 @@ pub async fn run(
     // Give the node its own threads. When thousands of clients connect or disconnect at once, their
     // tasks queue up, and consensus must not wait behind them.
     let cores = available_parallelism().map_or(1, usize::from);
-    let threads = Threads::start("node", (cores / 2).clamp(1, NODE_THREADS_MAX))?;
+    let threads = Threads::new("node", (cores / 2).clamp(1, NODE_THREADS_MAX))
+        .map_err(|err| err.to_string())?;
     let listen_net = net.clone();
     let address = peer_addr.clone();
     let acceptor = run_on(&threads, async move { listen_net.listen(&address).await })
@@ -323,7 +324,7 @@ fn advertised_hosts(member: &Member, is_for_nodes: bool) -> Vec<String> {
 /// Waits until the node has the current state, then warns if the cluster does not require
 /// authentication.
 async fn warn_if_unauthenticated(node: Node) {
-    while node.readiness().is_err() || node.access().founder().is_some() {
+    while node.check_ready().is_err() || node.access().founder().is_some() {
         tokio::time::sleep(HEALTH_INTERVAL).await;
     }
     if !node.local().access().are_logins_required() {

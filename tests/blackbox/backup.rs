@@ -20,8 +20,8 @@ const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJ
 
 fn read_backup(file: &Path) -> (Head, Tree) {
     let mut restorer = Restorer::default();
-    restorer.push(&fs::read(file).unwrap()).unwrap();
-    restorer.finish().unwrap()
+    restorer.feed(&fs::read(file).unwrap()).unwrap();
+    restorer.into_state().unwrap()
 }
 
 /// Starts a fake node that responds to one request with the partial backup `prefix`, then closes

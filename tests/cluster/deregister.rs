@@ -22,7 +22,7 @@ fn instance(index: usize) -> Op {
 }
 
 fn tombstone() -> ZnodePath {
-    let scope = roost::policy::Pattern::parse("/**").unwrap();
+    let scope = "/**".parse::<roost::policy::Pattern>().unwrap();
     Tombstone::Address { host: "10.0.0.5".to_owned(), port: None, scope }.path().unwrap()
 }
 

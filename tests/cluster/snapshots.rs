@@ -60,7 +60,7 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
         (None, Zxid(0)),
         "the wiped node was readmitted"
     );
-    assert_eq!(wiped.readiness(), Err(Error::NotInitialized.to_string()));
+    assert_eq!(wiped.check_ready(), Err(roost::node::ReadinessError::NotInitialized));
 
     let result = cluster.node(1).cluster().add_learner(cluster.member(3)).await;
     assert!(matches!(result, Err(Error::Refused(_) | Error::NoLeader)), "{result:?}");

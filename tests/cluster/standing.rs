@@ -175,7 +175,7 @@ async fn last_node_of_a_cluster_still_serves_its_state() {
         cluster.stop(id).await;
     }
     until("it can only show its state", || {
-        let can_only_show = node.readiness().is_err() && node.stale_read_readiness().is_ok();
+        let can_only_show = node.check_ready().is_err() && node.stale_read_readiness().is_ok();
         can_only_show.then_some(())
     })
     .await;

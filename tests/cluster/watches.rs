@@ -238,7 +238,7 @@ async fn fall_behind(node: &Node, replica: &Replica, goal: &Goal) {
     let is_far_behind = || {
         let is_over = goal.end.load(Ordering::Relaxed) > 0;
         // A node that has stopped or is isolated makes no more progress.
-        let is_stuck = node.readiness().is_err();
+        let is_stuck = node.check_ready().is_err();
         (is_over || is_stuck || node.local().zxid().0 > upto + 15_000).then_some(())
     };
     until("a slow subscriber is far behind", is_far_behind).await;

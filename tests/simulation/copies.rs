@@ -128,7 +128,7 @@ fn a_copy_at_the_same_address_is_the_node_and_the_original_does_not_return() {
     let original = world.disk_of(copied);
     world.boot(copied);
     world.until("the copy participates", |world| {
-        world.node(copied).is_some_and(|node| node.readiness().is_ok())
+        world.node(copied).is_some_and(|node| node.check_ready().is_ok())
     });
 
     // The original disks lack no write, so only the record of the node's starts distinguishes them

@@ -180,7 +180,7 @@ async fn save(
     let mut reader = Reader::default();
     let mut head = None;
     while let Some(bytes) = next().await? {
-        for part in reader.push(&bytes).map_err(backup_failed)? {
+        for part in reader.feed(&bytes).map_err(backup_failed)? {
             match part {
                 Part::Head(metadata) => {
                     bar.set_length(metadata.znodes);
@@ -192,7 +192,7 @@ async fn save(
         target.write(&bytes)?;
     }
 
-    reader.finish().map_err(backup_failed)?;
+    reader.check_complete().map_err(backup_failed)?;
     let head = head.ok_or_else(|| backup_failed("the backup is empty"))?;
     bar.finish_and_clear();
     target.finish(head)

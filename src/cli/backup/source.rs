@@ -67,9 +67,9 @@ impl BackupSource {
                 (None, _) => read.to_vec(),
                 // At the end of the file, flush the decryptor. It is not put back, so the next read
                 // returns `None`.
-                (Some(decryptor), 0) => decryptor.finish()?,
+                (Some(decryptor), 0) => decryptor.decrypt_last().map_err(|err| err.to_string())?,
                 (Some(mut decryptor), _) => {
-                    let bytes = decryptor.push(read)?;
+                    let bytes = decryptor.decrypt(read).map_err(|err| err.to_string())?;
                     self.decryptor = Some(decryptor);
                     bytes
                 }
@@ -113,7 +113,10 @@ pub(in crate::cli) fn for_each_chunk(
 /// Reads a whole backup into memory.
 pub(in crate::cli) fn load(path: &Path, identity: &IdentityArgs) -> Result<(Head, Tree), CliError> {
     let mut restorer = Restorer::default();
-    let read = for_each_chunk(path, identity, |chunk| restorer.push(&chunk).map(|()| true));
-    let loaded = read.and_then(|()| restorer.finish());
+    let read = for_each_chunk(path, identity, |chunk| {
+        restorer.feed(&chunk).map_err(|err| err.to_string())?;
+        Ok(true)
+    });
+    let loaded = read.and_then(|()| restorer.into_state().map_err(|err| err.to_string()));
     loaded.map_err(|reason| local(format!("{}: {reason}", path.display())))
 }

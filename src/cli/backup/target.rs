@@ -38,7 +38,10 @@ impl BackupOutput {
     pub(super) fn create(file: &Path, recipients: &[Recipient]) -> Result<BackupOutput, CliError> {
         let encryptor = match recipients {
             [] => None,
-            recipients => Some(Encryptor::new(recipients).map_err(CliError::Usage)?),
+            recipients => Some(
+                Encryptor::for_recipients(recipients)
+                    .map_err(|err| CliError::Usage(err.to_string()))?,
+            ),
         };
         if is_stdio(file) {
             return Ok(BackupOutput { path: file.to_owned(), file: None, encryptor, bytes: 0 });

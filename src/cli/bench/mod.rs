@@ -100,8 +100,8 @@ fn reads(consistency: &str) -> ReadOptions {
 /// Returns the endpoints, each with its TLS connector and credentials.
 fn hosts(client: &Client, global: &GlobalArgs) -> Result<Vec<BenchHost>, CliError> {
     let is_secure = client.endpoints().iter().any(|url| url.starts_with("https:"));
-    let tls = is_secure.then(|| Connector::new(&global.tls.files())).transpose();
-    let tls = tls.map_err(CliError::Local)?;
+    let tls = is_secure.then(|| Connector::from_files(&global.tls.files())).transpose();
+    let tls = tls.map_err(|err| CliError::Local(err.to_string()))?;
 
     let authorization = match global.credentials()? {
         None => None,

@@ -57,7 +57,7 @@ pub(super) fn prepare(dir: &Path, host: Option<IpAddr>) -> Result<DevLogin, CliE
     let certs = dir.join("certs");
     let now_s = Clock::system().wall_ms() / 1_000;
     if !certs.join("ca.crt").exists() {
-        let authority = Authority::create(DAYS, now_s).map_err(local)?;
+        let authority = Authority::generate(DAYS, now_s).map_err(local)?;
         cert::write(&certs, "ca", &authority)?;
     }
 

@@ -233,7 +233,7 @@ impl TlsTransport {
     }
 
     fn build_pool(&self) -> Result<Connections, String> {
-        let config = self.files.load_for_cluster()?;
+        let config = self.files.load_for_cluster().map_err(|err| err.to_string())?;
         Ok(pool(HttpsConnector::from((tcp_connector(GaiResolver::new()), config))))
     }
 }

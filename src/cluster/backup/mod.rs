@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use roost_core::tree::Tree;
 use roost_core::types::Member;
 
-pub use read::{Part, Reader, Restorer};
+pub use read::{BackupError, Part, Reader, Restorer};
 pub use write::Writer;
 
 /// The first bytes of a backup file. The format version follows.

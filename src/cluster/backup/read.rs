@@ -1,6 +1,5 @@
 use roost_core::limits::{BACKUP_PART_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
-use roost_core::tree::{Loader, Tree};
-use roost_core::types::ensure;
+use roost_core::tree::{Loader, SnapshotError, Tree};
 
 use super::{DATA, END, FORMAT, HEAD, Head, MAGIC, age};
 
@@ -8,6 +7,52 @@ use super::{DATA, END, FORMAT, HEAD, Head, MAGIC, age};
 const PREFIX_BYTES: usize = 5;
 /// The size of the checksum that follows a part's content.
 const CHECKSUM_BYTES: usize = 4;
+
+/// Why a backup could not be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    /// The file has no bytes.
+    #[error("the file is empty")]
+    Empty,
+
+    /// The file does not start with the magic bytes.
+    #[error("the file is not a roost backup")]
+    NotABackup,
+
+    /// The file has to be decrypted first.
+    #[error(
+        "the backup is encrypted: restore it with `roost restore --identity KEY_FILE`, or \
+         decrypt it with `age -d -i KEY_FILE`"
+    )]
+    Encrypted,
+
+    /// The backup was written in this format, by a newer version of roost.
+    #[error(
+        "the backup has format {0}, but this binary only reads formats up to {FORMAT}: run a \
+         later version of roost"
+    )]
+    UnknownFormat(u8),
+
+    /// The part at this offset is invalid or has the wrong checksum.
+    #[error("the backup is damaged after byte {0}")]
+    Damaged(u64),
+
+    /// The file ends after this many bytes, before the last part.
+    #[error("the backup is incomplete: it is truncated after {0} bytes")]
+    Truncated(u64),
+
+    /// The last part ends at this offset, but the file does not.
+    #[error("unexpected data follows the end of the backup at byte {0}")]
+    TrailingData(u64),
+
+    /// The state does not have the digest that the metadata records.
+    #[error("the backup is damaged: its state does not match its header")]
+    DigestMismatch,
+
+    /// The snapshot in the backup is invalid.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+}
 
 /// One part of a backup.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +82,7 @@ pub struct Reader {
 impl Reader {
     /// Feeds the next `bytes` of the file and returns the parts that they complete. The reader must
     /// not be used after an error.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Part>, String> {
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Part>, BackupError> {
         self.buffer.extend_from_slice(bytes);
         let mut parts = Vec::new();
         let mut start = 0;
@@ -78,50 +123,47 @@ impl Reader {
             start = 0;
         }
 
-        let has_more = self.last_kind == END && !self.buffer.is_empty();
-        ensure!(!has_more, "unexpected data follows the end of the backup at byte {}", self.offset);
+        if self.last_kind == END && !self.buffer.is_empty() {
+            return Err(BackupError::TrailingData(self.offset));
+        }
         Ok(parts)
     }
 
     /// Checks that the file was complete.
-    pub fn finish(&self) -> Result<(), String> {
+    pub fn check_complete(&self) -> Result<(), BackupError> {
         if self.last_kind == END {
             return Ok(());
         }
 
         match self.offset + self.buffer.len() as u64 {
-            0 => Err("the file is empty".to_owned()),
-            1..=7 => Err(not_a_backup_error()),
-            size => Err(format!("the backup is incomplete: it is truncated after {size} bytes")),
+            0 => Err(BackupError::Empty),
+            1..=7 => Err(BackupError::NotABackup),
+            size => Err(BackupError::Truncated(size)),
         }
     }
 
     /// Validates the magic bytes and the format version. Returns `false` if more bytes are needed.
-    fn check_magic(&self) -> Result<bool, String> {
+    fn check_magic(&self) -> Result<bool, BackupError> {
         let known = self.buffer.len().min(MAGIC.len());
         if self.buffer[..known] != MAGIC[..known] {
             let is_encrypted = self.buffer.starts_with(age::MAGIC);
             return Err(if is_encrypted {
-                "the backup is encrypted: restore it with `roost restore --identity KEY_FILE`, or decrypt it with `age -d -i KEY_FILE`"
-                    .to_owned()
+                BackupError::Encrypted
             } else {
-                not_a_backup_error()
+                BackupError::NotABackup
             });
         }
 
         match self.buffer.get(MAGIC.len()) {
             None => Ok(false),
             Some(&FORMAT) => Ok(true),
-            Some(format) => Err(format!(
-                "the backup has format {format}, but this binary only reads formats up to \
-                     {FORMAT}: run a later version of roost"
-            )),
+            Some(&format) => Err(BackupError::UnknownFormat(format)),
         }
     }
 
     /// Decodes a part and checks that it may follow the previous one. Returns `None` for the end
     /// marker.
-    fn decode_part(&self, kind: u8, content: &[u8]) -> Result<Option<Part>, String> {
+    fn decode_part(&self, kind: u8, content: &[u8]) -> Result<Option<Part>, BackupError> {
         match (self.last_kind, kind) {
             (0, HEAD) => {
                 let head = serde_json::from_slice(content);
@@ -146,13 +188,9 @@ impl Reader {
         }
     }
 
-    fn damaged_error(&self) -> String {
-        format!("the backup is damaged after byte {}", self.offset)
+    fn damaged_error(&self) -> BackupError {
+        BackupError::Damaged(self.offset)
     }
-}
-
-fn not_a_backup_error() -> String {
-    "the file is not a roost backup".to_owned()
 }
 
 /// Rebuilds the state from the bytes of a backup.
@@ -164,13 +202,13 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    /// Feeds the next `bytes` of the file. Fails if [`Reader::push`] does, or if the snapshot is
+    /// Feeds the next `bytes` of the file. Fails if [`Reader::feed`] does, or if the snapshot is
     /// invalid.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
-        for part in self.reader.push(bytes)? {
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+        for part in self.reader.feed(bytes)? {
             match part {
                 Part::Head(head) => self.head = Some(head),
-                Part::Data { bytes, .. } => self.loader.push(&bytes)?,
+                Part::Data { bytes, .. } => self.loader.feed(&bytes)?,
             }
         }
         Ok(())
@@ -178,13 +216,44 @@ impl Restorer {
 
     /// Returns the backup's metadata and state. Fails if the file is incomplete or the state does
     /// not match the recorded digest.
-    pub fn finish(self) -> Result<(Head, Tree), String> {
-        self.reader.finish()?;
-        let head = self.head.ok_or_else(not_a_backup_error)?;
-        let tree = self.loader.finish()?;
+    pub fn into_state(self) -> Result<(Head, Tree), BackupError> {
+        self.reader.check_complete()?;
+        let head = self.head.ok_or(BackupError::NotABackup)?;
+        let tree = self.loader.into_tree()?;
 
-        let digest_matches = tree.digest().to_string() == head.digest;
-        ensure!(digest_matches, "the backup is damaged: its state does not match its header");
+        if tree.digest().to_string() != head.digest {
+            return Err(BackupError::DigestMismatch);
+        }
         Ok((head, tree))
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Reader {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `feed`, which has a typed error")]
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Part>, String> {
+        self.feed(bytes).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `check_complete`, which has a typed error")]
+    pub fn finish(&self) -> Result<(), String> {
+        self.check_complete().map_err(|err| err.to_string())
+    }
+}
+
+impl Restorer {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `feed`, which has a typed error")]
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.feed(bytes).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `into_state`, which has a typed error")]
+    pub fn finish(self) -> Result<(Head, Tree), String> {
+        self.into_state().map_err(|err| err.to_string())
     }
 }

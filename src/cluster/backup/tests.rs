@@ -1,7 +1,7 @@
 use roost_core::tree::Tree;
 use roost_core::types::{CreateMode, Data, Op, SessionId, Txn, TxnTime, ZnodePath};
 
-use super::{Head, LogEnd, Part, Reader, Restorer, Writer};
+use super::{BackupError, Head, LogEnd, Part, Reader, Restorer, Writer};
 
 /// Builds a state with a session, and with more znodes than fit into one part.
 fn tree() -> Tree {
@@ -34,10 +34,10 @@ fn write(tree: &Tree, log: Option<LogEnd>) -> (Head, Vec<u8>) {
     (head, file)
 }
 
-fn restore(file: &[u8], chunk_size: usize) -> Result<(Head, Tree), String> {
+fn restore(file: &[u8], chunk_size: usize) -> Result<(Head, Tree), BackupError> {
     let mut restorer = Restorer::default();
-    file.chunks(chunk_size).try_for_each(|bytes| restorer.push(bytes))?;
-    restorer.finish()
+    file.chunks(chunk_size).try_for_each(|bytes| restorer.feed(bytes))?;
+    restorer.into_state()
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_backup_restores_the_same_state_for_any_chunk_size() {
 fn parts_report_their_progress() {
     let (head, file) = write(&tree(), None);
     let mut progress = Vec::new();
-    for part in Reader::default().push(&file).unwrap() {
+    for part in Reader::default().feed(&file).unwrap() {
         match part {
             Part::Head(found) => assert_eq!((found, progress.len()), (head.clone(), 0)),
             Part::Data { znodes, .. } => progress.push(znodes),
@@ -76,7 +76,7 @@ fn parts_report_their_progress() {
 fn every_truncation_and_bit_flip_is_detected() {
     let (_, file) = write(&Tree::new(), None);
     for offset in 0..file.len() {
-        let message = restore(&file[..offset], file.len()).unwrap_err();
+        let message = restore(&file[..offset], file.len()).unwrap_err().to_string();
         let expected = match offset {
             0 => "empty",
             1..=7 => "not a roost backup",
@@ -92,7 +92,9 @@ fn every_truncation_and_bit_flip_is_detected() {
     }
 
     let longer = [&file[..], b"x"].concat();
-    assert!(restore(&longer, longer.len()).unwrap_err().contains("unexpected data follows"));
+    assert!(
+        restore(&longer, longer.len()).unwrap_err().to_string().contains("unexpected data follows")
+    );
 }
 
 #[test]
@@ -102,7 +104,7 @@ fn other_file_types_get_specific_errors() {
         (b"roost-b\x09and more", "format 9, but this binary only reads formats up to 1"),
         (b"age-encryption.org/v1\n", "the backup is encrypted"),
     ] {
-        let message = restore(file, file.len()).unwrap_err();
+        let message = restore(file, file.len()).unwrap_err().to_string();
         assert!(message.contains(expected), "{message}");
     }
 }

@@ -105,6 +105,30 @@ pub use watching::consumers::{SubscriberInfo, SubscriberList};
 pub use watching::recent::{RecentChange, ZxidStream};
 pub use watching::subscription::{Delivery, ResetReason, Subscription, WatchList};
 
+/// Why a node is not ready to serve clients.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadinessError {
+    /// The node does not belong to a cluster yet.
+    #[error("{}", Error::NotInitialized)]
+    NotInitialized,
+
+    /// The node has stopped for good, for this reason.
+    #[error("this node has failed: {0}")]
+    Failed(String),
+
+    /// The node does not know a leader.
+    #[error("this node has no leader")]
+    NoLeader,
+
+    /// The node last had the current state this many milliseconds ago.
+    #[error("this node's state is {0} ms old")]
+    Stale(u64),
+
+    /// The node has not had the current state since it started.
+    #[error("this node has not caught up with the leader yet")]
+    CatchingUp,
+}
+
 /// Defines a borrowed handle type for each part of the node, and a `Node` method that returns it.
 macro_rules! parts {
     ($($(#[$doc:meta])* $name:ident: $part:ident,)*) => {
@@ -377,33 +401,33 @@ impl Node {
     }
 
     /// Checks that this node is ready to serve clients: it belongs to a cluster, knows the leader
-    /// and has caught up. Otherwise fails with the reason.
-    pub fn readiness(&self) -> Result<(), String> {
+    /// and has caught up.
+    pub fn check_ready(&self) -> Result<(), ReadinessError> {
         if self.cluster_id().is_none() {
-            return Err(Error::NotInitialized.to_string());
+            return Err(ReadinessError::NotInitialized);
         }
         if let Some(reason) = self.fatal() {
-            return Err(format!("this node has failed: {reason}"));
+            return Err(ReadinessError::Failed(reason));
         }
         if self.leadership().leader.is_none() {
-            return Err("this node has no leader".into());
+            return Err(ReadinessError::NoLeader);
         }
 
         match self.inner.consensus.age_ms() {
             Some(age_ms) if age_ms <= self.cluster().lease_ms().max(5_000) => Ok(()),
-            Some(age_ms) => Err(format!("this node's state is {age_ms} ms old")),
-            None => Err("this node has not caught up with the leader yet".into()),
+            Some(age_ms) => Err(ReadinessError::Stale(age_ms)),
+            None => Err(ReadinessError::CatchingUp),
         }
     }
 
     /// Checks that this node can serve stale reads: it is ready, or was ready until it lost contact
-    /// with the quorum. Otherwise fails with the reason.
-    pub fn stale_read_readiness(&self) -> Result<(), String> {
+    /// with the quorum.
+    pub fn stale_read_readiness(&self) -> Result<(), ReadinessError> {
         let was_ready = self.inner.consensus.age_ms().is_some();
         if self.fatal().is_none() && was_ready && self.inner.cluster.participation.is_cut_off() {
             Ok(())
         } else {
-            self.readiness()
+            self.check_ready()
         }
     }
 
@@ -478,6 +502,12 @@ impl Node {
     #[doc(hidden)]
     #[deprecated(since = "0.6.0", note = "renamed to `stale_read_readiness`")]
     pub fn readiness_to_show(&self) -> Result<(), String> {
-        self.stale_read_readiness()
+        self.stale_read_readiness().map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `check_ready`, which has a typed error")]
+    pub fn readiness(&self) -> Result<(), String> {
+        self.check_ready().map_err(|err| err.to_string())
     }
 }

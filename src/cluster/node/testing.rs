@@ -64,7 +64,7 @@ impl Node {
             check_interval: Duration::from_millis(100),
             container_empty_ms: CONTAINER_EMPTY_MS,
             timeouts_ms: (1_000, 600_000),
-            super_digest: SuperDigest::parse("super:D/InIHSb7yEEbrWz8b9l71RjZJU=").ok(),
+            super_digest: "super:D/InIHSb7yEEbrWz8b9l71RjZJU=".parse::<SuperDigest>().ok(),
             founder: None,
             snapshot_log_bytes: 64 << 20,
             watch_bounds: Bounds::default(),

@@ -88,7 +88,7 @@ impl TcpNet {
         // A timeout is an error. It does not show that the node lacks TLS, so there is no fallback.
         let why = match timeout(handshake_timeout, tls.connect_to_peer(addr, socket)).await? {
             Ok(stream) => return Ok(Box::new(stream)),
-            Err(reason) => reason,
+            Err(err) => err.to_string(),
         };
 
         if self.is_tls_required {
@@ -233,21 +233,22 @@ mod tests {
         let now_s = Clock::system().wall_ms() / 1_000;
         let path = |name: &str| dir.join(name);
         if !path("ca.crt").exists() {
-            let root = Authority::create(1, now_s).unwrap();
+            let root = Authority::generate(1, now_s).unwrap();
             fs::write(path("ca.crt"), root.certificate).unwrap();
             fs::write(path("ca.key"), root.key).unwrap();
         }
 
         let read = |name| fs::read_to_string(path(name)).unwrap();
-        let authority = Authority::read(&read("ca.crt"), &read("ca.key")).unwrap();
-        let node = authority.issue(Subject::Node(&[host.to_owned()]), 1, now_s).unwrap();
+        let authority = Authority::from_pem(&read("ca.crt"), &read("ca.key")).unwrap();
+        let node =
+            authority.issue_certificate(Subject::Node(&[host.to_owned()]), 1, now_s).unwrap();
         let certificate = path(&format!("{host}.crt"));
         let key = path(&format!("{host}.key"));
         fs::write(&certificate, node.certificate).unwrap();
         fs::write(&key, node.key).unwrap();
 
         let ca = Some(path("ca.crt"));
-        Tls::start(Files { certificate, key, ca, ..Files::default() }).unwrap()
+        Tls::from_files(Files { certificate, key, ca, ..Files::default() }).unwrap()
     }
 
     /// Sends a greeting from `caller` to `listener`. Fails with the reason if there is no response.

@@ -24,10 +24,27 @@ pub enum Content {
     Batch(Bytes),
 }
 
+/// Why the log of a stopped node could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum InspectError {
+    /// A log entry could not be decoded.
+    #[error("log entry {index}: {cause}")]
+    Entry {
+        /// The entry's index.
+        index: u64,
+        /// What is wrong with the entry.
+        cause: io::Error,
+    },
+
+    /// The stored commit index could not be decoded, as the message describes.
+    #[error("{0}")]
+    CommitIndex(String),
+}
+
 /// Decodes a stored entry into its term and content.
-pub fn inspect_entry(entry: &LogEntry) -> Result<(u64, Content), String> {
-    let decoded =
-        decode_entry(&entry.bytes).map_err(|err| format!("log entry {}: {err}", entry.index))?;
+pub fn inspect_entry(entry: &LogEntry) -> Result<(u64, Content), InspectError> {
+    let decoded = decode_entry(&entry.bytes)
+        .map_err(|cause| InspectError::Entry { index: entry.index, cause })?;
     let content = match decoded.payload {
         EntryPayload::Blank => Content::Blank,
         EntryPayload::Membership(membership) => {
@@ -44,8 +61,9 @@ fn voters(membership: &Membership<NodeId, Member>) -> Vec<Member> {
 }
 
 /// Returns the last index that a stopped node knew to be committed. Its snapshot may be newer.
-pub fn inspect_committed(recovered: &Recovered) -> Result<Option<u64>, String> {
-    Ok(committed(recovered)?.map(|id| id.index))
+pub fn inspect_committed(recovered: &Recovered) -> Result<Option<u64>, InspectError> {
+    let committed = committed(recovered).map_err(InspectError::CommitIndex)?;
+    Ok(committed.map(|id| id.index))
 }
 
 /// A stopped node's tree, the term and index of the last entry applied to it, and the voters.

@@ -37,13 +37,17 @@ mod wire;
 pub const QUIET: (&str, tracing::Level) = ("openraft::core::heartbeat", tracing::Level::ERROR);
 
 pub use consensus::{Consensus, Leadership, Options};
-pub use inspect::{Content, StoppedState, inspect_committed, inspect_entry, inspect_snapshot};
+pub use inspect::{
+    Content, InspectError, StoppedState, inspect_committed, inspect_entry, inspect_snapshot,
+};
 pub use log_store::LogStore;
 pub use network::Dial;
 pub use roster::MembershipChange;
 pub use runtime::{OrderedWatch, Runtime, seeded};
 pub use snapshot::{SnapshotData, SnapshotStats, Snapshots};
-pub use state_machine::{ApplySink, StateMachine, apply_txn, is_in_force, read_batch};
+pub use state_machine::{
+    ApplySink, StateMachine, UnreadableBatch, apply_txn, is_in_force, read_batch,
+};
 pub use typ::{EncodedBatch, TypeConfig};
 
 pub(crate) use log_store::write_durably;

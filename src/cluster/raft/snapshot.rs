@@ -333,13 +333,13 @@ pub(super) fn load(stored: &StoredSnapshot) -> io::Result<Tree> {
     let mut reader = stored.read()?;
     let mut loader = Loader::default();
     while let Some(chunk) = reader.next_chunk()? {
-        loader.push(&chunk).map_err(invalid_data)?;
+        loader.feed(&chunk).map_err(invalid_data)?;
     }
-    loader.finish().map_err(invalid_data)
+    loader.into_tree().map_err(invalid_data)
 }
 
-fn invalid_data(reason: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, reason)
+fn invalid_data(reason: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
 
 /// Streams a snapshot to a peer and returns the encoded response. The stream carries the vote and
@@ -396,7 +396,7 @@ pub(crate) async fn receive(
 
         let pushed = run_blocking_io(move || {
             writer.push(&chunk)?;
-            loader.push(&chunk).map_err(invalid_data)?;
+            loader.feed(&chunk).map_err(invalid_data)?;
             Ok((writer, loader))
         });
         (writer, loader) = pushed.await.map_err(|err| err.to_string())?;
@@ -404,7 +404,7 @@ pub(crate) async fn receive(
 
     let encoded = wire::encode(&meta);
     let finished = run_blocking_io(move || {
-        let tree = loader.finish().map_err(invalid_data)?;
+        let tree = loader.into_tree().map_err(invalid_data)?;
         Ok((tree, writer.finish(encoded)?))
     });
     let (tree, stored) = finished.await.map_err(|err| err.to_string())?;

@@ -10,7 +10,7 @@ use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
-use roost_core::batch;
+use roost_core::batch::{self, BatchError};
 use roost_core::tree::Tree;
 use roost_core::types::{KeyRequest, Op, Outcome, Txn, TxnTime};
 
@@ -33,19 +33,20 @@ pub trait ApplySink: Send + Sync + 'static {
     fn restored(&self, index: Option<u64>, tree: &Tree);
 }
 
+/// A batch that this version of roost cannot decode. The message is the rest of a sentence that
+/// starts with "log entry N is".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("written by a newer version of roost: upgrade this node ({0})")]
+pub struct UnreadableBatch(#[from] pub BatchError);
+
 /// Decodes a batch into its time and its transactions, exactly as they were written.
 ///
 /// Fails if this version of roost cannot decode them. The node must then stop, because a replica
 /// that skips transactions diverges from the others.
-pub fn read_batch(encoded: &Bytes) -> Result<(TxnTime, Vec<Txn>), String> {
-    let read = || {
-        let (time, txns) = batch::decode(encoded)?;
-        let txns = txns.iter().map(|txn| batch::decode_txn(txn)).collect::<Result<_, _>>()?;
-        Ok((time, txns))
-    };
-    read().map_err(|reason: batch::BatchError| {
-        format!("written by a newer version of roost: upgrade this node ({reason})")
-    })
+pub fn read_batch(encoded: &Bytes) -> Result<(TxnTime, Vec<Txn>), UnreadableBatch> {
+    let (time, txns) = batch::decode(encoded)?;
+    let txns = txns.iter().map(|txn| batch::decode_txn(txn)).collect::<Result<_, _>>()?;
+    Ok((time, txns))
 }
 
 /// Applies a transaction from a log entry of term `entry_term`. First rewrites `txn.op` in place if

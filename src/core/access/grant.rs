@@ -1,9 +1,34 @@
-use super::user::check_name;
-use crate::identity::check_subject;
+use std::fmt;
+use std::str::FromStr;
+
+use super::user::{InvalidName, check_name};
+use crate::identity::{InvalidSubject, check_subject};
 use crate::limits::{ACL_ID_BYTES_MAX, GRANT_WHO_MAX};
 use crate::policy::{FieldError, Fields, Pattern};
 use crate::types::table;
-use std::fmt;
+
+/// Why a part of a grant is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GrantError {
+    /// The grantee has none of the known forms.
+    #[error("{0:?} is not a valid grantee: expected user:NAME, group:NAME, x509:SUBJECT or anyone")]
+    UnknownGrantee(String),
+
+    /// The name of the user or group is invalid.
+    #[error(transparent)]
+    Name(#[from] InvalidName),
+
+    /// No certificate can have the subject.
+    #[error(transparent)]
+    Subject(#[from] InvalidSubject),
+
+    /// No right has this name.
+    #[error(
+        "{0:?} is not a permission: expected {names}",
+        names = Right::ALL.map(Right::name).join(", ")
+    )]
+    UnknownRight(String),
+}
 
 /// The client or set of clients that a grant applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,32 +44,37 @@ pub enum Grantee {
 }
 
 impl Grantee {
-    /// Parses `anyone`, `user:NAME`, `group:NAME` or `x509:SUBJECT`. Fails with a message that
-    /// describes the expected format.
-    pub fn parse(text: &str) -> Result<Grantee, String> {
+    /// Checks that some client could match this grantee.
+    ///
+    /// This is separate from parsing because earlier versions stored grants without the check.
+    pub fn validate(&self) -> Result<(), GrantError> {
+        if let Grantee::Certificate(subject) = self {
+            check_subject(subject)?;
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for Grantee {
+    type Err = GrantError;
+
+    /// Parses `anyone`, `user:NAME`, `group:NAME` or `x509:SUBJECT`.
+    fn from_str(text: &str) -> Result<Grantee, GrantError> {
         let text = text.trim();
         match text.split_once(':') {
             None if text == "anyone" => Ok(Grantee::Anyone),
-            Some(("user", name)) => check_name(name).map(|()| Grantee::User(name.to_owned())),
-            Some(("group", name)) => check_name(name).map(|()| Grantee::Group(name.to_owned())),
+            Some(("user", name)) => {
+                check_name(name)?;
+                Ok(Grantee::User(name.to_owned()))
+            }
+            Some(("group", name)) => {
+                check_name(name)?;
+                Ok(Grantee::Group(name.to_owned()))
+            }
             Some(("x509", subject)) if (1..=ACL_ID_BYTES_MAX).contains(&subject.len()) => {
                 Ok(Grantee::Certificate(subject.to_owned()))
             }
-            _ => Err(format!(
-                "{text:?} is not a valid grantee: expected user:NAME, group:NAME, \
-                     x509:SUBJECT or anyone"
-            )),
-        }
-    }
-
-    /// Checks that some client could match this grantee. Fails with a message that explains what to
-    /// write instead.
-    ///
-    /// This is separate from parsing because earlier versions stored grants without the check.
-    pub fn check(&self) -> Result<(), String> {
-        match self {
-            Grantee::Certificate(subject) => check_subject(subject),
-            _ => Ok(()),
+            _ => Err(GrantError::UnknownGrantee(text.to_owned())),
         }
     }
 }
@@ -76,18 +106,18 @@ impl Grant {
     pub fn parse(data: &[u8]) -> Result<Grant, FieldError> {
         let mut fields = Fields::parse(data)?;
         let right = fields.require_string("may")?;
-        let right = Right::parse(&right).map_err(|reason| fields.error("may", reason))?;
+        let right = right.parse::<Right>().map_err(|err| fields.error("may", err.to_string()))?;
         let pattern = fields.require_string("pattern")?;
-        let pattern = Pattern::parse(&pattern).map_err(|reason| fields.error("pattern", reason))?;
+        let pattern =
+            pattern.parse::<Pattern>().map_err(|err| fields.error("pattern", err.to_string()))?;
 
         let to = fields.take_strings("to")?.unwrap_or_default();
         if !(1..=GRANT_WHO_MAX).contains(&to.len()) {
             let reason = format!("it must list 1 to {GRANT_WHO_MAX} users, groups or certificates");
             return Err(fields.error("to", reason));
         }
-        let to =
-            to.iter().map(|text| Grantee::parse(text)).collect::<Result<Vec<Grantee>, String>>();
-        let to = to.map_err(|reason| fields.error("to", reason))?;
+        let to = to.iter().map(|text| text.parse::<Grantee>()).collect::<Result<Vec<_>, _>>();
+        let to = to.map_err(|err| fields.error("to", err.to_string()))?;
 
         Ok(Grant { right, pattern, to })
     }
@@ -127,22 +157,45 @@ impl Right {
             _ => self as u8 >= other as u8,
         }
     }
+}
 
-    /// Parses the name of a right, ignoring case. Fails with a message that lists the valid names.
-    pub fn parse(text: &str) -> Result<Right, String> {
+impl FromStr for Right {
+    type Err = GrantError;
+
+    /// Parses the name of a right, ignoring case.
+    fn from_str(text: &str) -> Result<Right, GrantError> {
         let found =
             Right::ALL.into_iter().find(|right| right.name().eq_ignore_ascii_case(text.trim()));
-        found.ok_or_else(|| {
-            format!(
-                "{text:?} is not a permission: expected {}",
-                Right::ALL.map(Right::name).join(", ")
-            )
-        })
+        found.ok_or_else(|| GrantError::UnknownRight(text.to_owned()))
     }
 }
 
 impl fmt::Display for Right {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Grantee {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
+    pub fn parse(text: &str) -> Result<Grantee, String> {
+        Grantee::from_str(text).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `validate`, which has a typed error")]
+    pub fn check(&self) -> Result<(), String> {
+        self.validate().map_err(|err| err.to_string())
+    }
+}
+
+impl Right {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
+    pub fn parse(text: &str) -> Result<Right, String> {
+        Right::from_str(text).map_err(|err| err.to_string())
     }
 }

@@ -28,8 +28,8 @@ use crate::identity::is_super;
 use crate::policy::{Fields, Pattern};
 use crate::types::{AclId, Zxid};
 
-pub use grant::{Grant, Grantee, Right};
-pub use user::{StoredPassword, Token, User, check_name, is_valid_token_id};
+pub use grant::{Grant, GrantError, Grantee, Right};
+pub use user::{InvalidName, StoredPassword, Token, User, check_name, is_valid_token_id};
 
 /// The root znode of all access control state.
 pub const ROOT: &str = "/roost/access";

@@ -49,7 +49,7 @@ impl User {
             return Err(fields.error("groups", reason));
         }
         for name in &groups {
-            check_name(name).map_err(|reason| fields.error("groups", reason))?;
+            check_name(name).map_err(|err| fields.error("groups", err.to_string()))?;
         }
 
         let password = fields.take_string("password")?;
@@ -103,9 +103,16 @@ impl Token {
     }
 }
 
-/// Validates the name of a user, group or grant. Fails with a message that describes the allowed
-/// names.
-pub fn check_name(name: &str) -> Result<(), String> {
+/// A string that cannot be the name of a user, group or grant.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} is not a valid name: expected 1 to {NAME_CHARS_MAX} letters, digits and -_.@, \
+         not beginning with a dot"
+)]
+pub struct InvalidName(pub String);
+
+/// Validates the name of a user, group or grant.
+pub fn check_name(name: &str) -> Result<(), InvalidName> {
     let is_allowed = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     let count = name.chars().count();
     let is_valid = name.chars().all(is_allowed)
@@ -113,10 +120,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
         && !name.starts_with('.');
 
     if !is_valid {
-        return Err(format!(
-            "{name:?} is not a valid name: expected 1 to {NAME_CHARS_MAX} letters, digits \
-                 and -_.@, not beginning with a dot"
-        ));
+        return Err(InvalidName(name.to_owned()));
     }
     Ok(())
 }

@@ -27,14 +27,15 @@ mod subject;
 pub use network::{ClientNetwork, Network, address_identity, client_address};
 pub use peer::{Credentials, Peer};
 pub use proof::{
-    SuperDigest, auth_packet_identities, decode_credentials, generate_digest, password_identities,
+    InvalidSuperDigest, SuperDigest, auth_packet_identities, decode_credentials, generate_digest,
+    password_identities,
 };
 pub use rules::{
     acl_from_zk_client, client_display_name, guest, identity_label, is_read_only_superuser,
     is_super, mask_acl, matches_authority, may_subscribe_to_all, normalize_acl, permits,
     read_only_superuser, reason_entry, request_reason, superuser,
 };
-pub use subject::check_subject;
+pub use subject::{InvalidSubject, check_subject};
 
 // Deprecated names from version 0.5 and earlier.
 

@@ -1,4 +1,5 @@
 use std::borrow::Cow;
+use std::str::FromStr;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -23,20 +24,31 @@ impl std::fmt::Debug for SuperDigest {
     }
 }
 
-impl SuperDigest {
-    /// Parses the configured value. Fails with a message that explains how to generate a valid one.
-    pub fn parse(text: &str) -> Result<SuperDigest, String> {
-        let hash = text.split_once(':').map(|(_, hash)| BASE64_STANDARD.decode(hash));
-        match hash {
-            Some(Ok(hash)) if hash.len() == Sha1::output_size() => Ok(SuperDigest(text.to_owned())),
-            _ => Err(format!(
-                "the super_digest of {:?} is not of the form name:base64(sha1(name:password)): `printf %s \
-                 name:password | openssl dgst -binary -sha1 | base64` prints the part after the colon",
-                text.split(':').next().unwrap_or_default()
-            )),
+/// A configured superuser digest that does not have the expected form.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the super_digest of {name:?} is not of the form name:base64(sha1(name:password)): \
+         `printf %s name:password | openssl dgst -binary -sha1 | base64` prints the part after \
+         the colon"
+)]
+pub struct InvalidSuperDigest {
+    /// The part before the colon. The rest is left out because it may be a password.
+    pub name: String,
+}
+
+impl FromStr for SuperDigest {
+    type Err = InvalidSuperDigest;
+
+    fn from_str(text: &str) -> Result<SuperDigest, InvalidSuperDigest> {
+        let (name, hash) = text.split_once(':').unwrap_or((text, ""));
+        match BASE64_STANDARD.decode(hash) {
+            Ok(hash) if hash.len() == Sha1::output_size() => Ok(SuperDigest(text.to_owned())),
+            _ => Err(InvalidSuperDigest { name: name.to_owned() }),
         }
     }
+}
 
+impl SuperDigest {
     /// Returns whether the password is a published example or the same as the name, in which case
     /// anyone can authenticate as `super`.
     pub fn has_example_password(&self) -> bool {
@@ -122,6 +134,12 @@ pub fn auth_packet_identities(
 
 impl SuperDigest {
     #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
+    pub fn parse(text: &str) -> Result<SuperDigest, String> {
+        SuperDigest::from_str(text).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
     #[deprecated(since = "0.6.0", note = "renamed to `has_example_password`")]
     pub fn is_of_an_example(&self) -> bool {
         self.has_example_password()
@@ -163,14 +181,14 @@ mod tests {
             ("root:root", true),
             ("super:gT6-vX", false),
         ] {
-            let digest = SuperDigest::parse(&generate_digest(text)).unwrap();
+            let digest = generate_digest(text).parse::<SuperDigest>().unwrap();
             assert_eq!(digest.has_example_password(), is_known, "{text}");
         }
     }
 
     #[test]
     fn only_the_configured_credentials_are_super() {
-        let digest = SuperDigest::parse(SUPER).unwrap();
+        let digest = SUPER.parse::<SuperDigest>().unwrap();
         let schemes = |text: &str| -> Vec<String> {
             let identities = password_identities(text, Some(&digest)).unwrap();
             identities.into_iter().map(|id| id.scheme).collect()
@@ -185,7 +203,7 @@ mod tests {
     #[test]
     fn malformed_super_digest_is_rejected() {
         for bad in ["", "super", "super:test", "super:D/In", "super:!!!!"] {
-            let err = SuperDigest::parse(bad).unwrap_err();
+            let err = bad.parse::<SuperDigest>().unwrap_err().to_string();
             assert!(err.contains("openssl") && !err.contains("test\""), "{err}");
         }
     }

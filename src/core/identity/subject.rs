@@ -1,12 +1,19 @@
 /// The attribute types that have a keyword in RFC 2253. All others are written as numeric OIDs.
 const KEYWORDS: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "UID"];
 
-/// Checks that `text` is a certificate subject in the format that ZooKeeper uses. Fails with a
-/// message that shows the expected format.
-pub fn check_subject(text: &str) -> Result<(), String> {
-    let expected = "expected a certificate subject, such as CN=ann,O=Example: `roost whoami --cert FILE \
-         --key FILE` prints it";
+/// A certificate subject that is not in the format that ZooKeeper uses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{attribute:?} is not a valid subject attribute: expected a certificate subject, such \
+         as CN=ann,O=Example: `roost whoami --cert FILE --key FILE` prints it"
+)]
+pub struct InvalidSubject {
+    /// The first attribute that is invalid.
+    pub attribute: String,
+}
 
+/// Checks that `text` is a certificate subject in the format that ZooKeeper uses.
+pub fn check_subject(text: &str) -> Result<(), InvalidSubject> {
     for attribute in split_attributes(text) {
         let is_oid =
             |key: &str| key.contains('.') && key.split('.').all(|part| part.parse::<u64>().is_ok());
@@ -16,7 +23,7 @@ pub fn check_subject(text: &str) -> Result<(), String> {
         };
 
         if !is_known {
-            return Err(format!("{attribute:?} is not a valid subject attribute: {expected}"));
+            return Err(InvalidSubject { attribute: attribute.to_owned() });
         }
     }
     Ok(())
@@ -51,7 +58,10 @@ mod tests {
         }
 
         for text in ["ann", "", "cn=ann", "CN=ann, O=Example", "CN=ann,emailAddress=a@b", "1.2=x"] {
-            assert!(check_subject(text).unwrap_err().contains("such as CN=ann"), "{text}");
+            assert!(
+                check_subject(text).unwrap_err().to_string().contains("such as CN=ann"),
+                "{text}"
+            );
         }
     }
 }

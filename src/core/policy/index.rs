@@ -183,14 +183,14 @@ mod tests {
         let index = index(&PATTERNS);
         for path in ["/", "/a", "/b", "/a/b", "/x/b", "/a/b/c", "/a/secret", "/a/secret/x/y"] {
             let mut matching: Vec<String> = PATTERNS.map(str::to_owned).to_vec();
-            matching.retain(|pattern| Pattern::parse(pattern).unwrap().matches(path));
+            matching.retain(|pattern| pattern.parse::<Pattern>().unwrap().matches(path));
             matching.sort();
             assert_eq!(find(&index, path, Reach::Znode), matching, "{path}");
         }
 
         let mut emptied = index;
         for pattern in PATTERNS {
-            emptied.remove(pattern, &Pattern::parse(pattern).unwrap());
+            emptied.remove(pattern, &pattern.parse::<Pattern>().unwrap());
         }
         assert_eq!(emptied, PatternNode::default());
     }
@@ -215,7 +215,7 @@ mod tests {
                     let path = format!("{prefix}{path}");
                     let mut expected = patterns.clone();
                     expected.retain(|candidate| {
-                        applies_to(&Pattern::parse(candidate).unwrap(), &path, reach)
+                        applies_to(&candidate.parse::<Pattern>().unwrap(), &path, reach)
                     });
                     expected.sort();
                     assert_eq!(find(&index, &path, reach), expected, "{path} {reach:?}");
@@ -231,7 +231,7 @@ mod tests {
             let mut index = index(&[&longest]);
             assert_eq!(find(&index, &longest, Reach::Znode), [&*longest]);
             assert_eq!(find(&index, "/a", Reach::Subtree), [&*longest]);
-            index.remove(&longest, &Pattern::parse(&longest).unwrap());
+            index.remove(&longest, &longest.parse::<Pattern>().unwrap());
             assert_eq!(index, PatternNode::default());
         };
 

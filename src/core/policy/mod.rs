@@ -54,7 +54,7 @@ pub use fields::{FieldError, Fields};
 pub use index::Reach;
 pub use notify::{Notify, Urgency};
 pub use overrides::{Overrides, Target, pointer_to};
-pub use pattern::{Pattern, covering_roots};
+pub use pattern::{Pattern, PatternError, covering_roots};
 pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;
 pub use set::{NamedPolicy, Policies, built_in_data};
@@ -242,7 +242,7 @@ impl Policy {
             set_at_ms: fields.take_integer("set_at_ms", 0..=u64::MAX)?.unwrap_or(0),
             expires_at_ms: fields.take_integer("expires_at_ms", 0..=u64::MAX)?,
             pattern: pattern
-                .and_then(|text| Pattern::parse(&text))
+                .and_then(|text| text.parse::<Pattern>().map_err(|err| err.to_string()))
                 .map_err(|reason| FieldError::new("pattern", reason))?,
             mode: Mode::parse(kind, fields.take_string("mode")?)?,
             terms: PolicySpec::parse(kind, &raw_pattern, &mut fields)?,

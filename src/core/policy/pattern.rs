@@ -1,9 +1,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::limits::PARENT_PATH_BYTES_MAX;
-use crate::types::{ZnodePath, ensure};
+use crate::types::{PathError, ZnodePath};
 
 /// One segment of a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,29 +32,46 @@ pub struct Pattern {
     pub has_rest: bool,
 }
 
-impl Pattern {
-    /// Parses a pattern. Fails with a human-readable reason.
-    pub fn parse(text: &str) -> Result<Pattern, String> {
+/// Why a pattern could not be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    /// The pattern is not a valid path.
+    #[error("{0}")]
+    InvalidPath(PathError),
+
+    /// The pattern has this many bytes, which is too many.
+    #[error("it is {0} bytes long, the limit is {PARENT_PATH_BYTES_MAX}")]
+    TooLong(usize),
+
+    /// Another segment follows `**`.
+    #[error("** is only allowed at the end")]
+    MisplacedRest,
+
+    /// This segment mixes `*` with other characters.
+    #[error("{0:?} contains *, which must be a whole element")]
+    PartialWildcard(String),
+}
+
+impl FromStr for Pattern {
+    type Err = PatternError;
+
+    fn from_str(text: &str) -> Result<Pattern, PatternError> {
         // Patterns allow the same characters as paths.
-        ZnodePath::parse(text).map_err(|err| err.reason)?;
-        let length = text.len();
-        ensure!(
-            length <= PARENT_PATH_BYTES_MAX,
-            "it is {length} bytes long, the limit is {PARENT_PATH_BYTES_MAX}"
-        );
+        ZnodePath::parse(text).map_err(PatternError::InvalidPath)?;
+        if text.len() > PARENT_PATH_BYTES_MAX {
+            return Err(PatternError::TooLong(text.len()));
+        }
 
         let mut elements: Vec<&str> =
             text[1..].split('/').filter(|parse_element| !parse_element.is_empty()).collect();
         let has_rest = elements.pop_if(|last| *last == "**").is_some();
         let parse_element = |element: &&str| match *element {
             "*" => Ok(Segment::Wildcard),
-            "**" => Err("** is only allowed at the end".to_owned()),
-            name if name.contains('*') => {
-                Err(format!("{name:?} contains *, which must be a whole element"))
-            }
+            "**" => Err(PatternError::MisplacedRest),
+            name if name.contains('*') => Err(PatternError::PartialWildcard(name.to_owned())),
             name => Ok(Segment::Literal(Arc::from(name))),
         };
-        let parts = elements.iter().map(parse_element).collect::<Result<Vec<Segment>, String>>()?;
+        let parts = elements.iter().map(parse_element).collect::<Result<Vec<Segment>, _>>()?;
 
         // The prefix is the literal path before the first wildcard.
         let literal = elements.iter().take_while(|element| **element != "*");
@@ -62,7 +80,9 @@ impl Pattern {
 
         Ok(Pattern { text: Arc::from(text), prefix: Arc::from(prefix), segments: parts, has_rest })
     }
+}
 
+impl Pattern {
     /// Returns the pattern as it was written.
     pub fn as_str(&self) -> &str {
         &self.text
@@ -126,6 +146,12 @@ impl fmt::Display for Pattern {
 
 impl Pattern {
     #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
+    pub fn parse(text: &str) -> Result<Pattern, String> {
+        Pattern::from_str(text).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
     #[deprecated(since = "0.6.0", note = "renamed to `can_match_below`")]
     pub fn is_below(&self, path: &str) -> bool {
         self.can_match_below(path)
@@ -146,7 +172,7 @@ mod tests {
     fn covering_roots_are_complete_and_disjoint() {
         let roots = |texts: &[&str]| {
             let patterns: Vec<Pattern> =
-                texts.iter().map(|text| Pattern::parse(text).unwrap()).collect();
+                texts.iter().map(|text| text.parse::<Pattern>().unwrap()).collect();
             covering_roots(patterns.iter()).into_iter().map(str::to_owned).collect::<Vec<_>>()
         };
 
@@ -169,7 +195,7 @@ mod tests {
             ("/a", "/b", false),
         ] {
             assert_eq!(
-                Pattern::parse(pattern).unwrap().can_match_below(path),
+                pattern.parse::<Pattern>().unwrap().can_match_below(path),
                 expected,
                 "{pattern} {path}"
             );
@@ -196,7 +222,7 @@ mod tests {
             ("/a", "/a", true),
         ] {
             assert_eq!(
-                Pattern::parse(pattern).unwrap().matches(path),
+                pattern.parse::<Pattern>().unwrap().matches(path),
                 expected,
                 "{pattern} {path}"
             );
@@ -206,7 +232,7 @@ mod tests {
     #[test]
     fn invalid_patterns_are_rejected() {
         for bad in ["", "a", "/a/", "//", "/**/a", "/a*", "/a/b**", "/../a", "/a\0"] {
-            assert!(Pattern::parse(bad).is_err(), "{bad:?}");
+            assert!(bad.parse::<Pattern>().is_err(), "{bad:?}");
         }
     }
 
@@ -218,13 +244,13 @@ mod tests {
             ("/**", "/"),
             ("/a", "/a"),
         ] {
-            assert_eq!(&*Pattern::parse(pattern).unwrap().prefix, prefix, "{pattern}");
+            assert_eq!(&*pattern.parse::<Pattern>().unwrap().prefix, prefix, "{pattern}");
         }
     }
 
     #[test]
     fn specificity_ranks_by_literals_and_then_by_length() {
-        let rank = |text| Pattern::parse(text).unwrap().specificity();
+        let rank = |text: &str| text.parse::<Pattern>().unwrap().specificity();
         assert!(rank("/services/web/providers") > rank("/services/*/providers"));
         assert!(rank("/services/*/providers") > rank("/services/*/providers/**"));
         assert!(

@@ -256,7 +256,7 @@ mod tests {
 
     fn policy(pattern: &str, mode: Mode, expires_at_ms: Option<u64>) -> Policy {
         let any = built_in(Kind::Removal, BUILT_IN_REMOVAL_POLICIES[0].0).unwrap();
-        let pattern = Pattern::parse(pattern).unwrap();
+        let pattern = pattern.parse::<Pattern>().unwrap();
         Policy { is_built_in: false, pattern, mode, expires_at_ms, ..any }
     }
 

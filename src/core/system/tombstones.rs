@@ -58,7 +58,7 @@ pub fn address_prefix(host: &str, port: Option<u16>) -> String {
 /// Parses the scope of an address tombstone from `rest`, the part of its path after the prefix.
 /// Returns `None` if the scope is invalid.
 pub fn parse_scope(rest: &str) -> Option<Pattern> {
-    Pattern::parse(&percent_decode_str(rest).decode_utf8().ok()?).ok()
+    percent_decode_str(rest).decode_utf8().ok()?.parse::<Pattern>().ok()
 }
 
 /// Returns the pattern that the tombstone at `path` blocks, as encoded in its name. Returns `None`
@@ -82,7 +82,7 @@ mod tests {
         let blocked = tombstone_scope(path.as_str()).unwrap();
         assert_eq!(blocked.as_str(), "/dubbo/a/providers/x%3A");
 
-        let scope = Pattern::parse("/dubbo/**").unwrap();
+        let scope = "/dubbo/**".parse::<Pattern>().unwrap();
         let by_address =
             Tombstone::Address { host: "::1".to_owned(), port: Some(80), scope: scope.clone() };
         let path = by_address.path().unwrap();

@@ -163,7 +163,7 @@ mod tests {
     fn a_tombstone_blocks_newer_formats_only_once_the_feature_is_active() {
         let (mut tree, session) = tree();
         let host = "10.0.0.5".to_owned();
-        let scope = crate::policy::Pattern::parse("/**").unwrap();
+        let scope = "/**".parse::<crate::policy::Pattern>().unwrap();
         add_tombstone(&mut tree, &Tombstone::Address { host, port: Some(80), scope });
 
         let curator = r#"{"address":"10.0.0.5","port":"80"}"#;
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn a_tombstone_blocks_only_matching_registrations() {
         let (mut tree, session) = tree();
-        let scope = |text: &str| crate::policy::Pattern::parse(text).unwrap();
+        let scope = |text: &str| text.parse::<crate::policy::Pattern>().unwrap();
         add_tombstone(&mut tree, &Tombstone::Path(path("/services/web/a")));
         let host = "10.0.0.5".to_owned();
         add_tombstone(

@@ -5,7 +5,7 @@ use super::path_set::PathSet;
 use super::sessions::SESSIONS_OPENED_MAX;
 use super::snapshot::{FORMAT_LEVEL, FORMAT_PLAIN, MAGIC, Record};
 use super::{BUILT_IN, Lifetime, Session, Tree, Znode, idempotency, lists};
-use crate::codec;
+use crate::codec::{self, DecodeError};
 use crate::identity::normalize_acl;
 use crate::limits::{
     DATA_BYTES_MAX, IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, NODE_ID_MAX, SESSIONS_MAX,
@@ -20,6 +20,70 @@ const RECORD_BYTES_MAX: usize = IDEMPOTENCY_BYTES_MAX + 4096;
 /// The highest zxid accepted from a snapshot. Clients compare zxids as signed numbers, so this
 /// leaves headroom for future transactions.
 const ZXID_MAX: u64 = (i64::MAX / 2) as u64;
+
+/// Why a snapshot could not be loaded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotError {
+    /// The input does not start with the magic bytes.
+    #[error("this is not a roost snapshot: it does not begin with `roost-t`")]
+    NotASnapshot,
+
+    /// The snapshot was written in this format, by a newer version of roost.
+    #[error(
+        "the snapshot has format {0}, but this binary only reads formats up to {FORMAT_LEVEL}: \
+         run a later version of roost"
+    )]
+    UnknownFormat(u8),
+
+    /// A record claims to have this many bytes.
+    #[error("a record of the snapshot has {0} bytes, but the limit is {RECORD_BYTES_MAX}")]
+    RecordTooLarge(usize),
+
+    /// A record could not be decoded.
+    #[error("cannot decode a record of the snapshot: {0}")]
+    UndecodableRecord(DecodeError),
+
+    /// A record is out of order or would break an invariant of the tree, as the message describes.
+    #[error("{0}")]
+    InvalidRecord(String),
+
+    /// The end record is missing.
+    #[error("the snapshot is truncated")]
+    Truncated,
+
+    /// This many bytes follow the end record.
+    #[error("{0} bytes follow the end of the snapshot")]
+    TrailingBytes(usize),
+
+    /// This built-in znode is missing or is not persistent.
+    #[error("the snapshot lacks the built-in znode {0}")]
+    MissingBuiltIn(String),
+
+    /// The tree does not have the size that the end record declares.
+    #[error(
+        "the snapshot holds {znodes} znodes and {sessions} sessions, but declares \
+         {declared_znodes} and {declared_sessions}"
+    )]
+    CountMismatch {
+        /// The number of znodes that were loaded.
+        znodes: u64,
+        /// The number of sessions that were loaded.
+        sessions: u64,
+        /// The number of znodes in the end record.
+        declared_znodes: u64,
+        /// The number of sessions in the end record.
+        declared_sessions: u64,
+    },
+
+    /// The tree does not have the digest that the end record declares.
+    #[error("the snapshot is damaged: its digest is {actual}, but should be {declared}")]
+    DigestMismatch {
+        /// The digest of the loaded tree.
+        actual: Digest,
+        /// The digest in the end record.
+        declared: Digest,
+    },
+}
 
 /// Builds a tree from the output of a [`SnapshotWriter`](super::SnapshotWriter), which may arrive
 /// in chunks of any size.
@@ -66,24 +130,20 @@ impl Default for Loader {
 }
 
 impl Loader {
-    /// Consumes the next chunk of the snapshot. Fails with a description of the problem, after
-    /// which the loader must not be used.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
+    /// Consumes the next chunk of the snapshot. The loader must not be used after an error.
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.buffer.extend_from_slice(bytes);
         let mut offset = 0;
 
         if self.format.is_none() {
             let Some(header) = self.buffer.first_chunk::<8>() else { return Ok(()) };
             let [magic @ .., format] = *header;
-            ensure!(
-                magic == MAGIC,
-                "this is not a roost snapshot: it does not begin with `roost-t`"
-            );
-            ensure!(
-                (FORMAT_PLAIN..=FORMAT_LEVEL).contains(&format),
-                "the snapshot has format {format}, but this binary only reads formats up to \
-                     {FORMAT_LEVEL}: run a later version of roost"
-            );
+            if magic != MAGIC {
+                return Err(SnapshotError::NotASnapshot);
+            }
+            if !(FORMAT_PLAIN..=FORMAT_LEVEL).contains(&format) {
+                return Err(SnapshotError::UnknownFormat(format));
+            }
             self.format = Some(format);
             offset = header.len();
         }
@@ -91,15 +151,14 @@ impl Loader {
         // Each record is prefixed with its length as a little-endian `u32`.
         while let Some(prefix) = self.buffer[offset..].first_chunk::<4>() {
             let len = u32::from_le_bytes(*prefix) as usize;
-            ensure!(
-                len <= RECORD_BYTES_MAX,
-                "a record of the snapshot has {len} bytes, but the limit is {RECORD_BYTES_MAX}"
-            );
+            if len > RECORD_BYTES_MAX {
+                return Err(SnapshotError::RecordTooLarge(len));
+            }
 
             let Some(record) = self.buffer[offset + 4..].get(..len) else { break };
             let record = codec::decode(record, RECORD_BYTES_MAX)
-                .map_err(|reason| format!("cannot decode a record of the snapshot: {reason}"))?;
-            self.load_record(record)?;
+                .map_err(SnapshotError::UndecodableRecord)?;
+            self.load_record(record).map_err(SnapshotError::InvalidRecord)?;
             offset += 4 + len;
         }
 
@@ -107,33 +166,39 @@ impl Loader {
         Ok(())
     }
 
-    /// Returns the tree once all chunks have been pushed. Fails if the snapshot is incomplete or
+    /// Returns the tree once all chunks have been fed. Fails if the snapshot is incomplete or
     /// the tree does not match the original.
-    pub fn finish(self) -> Result<Tree, String> {
-        let (digest, znodes, sessions) = self.end.ok_or("the snapshot is truncated")?;
+    pub fn into_tree(self) -> Result<Tree, SnapshotError> {
+        let (digest, znodes, sessions) = self.end.ok_or(SnapshotError::Truncated)?;
         let trailing = self.buffer.len();
-        ensure!(trailing == 0, "{trailing} bytes follow the end of the snapshot");
+        if trailing > 0 {
+            return Err(SnapshotError::TrailingBytes(trailing));
+        }
         debug_assert!(self.open.is_empty(), "the end record must close all znodes");
 
         let mut tree = self.tree;
         for path in BUILT_IN {
             let is_present =
                 tree.get(path).is_some_and(|znode| znode.lifetime == Lifetime::Persistent);
-            ensure!(is_present, "the snapshot lacks the built-in znode {path}");
+            if !is_present {
+                return Err(SnapshotError::MissingBuiltIn(path.to_owned()));
+            }
         }
 
         let actual_znodes = tree.znode_count() as u64;
         let actual_sessions = tree.session_count() as u64;
-        ensure!(
-            (actual_znodes, actual_sessions) == (znodes, sessions),
-            "the snapshot holds {actual_znodes} znodes and {actual_sessions} sessions, but \
-                 declares {znodes} and {sessions}"
-        );
+        if (actual_znodes, actual_sessions) != (znodes, sessions) {
+            return Err(SnapshotError::CountMismatch {
+                znodes: actual_znodes,
+                sessions: actual_sessions,
+                declared_znodes: znodes,
+                declared_sessions: sessions,
+            });
+        }
         let actual_digest = tree.digest();
-        ensure!(
-            actual_digest == digest,
-            "the snapshot is damaged: its digest is {actual_digest}, but should be {digest}"
-        );
+        if actual_digest != digest {
+            return Err(SnapshotError::DigestMismatch { actual: actual_digest, declared: digest });
+        }
 
         // Derived state is not part of the snapshot, so rebuild it.
         tree.rebuild_quotas();
@@ -342,6 +407,22 @@ impl Loader {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Loader {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `feed`, which has a typed error")]
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.feed(bytes).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `into_tree`, which has a typed error")]
+    pub fn finish(self) -> Result<Tree, String> {
+        self.into_tree().map_err(|err| err.to_string())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::snapshot::{FORMAT_LEVEL, FORMAT_PLAIN, MAGIC, Record};
@@ -367,8 +448,7 @@ mod tests {
 
     fn load(bytes: &[u8]) -> Result<Tree, String> {
         let mut loader = Loader::default();
-        loader.push(bytes)?;
-        loader.finish()
+        loader.feed(bytes).and_then(|()| loader.into_tree()).map_err(|err| err.to_string())
     }
 
     fn clock(zxid: u64) -> Record {
@@ -402,9 +482,9 @@ mod tests {
 
         let mut loader = Loader::default();
         for chunk in &chunks {
-            loader.push(chunk).unwrap();
+            loader.feed(chunk).unwrap();
         }
-        let loaded = loader.finish().unwrap();
+        let loaded = loader.into_tree().unwrap();
         assert_eq!(loaded.recomputed_digest(), tree.digest());
         assert!(
             loaded

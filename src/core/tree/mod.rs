@@ -86,7 +86,7 @@ pub use crate::identity::permits;
 pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
 pub use crate::registry::{Health, health_record_target, is_health_path};
 pub use idempotency::FINGERPRINT_SEPARATOR;
-pub use load::Loader;
+pub use load::{Loader, SnapshotError};
 pub use quota::{Quota, QuotaLimits};
 #[cfg(any(test, feature = "testing"))]
 pub use read::looked_up;

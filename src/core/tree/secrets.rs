@@ -118,8 +118,8 @@ mod tests {
         assert_eq!(found, [false; 4]);
 
         let mut loader = Loader::default();
-        loader.push(&bytes).unwrap();
-        assert_eq!(loader.finish().unwrap().digest(), tree.recomputed_digest());
+        loader.feed(&bytes).unwrap();
+        assert_eq!(loader.into_tree().unwrap().digest(), tree.recomputed_digest());
 
         let names: Vec<String> =
             tree.get("/a").unwrap().acl().iter().map(|rule| rule.id.id.clone()).collect();

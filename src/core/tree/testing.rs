@@ -42,9 +42,9 @@ pub(super) fn via_snapshot(tree: &Tree) -> Tree {
     let mut writer = SnapshotWriter::new(tree.clone());
     let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {
-        loader.push(&chunk).unwrap();
+        loader.feed(&chunk).unwrap();
     }
-    loader.finish().unwrap()
+    loader.into_tree().unwrap()
 }
 
 /// Applies `op` to `tree`, bypassing ACLs. Panics if it fails.

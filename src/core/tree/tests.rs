@@ -224,7 +224,7 @@ fn a_candidate_is_neither_hidden_nor_blocked_with_the_instances_at_its_address()
     let mut tree = at_level(5);
     let lease = grant(&mut tree, 167);
 
-    let scope = crate::policy::Pattern::parse("/**").unwrap();
+    let scope = "/**".parse::<crate::policy::Pattern>().unwrap();
     let block = Tombstone::Address { host: "10.0.0.5".to_owned(), port: None, scope };
     write(&mut tree, &block.path().unwrap(), b"");
     set_policy(&mut tree, Kind::Overrides, json!({"pattern": "/etcd/**", "weight": 0}));

@@ -85,17 +85,28 @@ impl Acl {
     }
 }
 
+/// Why an access control list could not be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AclError {
+    /// This entry does not have three parts.
+    #[error("the rule {0:?} does not have the form scheme:id:perms")]
+    MalformedEntry(String),
+
+    /// This letter does not stand for a permission.
+    #[error("{0:?} is not a permission: use letters from cdrwa")]
+    UnknownPermission(char),
+}
+
 /// Parses a comma-separated list of `scheme:id:perms` entries. The id may contain colons.
-pub fn parse_acl(text: &str) -> Result<Vec<Acl>, String> {
+pub fn parse_acl(text: &str) -> Result<Vec<Acl>, AclError> {
     text.split(',').map(parse_acl_entry).collect()
 }
 
-fn parse_acl_entry(text: &str) -> Result<Acl, String> {
-    let malformed = || format!("the rule {text:?} does not have the form scheme:id:perms");
+fn parse_acl_entry(text: &str) -> Result<Acl, AclError> {
+    let malformed = || AclError::MalformedEntry(text.to_owned());
     let (scheme, rest) = text.split_once(':').ok_or_else(malformed)?;
     let (id, letters) = rest.rsplit_once(':').ok_or_else(malformed)?;
-    let unknown = |letter: char| format!("{letter:?} is not a permission: use letters from cdrwa");
-    let perms = Perms::parse(letters).map_err(unknown)?;
+    let perms = Perms::parse(letters).map_err(AclError::UnknownPermission)?;
     Ok(Acl { perms, id: AclId::new(scheme, id) })
 }
 

@@ -19,7 +19,7 @@ mod op;
 mod path;
 mod table;
 
-pub use acl::{Acl, AclId, AclList, Perms, parse_acl};
+pub use acl::{Acl, AclError, AclId, AclList, Perms, parse_acl};
 pub use address::{bare_host, is_ip_address, normalize_host, parse_address};
 pub use code::Code;
 pub(crate) use consul::consul_path_prefixes;

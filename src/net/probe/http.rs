@@ -77,7 +77,8 @@ impl HttpRequest {
                 None => Box::new(socket),
                 Some(secure) => {
                     let connector = trust.connector(secure).await.map_err(from_reason)?;
-                    connector.connect(socket, &secure.server).await.map_err(from_reason)?
+                    let stream = connector.handshake(socket, &secure.server).await;
+                    stream.map_err(|err| from_reason(err.to_string()))?
                 }
             };
 

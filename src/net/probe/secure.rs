@@ -40,7 +40,7 @@ impl TrustStore {
     /// Returns a TLS connector with the settings in `secure`. Fails if no CAs can be loaded.
     pub(super) async fn connector(&self, secure: &ProbeTls) -> Result<Connector, String> {
         if secure.accepts_any {
-            return Connector::unverified(&TlsFiles::default());
+            return Connector::unverified(&TlsFiles::default()).map_err(|err| err.to_string());
         }
 
         let mut cached = self.cached.lock().await;
@@ -52,7 +52,8 @@ impl TrustStore {
 
         let ca = self.ca.clone();
         let loading = spawn_blocking(move || Connector::with_system_roots(ca.as_deref()));
-        let connector = loading.await.map_err(|err| err.to_string())??;
+        let connector = loading.await.map_err(|err| err.to_string())?;
+        let connector = connector.map_err(|err| err.to_string())?;
         *cached = Some((connector.clone(), Instant::now()));
         Ok(connector)
     }
@@ -69,7 +70,7 @@ impl Probe {
     ) -> Result<(), ProbeFailure> {
         let protocols: &[&str] = if matches!(self, Probe::Grpc { .. }) { &["h2"] } else { &[] };
         let stream = connector.connect_with_alpn(protocols, socket, server).await;
-        let stream = stream.map_err(|reason| ProbeFailure::new(self, &reason))?;
+        let stream = stream.map_err(|err| ProbeFailure::new(self, &err.to_string()))?;
         self.run_over(stream, "https", server).await
     }
 }
@@ -101,10 +102,10 @@ mod tests {
     /// Starts a healthy server named `web.example`, and writes its CA certificate to `dir`.
     async fn serve(dir: &Path, is_http2: bool) -> SocketAddr {
         let now_s = Clock::system().wall_ms() / 1_000;
-        let root = Authority::create(10, now_s).unwrap();
-        let authority = Authority::read(&root.certificate, &root.key).unwrap();
+        let root = Authority::generate(10, now_s).unwrap();
+        let authority = Authority::from_pem(&root.certificate, &root.key).unwrap();
         let names = ["web.example".to_owned()];
-        let issued = authority.issue(Subject::Node(&names), 5, now_s).unwrap();
+        let issued = authority.issue_certificate(Subject::Node(&names), 5, now_s).unwrap();
 
         let certificate = dir.join("web.crt");
         let key = dir.join("web.key");
@@ -113,7 +114,7 @@ mod tests {
         fs::write(&key, &issued.key).unwrap();
 
         let files = Files { certificate, key, ..Files::default() };
-        let port = Port::new(Some(Tls::start(files).unwrap()), "test", TlsMode::Required);
+        let port = Port::new(Some(Tls::from_files(files).unwrap()), "test", TlsMode::Required);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let service = service_fn(|_: Request<Incoming>| async {

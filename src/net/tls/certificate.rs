@@ -8,7 +8,7 @@ use x509_cert::der::Decode;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 
-use super::files;
+use super::{TlsError, files};
 
 /// Parses a DER certificate. Like rustls, it accepts serial numbers that are longer than the
 /// standard allows.
@@ -28,7 +28,7 @@ pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
 
 /// Returns the host names and IP addresses in the first certificate of the PEM file at `path`.
 /// Fails if the file cannot be read.
-pub fn names_in(path: &Path) -> Result<Vec<String>, String> {
+pub fn names_in(path: &Path) -> Result<Vec<String>, TlsError> {
     let chain = files::parse_certificates(path, &files::read(path)?)?;
     let alt_names = chain.first().and_then(|leaf| subject_alt_names(leaf));
     let names = alt_names.map_or_else(Vec::new, |alt_names| alt_names.0);

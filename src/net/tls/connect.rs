@@ -13,7 +13,7 @@ use roost_core::types::opaque;
 use super::port::server_name;
 use super::trust::system_and_file_roots;
 use super::unverified::NoCertVerifier;
-use super::{Duplex, TlsFiles, why_client_failed};
+use super::{Duplex, HandshakeError, TlsError, TlsFiles, reason};
 
 /// The client configuration for outbound TLS connections. Cheap to clone.
 #[derive(Clone)]
@@ -22,14 +22,14 @@ pub struct Connector(TlsConnector);
 opaque!(Connector);
 
 impl Connector {
-    /// Creates a connector from `files`. An error names the file and what is wrong with it.
-    pub fn new(files: &TlsFiles) -> Result<Connector, String> {
+    /// Creates a connector from `files`.
+    pub fn from_files(files: &TlsFiles) -> Result<Connector, TlsError> {
         files.load().map(Connector::from_config)
     }
 
     /// Creates a connector that trusts the system's CAs and those in the file `ca`. Fails if there
     /// are no CAs at all.
-    pub(crate) fn with_system_roots(ca: Option<&Path>) -> Result<Connector, String> {
+    pub(crate) fn with_system_roots(ca: Option<&Path>) -> Result<Connector, TlsError> {
         let mut config = TlsFiles::default().configure(Some(system_and_file_roots(ca)?))?;
         // A resumed session would skip verification, although the certificate may have expired
         // since.
@@ -39,7 +39,7 @@ impl Connector {
 
     /// Creates a connector that accepts any server certificate, and presents the client certificate
     /// in `identity`.
-    pub(crate) fn unverified(identity: &TlsFiles) -> Result<Connector, String> {
+    pub(crate) fn unverified(identity: &TlsFiles) -> Result<Connector, TlsError> {
         let mut config = identity.configure(None)?;
         let verifier = NoCertVerifier(config.crypto_provider().clone());
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
@@ -59,35 +59,48 @@ impl Connector {
         Connector(TlsConnector::from(Arc::new(config)))
     }
 
-    /// Performs the TLS handshake over `socket`, which is connected to `addr`. An error explains
-    /// what is wrong with the certificate or the port.
-    pub async fn connect(&self, socket: TcpStream, addr: &str) -> Result<Box<dyn Duplex>, String> {
+    /// Performs the TLS handshake over `socket`, which is connected to `addr`.
+    pub async fn handshake(
+        &self,
+        socket: TcpStream,
+        addr: &str,
+    ) -> Result<Box<dyn Duplex>, HandshakeError> {
         self.connect_with_alpn(&[], socket, addr).await
     }
 
-    /// Like `connect`, but offers `protocols`, such as `h2`, through ALPN.
+    /// Like `handshake`, but offers `protocols`, such as `h2`, through ALPN.
     pub async fn connect_with_alpn(
         &self,
         protocols: &[&str],
         socket: TcpStream,
         addr: &str,
-    ) -> Result<Box<dyn Duplex>, String> {
-        let name = server_name(addr).map_err(|err| err.to_string())?;
+    ) -> Result<Box<dyn Duplex>, HandshakeError> {
+        let name = server_name(addr)?;
         let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
 
-        let result = self.0.with_alpn(protocols).connect(name, socket).await;
-        let stream = result.map_err(|err| {
-            let reason = why_client_failed(&err).unwrap_or_else(|| err.to_string());
-            // The hint to use `http://` only makes sense for HTTP clients.
-            reason.trim_end_matches(": use http://").to_owned()
-        })?;
-        Ok(Box::new(stream))
+        match self.0.with_alpn(protocols).connect(name, socket).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(err) if reason::is_plaintext(&err) => Err(HandshakeError::PlaintextPort),
+            Err(err) => Err(HandshakeError::Failed(err)),
+        }
     }
 }
 
 // Deprecated names from version 0.5 and earlier.
 
 impl Connector {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `from_files`, which has a typed error")]
+    pub fn new(files: &TlsFiles) -> Result<Connector, String> {
+        Connector::from_files(files).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `handshake`, which has a typed error")]
+    pub async fn connect(&self, socket: TcpStream, addr: &str) -> Result<Box<dyn Duplex>, String> {
+        self.handshake(socket, addr).await.map_err(|err| err.to_string())
+    }
+
     #[doc(hidden)]
     #[deprecated(since = "0.6.0", note = "renamed to `with_own_session_cache`")]
     pub fn of_another_client(&self) -> Connector {
@@ -102,6 +115,6 @@ impl Connector {
         socket: TcpStream,
         addr: &str,
     ) -> Result<Box<dyn Duplex>, String> {
-        self.connect_with_alpn(protocols, socket, addr).await
+        self.connect_with_alpn(protocols, socket, addr).await.map_err(|err| err.to_string())
     }
 }

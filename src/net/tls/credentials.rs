@@ -13,12 +13,10 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use roost_core::types::ensure;
-
 use super::problems::{self, ChainWithRoots};
 use super::reason::CA_AS_LEAF;
 use super::tickets::{RecordingVerifier, Tickets, TrustFingerprint, trust_fingerprint};
-use super::{files, validity};
+use super::{TlsError, files, validity};
 use crate::clock::Clock;
 
 /// How often the files are checked for changes.
@@ -102,7 +100,7 @@ pub(super) struct NodeCredentials {
 }
 
 impl NodeCredentials {
-    pub(super) fn load(files: Files) -> Result<NodeCredentials, String> {
+    pub(super) fn load(files: Files) -> Result<NodeCredentials, TlsError> {
         let texts = files.read()?;
         let loaded = ArcSwap::from_pointee(files.load(texts)?);
 
@@ -163,7 +161,7 @@ impl NodeCredentials {
     /// Switches to the changed files, unless clients or other nodes would reject the new
     /// certificate.
     fn replace(&self, texts: FileContents) -> Result<(), String> {
-        let new = self.files.load(texts)?;
+        let new = self.files.load(texts).map_err(|err| err.to_string())?;
         let now_s = (self.clock.wall_ms() / 1_000) as i64;
         let hosts = self.hosts.lock().clone();
 
@@ -198,21 +196,20 @@ impl NodeCredentials {
 ///
 /// Fails if a file is missing or invalid, or if clients or other nodes would reject the
 /// certificate.
-pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(), String> {
+pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(), TlsError> {
     let credentials = NodeCredentials::load(files)?;
     *credentials.hosts.lock() = hosts;
 
     let now_s = (credentials.clock.wall_ms() / 1_000) as i64;
-    let path = credentials.files.certificate.display();
+    let path = credentials.files.certificate.clone();
     if let Some(reason) = problems::validity_problem(credentials.current().certificate(), now_s) {
-        return Err(format!("tls.certificate: {path} {reason}"));
+        return with_key("tls.certificate", Err(TlsError::OutsideValidity { path, reason }));
     }
 
-    let reason = credentials.flaws(is_for_nodes).join(", and ");
-    ensure!(
-        reason.is_empty(),
-        "tls.certificate: {path}: other nodes would reject this certificate: {reason}"
-    );
+    let flaws = credentials.flaws(is_for_nodes);
+    if !flaws.is_empty() {
+        return with_key("tls.certificate", Err(TlsError::Unacceptable { path, flaws }));
+    }
     Ok(())
 }
 
@@ -250,7 +247,11 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
         let read = credentials.files.read();
         // A file may be missing briefly while it is being replaced.
         unreadable = if read.is_err() { unreadable + 1 } else { 0 };
-        let missing = read.as_ref().err().filter(|_| unreadable >= UNREADABLE_ROUNDS).cloned();
+        let missing = read
+            .as_ref()
+            .err()
+            .filter(|_| unreadable >= UNREADABLE_ROUNDS)
+            .map(TlsError::to_string);
         if let Some(why) = &missing
             && unreadable == UNREADABLE_ROUNDS
         {
@@ -294,12 +295,12 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
 }
 
 /// Prefixes an error with the name of the configuration key.
-fn with_key<T>(key: &str, result: Result<T, String>) -> Result<T, String> {
-    result.map_err(|reason| format!("{key}: {reason}"))
+fn with_key<T>(key: &'static str, result: Result<T, TlsError>) -> Result<T, TlsError> {
+    result.map_err(|cause| TlsError::Setting { key, cause: Box::new(cause) })
 }
 
 impl Files {
-    fn read(&self) -> Result<FileContents, String> {
+    fn read(&self) -> Result<FileContents, TlsError> {
         Ok(FileContents {
             certificate: with_key("tls.certificate", files::read(&self.certificate))?,
             key: with_key("tls.key", files::read(&self.key))?,
@@ -308,22 +309,24 @@ impl Files {
     }
 
     /// Builds the rustls configurations from the contents of the files.
-    fn load(&self, texts: FileContents) -> Result<LoadedCredentials, String> {
+    fn load(&self, texts: FileContents) -> Result<LoadedCredentials, TlsError> {
         let chain = files::parse_certificates(&self.certificate, &texts.certificate);
         let chain = with_key("tls.certificate", chain)?;
         let key = with_key("tls.key", files::parse_key(&self.key, &texts.key))?;
         let provider = Arc::new(default_provider());
 
-        let key_mismatch = |err: rustls::Error| {
-            let certificate = self.certificate.display();
-            let key = self.key.display();
-            format!("tls.key: {key} does not match the certificate in {certificate}: {err}")
+        let key_mismatch = |cause| TlsError::Setting {
+            key: "tls.key",
+            cause: Box::new(TlsError::KeyMismatch {
+                key: self.key.clone(),
+                certificate: self.certificate.clone(),
+                cause,
+            }),
         };
         let server_config = |verifier: Arc<dyn ClientCertVerifier>| {
             let is_verified = verifier.offer_client_auth();
             let mut config = ServerConfig::builder_with_provider(provider.clone())
-                .with_safe_default_protocol_versions()
-                .map_err(|err| err.to_string())?
+                .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(Arc::new(RecordingVerifier(verifier)))
                 .with_single_cert(chain.clone(), key.clone_key())
                 .map_err(key_mismatch)?;
@@ -332,7 +335,7 @@ impl Files {
                 // verification. `Tickets` issues no tickets for them either.
                 config.session_storage = Arc::new(NoServerSessionStorage {});
             }
-            Ok::<_, String>(config)
+            Ok::<_, TlsError>(config)
         };
 
         let trust = trust_fingerprint(&chain, texts.ca.as_deref());
@@ -353,14 +356,16 @@ impl Files {
             let roots = Arc::new(roots.clone());
             let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
             let builder = if is_required { builder } else { builder.allow_unauthenticated() };
-            builder.build().map_err(|err| format!("tls.ca: {}: {err}", path.display()))
+            let verifier = builder
+                .build()
+                .map_err(|cause| TlsError::InvalidClientCa { path: path.clone(), cause });
+            with_key("tls.ca", verifier)
         };
 
         let server = server_config(verifier(self.client_certificate_required)?)?;
         let peer_server = server_config(verifier(true)?)?;
         let peer_client = ClientConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(|err| err.to_string())?
+            .with_safe_default_protocol_versions()?
             .with_root_certificates(roots.clone())
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(key_mismatch)?;

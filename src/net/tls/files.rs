@@ -11,11 +11,13 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::TlsError;
 use crate::text;
 
-/// Reads a file and strips any byte order mark. An error includes the path.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let bytes = std::fs::read(path).map_err(|err| format!("{}: {err}", path.display()))?;
+/// Reads a file and strips any byte order mark.
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = std::fs::read(path)
+        .map_err(|cause| TlsError::Unreadable { path: path.to_owned(), cause })?;
     Ok(text::strip_bom(&bytes).map_or_else(|| bytes.clone(), Cow::into_owned))
 }
 
@@ -43,44 +45,39 @@ fn normalize_pem(text: &[u8]) -> String {
 pub(super) fn parse_certificates(
     path: &Path,
     text: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, String> {
-    let path = path.display();
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = normalize_pem(text);
     let sections = CertificateDer::pem_slice_iter(text.as_bytes());
     let found: Vec<CertificateDer<'static>> = sections.map_while(Result::ok).collect();
 
     if text.contains("BEGIN TRUSTED CERTIFICATE-") {
-        let hint = "convert each with `openssl x509 -in FILE -out NEW`";
-        return Err(format!("{path} has a certificate in OpenSSL's own format: {hint}"));
+        return Err(TlsError::OpenSslFormat(path.to_owned()));
     }
     match (found.len(), text.matches("BEGIN CERTIFICATE-").count()) {
-        (0, 0) => {
-            Err(format!("{path} has no certificate in PEM format (-----BEGIN CERTIFICATE-----)"))
-        }
+        (0, 0) => Err(TlsError::NoCertificate(path.to_owned())),
         (read, total) if read < total => {
-            let hint = "each must be Base64 between -----BEGIN CERTIFICATE----- and -----END \
-                     CERTIFICATE-----";
-            Err(format!("{path}: only {read} of {total} certificates can be read: {hint}"))
+            Err(TlsError::MalformedCertificate { path: path.to_owned(), read, total })
         }
         _ => Ok(found),
     }
 }
 
-pub(super) fn parse_key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+pub(super) fn parse_key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(normalize_pem(text).as_bytes()).map_err(|_| {
-        let path = path.display();
         if text.windows(9).any(|word| word == b"ENCRYPTED") {
-            format!("{path} has an encrypted key: decrypt it with `openssl pkey -in FILE -out NEW`")
+            TlsError::EncryptedKey(path.to_owned())
         } else {
-            format!("{path} has no private key in PEM format (-----BEGIN PRIVATE KEY-----)")
+            TlsError::NoKey(path.to_owned())
         }
     })
 }
 
-pub(super) fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, String> {
+pub(super) fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in parse_certificates(path, text)? {
-        roots.add(certificate).map_err(|err| format!("{}: {err}", path.display()))?;
+        roots
+            .add(certificate)
+            .map_err(|cause| TlsError::InvalidCa { path: path.to_owned(), cause })?;
     }
     Ok(roots)
 }
@@ -91,7 +88,7 @@ mod tests {
     use crate::tls::{Authority, Issued};
 
     fn issued() -> Issued {
-        Authority::create(10, 1_800_000_000).unwrap()
+        Authority::generate(10, 1_800_000_000).unwrap()
     }
 
     #[test]
@@ -115,7 +112,7 @@ mod tests {
             format!("{first}{second}").replace("CERTIFICATE", "X509 CERTIFICATE"),
         ] {
             let found = parse_certificates("x".as_ref(), text.as_bytes());
-            assert_eq!(found.as_ref(), Ok(&expected), "{text}");
+            assert_eq!(found.unwrap(), expected, "{text}");
         }
 
         let joined = format!("{first}{}", b.key);
@@ -131,7 +128,8 @@ mod tests {
             (pem.clone() + &pem.replace("-----BEGIN", "----BEGIN"), "only 1 of 2"),
             (pem.clone() + &pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
         ] {
-            let err = parse_certificates("x.pem".as_ref(), text.as_bytes()).unwrap_err();
+            let err =
+                parse_certificates("x.pem".as_ref(), text.as_bytes()).unwrap_err().to_string();
             assert!(err.contains(expected) && err.contains("x.pem"), "{err}");
         }
     }

@@ -8,9 +8,9 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 
-use roost_core::types::{ensure, opaque};
+use roost_core::types::opaque;
 
 use super::subject::subjects;
 use super::validity;
@@ -20,6 +20,38 @@ const DAY_S: u64 = 86_400;
 const BACKDATED_S: u64 = 3_600;
 /// The maximum length of a common name (RFC 5280, appendix A).
 const COMMON_NAME_CHARS_MAX: usize = 64;
+
+/// Why a certificate could not be issued.
+#[derive(Debug, thiserror::Error)]
+pub enum IssueError {
+    /// The CA's private key is malformed.
+    #[error("cannot parse the key: {0}")]
+    InvalidKey(rcgen::Error),
+
+    /// The CA's certificate is not in PEM format.
+    #[error("cannot parse the certificate: {0}")]
+    InvalidPem(pem::Error),
+
+    /// The CA's certificate is not an X.509 certificate.
+    #[error("cannot parse the certificate")]
+    InvalidCertificate,
+
+    /// The CA's certificate was not created for its key.
+    #[error("the certificate does not match the key, or they were not created by `roost cert`")]
+    KeyMismatch,
+
+    /// The CA's validity period has ended.
+    #[error("the CA has expired: create a new one")]
+    AuthorityExpired,
+
+    /// A name for the certificate is neither a host name nor an IP address.
+    #[error("expected a host name or an IP address, without a scheme or port")]
+    InvalidName,
+
+    /// A key could not be generated, or the certificate could not be signed.
+    #[error(transparent)]
+    Generation(#[from] rcgen::Error),
+}
 
 /// A newly issued certificate and its private key.
 pub struct Issued {
@@ -54,30 +86,29 @@ opaque!(Authority);
 impl Authority {
     /// Creates a self-signed CA that is valid for `days`. `now_s` is the current time in seconds
     /// since the Unix epoch.
-    pub fn create(days: u32, now_s: u64) -> Result<Issued, String> {
+    pub fn generate(days: u32, now_s: u64) -> Result<Issued, IssueError> {
         let key = new_key()?;
         let mut params = ca_params(&key);
         let expires_s = now_s + u64::from(days) * DAY_S;
         set_validity(&mut params, now_s, expires_s);
-        let certificate = params.self_signed(&key).map_err(|err| err.to_string())?.pem();
+        let certificate = params.self_signed(&key)?.pem();
         Ok(Issued { certificate, key: key.serialize_pem(), expires_s })
     }
 
-    /// Loads a CA that was made by [`create`](Authority::create). Fails if the certificate or key
-    /// is invalid, or they do not match.
-    pub fn read(certificate: &str, key: &str) -> Result<Authority, String> {
-        let key = KeyPair::from_pem(key).map_err(|err| format!("cannot parse the key: {err}"))?;
+    /// Loads a CA that was made by [`Authority::generate`]. Fails if the certificate or key is
+    /// invalid, or they do not match.
+    pub fn from_pem(certificate: &str, key: &str) -> Result<Authority, IssueError> {
+        let key = KeyPair::from_pem(key).map_err(IssueError::InvalidKey)?;
         let params = ca_params(&key);
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes())
-            .map_err(|err| format!("cannot parse the certificate: {err}"))?;
-        let (_, expires_s) = validity(&certificate).ok_or("cannot parse the certificate")?;
+            .map_err(IssueError::InvalidPem)?;
+        let (_, expires_s) = validity(&certificate).ok_or(IssueError::InvalidCertificate)?;
 
         // The CA's name is derived from its key, so a matching name shows that the certificate
         // belongs to the key.
-        ensure!(
-            subjects(&certificate).contains(&format!("CN={}", authority_name(&key))),
-            "the certificate does not match the key, or they were not created by `roost cert`"
-        );
+        if !subjects(&certificate).contains(&format!("CN={}", authority_name(&key))) {
+            return Err(IssueError::KeyMismatch);
+        }
 
         let expires_s = u64::try_from(expires_s).unwrap_or(0);
         Ok(Authority { issuer: Issuer::new(params, key), expires_s })
@@ -85,8 +116,15 @@ impl Authority {
 
     /// Issues a certificate that is valid for `days`, but never for longer than the CA. Fails if
     /// the CA has expired.
-    pub fn issue(&self, subject: Subject<'_>, days: u32, now_s: u64) -> Result<Issued, String> {
-        ensure!(self.expires_s > now_s, "the CA has expired: create a new one");
+    pub fn issue_certificate(
+        &self,
+        subject: Subject<'_>,
+        days: u32,
+        now_s: u64,
+    ) -> Result<Issued, IssueError> {
+        if self.expires_s <= now_s {
+            return Err(IssueError::AuthorityExpired);
+        }
 
         let key = new_key()?;
         let (names, name, purposes) = match subject {
@@ -98,7 +136,7 @@ impl Authority {
             Subject::Client(name) => (&[][..], name, vec![ExtendedKeyUsagePurpose::ClientAuth]),
         };
 
-        let mut params = CertificateParams::new(names).map_err(|err| err.to_string())?;
+        let mut params = CertificateParams::new(names)?;
         params.distinguished_name =
             common_name(&name.chars().take(COMMON_NAME_CHARS_MAX).collect::<String>());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -107,14 +145,14 @@ impl Authority {
         let expires_s = (now_s + u64::from(days) * DAY_S).min(self.expires_s);
         set_validity(&mut params, now_s, expires_s);
 
-        let certificate = params.signed_by(&key, &self.issuer).map_err(|err| err.to_string())?;
+        let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), expires_s })
     }
 }
 
 /// Generates a P-256 key, which every client supports and which has the cheapest handshakes.
-fn new_key() -> Result<KeyPair, String> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|err| err.to_string())
+fn new_key() -> Result<KeyPair, IssueError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IssueError::Generation)
 }
 
 fn authority_name(key: &KeyPair) -> String {
@@ -145,7 +183,7 @@ fn set_validity(params: &mut CertificateParams, now_s: u64, expires_s: u64) {
 
 /// Normalizes a host name or IP address to the form used in certificates. Fails if `text` is
 /// neither.
-pub fn check_name(text: &str) -> Result<String, String> {
+pub fn check_name(text: &str) -> Result<String, IssueError> {
     let bare = text.trim().trim_end_matches('.');
     let address = bare.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(bare);
     if let Ok(address) = address.parse::<IpAddr>() {
@@ -157,11 +195,32 @@ pub fn check_name(text: &str) -> Result<String, String> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         (1..=63).contains(&label.len()) && label.chars().all(is_allowed)
     };
-    ensure!(
-        bare.len() <= 253 && host.split('.').all(is_label),
-        "expected a host name or an IP address, without a scheme or port"
-    );
+    if bare.len() > 253 || !host.split('.').all(is_label) {
+        return Err(IssueError::InvalidName);
+    }
     Ok(bare.to_ascii_lowercase())
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Authority {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `generate`, which has a typed error")]
+    pub fn create(days: u32, now_s: u64) -> Result<Issued, String> {
+        Authority::generate(days, now_s).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `from_pem`, which has a typed error")]
+    pub fn read(certificate: &str, key: &str) -> Result<Authority, String> {
+        Authority::from_pem(certificate, key).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `issue_certificate`, which has a typed error")]
+    pub fn issue(&self, subject: Subject<'_>, days: u32, now_s: u64) -> Result<Issued, String> {
+        self.issue_certificate(subject, days, now_s).map_err(|err| err.to_string())
+    }
 }
 
 #[cfg(test)]
@@ -191,10 +250,10 @@ mod tests {
 
     #[test]
     fn certificate_is_valid_only_for_its_names_and_period() {
-        let root = Authority::create(10, NOW_S).unwrap();
-        let authority = Authority::read(&root.certificate, &root.key).unwrap();
+        let root = Authority::generate(10, NOW_S).unwrap();
+        let authority = Authority::from_pem(&root.certificate, &root.key).unwrap();
         let names = ["roost-1".to_owned(), "10.0.0.1".to_owned(), "::1".to_owned()];
-        let node = authority.issue(Subject::Node(&names), 5, NOW_S).unwrap();
+        let node = authority.issue_certificate(Subject::Node(&names), 5, NOW_S).unwrap();
 
         let mut roots = RootCertStore::empty();
         roots.add(der(&root)).unwrap();
@@ -215,25 +274,25 @@ mod tests {
         assert!(!serves("roost-2", &node, NOW_S) && !serves("10.0.0.2", &node, NOW_S));
         assert!(!serves("roost-1", &node, NOW_S + 5 * DAY_S + 1), "the certificate has expired");
         assert!(!serves("roost-1", &node, NOW_S - 2 * 3_600), "the certificate is not valid yet");
-        let ann = authority.issue(Subject::Client("ann"), 5, NOW_S).unwrap();
+        let ann = authority.issue_certificate(Subject::Client("ann"), 5, NOW_S).unwrap();
         assert!(calls(&node) && calls(&ann) && !serves("ann", &ann, NOW_S));
 
         let expires = i64::try_from(NOW_S + 5 * DAY_S).unwrap();
         assert_eq!(validity(&der(&node)), Some((NOW_S as i64 - 3_600, expires)));
 
         // A certificate never outlives its CA.
-        let long = authority.issue(Subject::Client("ann"), 100, NOW_S).unwrap();
+        let long = authority.issue_certificate(Subject::Client("ann"), 100, NOW_S).unwrap();
         assert_eq!(long.expires_s, root.expires_s);
-        assert!(authority.issue(Subject::Client("ann"), 1, root.expires_s).is_err());
+        assert!(authority.issue_certificate(Subject::Client("ann"), 1, root.expires_s).is_err());
     }
 
     #[test]
     fn an_authority_needs_its_own_certificate() {
-        let [first, other] = [(); 2].map(|()| Authority::create(10, NOW_S).unwrap());
-        let err = Authority::read(&first.certificate, &other.key).unwrap_err();
+        let [first, other] = [(); 2].map(|()| Authority::generate(10, NOW_S).unwrap());
+        let err = Authority::from_pem(&first.certificate, &other.key).unwrap_err().to_string();
         assert!(err.contains("does not match the key"), "{err}");
-        assert!(Authority::read(&first.key, &first.key).is_err());
-        assert!(Authority::read(&first.certificate, &first.certificate).is_err());
+        assert!(Authority::from_pem(&first.key, &first.key).is_err());
+        assert!(Authority::from_pem(&first.certificate, &first.certificate).is_err());
         assert!(!format!("{first:?}").contains("PRIVATE"), "the key must not reach a log");
     }
 

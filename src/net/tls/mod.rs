@@ -22,6 +22,7 @@ mod certificate;
 mod connect;
 #[cfg(feature = "server")]
 mod credentials;
+mod error;
 mod files;
 #[cfg(feature = "server")]
 mod issue;
@@ -51,8 +52,9 @@ pub use certificate::{names_in, validity};
 pub use connect::Connector;
 #[cfg(feature = "server")]
 pub use credentials::{Files, check};
+pub use error::{HandshakeError, TlsError};
 #[cfg(feature = "server")]
-pub use issue::{Authority, Issued, Subject, check_name};
+pub use issue::{Authority, IssueError, Issued, Subject, check_name};
 #[cfg(feature = "server")]
 pub use port::{Greeting, Listener, Port, Tls, TlsMode};
 #[cfg(feature = "server")]

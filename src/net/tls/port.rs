@@ -26,9 +26,10 @@ use roost_core::types::opaque;
 
 use super::credentials::{Files, NodeCredentials, watch_files};
 use super::problems::{has_name, root_key_id};
-use super::reason;
+
 use super::stream::Stream;
 use super::tickets::with_tickets;
+use super::{HandshakeError, TlsError, reason};
 use crate::log_throttle::LogThrottle;
 use crate::overload::Gate;
 use crate::panics::for_one_client;
@@ -92,10 +93,10 @@ opaque!(Tls);
 impl Tls {
     /// Loads the files, and starts reloading them whenever they change. Fails if a file is missing
     /// or invalid.
-    pub fn start(files: Files) -> Result<Arc<Tls>, String> {
+    pub fn from_files(files: Files) -> Result<Arc<Tls>, TlsError> {
         let credentials = Arc::new(NodeCredentials::load(files)?);
         let cores = available_parallelism().map_or(1, usize::from);
-        let threads = Threads::start("tls", (cores / 2).clamp(1, THREADS_MAX))?;
+        let threads = Threads::new("tls", (cores / 2).clamp(1, THREADS_MAX))?;
         threads.spawn(boxed(watch_files(Arc::downgrade(&credentials))));
 
         Ok(Arc::new(Tls {
@@ -155,19 +156,20 @@ impl Tls {
         &self,
         addr: &str,
         socket: TcpStream,
-    ) -> Result<CalledStream<TcpStream>, String> {
+    ) -> Result<CalledStream<TcpStream>, HandshakeError> {
         let loaded = self.credentials.current();
-        let (_, config) = loaded.nodes.as_ref().ok_or("tls.ca is not set")?;
+        let (_, config) = loaded.nodes.as_ref().ok_or(HandshakeError::MissingCa)?;
         let connector = TlsConnector::from(config.clone());
-        let name = server_name(addr).map_err(|err| err.to_string())?;
+        let name = server_name(addr)?;
 
         let handshake = async {
             let mut stream = connector.connect(name, socket).await?;
             stream.read_u8().await?;
             Ok(stream)
         };
-        handshake.await.map_err(|err: io::Error| {
-            reason::for_client(&err).unwrap_or_else(|| format!("the peer is not using TLS ({err})"))
+        handshake.await.map_err(|err: io::Error| match reason::for_client(&err) {
+            Some(_) => HandshakeError::Failed(err),
+            None => HandshakeError::PlaintextPeer(err),
         })
     }
 
@@ -461,13 +463,19 @@ impl From<TcpListener> for Listener {
 
 impl Tls {
     #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `from_files`, which has a typed error")]
+    pub fn start(files: Files) -> Result<Arc<Tls>, String> {
+        Tls::from_files(files).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
     #[deprecated(since = "0.6.0", note = "renamed to `connect_to_peer`")]
     pub async fn call_node(
         &self,
         addr: &str,
         socket: TcpStream,
     ) -> Result<CalledStream<TcpStream>, String> {
-        self.connect_to_peer(addr, socket).await
+        self.connect_to_peer(addr, socket).await.map_err(|err| err.to_string())
     }
 }
 

@@ -151,17 +151,17 @@ mod tests {
 
     impl Root {
         fn new(now_s: u64) -> Root {
-            let root = Authority::create(10, now_s).unwrap();
+            let root = Authority::generate(10, now_s).unwrap();
             let mut roots = RootCertStore::empty();
             roots
                 .add(CertificateDer::from_pem_slice(root.certificate.as_bytes()).unwrap())
                 .unwrap();
-            Root(Authority::read(&root.certificate, &root.key).unwrap(), roots)
+            Root(Authority::from_pem(&root.certificate, &root.key).unwrap(), roots)
         }
 
         fn issue(&self, names: &[&str], at_s: u64) -> Vec<CertificateDer<'static>> {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            let issued = self.0.issue(Subject::Node(&names), 1, at_s).unwrap();
+            let issued = self.0.issue_certificate(Subject::Node(&names), 1, at_s).unwrap();
             vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()]
         }
     }
@@ -192,7 +192,7 @@ mod tests {
             }
         }
 
-        let root = Authority::create(1, now_s).unwrap();
+        let root = Authority::generate(1, now_s).unwrap();
         let root = CertificateDer::from_pem_slice(root.certificate.as_bytes()).unwrap();
         assert!(is_ca_certificate(&root) && !is_ca_certificate(&current[0]));
         assert!(problem_with(None, &[root]).unwrap().contains("CA:TRUE"));

@@ -54,6 +54,12 @@ pub fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
     Some(text.to_owned())
 }
 
+/// Returns whether the other side responded with something that is not TLS.
+#[cfg(feature = "server")]
+pub(super) fn is_plaintext(error: &io::Error) -> bool {
+    matches!(tls_error(error), Some(Error::InvalidMessage(_)))
+}
+
 /// Returns whether a certificate was rejected for being a CA certificate. rustls has no variant for
 /// this error.
 pub(super) fn is_ca_used_as_leaf(err: &CertificateError) -> bool {

@@ -137,12 +137,12 @@ mod tests {
 
     #[test]
     fn subject_is_escaped_like_the_jdk_and_keeps_its_legacy_form() {
-        let authority = crate::tls::Authority::create(10, 1_797_761_015).unwrap();
+        let authority = crate::tls::Authority::generate(10, 1_797_761_015).unwrap();
         let authority =
-            crate::tls::Authority::read(&authority.certificate, &authority.key).unwrap();
+            crate::tls::Authority::from_pem(&authority.certificate, &authority.key).unwrap();
         for (name, expected) in [("ann", &["CN=ann"][..]), ("svc#1", &["CN=svc\\#1", "CN=svc#1"])] {
             let client = crate::tls::Subject::Client(name);
-            let issued = authority.issue(client, 1, 1_797_761_015).unwrap();
+            let issued = authority.issue_certificate(client, 1, 1_797_761_015).unwrap();
             let der =
                 crate::tls::files::parse_certificates("x".as_ref(), issued.certificate.as_bytes());
             assert_eq!(subjects(&der.unwrap()[0]), expected);

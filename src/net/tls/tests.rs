@@ -35,8 +35,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        let root = Authority::create(10, now_s()).unwrap();
-        let authority = Authority::read(&root.certificate, &root.key).unwrap();
+        let root = Authority::generate(10, now_s()).unwrap();
+        let authority = Authority::from_pem(&root.certificate, &root.key).unwrap();
         let ground = Fixture { dir: tempfile::tempdir().unwrap(), root, authority };
         ground.renew();
         fs::write(ground.path("ca.crt"), &ground.root.certificate).unwrap();
@@ -50,7 +50,7 @@ impl Fixture {
     /// Issues a new certificate for the node and writes it to its files.
     fn renew(&self) {
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let node = self.authority.issue(Subject::Node(&names), 5, now_s()).unwrap();
+        let node = self.authority.issue_certificate(Subject::Node(&names), 5, now_s()).unwrap();
         fs::write(self.path("node.crt"), node.certificate).unwrap();
         fs::write(self.path("node.key"), node.key).unwrap();
     }
@@ -60,7 +60,7 @@ impl Fixture {
     }
 
     fn port(&self, files: Files, mode: TlsMode) -> Port {
-        Port::new(Some(Tls::start(files).unwrap()), "test", mode)
+        Port::new(Some(Tls::from_files(files).unwrap()), "test", mode)
     }
 
     /// Returns a client that trusts the CA and presents `identity`.
@@ -177,7 +177,7 @@ async fn changed_files_are_reloaded_without_closing_connections() {
 async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
     let fixture = Fixture::new();
     let other = Fixture::new();
-    let tls = Tls::start(fixture.files()).unwrap();
+    let tls = Tls::from_files(fixture.files()).unwrap();
     let port = Port::new(Some(tls.clone()), "test", TlsMode::Optional);
     for name in ["node.crt", "node.key"] {
         fs::copy(other.path(name), fixture.path(name)).unwrap();
@@ -207,7 +207,7 @@ async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
 #[tokio::test]
 async fn rejected_clients_are_reported_but_disconnects_are_not() {
     let fixture = Fixture::new();
-    let tls = Tls::start(fixture.files()).unwrap();
+    let tls = Tls::from_files(fixture.files()).unwrap();
     let port = Port::new(Some(tls.clone()), "test", TlsMode::Optional);
     let (sender, mut reported) = tokio::sync::mpsc::unbounded_channel();
     tls.report_refusals(move |address, message| {
@@ -263,7 +263,7 @@ async fn client_with_a_certificate_never_resumes_a_session() {
     let fixture = Fixture::new();
     let files = Files { ca: Some(fixture.path("ca.crt")), ..fixture.files() };
     let port = fixture.port(files, TlsMode::Optional);
-    let ann = fixture.authority.issue(Subject::Client("ann"), 5, now_s()).unwrap();
+    let ann = fixture.authority.issue_certificate(Subject::Client("ann"), 5, now_s()).unwrap();
     let client = fixture.client(Some(&ann));
 
     for _ in 0..2 {
@@ -352,11 +352,12 @@ async fn handshake_failures_are_explained() {
     };
     let port = fixture.port(files, TlsMode::Optional);
 
-    let ann = fixture.authority.issue(Subject::Client("ann"), 1, now_s()).unwrap();
-    let expired = fixture.authority.issue(Subject::Client("ann"), 1, now_s() - 200_000).unwrap();
+    let ann = fixture.authority.issue_certificate(Subject::Client("ann"), 1, now_s()).unwrap();
+    let expired =
+        fixture.authority.issue_certificate(Subject::Client("ann"), 1, now_s() - 200_000).unwrap();
     let foreign = {
         let other = Fixture::new();
-        other.authority.issue(Subject::Client("ann"), 1, now_s()).unwrap()
+        other.authority.issue_certificate(Subject::Client("ann"), 1, now_s()).unwrap()
     };
     for (identity, expected_error) in [
         (Some(&ann), None),

@@ -33,6 +33,7 @@ use rustls::{CipherSuite, DigitallySignedStruct, DistinguishedName, SignatureSch
 
 use roost_core::types::opaque;
 
+use super::TlsError;
 use super::certificate::authority_key_id;
 use crate::clock::Clock;
 
@@ -101,7 +102,7 @@ pub(super) struct Tickets {
 impl Tickets {
     /// Derives ticket keys that are shared by all nodes that know `secret`. Without a secret,
     /// tickets are only valid for this process.
-    pub(super) fn new(secret: Option<&str>, clock: Clock) -> Result<Arc<Tickets>, String> {
+    pub(super) fn new(secret: Option<&str>, clock: Clock) -> Result<Arc<Tickets>, TlsError> {
         let mut key = [0; 32];
         match secret.map(str::as_bytes) {
             Some(secret) => {
@@ -109,12 +110,12 @@ impl Tickets {
             }
             None => {
                 let filled = SystemRandom::new().fill(&mut key);
-                filled.map_err(|_| "the system's random number generator failed".to_owned())?;
+                filled.map_err(|_| TlsError::Random)?;
             }
         }
 
         let of_cluster = Salt::new(HKDF_SHA256, b"roost").extract(&key);
-        let of_process = Ticketer::new().map_err(|err| err.to_string())?;
+        let of_process = Ticketer::new()?;
         Ok(Arc::new(Tickets { cluster_key: of_cluster, process_ticketer: of_process, clock }))
     }
 

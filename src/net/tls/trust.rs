@@ -10,8 +10,8 @@ use rustls::client::Resumption;
 use rustls::crypto::ring::default_provider;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, SupportedCipherSuite};
 
-use super::files;
 use super::sessions::ClusterSessionStore;
+use super::{TlsError, files};
 
 /// The PEM files that a client uses for `https` endpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,9 +47,8 @@ impl TlsFiles {
         [&self.ca, &self.certificate, &self.key].into_iter().flatten()
     }
 
-    /// Loads the files into a rustls configuration. An error names the file and what is wrong with
-    /// it.
-    pub(crate) fn load(&self) -> Result<ClientConfig, String> {
+    /// Loads the files into a rustls configuration.
+    pub(crate) fn load(&self) -> Result<ClientConfig, TlsError> {
         let roots = match &self.ca {
             Some(path) => files::parse_roots(path, &files::read(path)?)?,
             None => system_roots()?,
@@ -59,7 +58,7 @@ impl TlsFiles {
 
     /// Like `load`, but for a client of a single cluster, which can resume a TLS session on any
     /// node.
-    pub fn load_for_cluster(&self) -> Result<ClientConfig, String> {
+    pub fn load_for_cluster(&self) -> Result<ClientConfig, TlsError> {
         let mut config = self.load()?;
         config.resumption = Resumption::store(Arc::new(ClusterSessionStore::default()));
         Ok(config)
@@ -67,7 +66,7 @@ impl TlsFiles {
 
     /// Builds a configuration that trusts `roots` and presents the client certificate, if there is
     /// one. With `None`, it trusts no CA.
-    pub fn configure(&self, roots: Option<RootCertStore>) -> Result<ClientConfig, String> {
+    pub fn configure(&self, roots: Option<RootCertStore>) -> Result<ClientConfig, TlsError> {
         let mut provider = default_provider();
         // Prefer the SHA-256 cipher suite. A handshake computes many hashes, and most CPUs
         // accelerate SHA-256 but not SHA-384.
@@ -76,15 +75,12 @@ impl TlsFiles {
         provider.cipher_suites.sort_by_key(is_other);
 
         let builder = ClientConfig::builder_with_provider(Arc::new(provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|err| err.to_string())?
+            .with_safe_default_protocol_versions()?
             .with_root_certificates(roots.unwrap_or_else(RootCertStore::empty));
 
         let Some(path) = &self.certificate else {
             return match &self.key {
-                Some(key) => {
-                    Err(format!("{}: a client key requires a client certificate", key.display()))
-                }
+                Some(key) => Err(TlsError::KeyWithoutCertificate(key.clone())),
                 None => Ok(builder.with_no_client_auth()),
             };
         };
@@ -92,12 +88,10 @@ impl TlsFiles {
         let certificates = files::parse_certificates(path, &files::read(path)?)?;
         let key_path = self.key.as_ref().unwrap_or(path);
         let key = files::parse_key(key_path, &files::read(key_path)?)?;
-        builder.with_client_auth_cert(certificates, key).map_err(|err| {
-            format!(
-                "{} does not match the certificate in {}: {err}",
-                key_path.display(),
-                path.display()
-            )
+        builder.with_client_auth_cert(certificates, key).map_err(|cause| TlsError::KeyMismatch {
+            key: key_path.clone(),
+            certificate: path.clone(),
+            cause,
         })
     }
 }
@@ -105,20 +99,15 @@ impl TlsFiles {
 /// Returns the system's trusted CAs together with those in the file `ca`. Fails if there are none
 /// or the file cannot be read.
 #[cfg(feature = "server")]
-pub(super) fn system_and_file_roots(ca: Option<&Path>) -> Result<RootCertStore, String> {
+pub(super) fn system_and_file_roots(ca: Option<&Path>) -> Result<RootCertStore, TlsError> {
     let Some(path) = ca else { return system_roots() };
     let mut roots = files::parse_roots(path, &files::read(path)?)?;
     roots.roots.extend(system_roots().map_or(Vec::new(), |system| system.roots));
     Ok(roots)
 }
 
-pub(super) fn system_roots() -> Result<RootCertStore, String> {
+pub(super) fn system_roots() -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        Err("no trusted CAs were found on this system: specify a CA file with --ca or ROOST_CA"
-            .to_owned())
-    } else {
-        Ok(roots)
-    }
+    if roots.is_empty() { Err(TlsError::NoSystemRoots) } else { Ok(roots) }
 }

@@ -19,7 +19,7 @@ pub(crate) async fn connect_unverified(
 ) -> io::Result<Box<dyn Duplex>> {
     let socket = TcpStream::connect(addr).await?;
     let connector = Connector::unverified(identity).map_err(io::Error::other)?;
-    connector.connect(socket, addr).await.map_err(io::Error::other)
+    connector.handshake(socket, addr).await.map_err(io::Error::other)
 }
 
 /// A verifier that accepts any certificate, as long as the server proves that it holds the key.

@@ -296,7 +296,7 @@ fn administrator<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Fo
 fn super_digest<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SuperDigest>, D::Error> {
-    values::optional(deserializer, SuperDigest::parse)
+    values::optional(deserializer, str::parse::<SuperDigest>)
 }
 
 section! {

@@ -25,7 +25,7 @@ const LIVENESS_CHECKS: &[HealthCheck] = &[("serializable_read", check_running)];
 const READINESS_CHECKS: &[HealthCheck] = &[
     ("data_corruption", check_running),
     ("serializable_read", check_local_reads),
-    ("linearizable_read", Node::readiness),
+    ("linearizable_read", check_linearizable_reads),
     ("non_learner", check_voter),
 ];
 
@@ -68,10 +68,15 @@ async fn check_grpc(
     Ok(HealthCheckResponse { status: SERVING })
 }
 
+fn check_linearizable_reads(node: &Node) -> Result<(), String> {
+    node.check_ready().map_err(|err| err.to_string())
+}
+
 fn health(node: &Node, uri: &Uri) -> Response {
     let is_serializable =
         parameters(uri).iter().any(|(name, value)| name == "serializable" && value == "true");
-    let result = if is_serializable { check_local_reads(node) } else { node.readiness() };
+    let result =
+        if is_serializable { check_local_reads(node) } else { check_linearizable_reads(node) };
 
     match result {
         Ok(()) => json_value_response(StatusCode::OK, &json!({ "health": "true", "reason": "" })),

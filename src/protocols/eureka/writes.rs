@@ -91,7 +91,7 @@ pub(super) async fn renew(
     dirty: Option<u64>,
 ) -> Result<(), ServiceError> {
     if let Some(session) = renewable_session(&node.local(), caller, instance, dirty)
-        && node.readiness().is_ok()
+        && node.check_ready().is_ok()
     {
         node.sessions().touch_soon(session, &caller.authority);
         return Ok(());

@@ -5,7 +5,8 @@ use utoipa::IntoParams;
 
 use roost_cluster::node::{AccessChange, AllAnonymousClients, new_secret, on_behalf, sasl_hash};
 use roost_core::access::{
-    self, Grant, Grantee, Right, StoredPassword, USER_SCHEME, check_name, is_valid_token_id,
+    self, Grant, GrantError, Grantee, Right, StoredPassword, USER_SCHEME, check_name,
+    is_valid_token_id,
 };
 use roost_core::api::{
     Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,
@@ -433,7 +434,9 @@ pub(crate) async fn set_grant(
     let fields = json!({ "may": may, "pattern": pattern, "to": to });
     let grant = Grant::parse(fields.to_string().as_bytes())?;
     for grantee in &grant.to {
-        grantee.check().map_err(|reason| ServiceError::bad_arguments(format!("to: {reason}")))?;
+        grantee
+            .validate()
+            .map_err(|reason| ServiceError::bad_arguments(format!("to: {reason}")))?;
     }
 
     if grant.right == Right::Steer
@@ -487,10 +490,10 @@ pub(crate) async fn test_access(
     BodyRequest { server, body, .. }: BodyRequest<TestAccess>,
 ) -> HttpResult {
     let invalid =
-        |field: &str, reason: String| ServiceError::bad_arguments(format!("{field}: {reason}"));
-    let who = Grantee::parse(&body.who).and_then(|who| who.check().map(|()| who));
+        |field: &str, err: GrantError| ServiceError::bad_arguments(format!("{field}: {err}"));
+    let who = body.who.parse::<Grantee>().and_then(|who| who.validate().map(|()| who));
     let who = who.map_err(|reason| invalid("who", reason))?;
-    let right = Right::parse(&body.may).map_err(|reason| invalid("may", reason))?;
+    let right = body.may.parse::<Right>().map_err(|reason| invalid("may", reason))?;
     let path = ZnodePath::parse(&body.path)?;
 
     let view = server.latest().await?;

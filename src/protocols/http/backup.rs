@@ -262,12 +262,12 @@ async fn receive_backup(body: Body) -> Result<(Head, Tree), ServiceError> {
         let chunk = chunk.map_err(|_| ServiceError::bad_request(truncated))?;
         if let Ok(mut partial) = restorer {
             let pushed =
-                tokio::task::spawn_blocking(move || partial.push(&chunk).map(|()| partial));
+                tokio::task::spawn_blocking(move || partial.feed(&chunk).map(|()| partial));
             restorer = pushed.await.map_err(|err| Error::Io(err.to_string()))?;
         }
     }
 
-    let finished = tokio::task::spawn_blocking(move || restorer?.finish());
+    let finished = tokio::task::spawn_blocking(move || restorer?.into_state());
     let finished = finished.await.map_err(|err| Error::Io(err.to_string()))?;
-    finished.map_err(ServiceError::bad_request)
+    finished.map_err(|err| ServiceError::bad_request(err.to_string()))
 }

@@ -156,7 +156,7 @@ pub(crate) fn acl_from_rules(rules: Vec<AclRule>) -> Result<Vec<Acl>, ServiceErr
 
 /// Parses and validates an ACL in zkCli's format, as used in query parameters.
 pub(crate) fn acl_from_text(text: &str) -> Result<Vec<Acl>, ServiceError> {
-    validate_acl(parse_acl(text))
+    validate_acl(parse_acl(text).map_err(|err| err.to_string()))
 }
 
 /// Validates a parsed ACL, and maps any error to `InvalidAcl`.
@@ -177,7 +177,7 @@ fn validate_acl(acl: Result<Vec<Acl>, String>) -> Result<Vec<Acl>, ServiceError>
     }
 
     for rule in acl.iter().filter(|rule| rule.id.scheme == "x509") {
-        check_subject(&rule.id.id).map_err(invalid)?;
+        check_subject(&rule.id.id).map_err(|err| invalid(err.to_string()))?;
     }
     Ok(acl)
 }

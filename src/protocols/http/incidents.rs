@@ -489,7 +489,7 @@ fn affects_incident(line: &AuditLine, incident: &Incident) -> bool {
 
     let field = |name: &str| line.policy.as_ref()?.get(name);
     let text = |name: &str| field(name)?.as_str();
-    if let Some(pattern) = text("pattern").and_then(|text| Pattern::parse(text).ok()) {
+    if let Some(pattern) = text("pattern").and_then(|text| text.parse::<Pattern>().ok()) {
         // An override can target a single host or zone across all services.
         let address = text("ip").and_then(parse_address);
         let is_host = |host: &str| {

@@ -26,7 +26,7 @@ pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
     let mut body = NodeStatus::new(state, node.monitoring().stalled_percent());
     let addresses = server.0.extras.addresses.iter();
     body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
-    body.not_ready = node.readiness().err();
+    body.not_ready = node.check_ready().err().map(|err| err.to_string());
     answer::ok(zxid, &body)
 }
 
@@ -70,8 +70,8 @@ pub(crate) async fn readyz(
     }
 
     let node = server.node();
-    let readiness = if params.stale { node.stale_read_readiness() } else { node.readiness() };
-    readiness.map_err(ServiceError::not_ready)?;
+    let readiness = if params.stale { node.stale_read_readiness() } else { node.check_ready() };
+    readiness.map_err(|err| ServiceError::not_ready(err.to_string()))?;
     healthy_response(&server)
 }
 

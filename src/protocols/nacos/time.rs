@@ -37,7 +37,7 @@ pub(super) async fn catch_up(node: &Node) {
     let is_lagging =
         stored_offset_ms(&tree).is_none_or(|offset| offset + LAG_MS_MAX < actual_offset_ms(&tree));
     // Before the first transaction, the tree has no time.
-    if !is_lagging || tree.wall_ms() == 0 || node.readiness().is_err() {
+    if !is_lagging || tree.wall_ms() == 0 || node.check_ready().is_err() {
         return;
     }
 

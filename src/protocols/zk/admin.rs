@@ -296,7 +296,7 @@ fn zabstate(server: &ZkServer, _: &[AclId]) -> Value {
     let this_node = status.members.iter().find(|entry| entry.member.node == status.node);
     let addresses = |address: &str| json!({ "all_addresses": [address], "one": address });
     let state = match status.leader {
-        Some(_) if server.node.readiness().is_ok() => "broadcast",
+        Some(_) if server.node.check_ready().is_ok() => "broadcast",
         _ => "election",
     };
 

@@ -68,7 +68,7 @@ pub(super) fn run_word(server: &ZkServer, word: FourLetterWord, authority: &[Acl
     }
 
     // Check readiness rather than the last known leader, which may have lost its quorum.
-    if !WORK_WITHOUT_LEADER.contains(&name) && server.node.readiness().is_err() {
+    if !WORK_WITHOUT_LEADER.contains(&name) && server.node.check_ready().is_err() {
         return match name {
             "isro" => "null".to_owned(),
             _ => "This ZooKeeper instance is not currently serving requests\n".to_owned(),

@@ -3,8 +3,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use ring::aead::{Aad, Nonce};
 use ring::hmac as mac;
 
-use roost_core::types::ensure;
-
+use super::error::{DecryptError, EncryptError};
 use super::keys::{Identity, Recipient};
 use super::payload::{TAG_BYTES, cipher, derive};
 use super::{BACKUP_MAGIC, MAGIC};
@@ -14,7 +13,7 @@ pub(super) type FileKey = [u8; 16];
 /// The maximum size of a header when reading. Each recipient takes about 100 bytes.
 const HEADER_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of recipients per file, which bounds the size of the header.
-const RECIPIENTS_MAX: usize = 1_000;
+pub(super) const RECIPIENTS_MAX: usize = 1_000;
 /// The start of the header's last line. The header MAC covers it.
 const END: &str = "---";
 /// The length of every line in a stanza's body except the last.
@@ -24,10 +23,9 @@ const WRAP: &str = "age-encryption.org/v1/X25519";
 
 /// Builds a header that wraps `file_key` for each of `recipients`. Fails if there are too many
 /// recipients, or if one of the keys is a low-order point and would protect nothing.
-pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<u8>, String> {
+pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<u8>, EncryptError> {
     if recipients.len() > RECIPIENTS_MAX {
-        let count = recipients.len();
-        return Err(format!("too many recipients ({count}): the limit is {RECIPIENTS_MAX}"));
+        return Err(EncryptError::TooManyRecipients(recipients.len()));
     }
 
     let mut header = BACKUP_MAGIC.to_vec();
@@ -36,7 +34,7 @@ pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<
         let share = ephemeral.recipient();
         let secret = ephemeral
             .shared_secret(recipient.0)
-            .ok_or_else(|| format!("{recipient} cannot be used, because it has no secret key"))?;
+            .ok_or(EncryptError::UnusableRecipient(*recipient))?;
 
         let mut body = file_key.to_vec();
         wrap_key(&secret, share, *recipient)
@@ -86,19 +84,18 @@ struct Stanza {
 impl Header {
     /// Parses the header at the start of `file`, and returns it with its length. Returns `None` if
     /// more bytes are needed.
-    pub(super) fn read(file: &[u8]) -> Result<Option<(Header, usize)>, String> {
+    pub(super) fn read(file: &[u8]) -> Result<Option<(Header, usize)>, DecryptError> {
         let known = file.len().min(MAGIC.len());
-        ensure!(file[..known] == MAGIC[..known], "the file is not encrypted with age");
+        if file[..known] != MAGIC[..known] {
+            return Err(DecryptError::NotEncrypted);
+        }
 
         let mut lines = Lines { file, offset: 0 };
         let Some(version) = lines.next()? else { return Ok(None) };
         let version = &version[MAGIC.len()..];
-        ensure!(
-            version == "v1",
-            "the file is encrypted with age format {version:?}, but roost only reads v1: \
-                 decrypt it with `age -d`, and pipe the output to this command with - in place \
-                 of the file"
-        );
+        if version != "v1" {
+            return Err(DecryptError::UnknownVersion(version.to_owned()));
+        }
 
         let mut stanzas = Vec::new();
         loop {
@@ -106,15 +103,15 @@ impl Header {
             let Some(line) = lines.next()? else { return Ok(None) };
 
             if let Some(checksum) = line.strip_prefix(END) {
-                let checksum = checksum.strip_prefix(' ').ok_or_else(damaged_error)?;
-                let checksum = BASE64.decode(checksum).map_err(|_| damaged_error())?;
+                let checksum = checksum.strip_prefix(' ').ok_or(DecryptError::DamagedHeader)?;
+                let checksum = BASE64.decode(checksum).map_err(|_| DecryptError::DamagedHeader)?;
                 let covered = file[..line_start + END.len()].to_vec();
                 return Ok(Some((Header { stanzas, covered, mac: checksum }, lines.offset)));
             }
 
             // A stanza is `-> KIND ARGUMENTS...` followed by a base64 body, which ends with the
             // first short line.
-            let words = line.strip_prefix("-> ").ok_or_else(damaged_error)?;
+            let words = line.strip_prefix("-> ").ok_or(DecryptError::DamagedHeader)?;
             let mut words = words.split(' ').map(str::to_owned);
             let kind = words.next().unwrap_or_default();
             let mut body = String::new();
@@ -126,14 +123,14 @@ impl Header {
                 }
             }
 
-            let body = BASE64.decode(body).map_err(|_| damaged_error())?;
+            let body = BASE64.decode(body).map_err(|_| DecryptError::DamagedHeader)?;
             stanzas.push(Stanza { kind, arguments: words.collect(), body });
         }
     }
 
     /// Unwraps the file key and verifies the header's MAC. Fails if none of `identities` matches or
     /// the header is damaged.
-    pub(super) fn open(&self, identities: &[Identity]) -> Result<FileKey, String> {
+    pub(super) fn open(&self, identities: &[Identity]) -> Result<FileKey, DecryptError> {
         let mut keys = Vec::new();
         for stanza in self.stanzas.iter().filter(|stanza| stanza.kind == "X25519") {
             keys.push(stanza.parse_x25519()?);
@@ -151,38 +148,34 @@ impl Header {
         });
         let file_key = opened.ok_or_else(|| self.explain_failure(identities.is_empty()))?;
 
-        mac::verify(&mac_key(&file_key), &self.covered, &self.mac).map_err(|_| damaged_error())?;
+        mac::verify(&mac_key(&file_key), &self.covered, &self.mac)
+            .map_err(|_| DecryptError::DamagedHeader)?;
         Ok(file_key)
     }
 
     /// Explains why the file key could not be unwrapped. `is_keyless` means that the user supplied
     /// no identities.
-    fn explain_failure(&self, is_keyless: bool) -> String {
+    fn explain_failure(&self, is_keyless: bool) -> DecryptError {
         let has = |kind: &str| self.stanzas.iter().any(|stanza| stanza.kind == kind);
         if has("X25519") && is_keyless {
-            "the file is encrypted: specify the key file with --identity KEY_FILE or the \
-                 ROOST_BACKUP_IDENTITY environment variable"
-                .to_owned()
+            DecryptError::MissingIdentity
         } else if has("X25519") {
-            "the file is encrypted for other keys: specify the key file of one of its recipients"
-                .to_owned()
+            DecryptError::WrongIdentity
         } else if has("scrypt") {
-            "the file is encrypted with a passphrase: decrypt it with `age -d FILE`, and pipe the output to this command with - in place of the file"
-                .to_owned()
+            DecryptError::Passphrase
         } else {
-            "the file is encrypted for keys of a type that only age supports: decrypt it with `age -d -i KEY_FILE FILE`, and pipe the output to this command with - in place of the file"
-                .to_owned()
+            DecryptError::UnsupportedKeyType
         }
     }
 }
 
 impl Stanza {
     /// Returns the ephemeral public key and the wrapped file key of an X25519 stanza.
-    fn parse_x25519(&self) -> Result<(Recipient, [u8; 16 + TAG_BYTES]), String> {
-        let [share] = &self.arguments[..] else { return Err(damaged_error()) };
+    fn parse_x25519(&self) -> Result<(Recipient, [u8; 16 + TAG_BYTES]), DecryptError> {
+        let [share] = &self.arguments[..] else { return Err(DecryptError::DamagedHeader) };
         let share = BASE64.decode(share).ok().and_then(|share| share.try_into().ok());
         let body = self.body[..].try_into().ok();
-        share.map(Recipient).zip(body).ok_or_else(damaged_error)
+        share.map(Recipient).zip(body).ok_or(DecryptError::DamagedHeader)
     }
 }
 
@@ -194,20 +187,16 @@ struct Lines<'a> {
 impl<'a> Lines<'a> {
     /// Returns the next line, or `None` if it is not complete yet. Fails if the line is not
     /// printable ASCII or the header is too long.
-    fn next(&mut self) -> Result<Option<&'a str>, String> {
+    fn next(&mut self) -> Result<Option<&'a str>, DecryptError> {
         let rest = &self.file[self.offset..self.file.len().min(HEADER_BYTES_MAX)];
         let Some(length) = rest.iter().position(|byte| *byte == b'\n') else {
             let is_too_long = self.file.len() >= HEADER_BYTES_MAX;
-            return if is_too_long { Err(damaged_error()) } else { Ok(None) };
+            return if is_too_long { Err(DecryptError::DamagedHeader) } else { Ok(None) };
         };
         self.offset += length + 1;
 
         let line = str::from_utf8(&rest[..length]).ok();
         let line = line.filter(|line| line.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
-        line.map(Some).ok_or_else(damaged_error)
+        line.map(Some).ok_or(DecryptError::DamagedHeader)
     }
-}
-
-fn damaged_error() -> String {
-    "the encrypted file has a damaged header: copy it again, or use another backup".to_owned()
 }

@@ -12,6 +12,7 @@
 //! | file | content |
 //! |---|---|
 //! | `keys`, `bech32` | recipients and identities, and their string encoding |
+//! | `error` | the reasons why encryption or decryption fails |
 //! | `header` | writes and reads the header |
 //! | `payload` | encrypts and decrypts files, incrementally |
 //!
@@ -19,10 +20,12 @@
 //! no I/O.
 
 mod bech32;
+mod error;
 mod header;
 mod keys;
 mod payload;
 
+pub use error::{DecryptError, EncryptError};
 pub use keys::{Identity, Recipient};
 pub use payload::{Decryptor, Encryptor};
 

@@ -1,6 +1,7 @@
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
+use super::error::{DecryptError, EncryptError};
 use super::header::{self, Header};
 use super::keys::{Identity, Recipient, random};
 
@@ -82,7 +83,7 @@ pub struct Encryptor {
 impl Encryptor {
     /// Starts a file that any of `recipients` can decrypt. Fails if there are too many recipients
     /// or one of their keys is unusable.
-    pub fn new(recipients: &[Recipient]) -> Result<Encryptor, String> {
+    pub fn for_recipients(recipients: &[Recipient]) -> Result<Encryptor, EncryptError> {
         let file_key = random();
         let nonce = random();
         let mut head = header::write(recipients, &file_key)?;
@@ -116,7 +117,7 @@ impl Encryptor {
 }
 
 /// Decrypts a file incrementally. All returned plaintext is authenticated, but only
-/// [`Decryptor::finish`] can detect truncation.
+/// [`Decryptor::decrypt_last`] can detect truncation.
 pub struct Decryptor {
     identities: Vec<Identity>,
     /// `None` until the header is complete.
@@ -132,7 +133,7 @@ impl Decryptor {
 
     /// Feeds the next bytes of the file and returns the plaintext that is ready. Fails if the file
     /// is damaged or none of the identities matches.
-    pub fn push(&mut self, file: &[u8]) -> Result<Vec<u8>, String> {
+    pub fn decrypt(&mut self, file: &[u8]) -> Result<Vec<u8>, DecryptError> {
         self.buffer.extend_from_slice(file);
         let mut start = 0;
 
@@ -158,12 +159,8 @@ impl Decryptor {
         while self.buffer.len() - start > SEALED_BYTES {
             let offset = chunks.count * CHUNK_BYTES as u64;
             let sealed = &mut self.buffer[start..start + SEALED_BYTES];
-            content.extend_from_slice(chunks.open(sealed, false).ok_or_else(|| {
-                format!(
-                    "the encrypted file is damaged after byte {offset} of its content: copy it \
-                     again, or use another backup"
-                )
-            })?);
+            let chunk = chunks.open(sealed, false).ok_or(DecryptError::DamagedChunk(offset))?;
+            content.extend_from_slice(chunk);
             start += SEALED_BYTES;
         }
 
@@ -172,14 +169,12 @@ impl Decryptor {
     }
 
     /// Decrypts the last chunk. Fails if the file is truncated or damaged.
-    pub fn finish(mut self) -> Result<Vec<u8>, String> {
-        let incomplete =
-            || "the encrypted file is incomplete: copy it again, or use another backup".to_owned();
-        let mut chunks = self.chunks.ok_or_else(incomplete)?;
+    pub fn decrypt_last(mut self) -> Result<Vec<u8>, DecryptError> {
+        let mut chunks = self.chunks.ok_or(DecryptError::Truncated)?;
 
         // The last chunk may only be empty if the whole plaintext is.
         if self.buffer.len() < TAG_BYTES || self.buffer.len() == TAG_BYTES && chunks.count > 0 {
-            return Err(incomplete());
+            return Err(DecryptError::Truncated);
         }
 
         let mut copy = self.buffer.clone();
@@ -189,8 +184,32 @@ impl Decryptor {
 
         // If this is a valid non-final chunk, the file was truncated at a chunk boundary.
         match chunks.open(&mut copy, false) {
-            Some(_) => Err(incomplete()),
-            None => Err("the encrypted file is incomplete, or damaged at its end: copy it again, or use another backup".to_owned()),
+            Some(_) => Err(DecryptError::Truncated),
+            None => Err(DecryptError::DamagedEnd),
         }
+    }
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+impl Encryptor {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `for_recipients`, which has a typed error")]
+    pub fn new(recipients: &[Recipient]) -> Result<Encryptor, String> {
+        Encryptor::for_recipients(recipients).map_err(|err| err.to_string())
+    }
+}
+
+impl Decryptor {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `decrypt`, which has a typed error")]
+    pub fn push(&mut self, file: &[u8]) -> Result<Vec<u8>, String> {
+        self.decrypt(file).map_err(|err| err.to_string())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `decrypt_last`, which has a typed error")]
+    pub fn finish(self) -> Result<Vec<u8>, String> {
+        self.decrypt_last().map_err(|err| err.to_string())
     }
 }

@@ -24,7 +24,7 @@ fn key() -> Identity {
 }
 
 fn encrypt(content: &[u8], chunk_size: usize, recipients: &[Recipient]) -> Vec<u8> {
-    let mut encryptor = Encryptor::new(recipients).unwrap();
+    let mut encryptor = Encryptor::for_recipients(recipients).unwrap();
     let mut file: Vec<u8> =
         content.chunks(chunk_size).flat_map(|chunk| encryptor.push(chunk)).collect();
     file.extend(encryptor.finish());
@@ -35,9 +35,9 @@ fn decrypt(file: &[u8], chunk_size: usize, identities: &[Identity]) -> Result<Ve
     let mut decryptor = Decryptor::new(identities.to_vec());
     let mut content = Vec::new();
     for chunk in file.chunks(chunk_size) {
-        content.extend(decryptor.push(chunk)?);
+        content.extend(decryptor.decrypt(chunk).map_err(|err| err.to_string())?);
     }
-    content.extend(decryptor.finish()?);
+    content.extend(decryptor.decrypt_last().map_err(|err| err.to_string())?);
     Ok(content)
 }
 
@@ -99,8 +99,8 @@ fn every_recipient_can_decrypt_for_any_chunk_size() {
     let message = decrypt(&file, 1, &[]).unwrap_err();
     assert!(message.contains("--identity"), "{message}");
     assert!(
-        Encryptor::new(&[first.recipient(); 1_001])
-            .is_err_and(|message| message.contains("too many"))
+        Encryptor::for_recipients(&[first.recipient(); 1_001])
+            .is_err_and(|err| err.to_string().contains("too many"))
     );
 }
 

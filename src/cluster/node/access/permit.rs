@@ -20,7 +20,7 @@ use crate::node::NodeAccess;
 /// Metadata znodes that providers write alongside their registrations, in any namespace.
 static PROVIDER_METADATA_PATTERNS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {
     ["/services/*/metadata/*", "/dubbo/metadata/**", "/dubbo/mapping/**"]
-        .map(|text| Pattern::parse(text).expect("the pattern is valid"))
+        .map(|text| text.parse::<Pattern>().expect("the pattern is valid"))
 });
 
 fn is_provider_metadata(path: &str) -> bool {

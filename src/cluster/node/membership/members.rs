@@ -231,7 +231,7 @@ impl NodeCluster<'_> {
     /// Returns the status as this node knows it, without waiting. Other nodes may already know that
     /// the leader is gone.
     pub fn known_status(self) -> ClusterStatus {
-        let obstacle = self.node.readiness().err();
+        let obstacle = self.node.check_ready().err().map(|err| err.to_string());
         let status = self.local_status();
         self.with_local_state(ClusterStatus { obstacle, ..status })
     }
@@ -269,7 +269,7 @@ impl NodeCluster<'_> {
 
         // Confirm that everything the leader has replicated so far gets committed and applied here.
         if let Ok(members) = members
-            && self.node.readiness().is_ok()
+            && self.node.check_ready().is_ok()
         {
             let last_matched = members.iter().filter_map(|status| status.matched).max();
             let committing = async {

@@ -448,8 +448,8 @@ impl LiveRegistration {
     /// is one.
     async fn renewal_problem(&self) -> Option<String> {
         let node = self.server.node();
-        if let Err(reason) = node.readiness() {
-            return Some(reason);
+        if let Err(err) = node.check_ready() {
+            return Some(err.to_string());
         }
 
         // A stale read never waits, and reports how long this node has been out of touch.

@@ -25,8 +25,8 @@ async fn only_the_superuser_can_download_a_backup() {
     let response = api.send(GET, &SUPER, "").await;
     assert_eq!(response.status, 200);
     let mut restorer = Restorer::default();
-    restorer.push(&response.body).unwrap();
-    let (head, tree) = restorer.finish().unwrap();
+    restorer.feed(&response.body).unwrap();
+    let (head, tree) = restorer.into_state().unwrap();
 
     let state = api.node.local();
     assert_eq!((tree.zxid(), tree.digest()), (state.zxid(), state.digest()));

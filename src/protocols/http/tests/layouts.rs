@@ -70,9 +70,9 @@ fn assert_index_consistent(api: &TestApi) {
     let mut writer = SnapshotWriter::new((*tree).clone());
     let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {
-        loader.push(&chunk).unwrap();
+        loader.feed(&chunk).unwrap();
     }
-    let loaded = loader.finish().unwrap();
+    let loaded = loader.into_tree().unwrap();
     assert_eq!((loaded.layouts(), loaded.services()), (tree.layouts(), tree.services()));
 }
 

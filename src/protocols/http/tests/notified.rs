@@ -154,7 +154,7 @@ async fn start_client(ports: &Listeners, name: &str) -> Running {
 async fn subscriber_counts(ports: &Listeners) -> (usize, usize) {
     let found = ports.api.get("/v1/services/shop/subscribers").await.json();
     let (connections, streams) =
-        ports.api.node.watching().listeners(&Pattern::parse("/services/shop/**").unwrap());
+        ports.api.node.watching().listeners(&"/services/shop/**".parse::<Pattern>().unwrap());
     (found["subscribers"].as_array().unwrap().len(), connections + streams)
 }
 

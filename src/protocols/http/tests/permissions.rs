@@ -15,7 +15,7 @@ use crate::http_server::testing::permissions::{recommended_grants, stable_words}
 pub(super) fn rows(other: &str) -> Vec<(Request, Option<Right>)> {
     let row = |line: &str| {
         let (right, request) = line.split_once(' ').unwrap();
-        (Request::parse(&request.replace("OTHER", other)), Right::parse(right).ok())
+        (Request::parse(&request.replace("OTHER", other)), right.parse::<Right>().ok())
     };
     lines(include_str!("permissions.txt")).map(row).collect()
 }
@@ -191,7 +191,7 @@ async fn a_denial_recommends_the_smallest_sufficient_grant() {
         // A denied deletion must not reveal whether the znode is a registration, so it recommends
         // `write`.
         let least = if least == Right::Register { Right::Write } else { least };
-        if matches!(status, 401 | 403) || !least.includes(Right::parse(right).unwrap()) {
+        if matches!(status, 401 | 403) || !least.includes(right.parse::<Right>().unwrap()) {
             mismatches.push(format!("{request_line} is {status} after {message:?}"));
         }
         assert_eq!(api.send("DELETE /v1/access/grants/advice", &admin, "").await.status, 200);

@@ -127,7 +127,7 @@ pub(crate) async fn check_permissions(
     let mut failures = Vec::new();
 
     for (required, request) in &rows {
-        let right = Right::parse(required).ok();
+        let right = required.parse::<Right>().ok();
         for user in users.iter().filter(|user| user.name != STRANGER && *required != "login") {
             let (status, text) = send_as(&full, request, user).await;
             let is_allowed =

@@ -131,5 +131,7 @@ pub(crate) fn list_patterns(
 
 /// Returns the pattern that matches the children of `directory`.
 pub(super) fn match_children(directory: &ZnodePath) -> Result<Pattern, ServiceError> {
-    Pattern::parse(&format!("{directory}/*")).map_err(ServiceError::bad_arguments)
+    format!("{directory}/*")
+        .parse::<Pattern>()
+        .map_err(|err| ServiceError::bad_arguments(err.to_string()))
 }

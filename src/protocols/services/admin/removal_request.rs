@@ -261,7 +261,11 @@ impl RemovalRequest {
                     }
                 }
                 if scopes.is_empty() {
-                    scopes.push(Pattern::parse("/**").map_err(ServiceError::bad_arguments)?);
+                    scopes.push(
+                        "/**"
+                            .parse::<Pattern>()
+                            .map_err(|err| ServiceError::bad_arguments(err.to_string()))?,
+                    );
                 }
 
                 let with_scope =
@@ -311,7 +315,11 @@ fn parse_patterns(
         patterns.push(match_children(&native_directory(namespace, service, "providers")?)?);
     }
     if let Some(pattern) = pattern {
-        patterns.push(Pattern::parse(&pattern).map_err(ServiceError::bad_arguments)?);
+        patterns.push(
+            pattern
+                .parse::<Pattern>()
+                .map_err(|err| ServiceError::bad_arguments(err.to_string()))?,
+        );
     }
     Ok(patterns)
 }

@@ -249,7 +249,7 @@ pub(crate) async fn renew(
     check_register_permission(node, caller, path)?;
 
     let mut session = node.local().own_session(path.as_str());
-    if session.is_none() || node.readiness().is_err() {
+    if session.is_none() || node.check_ready().is_err() {
         // Confirm with a linearizable read. The instance may have just registered through another
         // node, and reporting it as unknown would make the client register again.
         let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
