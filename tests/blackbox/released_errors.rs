@@ -3,6 +3,7 @@
 
 #![allow(deprecated)]
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,14 +17,17 @@ use roost::identity::SuperDigest;
 use roost::node::Node;
 use roost::policy::Pattern;
 use roost::raft::Content;
+use roost::registry::{self, DubboRule, Edition, Effective, Health, Instance, List};
 use roost::storage::{LogEntry, Recovered};
 use roost::threads::Threads;
 use roost::tls::{Authority, Connector, Duplex, Files, Issued, Subject, Tls, TlsFiles};
 use roost::tree::{Loader, Tree};
-use roost::types::{Acl, Txn, TxnTime};
+use roost::types::{Acl, Txn, TxnTime, ZnodePath};
 use roost::{access, api, batch, codec, identity, raft, tls, types};
 
 type Released<T> = Result<T, String>;
+type ParseEntry<T> = fn(&List<'_>, &str, Option<&[u8]>) -> Released<T>;
+type ReadInstance = fn(&Tree, &List<'_>, &ZnodePath, Option<&[u8]>, Health) -> Released<Effective>;
 type Batch<T> = (TxnTime, Vec<T>);
 
 #[test]
@@ -41,6 +45,14 @@ fn released_signatures_still_compile() {
     let _: fn(&str) -> Released<Vec<Acl>> = types::parse_acl;
     let _: fn(&str) -> Released<Pattern> = Pattern::parse;
     let _: fn(&str) -> Released<String> = api::callable_host;
+
+    let _: ParseEntry<Instance> = registry::instance;
+    let _: ParseEntry<BTreeMap<String, String>> = registry::consumer;
+    let _: fn(&str) -> Released<DubboRule> = registry::rule;
+    let _: fn(Edition, &str) -> Released<DubboRule> = registry::rule_by;
+    let _: fn(&'static str, &str, u16) -> Released<Instance> =
+        |layout, host, port| Instance::at(layout, host, port);
+    let _: ReadInstance = Tree::instance;
 
     let _: fn(&mut Loader, &[u8]) -> Released<()> = Loader::push;
     let _: fn(Loader) -> Released<Tree> = Loader::finish;

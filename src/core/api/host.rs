@@ -59,7 +59,7 @@ pub enum HostError {
 /// its canonical form without brackets, and a host name is returned unchanged.
 ///
 /// Fails if consumers could not connect to the host.
-pub fn normalize_host(host: &str) -> Result<String, HostError> {
+pub fn validate_host(host: &str) -> Result<String, HostError> {
     if host.is_empty() {
         return Err(HostError::Empty);
     }
@@ -129,15 +129,15 @@ fn validate_host_name(host: &str) -> Result<String, HostError> {
     Ok(host.to_owned())
 }
 
-/// Like [`normalize_host`], with the error as a string. This is the form that the SDK has always
+/// Like [`validate_host`], with the error as a string. This is the form that the SDK has always
 /// offered.
 pub fn callable_host(host: &str) -> Result<String, String> {
-    normalize_host(host).map_err(|err| err.to_string())
+    validate_host(host).map_err(|err| err.to_string())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::normalize_host;
+    use super::validate_host;
 
     #[test]
     fn ip_addresses_are_normalized_and_names_are_unchanged() {
@@ -155,7 +155,7 @@ mod tests {
             ("7f3a", "7f3a"),
             ("123456789012", "123456789012"),
         ] {
-            assert_eq!(normalize_host(host).as_deref(), Ok(expected), "{host}");
+            assert_eq!(validate_host(host).as_deref(), Ok(expected), "{host}");
         }
     }
 
@@ -186,10 +186,10 @@ mod tests {
             ("8080", "IP address"),
             ("[10.0.0.1]", "brackets"),
         ] {
-            let err = normalize_host(host).unwrap_err().to_string();
+            let err = validate_host(host).unwrap_err().to_string();
             assert!(err.contains(word), "{host:?} {err}");
         }
 
-        assert!(normalize_host(&"a".repeat(254)).is_err());
+        assert!(validate_host(&"a".repeat(254)).is_err());
     }
 }

@@ -39,7 +39,7 @@ pub use fleet::{
     ActionRequest, Cause, Condition, EffectReason, IncidentAction, LabelShare, ServiceInstances,
     VersionShare,
 };
-pub use host::{HostError, callable_host, normalize_host};
+pub use host::{HostError, callable_host, validate_host};
 pub use instances::{Instance, Opaque, ServiceDelta, ServiceEvent, ServiceRefusal, WatchedService};
 pub use services::{
     Consumer, Drain, Drained, Gone, Origin, Provider, Registered, Registration, Service,

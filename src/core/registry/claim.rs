@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 
 use super::custom::Layouts;
 use super::edition::Edition;
+use super::error::EntryError;
 use super::instance::Instance;
 use super::parse::{Url, parse_instance_with_edition};
 use crate::types::{normalize_host, parse_address};
@@ -131,7 +132,7 @@ impl Claim {
         self.labels = instance.metadata;
     }
 
-    fn add_url(&mut self, url: Result<Url, String>) {
+    fn add_url(&mut self, url: Result<Url, EntryError>) {
         let Ok(Url { scheme, host, port, parameters }) = url else { return };
         self.is_no_instance |= NON_INSTANCE_SCHEMES.contains(&scheme.as_str());
         self.add_address(host, port);

@@ -12,7 +12,7 @@ use super::checks::{CONSUL, PERSISTENT};
 use super::described::describes_instance;
 use super::edition::Edition;
 use super::endpoint::Endpoint;
-use crate::types::ensure;
+use super::error::EntryError;
 
 /// The weight of an instance that does not specify one.
 pub const WEIGHT_DEFAULT: u32 = 100;
@@ -133,7 +133,7 @@ impl Instance {
         layout: impl Into<Cow<'static, str>>,
         host: &str,
         port: u16,
-    ) -> Result<Instance, String> {
+    ) -> Result<Instance, EntryError> {
         let instance = Instance {
             host: host.to_owned(),
             port,
@@ -147,7 +147,10 @@ impl Instance {
     }
 
     /// Parses the data of a registration in the native layout.
-    pub(super) fn parse_native(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
+    pub(super) fn parse_native(
+        edition: Edition,
+        data: Option<&[u8]>,
+    ) -> Result<Instance, EntryError> {
         let mut object = parse_object(data)?;
 
         // Convert numbers written as `"80"` or `80.0`, which serde would reject.
@@ -181,9 +184,13 @@ impl Instance {
     }
 
     /// Checks that the instance has a usable address.
-    fn validate(&self) -> Result<(), String> {
-        ensure!(!self.host.is_empty(), "its host is empty");
-        ensure!(self.port != 0, "its port is 0");
+    fn validate(&self) -> Result<(), EntryError> {
+        if self.host.is_empty() {
+            return Err(EntryError::EmptyHost);
+        }
+        if self.port == 0 {
+            return Err(EntryError::ZeroPort);
+        }
         Ok(())
     }
 
@@ -238,24 +245,28 @@ impl Consumer {
 
     /// Parses the data of a consumer znode. Fails with a human-readable reason.
     pub fn from_data(data: Option<&[u8]>) -> Result<Consumer, String> {
+        Consumer::parse(data).map_err(|err| err.to_string())
+    }
+
+    pub(super) fn parse(data: Option<&[u8]>) -> Result<Consumer, EntryError> {
         from_object(parse_object(data)?)
     }
 }
 
-/// Parses `data` as a JSON object. Fails with a human-readable reason.
-pub(super) fn parse_object(data: Option<&[u8]>) -> Result<Map<String, Value>, String> {
-    let data = data.filter(|data| !data.is_empty()).ok_or("it has no data")?;
+/// Parses `data` as a JSON object.
+pub(super) fn parse_object(data: Option<&[u8]>) -> Result<Map<String, Value>, EntryError> {
+    let data = data.filter(|data| !data.is_empty()).ok_or(EntryError::NoData)?;
     serde_json::from_slice(data).map_err(describe_json_error)
 }
 
 /// Deserializes a JSON object. Taking a `Map` rules out a JSON array of values, which serde would
 /// also accept for a struct.
-fn from_object<T: DeserializeOwned>(object: Map<String, Value>) -> Result<T, String> {
+fn from_object<T: DeserializeOwned>(object: Map<String, Value>) -> Result<T, EntryError> {
     serde_json::from_value(Value::Object(object)).map_err(describe_json_error)
 }
 
-fn describe_json_error(err: serde_json::Error) -> String {
-    format!("its data is not the expected JSON: {err}")
+fn describe_json_error(err: serde_json::Error) -> EntryError {
+    EntryError::InvalidJson(err.to_string())
 }
 
 // Deprecated names from version 0.5 and earlier.
@@ -276,7 +287,7 @@ impl Instance {
         host: &str,
         port: u16,
     ) -> Result<Instance, String> {
-        Self::new(layout, host, port)
+        Self::new(layout, host, port).map_err(|err| err.to_string())
     }
 
     #[doc(hidden)]
@@ -290,7 +301,7 @@ impl Instance {
 mod tests {
     use super::*;
 
-    fn parse_native(data: Option<&[u8]>) -> Result<Instance, String> {
+    fn parse_native(data: Option<&[u8]>) -> Result<Instance, crate::registry::EntryError> {
         Instance::parse_native(Edition::Present, data)
     }
 
@@ -335,7 +346,7 @@ mod tests {
             (Some(b"[\"h\",80]"), "JSON"),
             (Some(b"{\"host\":\"h\",\"port\":80,\"x\":1e999}"), "JSON"),
         ] {
-            let reason = parse_native(data).unwrap_err();
+            let reason = parse_native(data).unwrap_err().to_string();
             assert!(reason.contains(word), "{reason}");
         }
     }

@@ -25,6 +25,7 @@ mod described;
 mod edition;
 mod effective;
 mod endpoint;
+mod error;
 mod health;
 mod instance;
 mod parse;
@@ -43,6 +44,7 @@ pub use custom::{CustomLayout, Layouts, Template};
 pub use edition::Edition;
 pub use effective::{EffectiveInstance, StatusSource, effective};
 pub use endpoint::Endpoint;
+pub use error::EntryError;
 pub use health::{
     Absence, HEALTH, Health, HealthRecord, Retention, health_folder_path, health_record_path,
     health_record_target, is_health_path, retain_callable,
@@ -97,18 +99,38 @@ pub use self::native_directory as own_directory;
 #[doc(hidden)]
 pub use self::native_list_path as own_list_of;
 #[doc(hidden)]
-pub use self::parse_consumer as consumer;
-#[doc(hidden)]
-pub use self::parse_instance as instance;
-#[doc(hidden)]
 pub use self::parse_mapping as mapped;
-#[doc(hidden)]
-pub use self::parse_rule as rule;
-#[doc(hidden)]
-pub use self::parse_rule_with_edition as rule_by;
 #[doc(hidden)]
 pub use self::retain_callable as callable;
 #[doc(hidden)]
 pub use self::revision_provides as offers;
 #[doc(hidden)]
 pub use self::to_native_path as own_path_of;
+
+#[doc(hidden)]
+#[deprecated(since = "0.6.0", note = "use `parse_instance`, which has a typed error")]
+pub fn instance(list: &List<'_>, name: &str, data: Option<&[u8]>) -> Result<Instance, String> {
+    parse_instance(list, name, data).map_err(|err| err.to_string())
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.6.0", note = "use `parse_consumer`, which has a typed error")]
+pub fn consumer(
+    list: &List<'_>,
+    name: &str,
+    data: Option<&[u8]>,
+) -> Result<std::collections::BTreeMap<String, String>, String> {
+    parse_consumer(list, name, data).map_err(|err| err.to_string())
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.6.0", note = "use `parse_rule`, which has a typed error")]
+pub fn rule(name: &str) -> Result<DubboRule, String> {
+    parse_rule(name).map_err(|err| err.to_string())
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.6.0", note = "use `parse_rule_with_edition`, which has a typed error")]
+pub fn rule_by(edition: Edition, name: &str) -> Result<DubboRule, String> {
+    parse_rule_with_edition(edition, name).map_err(|err| err.to_string())
+}

@@ -69,15 +69,15 @@ impl Tree {
         self.session(owner).is_some_and(|session| session.num_ephemerals() == 1).then_some(owner)
     }
 
-    /// Returns an instance of `list` as clients see it. Fails with the reason if `data` does not
-    /// describe an instance.
-    pub fn instance(
+    /// Returns an instance of `list` as clients see it. Fails if `data` does not describe an
+    /// instance.
+    pub fn effective_instance(
         &self,
         list: &List<'_>,
         path: &ZnodePath,
         data: Option<&[u8]>,
         health: Health,
-    ) -> Result<EffectiveInstance, String> {
+    ) -> Result<EffectiveInstance, registry::EntryError> {
         let mut registered = registry::parse_instance(list, path.name(), data)?;
         let Patched { shown, before, .. } = self.patched(path);
 
@@ -166,6 +166,22 @@ impl Tree {
     }
 }
 
+// Deprecated names from version 0.5 and earlier.
+
+impl Tree {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `effective_instance`, which has a typed error")]
+    pub fn instance(
+        &self,
+        list: &List<'_>,
+        path: &ZnodePath,
+        data: Option<&[u8]>,
+        health: Health,
+    ) -> Result<EffectiveInstance, String> {
+        self.effective_instance(list, path, data, health).map_err(|err| err.to_string())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::Znode;
@@ -205,7 +221,8 @@ mod tests {
         let (list, _) = tree.layouts().entry_at(&path).unwrap();
         assert_eq!(list.layout, LayoutKind::Roost);
         let bytes = tree.get(INSTANCE).unwrap().bytes();
-        let shown = tree.instance(&list, &path, bytes, Health::Healthy).unwrap().instance.status;
+        let shown =
+            tree.effective_instance(&list, &path, bytes, Health::Healthy).unwrap().instance.status;
         [tree.registered(&path).unwrap()["status"].as_str().unwrap().to_owned(), shown]
     }
 

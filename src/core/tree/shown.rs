@@ -153,7 +153,7 @@ impl Tree {
 
         let list = self.layouts().list_at(path.parent_str()?)?;
         let (health, _) = self.health(&path, znode.czxid);
-        let effective = self.instance(&list, &path, Some(data), health).ok()?.instance;
+        let effective = self.effective_instance(&list, &path, Some(data), health).ok()?.instance;
 
         let mut json: Value = serde_json::from_slice(data).ok()?;
         let status = json.get_mut("status").filter(|status| **status != *effective.status)?;
@@ -451,7 +451,8 @@ impl Tree {
         let list = self.layouts().list_at(list_path)?;
         let path = ZnodePath::parse(native_path).ok()?;
         let (health, _) = self.health(&path, znode.czxid);
-        let mut provider = self.instance(&list, &path, znode.bytes(), health).ok()?.instance;
+        let mut provider =
+            self.effective_instance(&list, &path, znode.bytes(), health).ok()?.instance;
 
         let mut siblings = self.get(list_path)?.children();
         // If the probes of all providers fail, the registry probably cannot reach them, so keep

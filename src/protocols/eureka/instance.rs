@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use roost_core::api::{Registration, normalize_host};
+use roost_core::api::{Registration, validate_host};
 use roost_core::registry::{EUREKA, Instance, is_protocol_specific_key};
 use roost_core::types::{bare_host, ensure, map_of};
 
@@ -164,7 +164,7 @@ pub(super) fn parse_registration(
 
     let host_name = required("hostName")?;
     let ip = required("ipAddr")?;
-    let host = normalize_host(&ip).map_err(|reason| format!("ipAddr {ip:?} {reason}"))?;
+    let host = validate_host(&ip).map_err(|reason| format!("ipAddr {ip:?} {reason}"))?;
 
     let center = fields.get("dataCenterInfo").and_then(Value::as_object);
     let center = center.ok_or("missing field dataCenterInfo")?;

@@ -444,7 +444,9 @@ fn preview_layout(
 fn parse_entry(layouts: &Layouts, path: &ZnodePath, data: Option<&[u8]>) -> LayoutEntry {
     let list = layouts.entry_at(path).map(|(list, _)| list);
     let parsed = match &list {
-        Some(list) => registry::parse_instance(list, path.name(), data),
+        Some(list) => {
+            registry::parse_instance(list, path.name(), data).map_err(|err| err.to_string())
+        }
         None => Err("its path does not match the layout's pattern".to_owned()),
     };
     let (instance, reason) = match parsed {

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use roost_core::api::normalize_host;
+use roost_core::api::validate_host;
 use roost_core::registry::{Health, Instance};
 
 use super::fields::Parameters;
@@ -31,7 +31,7 @@ pub(super) fn check(request: &[u8]) {
 /// rejected or gets no traffic.
 fn listed_json(name: &ServiceName, fields: &Parameters) -> Option<String> {
     let registration = InstanceParams::parse(fields).ok()?.into_registration(name).ok()?;
-    let host = normalize_host(&registration.host).ok()?;
+    let host = validate_host(&registration.host).ok()?;
     let instance = Instance {
         weight: registration.weight?,
         metadata: registration.metadata,

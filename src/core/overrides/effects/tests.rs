@@ -139,7 +139,8 @@ fn override_of_an_etcd_instance_leaves_its_stored_value_unchanged() {
             let (key, znode) = (path(key), tree.get(key).unwrap());
             assert_eq!(znode.bytes(), Some(data.as_bytes()));
             let (list, _) = tree.layouts().entry_at(&key).unwrap();
-            let entry = tree.instance(&list, &key, znode.bytes(), Default::default()).unwrap();
+            let entry =
+                tree.effective_instance(&list, &key, znode.bytes(), Default::default()).unwrap();
             (entry.instance.weight, entry.instance.metadata.get("zone").cloned())
         };
         assert_eq!(shown(&tree), (0, Some("b".to_owned())));

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{Instance, json, url};
 use crate::registry::edition::Edition;
+use crate::registry::error::EntryError;
 use crate::registry::instance::parse_object;
 use crate::types::{normalize_host, parse_address};
 
@@ -75,7 +76,7 @@ pub(super) fn parse_entry(
     reading: &EntryFormat,
     name: &str,
     data: Option<&[u8]>,
-) -> Result<Instance, String> {
+) -> Result<Instance, EntryError> {
     let mut instance = match reading {
         EntryFormat::Url(ValueSource::Name) => url::parse_dubbo(edition, name)?,
         EntryFormat::Url(ValueSource::Data) => url::parse_motan(data)?,
@@ -97,11 +98,11 @@ pub(super) fn parse_entry(
 }
 
 /// Creates an instance from the address `host:port` in `text`.
-pub(super) fn from_address(layout: &str, text: &str) -> Result<Instance, String> {
+pub(super) fn from_address(layout: &str, text: &str) -> Result<Instance, EntryError> {
     let excerpt = || text.chars().take(80).collect::<String>();
     match parse_address(text) {
         Some((host, Some(port))) => Instance::new(layout.to_owned(), &host, port),
-        _ => Err(format!("{:?} is not host:port", excerpt())),
+        _ => Err(EntryError::InvalidAddress(excerpt())),
     }
 }
 
@@ -111,25 +112,25 @@ pub(super) fn from_json(
     layout: &str,
     fields: &FieldNames,
     json: &Map<String, Value>,
-) -> Result<Instance, String> {
+) -> Result<Instance, EntryError> {
     let find = |keys: &Keys| lookup(edition, json, keys);
     let text = |keys: &Keys| find(keys).and_then(Value::as_str).filter(|text| !text.is_empty());
     let label = |keys: &Keys| keys.join("/");
 
     let mut instance = match &fields.address {
         Some(keys) => {
-            from_address(layout, text(keys).ok_or_else(|| format!("it has no {}", label(keys)))?)?
+            from_address(layout, text(keys).ok_or_else(|| EntryError::MissingField(label(keys)))?)?
         }
         None => {
             let host = text(&fields.host);
-            let host = host.ok_or_else(|| format!("it has no {}", label(&fields.host)))?;
+            let host = host.ok_or_else(|| EntryError::MissingField(label(&fields.host)))?;
             let port = find(&fields.port).and_then(|value| {
                 // Unlike the built-in formats, this one has accepted a string as the port since the
                 // first edition.
                 let port = edition.parse_integer(value).or_else(|| value.as_str()?.parse().ok())?;
                 u16::try_from(port).ok()
             });
-            let port = port.ok_or_else(|| format!("it has no {}", label(&fields.port)))?;
+            let port = port.ok_or_else(|| EntryError::MissingField(label(&fields.port)))?;
             Instance::new(layout.to_owned(), &normalize_host(host), port)?
         }
     };
@@ -137,8 +138,9 @@ pub(super) fn from_json(
     if let Some(raw_weight) = find(&fields.weight).filter(|weight| !weight.is_null()) {
         let weight =
             edition.parse_integer(raw_weight).and_then(|weight| u32::try_from(weight).ok());
-        instance.weight = weight.ok_or_else(|| {
-            format!("{} is {raw_weight}, not a whole number", label(&fields.weight))
+        instance.weight = weight.ok_or_else(|| EntryError::InvalidWeight {
+            field: label(&fields.weight),
+            value: raw_weight.to_string(),
         })?;
     }
 
@@ -171,7 +173,11 @@ fn lookup<'a>(edition: Edition, json: &'a Map<String, Value>, keys: &Keys) -> Op
 mod tests {
     use super::*;
 
-    fn read(reading: &EntryFormat, name: &str, data: &str) -> Result<Instance, String> {
+    fn read(
+        reading: &EntryFormat,
+        name: &str,
+        data: &str,
+    ) -> Result<Instance, crate::registry::EntryError> {
         parse_entry(Edition::Present, "ours", reading, name, Some(data.as_bytes()))
     }
 
@@ -225,7 +231,7 @@ mod tests {
             (r#"{"net":"x"}"#, "net/addr"),
             (r#"{"net":{"addr":"h"}}"#, "host:port"),
         ] {
-            let err = read(&named, "x", data).unwrap_err();
+            let err = read(&named, "x", data).unwrap_err().to_string();
             assert!(err.contains(word), "{data}: {err}");
         }
 
@@ -237,7 +243,7 @@ mod tests {
             (r#"{"host":"h","port":0}"#, "port is 0"),
             (r#"{"host":"h","port":1,"weight":-3}"#, "weight is -3"),
         ] {
-            let err = read(&plain, "x", data).unwrap_err();
+            let err = read(&plain, "x", data).unwrap_err().to_string();
             assert!(err.contains(word), "{data}: {err}");
         }
 

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use super::url::Url;
 use super::{Endpoint, Instance};
 use crate::registry::edition::Edition;
+use crate::registry::error::EntryError;
 use crate::registry::instance::{WEIGHT_DEFAULT, parse_object};
 use crate::types::{map_of, normalize_host};
 
@@ -33,13 +34,16 @@ pub(super) fn to_string_map(object: Option<&Value>) -> BTreeMap<String, String> 
 }
 
 /// Parses the port in the field `name`. Returns `None` if the field is null or missing.
-fn parse_port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, String> {
+fn parse_port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, EntryError> {
     match object.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) if text.is_empty() && edition != Edition::First => Ok(None),
         Some(value) => {
             let port = edition.parse_integer(value).and_then(|port| u16::try_from(port).ok());
-            port.map(Some).ok_or_else(|| format!("its {name} is {value}"))
+            port.map(Some).ok_or_else(|| EntryError::InvalidPort {
+                field: name.to_owned(),
+                value: value.to_string(),
+            })
         }
     }
 }
@@ -50,18 +54,20 @@ fn parse_host_and_port(
     edition: Edition,
     object: &Object,
     name: &str,
-) -> Result<(String, u16), String> {
-    let host =
-        object.get(name).and_then(Value::as_str).ok_or_else(|| format!("it has no {name}"))?;
+) -> Result<(String, u16), EntryError> {
+    let host = object
+        .get(name)
+        .and_then(Value::as_str)
+        .ok_or_else(|| EntryError::MissingField(name.to_owned()))?;
     let port = match parse_port(edition, object, "sslPort")?.filter(|port| *port != 0) {
         Some(port) => Some(port),
         None => parse_port(edition, object, "port")?,
     };
-    Ok((normalize_host(host), port.ok_or("it has no port")?))
+    Ok((normalize_host(host), port.ok_or_else(|| EntryError::MissingField("port".to_owned()))?))
 }
 
 /// Parses a Curator service discovery entry, a format that several frameworks use.
-pub(super) fn parse_curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
+pub(super) fn parse_curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance, EntryError> {
     let json = parse_object(data)?;
     let (host, port) = parse_host_and_port(edition, &json, "address")?;
     let payload = json.get("payload").and_then(Value::as_object);
@@ -115,17 +121,18 @@ fn parse_dubbo_endpoints(edition: Edition, host: &str, text: &str) -> Vec<Endpoi
 }
 
 /// Parses a Kratos entry. The first endpoint is used as the instance's address.
-pub(super) fn parse_kratos(data: Option<&[u8]>) -> Result<Instance, String> {
+pub(super) fn parse_kratos(data: Option<&[u8]>) -> Result<Instance, EntryError> {
     let json = parse_object(data)?;
     let urls = json.get("endpoints").and_then(Value::as_array);
     let mut endpoints = Vec::new();
     for url in urls.into_iter().flatten().filter_map(Value::as_str) {
         let Url { scheme, host, port, .. } = Url::parse(url)?;
-        let port = port.ok_or("an endpoint has no port")?;
+        let port = port.ok_or(EntryError::EndpointWithoutPort)?;
         endpoints.push(Endpoint { protocol: scheme, host, port });
     }
 
-    let first = endpoints.first().ok_or("it has no endpoints")?;
+    let first =
+        endpoints.first().ok_or_else(|| EntryError::MissingField("endpoints".to_owned()))?;
     let instance = Instance::new("kratos", &first.host, first.port)?;
 
     let release = json.get("version").and_then(Value::as_str).filter(|text| !text.is_empty());
@@ -137,11 +144,17 @@ pub(super) fn parse_kratos(data: Option<&[u8]>) -> Result<Instance, String> {
 }
 
 /// Parses a serverset member.
-pub(super) fn parse_serverset(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
+pub(super) fn parse_serverset(
+    edition: Edition,
+    data: Option<&[u8]>,
+) -> Result<Instance, EntryError> {
     let json = parse_object(data)?;
     let service = json.get("serviceEndpoint").and_then(Value::as_object);
-    let (host, port) =
-        parse_host_and_port(edition, service.ok_or("it has no serviceEndpoint")?, "host")?;
+    let (host, port) = parse_host_and_port(
+        edition,
+        service.ok_or_else(|| EntryError::MissingField("serviceEndpoint".to_owned()))?,
+        "host",
+    )?;
     let mut instance = Instance::new("serverset", &host, port)?;
     instance.endpoints.push(Endpoint { protocol: String::new(), host, port });
 
@@ -149,7 +162,7 @@ pub(super) fn parse_serverset(edition: Edition, data: Option<&[u8]>) -> Result<I
     for (name, endpoint) in additional.into_iter().flatten() {
         let (host, port) = parse_host_and_port(
             edition,
-            endpoint.as_object().ok_or("an endpoint is not an object")?,
+            endpoint.as_object().ok_or(EntryError::InvalidEndpoint)?,
             "host",
         )?;
         instance.endpoints.push(Endpoint { protocol: name.clone(), host, port });

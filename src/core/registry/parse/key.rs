@@ -18,6 +18,7 @@ use serde_json::{Map, Value};
 use super::custom::{FieldNames, from_address, from_json};
 use super::{Instance, json, url};
 use crate::registry::edition::Edition;
+use crate::registry::error::EntryError;
 use crate::registry::instance::{WEIGHT_DEFAULT, parse_object};
 
 /// The longest JSON value that can be a registration, in bytes. Every node inspects the value of
@@ -85,22 +86,18 @@ pub(super) fn parse_entry(
     edition: Edition,
     name: &str,
     data: Option<&[u8]>,
-) -> Result<Instance, String> {
+) -> Result<Instance, EntryError> {
     let (instance, _) = parse_key(edition, name, data)?;
     Ok(Instance { layout: "etcd".into(), ..instance })
-}
-
-fn unknown_format() -> String {
-    "it is not a registration".to_owned()
 }
 
 fn parse_key(
     edition: Edition,
     name: &str,
     data: Option<&[u8]>,
-) -> Result<(Instance, KeyFormat), String> {
-    let name = name.strip_prefix('=').ok_or_else(unknown_format)?;
-    let text = str::from_utf8(data.unwrap_or_default()).map_err(|_| unknown_format())?;
+) -> Result<(Instance, KeyFormat), EntryError> {
+    let name = name.strip_prefix('=').ok_or(EntryError::UnknownFormat)?;
+    let text = str::from_utf8(data.unwrap_or_default()).map_err(|_| EntryError::UnknownFormat)?;
 
     if text.starts_with('{') {
         return parse_json_value(edition, name, text);
@@ -111,14 +108,14 @@ fn parse_key(
 
         // A lock can be named after a URL too, but only Dubbo's URLs have an interface.
         if !instance.metadata.contains_key("interface") {
-            return Err(unknown_format());
+            return Err(EntryError::UnknownFormat);
         }
         return Ok((instance, KeyFormat::Framework));
     }
 
     // go-zero ends its keys with the id of the lease, or with a configured number.
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(unknown_format());
+        return Err(EntryError::UnknownFormat);
     }
     Ok((from_address("etcd", text.trim())?, KeyFormat::Address))
 }
@@ -127,14 +124,14 @@ fn parse_json_value(
     edition: Edition,
     name: &str,
     text: &str,
-) -> Result<(Instance, KeyFormat), String> {
+) -> Result<(Instance, KeyFormat), EntryError> {
     // Every node runs this while it applies transactions, so rule out most values before parsing
     // them.
     if text.len() > JSON_BYTES_MAX || !FIELD_NAMES.iter().any(|field| text.contains(field)) {
-        return Err(unknown_format());
+        return Err(EntryError::UnknownFormat);
     }
     let data = Some(text.as_bytes());
-    let json = parse_object(data).map_err(|_| unknown_format())?;
+    let json = parse_object(data).map_err(|_| EntryError::UnknownFormat)?;
 
     // Recognize the framework by its fields. See the table at the top of this file.
     let instance = if json.contains_key("Op") {
@@ -145,7 +142,7 @@ fn parse_json_value(
         from_json(edition, "etcd", &APPLICATION, &json)?
     } else if edition != Edition::Present {
         // Nodes of version 0.5 do not know the remaining formats.
-        return Err(unknown_format());
+        return Err(EntryError::UnknownFormat);
     } else if json.contains_key("Addr") {
         return Ok((from_json(edition, "etcd", &ENDPOINT, &json)?, KeyFormat::Address));
     } else if json.contains_key("nodes") {
@@ -159,16 +156,18 @@ fn parse_json_value(
 
 /// Parses a go-micro registration. go-micro stores a copy of the service for each node, with only
 /// that node in `nodes`.
-fn parse_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, String> {
-    let node = service.get("nodes").and_then(|nodes| nodes.get(0)).ok_or_else(unknown_format)?;
+fn parse_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, EntryError> {
+    let node =
+        service.get("nodes").and_then(|nodes| nodes.get(0)).ok_or(EntryError::UnknownFormat)?;
 
     // The key is the id with each slash replaced by a dash.
-    let id = node["id"].as_str().ok_or_else(unknown_format)?;
+    let id = node["id"].as_str().ok_or(EntryError::UnknownFormat)?;
     if id.replace('/', "-") != name || !service.contains_key("name") {
-        return Err(unknown_format());
+        return Err(EntryError::UnknownFormat);
     }
 
-    let mut instance = from_address("etcd", node["address"].as_str().ok_or_else(unknown_format)?)?;
+    let mut instance =
+        from_address("etcd", node["address"].as_str().ok_or(EntryError::UnknownFormat)?)?;
     instance.metadata = json::to_string_map(node.get("metadata"));
 
     let version = service.get("version").and_then(Value::as_str);
@@ -176,10 +175,10 @@ fn parse_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, 
     Ok(instance)
 }
 
-fn parse_kitex(name: &str, json: &Map<String, Value>) -> Result<Instance, String> {
+fn parse_kitex(name: &str, json: &Map<String, Value>) -> Result<Instance, EntryError> {
     let address = json.get("address").and_then(Value::as_str);
     if address != Some(name) || !json.contains_key("network") {
-        return Err(unknown_format());
+        return Err(EntryError::UnknownFormat);
     }
 
     let mut instance = from_address("etcd", name)?;

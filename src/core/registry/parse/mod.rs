@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use super::edition::Edition;
 use super::endpoint::Endpoint;
+use super::error::EntryError;
 use super::instance::Instance;
 use super::place::{Category, LayoutKind, List};
 use super::role::is_contender;
@@ -23,13 +24,12 @@ pub use rule::{
 };
 pub(super) use url::Url;
 
-/// Parses an entry of an instance list. Fails with a human-readable reason if it is not an
-/// instance. Runs in O(length).
+/// Parses an entry of an instance list. Runs in O(length).
 pub fn parse_instance(
     list: &List<'_>,
     name: &str,
     data: Option<&[u8]>,
-) -> Result<Instance, String> {
+) -> Result<Instance, EntryError> {
     parse_instance_with_edition(Edition::Present, list, name, data)
 }
 
@@ -39,10 +39,10 @@ pub(super) fn parse_instance_with_edition(
     list: &List<'_>,
     name: &str,
     data: Option<&[u8]>,
-) -> Result<Instance, String> {
+) -> Result<Instance, EntryError> {
     let data = edition.unwrap_data(data);
     if edition == Edition::Present && is_contender(list.layout, name, data) {
-        return Err("it belongs to a lock or an election".to_owned());
+        return Err(EntryError::Contender);
     }
 
     let mut instance = match list.layout {
@@ -68,17 +68,17 @@ pub(super) fn parse_instance_with_edition(
     Ok(instance)
 }
 
-/// Parses an entry of a consumer list and returns its metadata. Fails with a human-readable reason.
+/// Parses an entry of a consumer list and returns its metadata.
 pub fn parse_consumer(
     list: &List<'_>,
     name: &str,
     data: Option<&[u8]>,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>, EntryError> {
     let data = Edition::Present.unwrap_data(data);
     match list.layout {
         LayoutKind::Dubbo => url::parse_parameters(name),
         LayoutKind::Motan => url::parse_motan(data).map(|instance| instance.metadata),
-        _ => super::Consumer::from_data(data).map(|consumer| consumer.metadata),
+        _ => super::Consumer::parse(data).map(|consumer| consumer.metadata),
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
         "[{\"port\":20880,\"protocol\":\"dubbo\"},{\"port\":50051,\"protocol\":\"tri\"}]","dubbo.metadata.revision":"abc",
         "dubbo.metadata.storage-type":"local"}}}"#;
 
-    fn read(path: &str, data: &[u8]) -> Result<Instance, String> {
+    fn read(path: &str, data: &[u8]) -> Result<Instance, crate::registry::EntryError> {
         let (parent, name) = path.rsplit_once('/').unwrap();
         parse_instance(&list_at(parent).unwrap(), name, Some(data))
     }
@@ -226,7 +226,7 @@ mod tests {
             ("/serverset/a/member_1", br#"{"status":"ALIVE"}"#, "serviceEndpoint"),
             ("/services/web/providers/a", b"{}", "JSON"),
         ] {
-            let reason = read(path, data).unwrap_err();
+            let reason = read(path, data).unwrap_err().to_string();
             assert!(reason.contains(word), "{path}: {reason}");
         }
     }

@@ -8,7 +8,8 @@ use percent_encoding::percent_decode_str;
 use super::Instance;
 use super::url::{parse_authority, parse_dubbo, parse_znode_name};
 use crate::registry::edition::Edition;
-use crate::types::{ensure, map_of, normalize_host};
+use crate::registry::error::EntryError;
+use crate::types::{map_of, normalize_host};
 
 /// The parameters that determine when a rule applies. All other parameters are added to the
 /// providers that the rule selects.
@@ -202,8 +203,8 @@ impl DubboRules {
     }
 }
 
-/// Parses the znode name of a configurator. Fails with the reason if it is not one.
-pub fn parse_rule(name: &str) -> Result<DubboRule, String> {
+/// Parses the znode name of a configurator.
+pub fn parse_rule(name: &str) -> Result<DubboRule, EntryError> {
     parse_rule_with_edition(Edition::Present, name)
 }
 
@@ -211,7 +212,7 @@ pub fn parse_rule(name: &str) -> Result<DubboRule, String> {
 ///
 /// Consumers apply the rules, and the registry shows the result. A rule that applies only to some
 /// consumers, or only to the providers themselves, therefore changes nothing here.
-pub fn parse_rule_with_edition(edition: Edition, name: &str) -> Result<DubboRule, String> {
+pub fn parse_rule_with_edition(edition: Edition, name: &str) -> Result<DubboRule, EntryError> {
     let mut url = parse_znode_name(edition, name)?;
 
     // Rules written by the registry have a `roost` parameter, and their separators are escaped.
@@ -221,7 +222,9 @@ pub fn parse_rule_with_edition(edition: Edition, name: &str) -> Result<DubboRule
             parameters.map(|(key, value)| (unescape_parameter(&key), unescape_parameter(&value))),
         );
     }
-    ensure!(url.scheme == "override", "it is a {}:// URL, not a configurator", url.scheme);
+    if url.scheme != "override" {
+        return Err(EntryError::NotAConfigurator(url.scheme));
+    }
 
     let param = |name: &str| url.parameters.get(name);
     let given = |name: &str| param(name).filter(|text| !text.is_empty() && *text != "*");

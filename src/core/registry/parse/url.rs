@@ -6,7 +6,8 @@ use percent_encoding::percent_decode_str;
 
 use super::{Endpoint, Instance};
 use crate::registry::edition::Edition;
-use crate::types::{ensure, map_of, parse_address};
+use crate::registry::error::EntryError;
+use crate::types::{map_of, parse_address};
 
 /// A parsed URL.
 pub(in crate::registry) struct Url {
@@ -18,18 +19,18 @@ pub(in crate::registry) struct Url {
 
 impl Url {
     /// Parses a URL whose parameters are percent-encoded.
-    pub(in crate::registry) fn parse(text: &str) -> Result<Url, String> {
+    pub(in crate::registry) fn parse(text: &str) -> Result<Url, EntryError> {
         Url::parse_with(text, true)
     }
 
     /// Parses a URL taken from a znode name. Dubbo encodes the URL as a whole, and `text` has
     /// already been decoded, so only the first edition decodes the parameters again.
-    pub(in crate::registry) fn from_name(edition: Edition, text: &str) -> Result<Url, String> {
+    pub(in crate::registry) fn from_name(edition: Edition, text: &str) -> Result<Url, EntryError> {
         Url::parse_with(text, edition == Edition::First)
     }
 
-    fn parse_with(text: &str, is_encoded: bool) -> Result<Url, String> {
-        let invalid = || format!("{:?} is not a URL", text.chars().take(80).collect::<String>());
+    fn parse_with(text: &str, is_encoded: bool) -> Result<Url, EntryError> {
+        let invalid = || EntryError::InvalidUrl(text.chars().take(80).collect());
         let is_scheme =
             |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
         let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
@@ -53,8 +54,8 @@ impl Url {
         Ok(Url { scheme: scheme.to_owned(), host, port, parameters })
     }
 
-    fn into_instance(self, layout: &'static str) -> Result<Instance, String> {
-        let port = self.port.ok_or("its URL has no port")?;
+    fn into_instance(self, layout: &'static str) -> Result<Instance, EntryError> {
+        let port = self.port.ok_or(EntryError::UrlWithoutPort)?;
         let mut instance = Instance::new(layout, &self.host, port)?;
         instance.endpoints = vec![Endpoint { protocol: self.scheme, host: self.host, port }];
 
@@ -84,30 +85,32 @@ pub(super) fn parse_authority(rest: &str) -> Option<(String, Option<u16>)> {
 }
 
 /// Percent-decodes the znode `name` and parses it as a URL.
-pub(super) fn parse_znode_name(edition: Edition, name: &str) -> Result<Url, String> {
+pub(super) fn parse_znode_name(edition: Edition, name: &str) -> Result<Url, EntryError> {
     let decoded = percent_decode_str(name).decode_utf8();
-    Url::from_name(edition, &decoded.map_err(|_| "its decoded name is not UTF-8".to_owned())?)
+    Url::from_name(edition, &decoded.map_err(|_| EntryError::NameNotUtf8)?)
 }
 
 /// Parses the znode name of a Dubbo provider.
-pub(super) fn parse_dubbo(edition: Edition, name: &str) -> Result<Instance, String> {
+pub(super) fn parse_dubbo(edition: Edition, name: &str) -> Result<Instance, EntryError> {
     let url = parse_znode_name(edition, name)?;
     let is_other = matches!(url.scheme.as_str(), "consumer" | "override" | "route" | "empty");
-    ensure!(!is_other, "it is a {}:// URL, not a provider", url.scheme);
+    if is_other {
+        return Err(EntryError::NotAProvider(url.scheme));
+    }
     url.into_instance("dubbo")
 }
 
 /// Returns the parameters of the URL in the znode `name`, plus its host under the key `host`.
-pub(super) fn parse_parameters(name: &str) -> Result<BTreeMap<String, String>, String> {
+pub(super) fn parse_parameters(name: &str) -> Result<BTreeMap<String, String>, EntryError> {
     let Url { host, mut parameters, .. } = parse_znode_name(Edition::Present, name)?;
     parameters.insert("host".to_owned(), host);
     Ok(parameters)
 }
 
 /// Parses the data of a Motan entry.
-pub(super) fn parse_motan(data: Option<&[u8]>) -> Result<Instance, String> {
-    let data = data.filter(|data| !data.is_empty()).ok_or("it has no data")?;
-    let text = std::str::from_utf8(data).map_err(|_| "its data is not UTF-8".to_owned())?;
+pub(super) fn parse_motan(data: Option<&[u8]>) -> Result<Instance, EntryError> {
+    let data = data.filter(|data| !data.is_empty()).ok_or(EntryError::NoData)?;
+    let text = std::str::from_utf8(data).map_err(|_| EntryError::DataNotUtf8)?;
     Url::parse(text.trim())?.into_instance("motan")
 }
 

@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::node::View;
 use roost_core::access::Right;
-use roost_core::api::normalize_host;
+use roost_core::api::validate_host;
 use roost_core::limits::DISCOVERY_SERVICES_MAX;
 use roost_core::registry::{Health, Instance, addr, namespaced};
 use roost_core::tree::Tree;
@@ -189,7 +189,7 @@ fn list_instances(
 
 /// Returns an instance's `host:port`. Fails with the reason if other tools could not use it.
 fn usable_address(instance: &Instance) -> Result<String, String> {
-    let host = normalize_host(&instance.host);
+    let host = validate_host(&instance.host);
     let host = host.map_err(|reason| format!("host {:?} {reason}", instance.host))?;
     if !host.is_ascii() {
         return Err(format!("host {host:?} contains non-ASCII characters"));

@@ -56,6 +56,7 @@ impl<'a> ListEntry<'a> {
     /// Parses the entry as a consumer and returns its metadata.
     pub(crate) fn consumer(&self) -> Result<BTreeMap<String, String>, String> {
         registry::parse_consumer(&self.list, self.path.name(), self.data()?)
+            .map_err(|err| err.to_string())
     }
 }
 
@@ -265,7 +266,9 @@ impl<'a> ServiceView<'a> {
     }
 
     fn instance_without_rules(&self, entry: &ListEntry<'_>) -> Result<EffectiveInstance, String> {
-        self.tree.instance(&entry.list, entry.path, entry.data()?, entry.health.0)
+        self.tree
+            .effective_instance(&entry.list, entry.path, entry.data()?, entry.health.0)
+            .map_err(|err| err.to_string())
     }
 
     /// Checks that an instance of a Dubbo application provides this service, if the metadata of its

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use roost_cluster::node::Node;
 use roost_core::access::Right;
-use roost_core::api::{Registration, normalize_host};
+use roost_core::api::{Registration, validate_host};
 use roost_core::identity::superuser;
 use roost_core::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX};
 use roost_core::move_optional_fields;
@@ -100,7 +100,7 @@ impl NewRegistration {
             wanted;
         let service =
             service.ok_or_else(|| ServiceError::bad_arguments("missing field service"))?;
-        let host = normalize_host(&host)
+        let host = validate_host(&host)
             .map_err(|reason| ServiceError::bad_arguments(format!("host {host:?} {reason}")))?;
 
         if port == 0 {
@@ -112,7 +112,8 @@ impl NewRegistration {
             weight: weight.unwrap_or(WEIGHT_DEFAULT),
             metadata,
             status: status.as_deref().map_or(Ok(STATUS_DEFAULT), parse_status)?.to_owned(),
-            ..Instance::new("roost", &host, port).map_err(ServiceError::bad_arguments)?
+            ..Instance::new("roost", &host, port)
+                .map_err(|err| ServiceError::bad_arguments(err.to_string()))?
         };
         move_optional_fields!(wanted => instance);
 
@@ -364,7 +365,7 @@ pub(crate) fn provider_path(
 
     if tree.get(path.as_str()).is_none()
         && let Some((host, port)) = id.rsplit_once(':')
-        && let Ok(host) = normalize_host(host)
+        && let Ok(host) = validate_host(host)
     {
         let normalized = list.child(&format!("{host}:{port}"))?;
         return Ok(if tree.get(normalized.as_str()).is_some() { normalized } else { path });
