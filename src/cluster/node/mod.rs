@@ -21,6 +21,7 @@
 mod access;
 mod apply;
 mod barrier;
+mod compaction;
 mod housekeeping;
 mod instances;
 mod journal;

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ use super::serve::PeerDispatcher;
 use super::sessions::SessionsState;
 use super::writing::batcher;
 use super::writing::forward;
-use super::{Inner, Node, barrier, housekeeping};
+use super::{Inner, Node, barrier, compaction, housekeeping};
 use crate::blocking;
 use crate::peer::{self, Acceptor, Net};
 use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
@@ -50,9 +49,6 @@ use crate::storage::{
     self, Disk, Log, LogFiles, LogRecord, SnapshotStore, WalHandle, Write, spawn_writer,
 };
 
-/// The delay before a failed snapshot is retried, in milliseconds. Retrying is cheap while the disk
-/// is full.
-const SNAPSHOT_RETRY_MS: u64 = 10_000;
 /// The maximum size of the metadata records that this module decodes from the log store.
 const RECORD_BYTES_MAX: usize = 1024;
 /// Mixed into the seed so that the start mark differs from the node's other random numbers.
@@ -122,7 +118,7 @@ pub struct NodeOptions {
     pub super_digest: Option<SuperDigest>,
     /// The administrator to create when a new cluster is initialized, if any.
     pub founder: Option<Founder>,
-    /// The minimum number of log bytes to apply between snapshots.
+    /// The size of the log that triggers a snapshot, in bytes. Many small changes do so sooner.
     pub snapshot_log_bytes: u64,
     /// Limits for subscriptions and watches.
     pub watch_bounds: Bounds,
@@ -271,7 +267,7 @@ impl Node {
         let empty_ms = options.container_empty_ms;
         let housekeeping = housekeeping::run(node.clone(), tick, check_interval, empty_ms);
         node.spawn_essential("the session expiry task", housekeeping);
-        let snapshots = snapshot_when_due(node.clone(), options.snapshot_log_bytes, tick);
+        let snapshots = compaction::run(node.clone(), options.snapshot_log_bytes, tick);
         node.spawn_essential("the snapshot task", snapshots);
 
         node.instances().start(options.ignores_health);
@@ -344,36 +340,6 @@ async fn open_storage(
     });
 
     opening.await.map_err(|err| format!("cannot open the store: {err}"))?
-}
-
-/// Triggers a snapshot whenever enough of the log has been applied.
-///
-/// The threshold is `log_bytes_min` or the size of the state, whichever is greater, so that
-/// snapshots remain a constant fraction of the cost of writes. It varies slightly by node id, so
-/// that the nodes do not all snapshot simultaneously. A failed snapshot is retried after
-/// [`SNAPSHOT_RETRY_MS`].
-async fn snapshot_when_due(node: Node, log_bytes_min: u64, interval: Duration) {
-    let Inner { applier, consensus, snapshots, .. } = &*node.inner;
-    let mut applied_at_snapshot = 0;
-    let mut last_attempt_ms = 0;
-
-    loop {
-        tokio::time::sleep(interval).await;
-
-        let applied = applier.counters.log_bytes.load(Ordering::Relaxed);
-        let threshold = log_bytes_min.max(applier.root().data_bytes());
-        let threshold = threshold + threshold / 8 * (applier.node % 4);
-
-        let now_ms = applier.clock.now_ms();
-        let is_retry =
-            snapshots.stats().failure.is_some() && now_ms - last_attempt_ms >= SNAPSHOT_RETRY_MS;
-        if applied - applied_at_snapshot >= threshold || is_retry {
-            (applied_at_snapshot, last_attempt_ms) = (applied, now_ms);
-            if consensus.snapshot().await.is_err() {
-                return;
-            }
-        }
-    }
 }
 
 // Deprecated names from version 0.5 and earlier.

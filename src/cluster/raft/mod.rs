@@ -13,8 +13,8 @@
 //!   issue 1511).
 //! - *Pre-vote is enabled*, so a node that returns from a partition does not depose a healthy
 //!   leader.
-//! - *Snapshots are triggered by log size*, not by entry count, because an entry can hold one write
-//!   or a thousand.
+//! - *The node triggers snapshots*, not openraft, which would count entries. An entry can hold one
+//!   write or a thousand.
 //! - *Heartbeats and snapshots use their own connections*, so that they do not queue behind a large
 //!   append.
 

@@ -235,27 +235,34 @@ impl Snapshots {
         let snapshots = self.clone();
         let meta = Meta::from_openraft(&meta);
 
-        let written = blocking::run(move || snapshots.write(tree, &meta));
-
-        // A failed write is kept in `published`, whereas a failure to publish returns early.
-        let published = match written.await.map_err(io::Error::other)? {
-            Ok(stored) => Ok(self.publish(stored).await?),
-            Err(err) => Err(err),
+        // The outer error is fatal. The inner one is a failed write.
+        let attempt = async {
+            let written = blocking::run(move || snapshots.write(tree, &meta));
+            match written.await.map_err(io::Error::other)? {
+                Ok(stored) => self.publish(stored).await.map(Ok),
+                Err(err) => Ok(Err(err)),
+            }
         };
-        if let Err(err) = &published {
-            tracing::warn!(%err, "cannot write a snapshot, so this node cannot compact its log: free up space on \
-                 the data directory's disk");
-        }
+        let outcome: io::Result<io::Result<bool>> = attempt.await;
 
         {
             let mut stats = self.stats.lock();
             stats.is_building = false;
-            stats.failure = published.as_ref().err().map(ToString::to_string);
-            if matches!(published, Ok(true)) {
-                stats.count += 1;
-                stats.us += self.clock.now_micros() - start_us;
-                stats.last = Some((zxid, self.clock.wall_ms()));
+            stats.failure = None;
+            match &outcome {
+                Ok(Ok(true)) => {
+                    stats.count += 1;
+                    stats.us += self.clock.now_micros() - start_us;
+                    stats.last = Some((zxid, self.clock.wall_ms()));
+                }
+                Ok(Ok(false)) => {}
+                Ok(Err(err)) | Err(err) => stats.failure = Some(err.to_string()),
             }
+        }
+
+        if let Err(err) = outcome? {
+            tracing::warn!(%err, "cannot write a snapshot, so this node cannot compact its log: free up space on \
+                 the data directory's disk");
         }
 
         let empty_snapshot =

@@ -228,7 +228,7 @@ section! {
         /// length of the leader's lease, after which an unresponsive leader is replaced.
         pub election_ms_max: u64 = Options::default().election_ms_max,
         /// The log size that triggers a snapshot, in bytes. If the state is larger than this, its
-        /// size is used instead.
+        /// size is used instead. Many small changes trigger a snapshot sooner.
         #[serde(deserialize_with = "values::bytes")]
         pub snapshot_log_bytes: u64 = 64 << 20,
         /// The number of log entries retained before a snapshot, so that slightly lagging followers

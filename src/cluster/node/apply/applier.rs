@@ -62,6 +62,9 @@ pub(crate) struct Counters {
     pub(crate) proposals: Mutex<OperationStats>,
     /// The total size of the applied log entries, which determines when the next snapshot is due.
     pub(crate) log_bytes: AtomicU64,
+    /// The number of changes in those entries. A transaction counts once for each znode that it
+    /// changes, and at least once.
+    pub(crate) log_changes: AtomicU64,
     /// Expired sessions, indexed by the reason for the expiry.
     pub(crate) expired: [AtomicU64; 5],
     /// Sessions that this node expired as the leader.
@@ -340,7 +343,13 @@ fn session_part<'a>(op: &'a Op, reply: &'a Reply) -> (&'a Op, &'a Reply) {
 
 impl ApplySink for Applier {
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>) {
+        let change_counts = txns.iter().map(|(_, outcome)| match outcome {
+            Outcome::Applied(applied) => applied.events.len().max(1) as u64,
+            _ => 1,
+        });
+        self.counters.log_changes.fetch_add(change_counts.sum(), Ordering::Relaxed);
         self.counters.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+
         let now_ms = self.clock.now_ms();
         // An entry without transactions carries no timestamp.
         let has_time = !txns.is_empty();

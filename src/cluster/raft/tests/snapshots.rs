@@ -37,6 +37,17 @@ async fn build(store: &mut Store) -> Snapshot {
 }
 
 #[tokio::test]
+async fn a_snapshot_that_cannot_be_published_is_reported_as_failed() {
+    let mut store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
+    store.apply(vec![create_entry(0, 1)]).await;
+    store.wal.fail("the disk has gone".to_owned());
+
+    assert!(store.machine.get_snapshot_builder().await.build_snapshot().await.is_err());
+    let stats = store.snapshots.stats();
+    assert!(!stats.is_building && stats.failure.is_some(), "{stats:?}");
+}
+
+#[tokio::test]
 async fn an_installed_snapshot_has_the_same_state_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let open = || {

@@ -1,0 +1,150 @@
+//! Decides when a node takes a snapshot, which lets it compact its log.
+//!
+//! A starting node loads its latest snapshot and replays the rest of the log. The size of that rest
+//! determines the disk usage, and the number of changes in it determines the start time. Both are
+//! kept proportional to the state, so that snapshots remain a constant fraction of the cost of
+//! writes.
+//!
+//! A node takes no snapshot when it stops. That would delay the shutdown, and it would not help
+//! after a crash.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use roost_core::tree::Tree;
+use roost_core::types::NodeId;
+
+use super::{Inner, Node};
+
+/// The delay before a failed snapshot is retried, in milliseconds. Retrying is cheap while the disk
+/// is full.
+const RETRY_MS: u64 = 10_000;
+/// The number of changes that triggers a snapshot of a small state. Replaying them takes a fraction
+/// of a second.
+const CHANGES_MIN: u64 = 10_000;
+/// An operator who configures a larger log wants fewer snapshots, so one change is allowed for each
+/// this many bytes of it.
+const LOG_BYTES_PER_CHANGE: u64 = 8 << 10;
+/// The minimum interval between snapshots that the number of changes triggers, in milliseconds. A
+/// burst of writes would otherwise cause several per second.
+const INTERVAL_MS_MIN: u64 = 5_000;
+
+/// An amount of log, or the size of a state in the same units.
+#[derive(Clone, Copy, Debug, Default)]
+struct LogAmount {
+    bytes: u64,
+    changes: u64,
+}
+
+impl LogAmount {
+    /// Returns the least amount of log that could have built `tree`.
+    fn of_state(tree: &Tree) -> LogAmount {
+        let records = tree.znode_count() + tree.session_count();
+        LogAmount { bytes: tree.data_bytes(), changes: records as u64 }
+    }
+}
+
+/// Tracks how much of the log a node has applied since its last snapshot.
+struct SnapshotSchedule {
+    node: NodeId,
+    log_bytes_min: u64,
+    /// The log that had been applied when the last snapshot started.
+    covered: LogAmount,
+    last_attempt_ms: u64,
+}
+
+impl SnapshotSchedule {
+    /// Returns whether a snapshot is due. `applied` counts from the start of the process, and
+    /// includes the log that was replayed then.
+    fn is_due(&self, applied: LogAmount, state: LogAmount, now_ms: u64) -> bool {
+        // Vary the thresholds by node id, so that the nodes do not all snapshot simultaneously.
+        let stagger = |threshold: u64| threshold.saturating_add(threshold / 8 * (self.node % 4));
+        let bytes_max = stagger(self.log_bytes_min.max(state.bytes));
+        let changes_min = CHANGES_MIN.max(self.log_bytes_min / LOG_BYTES_PER_CHANGE);
+        let changes_max = stagger(changes_min.max(state.changes));
+
+        let is_large = applied.bytes - self.covered.bytes >= bytes_max;
+        let is_long = applied.changes - self.covered.changes >= changes_max;
+        is_large || (is_long && now_ms - self.last_attempt_ms >= INTERVAL_MS_MIN)
+    }
+
+    fn record_attempt(&mut self, applied: LogAmount, now_ms: u64) {
+        self.covered = applied;
+        self.last_attempt_ms = now_ms;
+    }
+}
+
+/// Checks every `interval` whether a snapshot is due, and starts it. Returns when Raft has stopped.
+pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
+    let Inner { applier, consensus, snapshots, .. } = &*node.inner;
+    let mut schedule = SnapshotSchedule {
+        node: node.id(),
+        log_bytes_min,
+        covered: LogAmount::default(),
+        last_attempt_ms: 0,
+    };
+
+    loop {
+        tokio::time::sleep(interval).await;
+
+        // Raft ignores a request for a snapshot while it is writing one.
+        let stats = snapshots.stats();
+        if stats.is_building {
+            continue;
+        }
+
+        let applied = LogAmount {
+            bytes: applier.counters.log_bytes.load(Ordering::Relaxed),
+            changes: applier.counters.log_changes.load(Ordering::Relaxed),
+        };
+        let state = LogAmount::of_state(&applier.root());
+        let now_ms = applier.clock.now_ms();
+        let is_retry = stats.failure.is_some() && now_ms - schedule.last_attempt_ms >= RETRY_MS;
+
+        if schedule.is_due(applied, state, now_ms) || is_retry {
+            schedule.record_attempt(applied, now_ms);
+            if consensus.snapshot().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes `per_second` small changes for `seconds` to a state of `records`. Returns the number
+    /// of snapshots, and the most changes that a restart would have replayed.
+    fn simulate(records: u64, per_second: u64, seconds: u64) -> (u64, u64) {
+        let state = LogAmount { bytes: records * 100, changes: records };
+        let covered = LogAmount::default();
+        let mut schedule =
+            SnapshotSchedule { node: 4, log_bytes_min: 64 << 20, covered, last_attempt_ms: 0 };
+        let (mut snapshots, mut longest_replay) = (0, 0);
+
+        for second in 1..=seconds {
+            let changes = second * per_second;
+            let applied = LogAmount { bytes: changes * 100, changes };
+            longest_replay = longest_replay.max(changes - schedule.covered.changes);
+            if schedule.is_due(applied, state, second * 1_000) {
+                schedule.record_attempt(applied, second * 1_000);
+                snapshots += 1;
+            }
+        }
+        (snapshots, longest_replay)
+    }
+
+    #[test]
+    fn the_replay_after_a_restart_follows_the_size_of_the_state() {
+        const WEEK_S: u64 = 7 * 24 * 3_600;
+
+        assert_eq!(simulate(100, 1, WEEK_S), (60, CHANGES_MIN));
+        assert_eq!(simulate(200_000, 1, WEEK_S), (3, 200_000));
+    }
+
+    #[test]
+    fn a_burst_of_writes_causes_few_snapshots() {
+        assert_eq!(simulate(100, 50_000, 60).0, 60_000 / INTERVAL_MS_MIN);
+    }
+}
