@@ -24,6 +24,7 @@ mod mixed;
 mod net;
 mod run;
 mod scenarios;
+mod slow_network;
 mod world;
 
 use std::collections::BTreeMap;

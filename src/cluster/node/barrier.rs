@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use roost_core::limits::READ_WAITERS_MAX;
 use roost_core::types::Error;
 
-use super::{Inner, Node};
+use super::Node;
 use crate::peer::CallKind;
 
 /// The maximum number of concurrent rounds. A new round can start while earlier ones are waiting on
@@ -22,8 +22,6 @@ use crate::peer::CallKind;
 const ROUNDS_MAX: usize = 4;
 /// The delay before a failed attempt is retried. A leader change cuts it short.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// How long to wait for a response from a remote leader.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Waiter = oneshot::Sender<u64>;
 
@@ -88,7 +86,7 @@ pub(crate) async fn run(node: Node, mut queue: mpsc::Receiver<Waiter>) {
 
 /// Obtains a read index from the current leader, retrying until it succeeds or the node stops.
 async fn fetch_read_index(node: &Node) -> Result<u64, Error> {
-    let Inner { consensus, peers, .. } = &*node.inner;
+    let consensus = node.consensus();
     let mut leadership = consensus.leadership();
 
     loop {
@@ -100,10 +98,8 @@ async fn fetch_read_index(node: &Node) -> Result<u64, Error> {
                 result => result.ok(),
             },
             Some(leader) => {
-                let response = peers
-                    .call(leader, CallKind::ReadIndex, Bytes::new(), ATTEMPT_TIMEOUT)
-                    .await
-                    .ok();
+                let response =
+                    node.call_confirmed_leader(leader, CallKind::ReadIndex, Bytes::new()).await;
                 response.and_then(|bytes| bytes.as_ref().try_into().ok()).map(u64::from_le_bytes)
             }
         };

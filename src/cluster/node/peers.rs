@@ -129,6 +129,29 @@ impl Peers {
 }
 
 impl Node {
+    /// Sends a request that `leader` answers only after a quorum has confirmed it. Returns `None`
+    /// if it fails.
+    ///
+    /// On a slow network, that takes a round trip plus up to a lease. The call ends as soon as the
+    /// leadership changes, so that this long timeout does not delay a failover.
+    pub(super) async fn call_confirmed_leader(
+        &self,
+        leader: NodeId,
+        kind: CallKind,
+        request: Bytes,
+    ) -> Option<Bytes> {
+        let consensus = &self.inner.consensus;
+        let timeout = LEADER_QUERY_TIMEOUT.max(consensus.lease() * 2);
+        let mut leadership = consensus.leadership();
+        let replaced = leadership.wait_for(|current| current.leader != Some(leader));
+
+        tokio::select! {
+            biased;
+            response = self.inner.peers.call(leader, kind, request, timeout) => response.ok(),
+            _ = replaced => None,
+        }
+    }
+
     /// Sends `request` to the leader, or calls `handle_locally` if this node is the leader. Fails
     /// with `NoLeader` if there is no response.
     pub(super) async fn query_leader<Q: Serialize + Sync, A: DeserializeOwned>(

@@ -111,6 +111,11 @@ impl Peer {
         Ok(async { response.await.unwrap_or(Err(PeerError::Timeout)) })
     }
 
+    /// Returns whether the connection for calls is open or being opened.
+    pub(crate) fn has_connection(&self) -> bool {
+        self.shared.link.lock().connection.is_some()
+    }
+
     /// Opens a new connection to check whether nothing is listening at the address. A live node
     /// logs the connection, so only use this after a call has failed.
     pub async fn is_refused(&self) -> bool {
@@ -123,6 +128,21 @@ impl Peer {
     /// Versions before 0.4.0 report `None`.
     pub async fn probe_start(&self) -> Result<Option<u64>, PeerError> {
         Ok(self.shared.dialer.dial(None).await?.start)
+    }
+
+    /// Like [`Peer::probe_start`], but fails with `Timeout` if nothing accepts the connection
+    /// within `connect_timeout`. The handshake may take longer.
+    pub(crate) async fn probe_start_if_accepted(
+        &self,
+        connect_timeout: Duration,
+    ) -> Result<Option<u64>, PeerError> {
+        let dialer = &self.shared.dialer;
+        let connecting = tokio::time::timeout(connect_timeout, dialer.net.connect(&dialer.addr));
+        let io = connecting.await.map_err(|_| PeerError::Timeout)??;
+
+        let opened = initiate_handshake(io, &dialer.identity, dialer.to, None).await?;
+        dialer.check(opened.start)?;
+        Ok(opened.start)
     }
 
     /// Opens a stream on a dedicated connection. The stream can outlive this handle.

@@ -25,6 +25,7 @@ use roost_net::clock::Clock;
 use roost_net::threads::spawn;
 
 use super::failover::{self, LeaderWatch};
+use super::heartbeat;
 use super::log_store::LogStore;
 use super::network::{Dial, Network};
 use super::roster::describe_pending_change;
@@ -127,7 +128,7 @@ impl Consensus {
     ) -> Result<Consensus, Error> {
         let config = openraft::Config {
             cluster_name: "roost".into(),
-            heartbeat_interval: options.heartbeat_ms,
+            heartbeat_interval: heartbeat::timeout_ms(options),
             election_timeout_min: options.election_ms_min,
             election_timeout_max: options.election_ms_max,
             enable_pre_vote: Some(true),
@@ -142,7 +143,8 @@ impl Consensus {
             config.validate().map_err(|err| Error::Refused(format!("raft timing: {err}")))?;
 
         let started = Arc::default();
-        let network = Network { dial: dial.clone(), raft: Arc::clone(&started) };
+        let heartbeat_interval = Duration::from_millis(options.heartbeat_ms);
+        let network = Network::new(dial.clone(), Arc::clone(&started), heartbeat_interval);
         let raft = Raft::new(node, Arc::new(config), network, log, state_machine)
             .await
             .map_err(start_error)?;
@@ -159,6 +161,7 @@ impl Consensus {
         let contact = Arc::default();
         let consensus = Consensus { raft, leader_watch, clock, leadership, contact };
         spawn(failover::run(consensus.clone(), dial));
+        spawn(heartbeat::run(consensus.clone(), heartbeat_interval));
         Ok(consensus)
     }
 

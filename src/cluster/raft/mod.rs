@@ -16,10 +16,11 @@
 //! - *The node triggers snapshots*, not openraft, which would count entries. An entry can hold one
 //!   write or a thousand.
 //! - *Heartbeats and snapshots use their own connections*, so that they do not queue behind a large
-//!   append.
+//!   append. Votes use the connection for heartbeats.
 
 mod consensus;
 mod failover;
+mod heartbeat;
 mod inspect;
 mod log_store;
 mod members;

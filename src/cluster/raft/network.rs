@@ -1,5 +1,7 @@
 //! Sends openraft's messages to other nodes, and delivers theirs to the local Raft node.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -36,9 +38,58 @@ type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 pub type Dial = Arc<dyn Fn(NodeId, &str) -> Peer + Send + Sync>;
 
 pub(super) struct Network {
-    pub(super) dial: Dial,
+    dial: Dial,
     /// The local Raft node, set once it has started.
-    pub(super) raft: Arc<OnceLock<Raft>>,
+    raft: Arc<OnceLock<Raft>>,
+    heartbeat_interval: Duration,
+    control: Arc<ControlConnections>,
+}
+
+impl Network {
+    pub(super) fn new(
+        dial: Dial,
+        raft: Arc<OnceLock<Raft>>,
+        heartbeat_interval: Duration,
+    ) -> Network {
+        Network { dial, raft, heartbeat_interval, control: Arc::default() }
+    }
+
+    fn link(&self, target: NodeId, peer: Peer, member: &Member) -> Link {
+        Link {
+            target,
+            dial: self.dial.clone(),
+            peer: Mutex::new((peer, member.peer_addr.clone())),
+            raft: self.raft.clone(),
+            control: self.control.clone(),
+            repeat_interval: None,
+        }
+    }
+}
+
+/// The connection to each member that carries votes and heartbeats, with the member's address.
+///
+/// openraft creates a new [`Link`] for each vote. Opening a connection takes up to four round
+/// trips, which on a slow network is longer than a candidate waits for a vote, or a voter for the
+/// winner's first heartbeat. These connections therefore outlive their links.
+#[derive(Default)]
+struct ControlConnections(Mutex<BTreeMap<NodeId, (Peer, String)>>);
+
+impl ControlConnections {
+    /// Returns the connection to `target` at `addr`. One that has failed is replaced, so that its
+    /// backoff does not delay an election.
+    fn get(&self, dial: &Dial, target: NodeId, addr: &str) -> Peer {
+        let mut peers = self.0.lock();
+        if let Some((peer, known_addr)) = peers.get(&target)
+            && known_addr == addr
+            && peer.has_connection()
+        {
+            return peer.clone();
+        }
+
+        let peer = dial(target, addr);
+        peers.insert(target, (peer.clone(), addr.to_owned()));
+        peer
+    }
 }
 
 /// An append request, preceded by the milliseconds since a quorum last acknowledged its sender. The
@@ -49,9 +100,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: NodeId, member: &Member) -> Link {
-        let addr = member.peer_addr.clone();
-        let peer = Mutex::new(((self.dial)(target, &addr), addr));
-        Link { target, dial: self.dial.clone(), peer, raft: self.raft.clone() }
+        self.link(target, (self.dial)(target, &member.peer_addr), member)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> Link {
+        let peer = self.control.get(&self.dial, target, &member.peer_addr);
+        Link { repeat_interval: Some(self.heartbeat_interval), ..self.link(target, peer, member) }
     }
 }
 
@@ -63,6 +117,9 @@ pub(super) struct Link {
     /// The connection, and the address that it was created for.
     peer: Mutex<(Peer, String)>,
     raft: Arc<OnceLock<Raft>>,
+    control: Arc<ControlConnections>,
+    /// How often an unanswered heartbeat is repeated. Only set on the link for heartbeats.
+    repeat_interval: Option<Duration>,
 }
 
 impl Link {
@@ -87,6 +144,41 @@ impl Link {
         let payload = wire::encode(rpc);
         let response = self.peer().call(kind, payload, timeout).await.map_err(unreachable)?;
         decode_response(&response)
+    }
+
+    /// Sends a vote or a pre-vote, on the connection that later carries the heartbeats.
+    async fn request_vote(
+        &self,
+        kind: CallKind,
+        rpc: &VoteRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
+        let addr = self.peer.lock().1.clone();
+        let peer = self.control.get(&self.dial, self.target, &addr);
+        let response = peer.call(kind, wire::encode(rpc), timeout).await.map_err(unreachable)?;
+        decode_response(&response)
+    }
+
+    /// Sends a heartbeat, and repeats it every `interval` until the response arrives.
+    ///
+    /// openraft sends the next heartbeat only after that response. Without the repeats, a distant
+    /// follower would suspect the leader once per round trip. Their responses are ignored.
+    async fn send_heartbeat(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        interval: Duration,
+    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        // A repeat has no age, because its commit index is outdated and must not make the
+        // follower's state look fresh.
+        let repeat: AppendMessage = (None, without_foreign_commit(rpc.clone()));
+        let mut response = pin!(self.begin_append(rpc).await);
+
+        loop {
+            if let Ok(response) = tokio::time::timeout(interval, &mut response).await {
+                return response;
+            }
+            drop(self.peer().begin(CallKind::Append, wire::encode(&repeat), interval).await);
+        }
     }
 
     fn append_message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> AppendMessage {
@@ -209,7 +301,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let link = &*self;
-        Box::pin(async move { Ok(pipeline_appends(input, |rpc| link.begin_append(rpc)).boxed()) })
+        let responses = match link.repeat_interval {
+            Some(interval) => input.then(move |rpc| link.send_heartbeat(rpc, interval)).boxed(),
+            None => pipeline_appends(input, move |rpc| link.begin_append(rpc)).boxed(),
+        };
+        Box::pin(async move { Ok(responses) })
     }
 
     async fn vote(
@@ -217,7 +313,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call(CallKind::Vote, &rpc, option.hard_ttl()).await
+        self.request_vote(CallKind::Vote, &rpc, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -225,7 +321,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call(CallKind::PreVote, &rpc, option.hard_ttl()).await
+        self.request_vote(CallKind::PreVote, &rpc, option.hard_ttl()).await
     }
 
     async fn transfer_leader(

@@ -15,6 +15,7 @@ pub const COUNTED: &[&str] = &[
     "overloaded",
     "refused_clients",
     "settings",
+    "slow_network",
     "tokens",
 ];
 
@@ -25,11 +26,12 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 6] = [
+    const SOURCES: [&str; 7] = [
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("certificates.rs"),
         include_str!("clients.rs"),
         include_str!("members.rs"),
+        include_str!("network.rs"),
         include_str!("resources.rs"),
         include_str!("state.rs"),
     ];

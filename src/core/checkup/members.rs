@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::network::check_round_trips;
 use super::{
     CheckedMember, Cluster, FactsResponse, Finding, RejectedClient, Urgency, about_nodes,
     describe_mismatch, format_nodes, format_time_ago,
@@ -16,10 +17,14 @@ const LAG_ENTRIES: u64 = 10_000;
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
+    let slow_network = check_round_trips(cluster);
     if let Some(obstacle) = &cluster.obstacle {
         // An obstacle that quotes a command already includes its own instructions.
         let remedy = if obstacle.contains('`') {
             "follow the steps in the message"
+        } else if slow_network.is_some() && is_majority_running(&cluster.members) {
+            "a majority of the nodes is running, but the network between them is too slow for \
+                 raft.election_ms_min and raft.election_ms_max: raise both"
         } else {
             "start the nodes that are down, or repair the network between them. If a \
                  majority of the nodes is permanently lost, restore the cluster: \
@@ -29,6 +34,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));
     }
 
+    findings.extend(slow_network);
     findings.extend(check_availability(cluster));
     findings.extend(check_copies(cluster));
     findings.extend(check_voter_count(cluster));
@@ -65,6 +71,11 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
         }),
         FactsResponse::Older => None,
     }
+}
+
+fn is_majority_running(members: &[CheckedMember]) -> bool {
+    let voters = || members.iter().filter(|member| member.is_voter);
+    voters().filter(|member| unavailability(member).is_none()).count() > voters().count() / 2
 }
 
 /// Reports each member that is unreachable or has failed.

@@ -7,6 +7,7 @@ mod alerts;
 mod certificates;
 mod clients;
 mod members;
+mod network;
 mod resources;
 mod state;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use crate::types::{AclId, NodeId, ZnodePath};
 
 pub use crate::api::{Checkup, Finding, Urgency};
 pub use alerts::COUNTED;
+pub use network::round_trip_ms_max;
 pub use state::{about_services, service_at};
 
 /// A node's report about itself. It is sent as JSON, so later versions can add fields.
@@ -53,6 +55,8 @@ pub struct Facts {
     /// For each member, the last process that was rejected for running on a copy of that member's
     /// data directory.
     pub copies: BTreeMap<NodeId, RejectedClient>,
+    /// The round trip to each other member, in ms. Only the node that runs the checkup measures it.
+    pub round_trips_ms: BTreeMap<NodeId, u64>,
 }
 
 /// A client that was rejected because of its credentials or permissions, or a process that was

@@ -283,6 +283,34 @@ fn unreachable_node_is_critical_if_the_next_failure_loses_the_quorum() {
 }
 
 #[test]
+fn a_slow_network_is_reported_with_the_settings_that_tolerate_it() {
+    let found = |round_trip_ms: u64, election_ms: u64| {
+        let timing = [
+            ("raft.heartbeat_ms", 100),
+            ("raft.election_ms_min", election_ms),
+            ("raft.election_ms_max", 2 * election_ms),
+        ];
+        let settings = timing.map(|(key, ms)| (key.to_owned(), ms.to_string())).into();
+        let round_trips_ms = [(2, round_trip_ms), (3, 1)].into();
+        let mut members = three_members();
+        members[0] = member(1, Facts { settings, round_trips_ms, ..facts(&[]) });
+
+        let obstacle = Some("there is no leader".to_owned());
+        examine(&Cluster { tree: &Tree::new(), authority: &[], now_ms: NOW_MS, obstacle, members })
+    };
+
+    let findings = found(450, 400);
+    let slow = single_finding(&findings, "slow_network");
+    assert!(slow.message.ends_with("it takes longer: 450 ms to node 2"), "{slow:?}");
+    assert!(slow.remedy.contains("election_ms_min = 700 and raft.election_ms_max = 1400"));
+    assert!(!single_finding(&findings, "no_writes").remedy.contains("start the nodes"));
+
+    for findings in [found(300, 400), found(450, 700)] {
+        assert!(findings.iter().all(|finding| finding.code != "slow_network"), "{findings:?}");
+    }
+}
+
+#[test]
 fn a_cluster_without_writes_gets_the_advice_for_its_cause() {
     let found = |obstacle: &str, members: Vec<CheckedMember>| {
         let tree = Tree::new();

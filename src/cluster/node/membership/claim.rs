@@ -44,15 +44,15 @@ use roost_core::types::NodeId;
 use super::identity::{Relation, Starts};
 use crate::node::Node;
 use crate::node::writing::propose::leading_term;
-use crate::peer::Hello;
+use crate::peer::{Hello, PeerError};
 
 /// How long a node's address must be silent before a process at another address may participate, in
 /// milliseconds. This is longer than most machines take to reboot. There is no wait in a
 /// single-node cluster, or once `roost address` has given the node its new address.
 pub(super) const MOVE_DELAY_MS: u64 = 60_000;
-/// The timeout for probing the claimed node's address. It is shorter than the timeout of the claim
-/// itself.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+/// The minimum timeout for probing the claimed node's address. It is shorter than the timeout of
+/// the claim itself.
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(700);
 /// How recent a leader's quorum acknowledgement must be for its response to be authoritative, in
 /// milliseconds.
 const ACK_AGE_MS_MAX: u64 = 1_000;
@@ -364,15 +364,22 @@ fn peer_address(node: &Node, member: NodeId) -> String {
 async fn probe_address(node: &Node, caller: &Hello) -> Result<AddressOccupant, String> {
     let from = caller.from;
     let peer = node.inner.peers.dial(from, &peer_address(node, from), None);
+
+    // On a slow network, the handshake takes several round trips. Give up sooner on an address that
+    // accepts no connection, because older versions wait only a second for the verdict.
+    let lease = node.consensus().lease();
+    let connect_timeout = PROBE_TIMEOUT_MIN.max(lease * 7 / 8);
+    let probe_timeout = PROBE_TIMEOUT_MIN.max(lease * 2);
     let probe = async {
-        match peer.probe_start().await {
+        match peer.probe_start_if_accepted(connect_timeout).await {
             Ok(start) => Ok(start),
+            Err(PeerError::Timeout) => Err(false),
             Err(_) => Err(peer.is_refused().await),
         }
     };
 
     let latest = node.inner.cluster.membership.latest_start(from).map(|(latest, _)| latest.mark);
-    match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+    match tokio::time::timeout(probe_timeout, probe).await {
         Ok(Ok(start)) if start == caller.start => Ok(AddressOccupant::Itself),
         Ok(Ok(start)) if start == latest => Ok(AddressOccupant::Original),
         Ok(Ok(_)) => Err(format!("another process is starting as node {from}")),

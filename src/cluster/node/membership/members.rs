@@ -33,8 +33,8 @@ const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The message for a node that has never belonged to a cluster.
 const UNINITIALIZED: &str = "this node belongs to no cluster yet: run `roost init` to create one, `roost restore` to \
      create one from a backup, or `roost join` to join one";
-/// How long a status request waits for the leader to prove that it can commit.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum time that a status request waits for the leader to prove that it can commit.
+const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The low 32 bits of the id of a cluster created by version 0.2.0 or later. Older ids end in
 /// random bits. This tells every node which defaults apply, starting with the very first
@@ -288,7 +288,9 @@ impl NodeCluster<'_> {
                     .await
                     .is_ok()
             };
-            if matches!(tokio::time::timeout(CONFIRM_TIMEOUT, committing).await, Ok(true)) {
+            // On a follower, this takes up to three round trips.
+            let timeout = CONFIRM_TIMEOUT_MIN.max(self.node.consensus().lease() * 3 / 2);
+            if matches!(tokio::time::timeout(timeout, committing).await, Ok(true)) {
                 return None;
             }
         }

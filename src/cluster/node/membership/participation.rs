@@ -244,6 +244,12 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
     let others =
         members.iter().filter(|status| status.voter && status.member.node != node.id()).count();
 
+    // Until this start is registered, each member probes this node's address before it responds.
+    let timeout = match step {
+        ClaimStep::Acts => CLAIM_TIMEOUT,
+        _ => CLAIM_TIMEOUT.max(node.consensus().lease() * 3),
+    };
+
     // The first step also calls this node's own address, where a copy would find the original.
     let recipients =
         members.iter().filter(|status| status.member.node != node.id() || step == ClaimStep::Asks);
@@ -253,7 +259,7 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
                 status.member.node,
                 CallKind::Standing,
                 payload.clone(),
-                CLAIM_TIMEOUT,
+                timeout,
             );
             async move { (status, response.await) }
         })

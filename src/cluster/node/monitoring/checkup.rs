@@ -9,6 +9,7 @@ use futures::future::join_all;
 
 use roost_core::checkup::{
     COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency, examine,
+    round_trip_ms_max,
 };
 use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
@@ -20,6 +21,8 @@ use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::peer::{CallKind, PeerError};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of slow queries in a row after which the network counts as slow.
+const ROUND_TRIP_ATTEMPTS: u32 = 3;
 /// The suffix of the error that a node returns for a request it does not understand. It is the same
 /// in all versions.
 const UNKNOWN_KIND: &str = "is known here";
@@ -82,14 +85,50 @@ impl NodeMonitoring<'_> {
     async fn collect_facts(self, members: &[MemberStatus]) -> Vec<CheckedMember> {
         let queries = members.iter().map(async |status| {
             let node = status.member.node;
-            let answer = if node == self.node.id() {
-                FactsResponse::Facts(Box::new(self.local_facts()), 0)
+            let (answer, round_trip_ms) = if node == self.node.id() {
+                (FactsResponse::Facts(Box::new(self.local_facts()), 0), None)
             } else {
-                self.query_facts(node).await
+                self.query_facts_and_round_trip(node).await
             };
-            CheckedMember { node, is_voter: status.voter, lag: status.lag, answer }
+            (CheckedMember { node, is_voter: status.voter, lag: status.lag, answer }, round_trip_ms)
         });
-        join_all(queries).await
+        let responses = join_all(queries).await;
+
+        // The round trips are among this node's own facts.
+        let measured = responses.iter().filter_map(|(member, ms)| Some((member.node, (*ms)?)));
+        let round_trips_ms = map_of(measured);
+        let mut members: Vec<_> = responses.into_iter().map(|(member, _)| member).collect();
+        if let Some(own) = members.iter_mut().find(|member| member.node == self.node.id())
+            && let FactsResponse::Facts(facts, _) = &mut own.answer
+        {
+            facts.round_trips_ms = round_trips_ms;
+        }
+        members
+    }
+
+    /// Returns a member's facts, and the round trip to it in ms if it responded.
+    ///
+    /// A slow query is repeated, because it may have had to open the connection, or one of the two
+    /// processes may have stalled.
+    async fn query_facts_and_round_trip(self, node: NodeId) -> (FactsResponse, Option<u64>) {
+        let limit_ms = round_trip_ms_max(&self.node.inner.monitoring.surroundings.settings);
+        let mut shortest_ms = u64::MAX;
+        let mut attempts = 0;
+
+        loop {
+            let started_ms = self.node.now_ms();
+            let response = self.query_facts(node).await;
+            if matches!(response, FactsResponse::Nothing(_)) {
+                return (response, None);
+            }
+
+            attempts += 1;
+            shortest_ms = shortest_ms.min(self.node.now_ms().saturating_sub(started_ms));
+            let is_slow = limit_ms.is_some_and(|limit_ms| shortest_ms > limit_ms);
+            if !is_slow || attempts == ROUND_TRIP_ATTEMPTS {
+                return (response, Some(shortest_ms));
+            }
+        }
     }
 
     async fn query_facts(self, node: NodeId) -> FactsResponse {
@@ -136,6 +175,7 @@ impl NodeMonitoring<'_> {
             failure: self.node.fatal(),
             snapshot_failure: self.node.inner.snapshots.stats().failure,
             copies,
+            round_trips_ms: BTreeMap::new(),
         }
     }
 }

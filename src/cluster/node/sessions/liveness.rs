@@ -36,7 +36,7 @@ use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::{Inner, Node};
 use crate::peer::CallKind;
 
-/// The timeout for one report to the leader.
+/// The timeout for a report that the leader handles without its quorum.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
@@ -343,13 +343,10 @@ async fn send_heartbeats(node: &Node, sessions: &[SessionId]) -> Option<Vec<Sess
 
     let mut unknown = Vec::new();
     for chunk in sessions.chunks(TOUCHES_PER_REPORT_MAX) {
-        let response = node.inner.peers.query::<Vec<SessionId>>(
-            leader,
-            CallKind::Touch,
-            &chunk,
-            REPORT_TIMEOUT,
-        );
-        unknown.extend(response.await.ok()?);
+        let report = codec::encode(&chunk).into();
+        let response = node.call_confirmed_leader(leader, CallKind::Touch, report).await?;
+        let sessions: Vec<SessionId> = codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).ok()?;
+        unknown.extend(sessions);
     }
     Some(unknown)
 }
@@ -406,7 +403,8 @@ async fn apply_and_confirm(node: &Node, sessions: &[SessionId]) -> Result<Vec<Se
         let index = node.consensus().read_index().await?;
         node.inner.applier.wait_until_applied(index).await
     };
-    match tokio::time::timeout(REPORT_TIMEOUT, confirming).await {
+    let timeout = REPORT_TIMEOUT.max(node.consensus().lease());
+    match tokio::time::timeout(timeout, confirming).await {
         Ok(confirmed) => confirmed.map_err(|err| err.to_string())?,
         Err(_) => return Err("this node cannot confirm its leadership with a quorum".into()),
     }
