@@ -158,10 +158,13 @@ impl Tree {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
-        let is_index_order = query.by == KeyOrder::Key && !query.descending;
-        let can_truncate_early = is_index_order || query.sorts_page;
-        let needed = if can_truncate_early { limit.saturating_add(1) } else { usize::MAX };
-        let mut found: Vec<(&Data, &Arc<Znode>)> = matching.take(needed).collect();
+        let needed = limit.saturating_add(1);
+        let mut found: Vec<(&Data, &Arc<Znode>)> = match (query.by, query.descending) {
+            _ if query.sorts_page => matching.take(needed).collect(),
+            (KeyOrder::Key, false) => matching.take(needed).collect(),
+            (KeyOrder::Key, true) => matching.rev().take(needed).collect(),
+            _ => matching.collect(),
+        };
 
         if query.descending {
             // Reverse before and after the stable sort, so that ties stay in ascending key order.

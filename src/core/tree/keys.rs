@@ -37,7 +37,10 @@ pub(super) struct KeyIndex {
 
 impl KeyIndex {
     /// Iterates over the existing keys in `range`, including hidden ones.
-    pub(super) fn within(&self, range: &KeyRange) -> impl Iterator<Item = (&Data, &ZnodePath)> {
+    pub(super) fn within(
+        &self,
+        range: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&Data, &ZnodePath)> {
         range.bounds().into_iter().flat_map(move |bounds| self.present.range::<_, [u8]>(bounds))
     }
 
@@ -45,7 +48,7 @@ impl KeyIndex {
     pub(super) fn visible_to<'a>(
         &'a self,
         query: &'a KeyQuery,
-    ) -> impl Iterator<Item = (&'a Data, &'a ZnodePath)> {
+    ) -> impl DoubleEndedIterator<Item = (&'a Data, &'a ZnodePath)> {
         let hides = !self.hidden.is_empty() && query.hides_instances();
         self.within(&query.range).filter(move |(key, _)| !hides || !self.hidden.contains(*key))
     }

@@ -135,6 +135,28 @@ fn query(tree: &Tree, query: KeyQuery) -> Vec<KeyValue> {
     page.keys.clone()
 }
 
+#[test]
+fn the_last_keys_are_found_without_reading_the_others() {
+    let mut tree = Tree::new().with_all_features();
+    for n in 0..300 {
+        apply(&mut tree, Op::Keys(put(&format!("jobs/{n:03}"), "", SessionId::NONE)));
+    }
+
+    for end in [3, 64, 150, 299] {
+        let key = |n: usize| Data::new(format!("jobs/{n:03}").as_bytes());
+        let range = KeyRange { key: key(0), end: key(end) };
+        let last_two = KeyQuery { limit: 2, descending: true, ..KeyQuery::new(range) };
+        let txn = KeyTxn::from_request(KeyRequest::Range(last_two));
+        let (reply, lookups) = super::looked_up::during(|| tree.read_keys(&txn, &[]).unwrap());
+
+        let [KeyReply::Range(page)] = &reply.replies[..] else { panic!("{reply:?}") };
+        let keys: Vec<Data> = page.keys.iter().map(|found| found.key.clone()).collect();
+        assert_eq!(keys, [key(end - 1), key(end - 2)]);
+        assert_eq!((page.count, page.more), (end as u64, true));
+        assert!(lookups < 10, "{lookups} lookups");
+    }
+}
+
 fn listed(tree: &Tree) -> Vec<KeyValue> {
     query(tree, KeyQuery::new(all_keys()))
 }
