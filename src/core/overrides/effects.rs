@@ -29,6 +29,7 @@ use serde_json::Value;
 use super::config_center;
 use super::configurators::{Configurators, RuleListsByApplication, is_same_provider};
 use super::drain;
+use super::index::InstanceIndex;
 use super::selected::{Selected, overridable_claim, select_instances, set_at, sorted_overrides};
 use crate::codec;
 use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
@@ -66,17 +67,23 @@ pub fn is_needed(tree: &Tree) -> bool {
 /// the limits is left for the next run. Cost: O(znodes under the overrides' patterns), with an
 /// upper bound.
 pub fn plan(tree: &Tree) -> Vec<Op> {
-    plan_with(tree, patch_op)
+    plan_with_index(tree, &mut InstanceIndex::default())
+}
+
+/// Like [`plan`], with an `index` that is kept between runs. An override of a single instance then
+/// costs the same in a service of any size.
+pub fn plan_with_index(tree: &Tree, index: &mut InstanceIndex) -> Vec<Op> {
+    plan_with(tree, index, patch_op)
 }
 
 /// Like [`plan`], but with the writes that each op leads to, so that they can be shown to an
 /// operator.
 pub fn preview(tree: &Tree) -> Vec<Op> {
-    plan_with(tree, patch_writes)
+    plan_with(tree, &mut InstanceIndex::default(), patch_writes)
 }
 
-fn plan_with(tree: &Tree, patch_op: PatchPlanner) -> Vec<Op> {
-    let wanted = desired_state(tree);
+fn plan_with(tree: &Tree, index: &mut InstanceIndex, patch_op: PatchPlanner) -> Vec<Op> {
+    let wanted = desired_state(tree, index);
     let desired = wanted.configurators.desired_znodes();
     let creations = desired.iter().filter_map(|(path, by)| create_configurator_op(tree, path, by));
 
@@ -117,6 +124,11 @@ pub struct Observed {
 /// Returns the changes that each override in `observe` mode would make on its own. Costs the same
 /// as [`plan`].
 pub fn observed(tree: &Tree) -> BTreeSet<Observed> {
+    observed_with_index(tree, &mut InstanceIndex::default())
+}
+
+/// Like [`observed`], with an `index` that is kept between runs.
+pub fn observed_with_index(tree: &Tree, index: &mut InstanceIndex) -> BTreeSet<Observed> {
     let mut offered = RuleListsByApplication::new();
     let would_change = |selection: &Selected<'_>| {
         let mut wanted = DesiredState::default();
@@ -128,7 +140,7 @@ pub fn observed(tree: &Tree) -> BTreeSet<Observed> {
         !wanted.patches.is_empty() || !wanted.configurators.is_empty()
     };
 
-    let observed = select_instances(tree, Mode::Observe).into_iter().filter(would_change);
+    let observed = select_instances(tree, Mode::Observe, index).into_iter().filter(would_change);
     let observed = observed.map(|Selected { by: (policy, set_at), path, znode, .. }| Observed {
         policy: policy.to_owned(),
         set_at,
@@ -139,9 +151,9 @@ pub fn observed(tree: &Tree) -> BTreeSet<Observed> {
 }
 
 /// Collects the effects of all enforced overrides, followed by those of all drains.
-fn desired_state(tree: &Tree) -> DesiredState {
+fn desired_state(tree: &Tree, index: &mut InstanceIndex) -> DesiredState {
     let mut wanted = DesiredState::default();
-    for selection in select_instances(tree, Mode::Enforce) {
+    for selection in select_instances(tree, Mode::Enforce, index) {
         wanted.add(tree, &selection, false);
     }
 

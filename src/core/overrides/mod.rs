@@ -4,6 +4,7 @@
 //! | file | task |
 //! |---|---|
 //! | `selected` | finds the instances that overrides select, in order of precedence |
+//! | `index` | finds a single instance by its address or ID |
 //! | `effects` | plans which changes to make to the tree, and which to revert |
 //! | `configurators` | rules for Dubbo consumers, stored as znodes next to the providers |
 //! | `config_center` | the same rules in Dubbo's config center |
@@ -19,6 +20,7 @@ mod config_center;
 mod configurators;
 mod drain;
 mod effects;
+mod index;
 mod selected;
 
 pub use config_center::plan as plan_config_center;
@@ -26,5 +28,6 @@ pub use configurators::is_same_provider;
 pub use drain::{is_registered, read_drain};
 pub use effects::{
     InstanceLocation, Observed, dedup_creates, drain_ops, is_needed, locate_instance, observed,
-    plan, preview,
+    observed_with_index, plan, plan_with_index, preview,
 };
+pub use index::InstanceIndex;

@@ -1,12 +1,12 @@
 //! Finds the instances that overrides select, in order of precedence.
 
-use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::index::InstanceIndex;
 use crate::limits::OVERRIDDEN_SEEN_MAX;
 use crate::policy::{
-    Kind, Mode, Overrides, Policies, Policy, PolicySpec, Target, covering_roots, policy_path,
+    Kind, Mode, Overrides, Policy, PolicySpec, Target, covering_roots, policy_path,
 };
 use crate::registry::Claim;
 use crate::tree::{Tree, Znode};
@@ -22,79 +22,37 @@ pub(super) struct Selected<'a> {
     pub(super) by: (&'a str, u64),
 }
 
-/// The overrides in one mode, indexed for matching against instances.
-struct Candidates<'a> {
-    /// All of them, in increasing order of precedence. The maps hold indexes into this list.
-    all: Vec<(&'a str, &'a Policy, &'a Overrides)>,
-    /// The overrides that target a single instance, keyed by its name or address. There can be as
-    /// many of them as there are instances, so each instance looks up only its own.
-    single: HashMap<Cow<'a, str>, Vec<usize>>,
-    /// The remaining overrides, by name.
-    others: HashMap<&'a str, usize>,
-
-    /// The policies without the single-instance overrides, for matching by pattern.
-    index: Policies,
-}
-
-impl<'a> Candidates<'a> {
-    fn new(tree: &'a Tree, mode: Mode) -> Candidates<'a> {
-        let all = sorted_overrides(tree, mode);
-        let mut index = tree.policies().clone();
-        let (mut single, mut others) = (HashMap::<_, Vec<usize>>::new(), HashMap::new());
-
-        for (rank, (name, _, overrides)) in all.iter().enumerate() {
-            let instance = match &overrides.target {
-                Target::Instance(id) => Cow::from(id),
-                Target::Address(host, Some(port)) => format!("{host}:{port}").into(),
-                _ => {
-                    others.insert(*name, rank);
-                    continue;
-                }
-            };
-            single.entry(instance).or_default().push(rank);
-            index.remove(Kind::Overrides, name);
-        }
-        Candidates { all, single, others, index }
-    }
-
-    /// Returns whether any override might select the znode at `path`.
-    fn may_match(&self, path: &str) -> bool {
-        !self.single.is_empty() || self.index.matching(Kind::Overrides, path).next().is_some()
-    }
-
-    /// Returns the indexes of the overrides that might select the instance at `path`.
-    fn matching(&self, path: &str, claimed: &Claim) -> BTreeSet<usize> {
-        let name = path.rsplit('/').next().unwrap_or(path);
-        let address =
-            |(host, port): &(String, Option<u16>)| Some(format!("{host}:{}", (*port)?).into());
-        let names = claimed.addresses.iter().filter_map(address).chain([Cow::from(name)]);
-
-        let single = names.filter_map(|name| self.single.get(&*name)).flatten().copied();
-        let others = self.index.matching(Kind::Overrides, path);
-        single.chain(others.filter_map(|(name, _)| self.others.get(&**name).copied())).collect()
+/// Returns the ID or `host:port` of the only instance that `target` selects, if it names one.
+fn single_instance(target: &Target) -> Option<String> {
+    match target {
+        Target::Instance(id) => Some(id.clone()),
+        Target::Address(host, Some(port)) => Some(format!("{host}:{port}")),
+        _ => None,
     }
 }
 
 /// Returns the instances that the overrides in `mode` select, in increasing order of precedence.
-/// Each znode is read only once.
-pub(super) fn select_instances(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
-    let candidates = Candidates::new(tree, mode);
-    let tops = covering_roots(candidates.all.iter().map(|(_, policy, _)| &policy.pattern));
-    let znodes = tops.into_iter().flat_map(|top| tree.subtree(top)).take(OVERRIDDEN_SEEN_MAX);
-
+///
+/// An override of a single instance costs one lookup in `index`. The znodes under the patterns of
+/// the other overrides are each read once.
+pub(super) fn select_instances<'a>(
+    tree: &'a Tree,
+    mode: Mode,
+    index: &mut InstanceIndex,
+) -> Vec<Selected<'a>> {
+    let all = sorted_overrides(tree, mode);
     let mut found = Vec::new();
-    for (path, znode) in znodes {
-        if !candidates.may_match(path.as_str()) {
-            continue;
-        }
-        let Some(claimed) = overridable_claim(tree, path, znode) else { continue };
+
+    // Adds the znode at `path` for each override in `ranks` that selects it.
+    let mut select = |path: &'a ZnodePath, znode: &'a Znode, ranks: &[usize]| {
+        let Some(claimed) = overridable_claim(tree, path, znode) else { return };
 
         // A znode that is not confirmed to be an instance is only selected by patterns that do not
         // start with a wildcard.
         let is_confirmed = tree.is_instance(path, znode);
 
-        for rank in candidates.matching(path.as_str(), &claimed) {
-            let (name, policy, overrides) = candidates.all[rank];
+        for &rank in ranks {
+            let (name, policy, overrides) = all[rank];
             if policy.pattern.matches(path.as_str())
                 && (is_confirmed || policy.pattern.has_literal_prefix())
                 && overrides.target.selects(path.as_str(), &claimed)
@@ -103,6 +61,35 @@ pub(super) fn select_instances(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
                 let by = (name, set_at(tree, name));
                 found.push((rank, Selected { path, znode, claimed, overrides, by }));
             }
+        }
+    };
+
+    // Look up the single instances, and set the other overrides aside.
+    let mut broad_ranks = BTreeMap::new();
+    let mut broad_policies = tree.policies().clone();
+    for (rank, (name, policy, overrides)) in all.iter().enumerate() {
+        let Some(instance) = single_instance(&overrides.target) else {
+            broad_ranks.insert(*name, rank);
+            continue;
+        };
+
+        broad_policies.remove(Kind::Overrides, name);
+        for path in index.find(tree, &policy.pattern.prefix, &instance) {
+            if let Some((path, znode)) = tree.subtree(path.as_str()).next() {
+                select(path, znode, &[rank]);
+            }
+        }
+    }
+
+    let tops = covering_roots(broad_ranks.values().map(|rank| &all[*rank].1.pattern));
+    for (path, znode) in
+        tops.into_iter().flat_map(|top| tree.subtree(top)).take(OVERRIDDEN_SEEN_MAX)
+    {
+        let matching = broad_policies.matching(Kind::Overrides, path.as_str());
+        let ranks: Vec<usize> =
+            matching.filter_map(|(name, _)| broad_ranks.get(&**name).copied()).collect();
+        if !ranks.is_empty() {
+            select(path, znode, &ranks);
         }
     }
 
@@ -143,6 +130,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::tree::looked_up;
     use crate::tree::testing::{put, with_session};
     use crate::types::SessionId;
 
@@ -164,16 +152,39 @@ mod tests {
             );
         }
 
-        let candidates = Candidates::new(&tree, Mode::Enforce);
-        let list = tree.get("/services/web/providers").unwrap();
-        let compared = list.children().map(|path| {
-            let claimed = overridable_claim(&tree, path, tree.get(path.as_str()).unwrap()).unwrap();
-            candidates.matching(path.as_str(), &claimed).len()
-        });
-        assert_eq!(compared.sum::<usize>(), INSTANCES);
-
-        let selected = select_instances(&tree, Mode::Enforce);
+        let mut index = InstanceIndex::default();
+        let (selected, lookups) =
+            looked_up::during(|| select_instances(&tree, Mode::Enforce, &mut index));
+        assert!(lookups < 10 * INSTANCES as u64, "{lookups} lookups");
         assert_eq!(selected.len(), INSTANCES);
         assert!(selected.iter().all(|selection| selection.path.name() == selection.by.0));
+    }
+
+    #[test]
+    fn selecting_one_instance_costs_the_same_in_a_larger_service() {
+        let lookups_among = |instances: usize| {
+            let (mut tree, session) = with_session();
+            for n in 1..=instances {
+                let data = json!({"host": "10.0.0.7", "port": n}).to_string();
+                put(&mut tree, session, &format!("/services/web/providers/{n}"), &data);
+            }
+
+            // The first override builds the index, and the second one uses it.
+            let mut index = InstanceIndex::default();
+            let [_, lookups] = [1, 2].map(|n: usize| {
+                let instance = format!("10.0.0.7:{n}");
+                let policy = json!({"set_by": "a", "reason": "b", "pattern": "/services/web/**", "instance": instance, "weight": 0});
+                let path = policy_path(Kind::Overrides, &n.to_string());
+                put(&mut tree, SessionId::NONE, &path, &policy.to_string());
+
+                let (selected, lookups) =
+                    looked_up::during(|| select_instances(&tree, Mode::Enforce, &mut index));
+                assert_eq!(selected.len(), n);
+                lookups
+            });
+            lookups
+        };
+
+        assert_eq!(lookups_among(500), lookups_among(5));
     }
 }

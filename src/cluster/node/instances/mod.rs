@@ -3,15 +3,20 @@
 //! | folder | task |
 //! |---|---|
 //! | `health` | probes instances to determine their health |
+//! | `lookup` | finds an instance by its address or ID |
 //! | `overrides` | applies overrides and drains |
 //! | `owners` | tracks instances that several connections have registered |
 
 pub(super) mod health;
+mod lookup;
 pub(super) mod overrides;
 pub(super) mod owners;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
+use roost_core::overrides::InstanceIndex;
 use roost_net::probe::Prober;
 
 use super::NodeInstances;
@@ -23,6 +28,7 @@ pub(super) struct InstancesState {
     pub(super) liveness_checks: LivenessChecks,
     pub(super) prober: Option<Arc<dyn Prober>>,
     pub(super) owners: Arc<Owners>,
+    pub(super) index: Mutex<InstanceIndex>,
 }
 
 impl NodeInstances<'_> {
@@ -32,5 +38,6 @@ impl NodeInstances<'_> {
             node.spawn_essential("the health probe task", health::run(node.clone()));
         }
         node.spawn_essential("the override task", overrides::run(node.clone()));
+        node.spawn_essential("the instance index task", lookup::run(node.clone()));
     }
 }

@@ -80,28 +80,32 @@ impl Scope {
     ///
     /// This is normally its address. If other registrations share both the address and the
     /// protocol, as containers on different machines can, it is just this registration.
-    fn for_instance(tree: &Tree, path: &ZnodePath) -> Scope {
+    fn for_instance(node: &Node, tree: &Tree, path: &ZnodePath) -> Scope {
         let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
         let Some(scope) = Scope::for_address(tree, path, data) else {
             return Scope::for_path(path);
         };
 
-        let protocols: Vec<Protocol> = scope.registered_protocols(tree).collect();
+        let protocols = scope.registered_protocols(node, tree);
         let distinct: BTreeSet<&Protocol> = protocols.iter().collect();
         if distinct.len() == protocols.len() { scope } else { Scope::for_path(path) }
     }
 
-    /// Iterates over the protocols of the native-layout registrations that have the scope's
-    /// address.
-    fn registered_protocols<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = Protocol> + 'a {
+    /// Returns the protocols of the native-layout registrations that have the scope's address.
+    fn registered_protocols(&self, node: &Node, tree: &Tree) -> Vec<Protocol> {
+        let Some(wanted) = &self.address else { return Vec::new() };
         let service = self.pattern.strip_suffix("/**").unwrap_or(&self.pattern);
-        let list = tree.get(&native_list_path(service));
-        list.into_iter().flat_map(|list| list.children()).filter_map(move |path| {
+        let list = native_list_path(service);
+
+        let candidates = node.instances().candidates(tree, service, wanted);
+        let in_list = candidates.iter().filter(|path| path.parent_str() == Some(list.as_str()));
+        let protocols = in_list.filter_map(|path| {
             let (instance, protocol) = read_registration(tree, path)?;
             let address =
                 format!("{}:{}", normalize_host(bare_host(&instance.host)), instance.port);
-            (Some(address) == self.address).then_some(protocol)
-        })
+            (address == *wanted).then_some(protocol)
+        });
+        protocols.collect()
     }
 
     /// Converts the scope to the one for the weight and metadata override.
@@ -133,7 +137,7 @@ pub(crate) async fn set_status(
     registration::check_registered(node, caller, path, Some(status.is_some()), |_| true).await?;
     let Some((status, reason)) = status else { return clear_status(node, caller, path).await };
 
-    let scope = Scope::for_instance(&node.local(), path);
+    let scope = Scope::for_instance(node, &node.local(), path);
     check_permission(node, caller, path, &scope.name)?;
 
     let set_by = client_display_name(&caller.authority);
@@ -148,7 +152,7 @@ pub(crate) async fn set_status(
 async fn clear_status(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
     let tree = node.local();
     let names = status_overrides(&tree, path)?;
-    let own_name = Scope::for_instance(&tree, path).name;
+    let own_name = Scope::for_instance(node, &tree, path).name;
 
     // The registry deletes the override that this module created. Deleting any other requires the
     // caller's own permissions.
@@ -179,7 +183,7 @@ pub(crate) async fn set_values(
     registration::check_registered(node, caller, path, None, |_| true).await?;
 
     let tree = node.local();
-    let scope = Scope::for_instance(&tree, path).into_values_scope();
+    let scope = Scope::for_instance(node, &tree, path).into_values_scope();
     let name = &scope.name;
     let not_registered =
         || ServiceError::with_message(Code::NoNode, "the instance is not registered");
@@ -251,7 +255,7 @@ impl InstanceOverrides {
     /// comes back.
     pub(crate) async fn after_deregister(self, node: &Node, caller: &Caller) {
         for scope in self.0 {
-            if scope.registered_protocols(&node.local()).next().is_none() {
+            if scope.registered_protocols(node, &node.local()).is_empty() {
                 discard(node, caller, &scope.name).await;
                 set_lifetime(
                     node,
@@ -269,7 +273,7 @@ impl InstanceOverrides {
     pub(crate) async fn before_register(self, node: &Node, caller: &Caller) {
         for scope in self.0 {
             let tree = node.local();
-            if scope.registered_protocols(&tree).next().is_some() {
+            if !scope.registered_protocols(node, &tree).is_empty() {
                 continue;
             }
 

@@ -67,11 +67,14 @@ pub(crate) async fn run(node: Node) {
         }
 
         let tree = root.clone();
+        let planner = node.clone();
         let started_us = clock.now_micros();
         let planning = blocking::run(move || {
-            let ops =
-                overrides::plan(&tree).into_iter().chain(overrides::plan_config_center(&tree));
-            (overrides::observed(&tree), ops.collect::<Vec<_>>())
+            planner.instances().with_index(|index| {
+                let mut ops = overrides::plan_with_index(&tree, index);
+                ops.extend(overrides::plan_config_center(&tree));
+                (overrides::observed_with_index(&tree, index), ops)
+            })
         });
         let Ok((now_observed, ops)) = planning.await else { return };
         let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
