@@ -306,6 +306,11 @@ pub mod looked_up {
         COUNT.set(COUNT.get() + 1);
     }
 
+    /// Returns the number of lookups that this thread has made.
+    pub fn total() -> u64 {
+        COUNT.get()
+    }
+
     /// Runs `work`, and returns its result along with the number of lookups that it made.
     pub fn during<T>(work: impl FnOnce() -> T) -> (T, u64) {
         let before = COUNT.get();

@@ -269,7 +269,7 @@ async fn read_services(
         return Ok(cached);
     }
 
-    let instances = services.iter().flat_map(|service| service.instances.iter().cloned());
+    let instances = services.iter().flat_map(|service| service.instances().cloned());
     let instances: Vec<Arc<CatalogEntry>> = instances.collect();
     let build = || {
         let (content, body) =

@@ -5,7 +5,7 @@
 //! sends a put for every current instance, and a deletion for every other key that the client may
 //! have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use super::calls::EtcdClient;
 use super::error::service_error_status;
 use super::events::{PUT, WatchUpdate, delete_event, event_zxid};
 use super::messages::{Event, KeyValue, WatchCreateRequest};
-use super::services::{KeyMap, instance_key};
+use super::services::{RequestedKeys, instance_key};
 use super::{EtcdServer, revision};
 use crate::http_server::grpc::{Code, Status};
 use crate::services::{Caller, Selection, ServiceSubscriber, ServiceView};
@@ -37,7 +37,7 @@ pub(super) struct ServiceWatch {
     /// Whether the subscriber has reported a change that has not been read yet.
     has_unread_change: bool,
     /// The keys as the client knows them, or `None` until the service has been read once.
-    known: Option<KeyMap>,
+    known: Option<RequestedKeys>,
     /// The watch has reported all events up to this zxid.
     upto: Zxid,
 }
@@ -135,7 +135,7 @@ impl ServiceWatch {
             return None;
         }
 
-        let Some(kv) = self.known.as_ref()?.values().next() else {
+        let Some(kv) = self.known.as_ref()?.iter().next() else {
             return Some(delete_event(self.upto, Bytes::copy_from_slice(&self.range.key)));
         };
         let prev_kv = Some(kv.clone()).filter(|_| self.wants_prev_kv);
@@ -144,14 +144,17 @@ impl ServiceWatch {
     }
 
     /// Returns the events that turn the `known` keys into the `current` ones.
-    fn diff(&self, known: &KeyMap, current: &KeyMap, fallback: Zxid) -> Vec<Event> {
-        let deleted = known.keys().filter(|key| !current.contains_key(*key)).cloned();
-        let written = current.values().filter(|kv| known.get(&kv.key) != Some(kv));
-        let mut events = self.make_events(deleted, written, fallback);
+    fn diff(&self, known: &RequestedKeys, current: &RequestedKeys, fallback: Zxid) -> Vec<Event> {
+        let changes = current.changes_since(known);
+        let deleted =
+            changes.values().filter_map(|&[before, after]| before.filter(|_| after.is_none()));
+        let written = changes.values().filter_map(|&[_, after]| after);
+        let mut events = self.make_events(deleted.map(|kv| kv.key.clone()), written, fallback);
 
         if self.wants_prev_kv {
             for event in &mut events {
-                event.prev_kv = event.kv.as_ref().and_then(|kv| known.get(&kv.key)).cloned();
+                let change = event.kv.as_ref().and_then(|kv| changes.get(&kv.key[..]));
+                event.prev_kv = change.and_then(|&[before, _]| before).cloned();
             }
         }
         events
@@ -184,7 +187,7 @@ impl ServiceWatch {
 
     /// Returns the first events of a resumed watch, or `None` if they cannot be determined.
     /// `changed` is the zxid of the latest change to the service's current instance lists.
-    fn resume(&self, current: &KeyMap, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
+    fn resume(&self, current: &RequestedKeys, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
         let tree = self.server.0.node.local();
         let (mut paths, is_complete) = self.recorded_removals(&tree);
         if !is_complete {
@@ -205,12 +208,14 @@ impl ServiceWatch {
         // An instance that still exists may no longer be routable, and then its key must be deleted
         // too.
         paths.extend(self.older_instances(&tree, self.selection.clone()));
+        let current: BTreeMap<&[u8], &KeyValue> =
+            current.iter().map(|kv| (&kv.key[..], kv)).collect();
         let deleted = paths
             .iter()
             .filter(|path| tree.may(&self.caller.authority, path.as_str(), Right::Read))
             .map(|path| instance_key(&self.selection.service, path.as_str()))
-            .filter(|key| self.range.contains(key) && !current.contains_key(key));
-        Some(self.make_events(deleted, current.values(), fallback))
+            .filter(|key| self.range.contains(key) && !current.contains_key(&key[..]));
+        Some(self.make_events(deleted, current.values().copied(), fallback))
     }
 
     /// Returns the instances that the tree knows to have left the service, and whether that list

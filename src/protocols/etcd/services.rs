@@ -23,7 +23,7 @@ use super::kv::requested_zxid;
 use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::{EtcdServer, revision};
 use crate::http_server::grpc::{Code, Status};
-use crate::services::{Caller, Projection, Registered, Selection};
+use crate::services::{Caller, IndexedService, Projection, Registered, Selection};
 
 /// The prefix of all service keys.
 const ROOT: &[u8] = b"roost/";
@@ -77,9 +77,88 @@ pub(super) struct InstanceKey {
 /// The routable instances of a service, by key.
 pub(super) type KeyMap = Arc<BTreeMap<Bytes, KeyValue>>;
 
+/// The keys of a service that a client has requested, at one zxid.
+#[derive(Default)]
+pub(super) struct RequestedKeys {
+    /// `None` if the service does not exist.
+    service: Option<Arc<IndexedService<ServiceKeys>>>,
+    /// The key, if the client has requested a single one.
+    single: Option<Bytes>,
+    /// Whether any instance is alive and passes its probes. If not, the failing ones are listed.
+    has_passing: bool,
+}
+
+impl RequestedKeys {
+    fn new(service: Arc<IndexedService<ServiceKeys>>, range: &KeyRange) -> RequestedKeys {
+        let is_passing = |health: Health| !matches!(health, Health::Gone | Health::Unhealthy);
+        let has_passing = service.instances().any(|instance| is_passing(instance.health));
+
+        // An empty range end selects a single key.
+        let single = range.end.is_empty().then(|| Bytes::copy_from_slice(&range.key));
+        RequestedKeys { service: Some(service), single, has_passing }
+    }
+
+    /// Returns the key of `instance` if the client sees it. This agrees with [`routable_keys`].
+    fn listed<'a>(&self, instance: &'a InstanceKey) -> Option<&'a KeyValue> {
+        let is_callable = match instance.health {
+            Health::Gone => false,
+            Health::Unhealthy => !self.has_passing,
+            Health::Healthy | Health::Suspect => true,
+        };
+        let is_requested = self.single.as_ref().is_none_or(|key| *key == instance.kv.key);
+        (is_callable && instance.wants_traffic && is_requested).then_some(&instance.kv)
+    }
+
+    /// Iterates over the keys, in the order of the instances' names.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &KeyValue> {
+        let instances = self.service.iter().flat_map(|service| service.instances());
+        instances.filter_map(|instance| self.listed(instance))
+    }
+
+    /// Returns the keys in order. The map is built once per state of the service.
+    pub(super) async fn sorted(&self) -> KeyMap {
+        let Some(service) = &self.service else { return KeyMap::default() };
+        let keys = service.response(routable_keys).await;
+        let Some(single) = &self.single else { return keys };
+
+        let found = keys.get(single).map(|kv| (single.clone(), kv.clone()));
+        Arc::new(found.into_iter().collect())
+    }
+
+    /// Returns the keys that differ from those in `earlier`, each as it was and as it is.
+    ///
+    /// Only the changed instances are compared, unless the service was created or deleted, or its
+    /// failing instances have become listed or unlisted.
+    pub(super) fn changes_since<'a>(
+        &'a self,
+        earlier: &'a RequestedKeys,
+    ) -> BTreeMap<&'a [u8], [Option<&'a KeyValue>; 2]> {
+        let (before, after): (Vec<&KeyValue>, Vec<&KeyValue>) =
+            match (&earlier.service, &self.service) {
+                (Some(old), Some(new)) if earlier.has_passing == self.has_passing => {
+                    let changes = new.changes_since(old);
+                    let before = changes.iter().filter_map(|&[old, _]| earlier.listed(old?));
+                    let after = changes.iter().filter_map(|&[_, new]| self.listed(new?));
+                    (before.collect(), after.collect())
+                }
+                _ => (earlier.iter().collect(), self.iter().collect()),
+            };
+
+        let mut changes: BTreeMap<&[u8], [Option<&KeyValue>; 2]> = BTreeMap::new();
+        for kv in before {
+            changes.entry(&kv.key[..]).or_default()[0] = Some(kv);
+        }
+        for kv in after {
+            changes.entry(&kv.key[..]).or_default()[1] = Some(kv);
+        }
+        changes.retain(|_, [before, after]| before != after);
+        changes
+    }
+}
+
 /// A snapshot of a service's keys.
 pub(super) struct ServiceSnapshot {
-    pub(super) kvs: KeyMap,
+    pub(super) kvs: RequestedKeys,
     /// The zxid of the state.
     pub(super) zxid: Zxid,
     /// The zxid of the latest change to the service's instance lists, or 0 if it has none.
@@ -143,25 +222,17 @@ impl EtcdServer {
             let lists = Selection::new("", service).resolve(&tree).lists(&tree);
             if lists.is_empty() || tree.zxid() == self.0.node.local().zxid() {
                 return Ok(ServiceSnapshot {
-                    kvs: KeyMap::default(),
+                    kvs: RequestedKeys::default(),
                     zxid: tree.zxid(),
                     changed: Zxid(0),
                 });
             }
         };
 
-        let mut keys = entry.response(routable_keys).await;
-
-        // An empty range end selects a single key.
-        if range.end.is_empty() {
-            let single = keys.get_key_value(&range.key[..]);
-            keys =
-                Arc::new(single.map(|(key, kv)| (key.clone(), kv.clone())).into_iter().collect());
-        }
         Ok(ServiceSnapshot {
-            kvs: keys,
             zxid: tree.zxid().max(entry.zxid),
             changed: entry.revision,
+            kvs: RequestedKeys::new(entry, range),
         })
     }
 }
@@ -191,6 +262,7 @@ pub(super) async fn range(
         }
     }
 
+    let keys = keys.sorted().await;
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let limit = if request.count_only { 0 } else { limit.unwrap_or(usize::MAX) };
     let kvs = keys

@@ -162,6 +162,7 @@ impl HttpServer {
     /// Creates the HTTP API for `node`. Cancelling `stop` shuts it down, including open streams and
     /// long polls.
     pub fn new(node: Node, extras: Arc<HttpExtras>, stop: CancellationToken) -> HttpServer {
+        let overviews = OverviewCache::new(node.clone());
         HttpServer(Arc::new(Inner {
             node,
             meters: Meters::default(),
@@ -171,7 +172,7 @@ impl HttpServer {
             bodies: FairLimit::new(memory_budget(HTTP_BODIES_BYTES_MAX)),
             connections: FairLimit::new(HTTP_CONNECTIONS_MAX),
             backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE_MAX)),
-            overviews: OverviewCache::default(),
+            overviews,
             lists: ResponseCache::default(),
         }))
     }

@@ -9,7 +9,7 @@
 //! | register, renew and remove an instance | [`register`], [`renew`], [`remove`] | Clients need no session. [`find`] returns the path of an instance given by ID. [`renewable`] is sufficient for most heartbeats |
 //! | update health checks | [`change_checks`], [`report`] | |
 //! | override an instance's values | [`set_status`], [`set_values`] | |
-//! | list services | [`Catalogue`], [`Projection`], [`Registered`] | A projection defines how the protocol represents an instance, and maintains its data about all services. The catalogue keeps itself in sync with the tree, so only changes are parsed. It returns all services as a [`ServiceIndex`] |
+//! | list services | [`Catalogue`], [`Projection`], [`Registered`] | A projection defines how the protocol represents an instance, and maintains its data about all services. The catalogue keeps itself in sync with the tree, so only changes are parsed. It returns one service as an [`IndexedService`], and all of them as a [`ServiceIndex`] |
 //! | wait for changes | `ChangeSubscriber` | Drains wait for all of a service's subscribers, and operators can see them |
 //! | tell a client what it has missed | `ServiceSubscriber`, [`Selection`], [`ServiceView`] | |
 //! | write other znodes | [`change`] | |
@@ -40,7 +40,7 @@ pub(crate) mod write;
 pub(crate) use admin::{check_may_close, set_status, set_values};
 pub(crate) use auth::{Caller, Login};
 pub(crate) use discovery::{
-    Catalogue, ChangeSubscriber, Projection, Registered, Selection, ServiceIndex,
+    Catalogue, ChangeSubscriber, IndexedService, Projection, Registered, Selection, ServiceIndex,
     ServiceSubscriber, ServiceView,
 };
 pub(crate) use error::ServiceError;

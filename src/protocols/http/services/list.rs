@@ -11,7 +11,6 @@ use roost_cluster::node::Happened;
 use roost_core::access::Right;
 use roost_core::api::{Condition, ServiceSummary};
 use roost_core::limits::ENTRIES_EXAMINED_MAX;
-use roost_core::registry::List;
 use roost_core::tree::Lists;
 use roost_core::types::{Zxid, map_of};
 
@@ -225,22 +224,24 @@ pub(crate) async fn get_service(
         service_etag(service.revision_and_checksum(params.since.is_some()))
     };
 
-    // A 304 is cheap enough to build inline.
+    // The history is only needed for a delta. If `since` is ahead of this state, or the history no
+    // longer reaches back to it, the delta holds the full list instead.
     let is_current = if_none_match.matches(&tag);
-    let service = slice::from_ref(&selection);
-    let bytes =
-        if is_current { 0 } else { view::estimate_large_response_bytes(&view.tree, service) };
+    let since = params.since.map(Zxid);
+    let past = since.filter(|since| *since <= view.tree.zxid() && !is_current).and_then(|since| {
+        let resolved = selection.clone().resolve(&view.tree);
+        RecentChanges::of_service(server.node(), &view.tree, &resolved, since)
+    });
+
+    let bytes = match &past {
+        // A 304 is cheap enough to build inline.
+        _ if is_current => 0,
+        Some(past) => view::estimate_large_delta_bytes(&view.tree, &past.paths()),
+        None => view::estimate_large_response_bytes(&view.tree, slice::from_ref(&selection)),
+    };
     long_read(server.node().clone(), caller.client_network(), view, Some(bytes), move |tree| {
         let service = ServiceView::new(tree, &caller.authority, selection)?;
         let zxid = tree.zxid();
-        let since = params.since.map(Zxid);
-
-        // The history is only needed for a delta. If `since` is ahead of this state, or the history
-        // no longer reaches back to it, the delta holds the full list instead.
-        let past = since.filter(|since| *since <= zxid && !is_current);
-        let is_selected = |list: &List<'_>| service.selection.includes_list(list);
-        let past =
-            past.and_then(|since| RecentChanges::since(server.node(), tree, since, is_selected));
 
         let body = match since {
             _ if is_current => None,

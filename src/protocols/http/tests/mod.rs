@@ -17,6 +17,7 @@ mod metadata;
 mod namespaces;
 mod node;
 mod notified;
+mod one_change;
 mod overview;
 mod permissions;
 mod policies;

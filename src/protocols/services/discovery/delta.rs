@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::{Node, RecentChange};
 use roost_core::policy::{self, Kind};
-use roost_core::registry::{Category, Instance, Layouts, List};
+use roost_core::registry::{Category, Instance, Layouts, List, health_record_target};
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid, map_of};
 
+use super::selection::Selection;
 use super::view::{ListEntry, ServiceView};
 
 /// The changes to a service.
@@ -52,6 +53,47 @@ impl RecentChanges {
         let is_relevant = |event: &Event| is_needed_for_delta(event, tree.layouts(), &is_wanted);
         let changes = node.watching().events_since(zxid, is_relevant)?;
         Some(RecentChanges { changes, is_complete: false })
+    }
+
+    /// Collects every change after `zxid` to the registrations of one service, so that only those
+    /// have to be read. `selection` must be resolved.
+    ///
+    /// Returns `None` if the node no longer retains the changes, or if the rules for which
+    /// instances belong to the service may have changed.
+    pub(crate) fn of_service(
+        node: &Node,
+        tree: &Tree,
+        selection: &Selection,
+        zxid: Zxid,
+    ) -> Option<RecentChanges> {
+        let layouts = tree.layouts();
+        let is_registration = |path: &ZnodePath| {
+            layouts.entry_at(path).is_some_and(|(list, _)| selection.includes_list(&list))
+        };
+        let changes_membership = |path: &ZnodePath| {
+            affects_membership(path, layouts) && selection.membership_depends_on(path)
+        };
+        let is_relevant = |event: &Event| match health_record_target(event.path.as_str()) {
+            // A health record is only deleted together with its instance.
+            Some(instance) => event.kind != EventKind::Deleted && is_registration(&instance),
+            None => is_registration(&event.path) || changes_membership(&event.path),
+        };
+
+        let mut changes = node.watching().events_since(zxid, is_relevant)?;
+        for change in &mut changes {
+            if changes_membership(&change.path) {
+                return None;
+            }
+            if let Some(instance) = health_record_target(change.path.as_str()) {
+                change.path = instance;
+            }
+        }
+        Some(RecentChanges { changes, is_complete: true })
+    }
+
+    /// Returns the paths of the changed znodes.
+    pub(crate) fn paths(&self) -> BTreeSet<&ZnodePath> {
+        self.changes.iter().map(|change| &change.path).collect()
     }
 }
 
@@ -116,9 +158,9 @@ impl<'a> Delta<'a> {
         // mentions have to be examined.
         let mut unlisted = Vec::new();
         let touched = baseline.filter(|(_, past)| past.is_complete).map(|(_, past)| {
-            let paths: BTreeSet<&str> =
-                past.changes.iter().map(|change| change.path.as_str()).collect();
-            paths.into_iter().filter_map(|path| service.find_entry(path)).collect()
+            let mut paths = Vec::from_iter(past.paths());
+            paths.sort_by_key(|&path| (path.parent_str(), path.name()));
+            paths.into_iter().filter_map(|path| service.find_entry(path.as_str())).collect()
         });
         let all_entries = || service.all_entries(Category::is_instances).collect::<Vec<_>>();
         for entry in touched.unwrap_or_else(all_entries) {

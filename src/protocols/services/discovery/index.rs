@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use tokio::sync::OnceCell;
 
 use roost_cluster::blocking::work_on;
@@ -17,7 +19,8 @@ use roost_core::registry::{Category, ROOTS};
 use roost_core::tree::{Tree, Visibility};
 use roost_core::types::{AclId, Code, ZnodePath, Zxid, hash};
 
-use super::instances::{Address, Registered, instance_sort_key, record_target};
+use super::addresses::RegisteredAddresses;
+use super::instances::{instance_sort_key, record_target};
 use super::projection::Projection;
 use super::selection::Selection;
 use super::view::{self, ServiceView, may_subscribe_to_list};
@@ -32,19 +35,43 @@ pub(crate) struct IndexedService<B: Projection> {
     pub(crate) revision: Zxid,
     /// A hash of the permissions that determine which instances the clients see.
     pub(crate) visibility: u64,
-    /// The instances, sorted by name.
-    pub(crate) instances: Vec<Arc<B::Instance>>,
+    instances: InstanceMap<B>,
     response: OnceCell<B::Answer>,
 }
 
+/// The instances of a service. A snapshot shares the map, so taking one is O(1).
+type InstanceMap<B> = OrdMap<InstancePath, Arc<<B as Projection>::Instance>>;
+
 impl<B: Projection> IndexedService<B> {
+    /// Iterates over the instances, sorted by name.
+    pub(crate) fn instances(&self) -> impl Iterator<Item = &Arc<B::Instance>> {
+        self.instances.values()
+    }
+
+    /// Returns the instances that differ from those in `earlier`, each as it was and as it is.
+    /// Runs in O(changes · log n) if both snapshots come from the same index.
+    pub(crate) fn changes_since<'a>(
+        &'a self,
+        earlier: &'a IndexedService<B>,
+    ) -> Vec<[Option<&'a B::Instance>; 2]> {
+        let changes = earlier.instances.diff(&self.instances).map(|change| match change {
+            DiffItem::Add(_, after) => [None, Some(&**after)],
+            DiffItem::Update { old: (_, before), new: (_, after) } => {
+                [Some(&**before), Some(&**after)]
+            }
+            DiffItem::Remove(_, before) => [Some(&**before), None],
+        });
+        changes.collect()
+    }
+
     /// Returns the response shared by these clients. `build` creates it from the instances, and is
     /// called at most once per snapshot.
     pub(crate) async fn response(
         &self,
         build: impl FnOnce(&[Arc<B::Instance>]) -> B::Answer,
     ) -> B::Answer {
-        let init = async || work_on(self.instances.len(), || build(&self.instances));
+        let build = || build(&self.instances().cloned().collect::<Vec<_>>());
+        let init = async || work_on(self.instances.len(), build);
         self.response.get_or_init(init).await.clone()
     }
 }
@@ -85,18 +112,9 @@ struct ServiceEntry<B: Projection> {
     /// The Dubbo applications whose instances also belong to this service.
     applications: Vec<String>,
     registered: RegisteredAddresses,
-    instances: BTreeMap<InstancePath, Arc<B::Instance>>,
+    instances: InstanceMap<B>,
     /// The cached snapshot. It is built on request, and cleared when the service changes.
     snapshot: Option<Arc<IndexedService<B>>>,
-}
-
-/// The registrations of a service, indexed by address.
-#[derive(Default)]
-struct RegisteredAddresses {
-    /// The address of each registration.
-    by_path: BTreeMap<ZnodePath, Address>,
-    /// The registrations at each address. Clients see only some of them.
-    by_address: BTreeMap<Address, BTreeSet<ZnodePath>>,
 }
 
 /// The path of an instance, ordered by its last segment.
@@ -368,7 +386,7 @@ impl<B: Projection> ServiceEntry<B> {
             revision: Zxid(0),
             applications: Vec::new(),
             registered: RegisteredAddresses::default(),
-            instances: BTreeMap::new(),
+            instances: OrdMap::new(),
             snapshot: None,
         }
     }
@@ -379,65 +397,12 @@ impl<B: Projection> ServiceEntry<B> {
         let revision = self.revision;
         let instances = &self.instances;
         let build = || {
-            let instances = instances.values().cloned().collect();
+            let instances = instances.clone();
             let visibility = hash(&visibility);
             let answer = OnceCell::new();
             Arc::new(IndexedService { zxid, revision, visibility, instances, response: answer })
         };
         self.snapshot.get_or_insert_with(build).clone()
-    }
-}
-
-impl RegisteredAddresses {
-    /// Reloads the registrations at `paths`.
-    ///
-    /// Returns every registration that may look different as a result, including those that share
-    /// an address with a changed one. Each is paired with what clients see of it, which is `None`
-    /// if it is gone or `choose` hides it.
-    fn reload<'a>(
-        &mut self,
-        view: &ServiceView<'a>,
-        paths: BTreeSet<ZnodePath>,
-        choose: fn(Vec<Registered<'a>>) -> Vec<Registered<'a>>,
-    ) -> Vec<(ZnodePath, Option<Registered<'a>>)> {
-        let mut results = Vec::new();
-        let mut changed = BTreeSet::new();
-        let mut loaded = BTreeMap::new();
-
-        // Update the address of each dirty registration.
-        for path in paths {
-            if let Some(address) = self.by_path.remove(&path) {
-                self.by_address.entry(address.clone()).or_default().remove(&path);
-                changed.insert(address);
-            }
-            let Some(entry) = view.registered_at(path.as_str()) else {
-                results.push((path, None));
-                continue;
-            };
-
-            let address = entry.address();
-            self.by_path.insert(path.clone(), address.clone());
-            self.by_address.entry(address.clone()).or_default().insert(path.clone());
-            changed.insert(address);
-            loaded.insert(path, entry);
-        }
-
-        // Decide again which registrations are visible at each affected address.
-        for address in changed {
-            let group = &self.by_address[&address];
-            let registered = group.iter().filter_map(|path| {
-                loaded.remove(path).or_else(|| view.registered_at(path.as_str()))
-            });
-            for entry in choose(registered.collect()) {
-                loaded.insert(entry.path.clone(), entry);
-            }
-
-            results.extend(group.iter().map(|path| (path.clone(), loaded.remove(path))));
-            if group.is_empty() {
-                self.by_address.remove(&address);
-            }
-        }
-        results
     }
 }
 
@@ -654,13 +619,60 @@ pub(super) mod tests {
             partial.advance(&tree);
             let instances = |index: &mut ServiceIndex<Recorder>| {
                 let found = index.service("web").ok().flatten();
-                found.map(|found| (found.revision, found.instances.clone()))
+                found.map(|found| (found.revision, found.instances().cloned().collect::<Vec<_>>()))
             };
             assert_eq!(instances(&mut partial), instances(&mut expected), "step {step}");
             assert!(partial.services.len() <= 1);
         }
 
         assert!(!index.projection.0.is_empty());
+    }
+
+    thread_local! {
+        static COMPARISONS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    }
+
+    /// An instance that counts how often it is compared.
+    #[derive(Default)]
+    struct ComparedPort(u16);
+
+    impl PartialEq for ComparedPort {
+        fn eq(&self, other: &ComparedPort) -> bool {
+            COMPARISONS.set(COMPARISONS.get() + 1);
+            self.0 == other.0
+        }
+    }
+
+    impl Projection for ComparedPort {
+        type Instance = ComparedPort;
+        type Answer = ();
+
+        fn instance(_: &str, entry: &Registered<'_>) -> ComparedPort {
+            ComparedPort(entry.instance.port)
+        }
+    }
+
+    #[test]
+    fn two_snapshots_are_compared_only_where_they_differ() {
+        let (mut tree, session) = with_session();
+        let register = |tree: &mut Tree, port: u16| {
+            let data = format!(r#"{{"host":"10.0.0.7","port":{port}}}"#);
+            put(tree, session, &format!("/services/web/providers/{port}"), &data);
+        };
+        for port in 1..=1_000 {
+            register(&mut tree, port);
+        }
+
+        let mut index = ServiceIndex::<ComparedPort>::new(&tree, "", &[]);
+        let before = index.service("web").ok().flatten().unwrap();
+        register(&mut tree, 5_000);
+        index.advance(&tree);
+        let after = index.service("web").ok().flatten().unwrap();
+
+        COMPARISONS.set(0);
+        let changes = after.changes_since(&before);
+        assert!(matches!(changes[..], [[None, Some(ComparedPort(5_000))]]));
+        assert!(COMPARISONS.get() < 200, "{} comparisons", COMPARISONS.get());
     }
 
     #[test]

@@ -5,10 +5,11 @@
 //! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, and `names` looks up names ignoring case |
 //! | `subscriber` | lets clients subscribe to changes |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
-//! | `instances` | a service's instances, each with its registrations in all layouts |
+//! | `instances` | a service's instances, each with its registrations in all layouts. `addresses` keeps track of them incrementally |
 //! | `selection` | the service that a client requests, and which of its instances |
 //! | `list`, `delta` | the list of service names, and the changes to one service |
 
+mod addresses;
 mod catalogue;
 pub(crate) mod delta;
 mod index;
@@ -20,8 +21,9 @@ mod selection;
 mod subscriber;
 pub(crate) mod view;
 
+pub(crate) use addresses::RegisteredAddresses;
 pub(crate) use catalogue::Catalogue;
-pub(crate) use index::ServiceIndex;
+pub(crate) use index::{IndexedService, ServiceIndex};
 pub(crate) use instances::Registered;
 pub(crate) use projection::Projection;
 pub(crate) use selection::{Selection, parse_label};

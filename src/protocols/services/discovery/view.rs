@@ -498,12 +498,22 @@ pub(crate) fn estimate_large_response_bytes(tree: &Tree, services: &[Selection])
         return 0;
     }
 
-    let data_len = |path: &ZnodePath| tree.get(path.as_str()).map_or(0, |entry| entry.data_len());
     let entries = lists.iter().filter_map(|list| tree.get(list.as_str()));
     let entries = entries.flat_map(|list| list.children());
-    work_on(count, || {
-        entries.map(|path| ENTRY_OVERHEAD_BYTES + path.as_str().len() + data_len(path)).sum()
-    })
+    work_on(count, || entries.map(|path| estimate_entry_bytes(tree, path)).sum())
+}
+
+/// Like [`estimate_large_response_bytes`], for a response with only the registrations at `paths`.
+pub(crate) fn estimate_large_delta_bytes(tree: &Tree, paths: &BTreeSet<&ZnodePath>) -> usize {
+    if paths.len() <= SMALL_MAX {
+        return 0;
+    }
+    work_on(paths.len(), || paths.iter().map(|path| estimate_entry_bytes(tree, path)).sum())
+}
+
+fn estimate_entry_bytes(tree: &Tree, path: &ZnodePath) -> usize {
+    let data_len = tree.get(path.as_str()).map_or(0, |entry| entry.data_len());
+    ENTRY_OVERHEAD_BYTES + path.as_str().len() + data_len
 }
 
 /// Like [`counts`], for an unfiltered service whose `lists` are already known. This is much faster,

@@ -33,7 +33,7 @@ impl<'a> Callers<'a> {
                 continue;
             }
             let Some(overview) = reader.get(namespace, name) else { continue };
-            for host in hosts.iter().filter(|host| overview.hosts.contains(**host)) {
+            for host in hosts.iter().filter(|host| overview.hosts.contains_key(**host)) {
                 let names = by_host.entry((*host).to_owned()).or_default();
                 names.insert(full_name(namespace, name));
             }

@@ -7,6 +7,7 @@
 //! | `sentence`, `remedy` | describe what happened, and what operators can do about it |
 //! | `outage` | services without any instance that receives traffic, for `roost doctor` and the alerts |
 //! | `overview` | summarizes a service's instances, with breakdowns by zone, version and other labels |
+//! | `tally` | keeps that summary up to date as instances change |
 //! | `callers` | which services run on a host |
 
 mod callers;
@@ -16,6 +17,7 @@ mod outage;
 mod overview;
 mod remedy;
 mod sentence;
+mod tally;
 
 pub(crate) use callers::Callers;
 pub(crate) use condition::{Fleet, ServiceCondition};

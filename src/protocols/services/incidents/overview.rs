@@ -1,21 +1,26 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use parking_lot::Mutex;
 
+use roost_cluster::node::Node;
 use roost_core::api::{Cause, LabelShare, ServiceInstances};
 use roost_core::limits::{GLANCE_READERS_MAX, STANDINGS_KNOWN_MAX};
-use roost_core::registry::{Health, STATUS_DEFAULT, StatusSource};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Zxid};
 
 use super::condition::{Fleet, InstanceProblem, ServiceCondition};
-use super::grouping::LABELS;
-use crate::services::discovery::{Selection, ServiceView};
+use super::tally::InstanceTally;
+use crate::services::discovery::delta::RecentChanges;
+use crate::services::discovery::{Selection, ServiceView, view};
 
-const VERSION: &str = "version";
-const OUT: &str = "out_of_service";
-const STARTING: &str = "starting";
+/// The number of registrations from which a service's tally is kept and updated. A smaller service
+/// is quick to read again, and its tally is not worth the memory.
+const TALLIED_REGISTRATIONS_MIN: usize = 64;
+/// How long a tally is updated before it is counted from scratch, in ms. That picks up changes that
+/// cause no event, such as a new ACL on a registration.
+const RECOUNT_INTERVAL_MS: u64 = 600_000;
 
 /// A summary of a service's instances. Each instance is counted once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +28,8 @@ pub(crate) struct ServiceOverview {
     pub(crate) instances: ServiceInstances,
     /// The number of out-of-service instances that reported that status themselves.
     pub(crate) failed: u64,
-    pub(crate) hosts: BTreeSet<String>,
+    /// The number of instances on each host. Successive overviews share most of this map.
+    pub(crate) hosts: OrdMap<String, u64>,
     /// The number of instances without a problem.
     pub(super) healthy: u64,
 
@@ -43,57 +49,6 @@ impl ServiceOverview {
     pub(super) fn total(&self) -> u64 {
         let ServiceInstances { up, suspect, unhealthy, moving, out, .. } = self.instances;
         up + suspect + unhealthy + moving + out
-    }
-
-    /// Summarizes the instances of `service`. Runs in O(instances).
-    fn new(service: &ServiceView<'_>) -> ServiceOverview {
-        let mut overview = ServiceOverview::default();
-        for (main, _) in service.instances().all {
-            // An instance that an operator has taken out of service has not failed.
-            let is_failed = main.instance.status == OUT
-                && main.health.0 == Health::Healthy
-                && main.status_by != StatusSource::Operator;
-            let instance = main.instance;
-            let health = main.health.0;
-            let wants_traffic = instance.wants_traffic();
-            let is_out = [STATUS_DEFAULT, OUT].contains(&&*instance.status);
-            overview.failed += u64::from(is_failed);
-
-            let counter = match health {
-                // The view omits dead instances, so `Gone` does not occur here.
-                Health::Unhealthy | Health::Gone => &mut overview.instances.unhealthy,
-                Health::Suspect => &mut overview.instances.suspect,
-                Health::Healthy if wants_traffic => &mut overview.instances.up,
-                Health::Healthy if is_out => &mut overview.instances.out,
-                Health::Healthy => &mut overview.instances.moving,
-            };
-            *counter += 1;
-
-            overview.is_starting |= instance.status == STARTING;
-            overview.is_served |= wants_traffic || instance.status == STARTING;
-            overview.changed_ms = overview.changed_ms.max(main.stat.mtime_ms);
-            overview.hosts.insert(instance.host.clone());
-
-            if health == Health::Healthy {
-                overview.healthy += 1;
-                for label in LABELS {
-                    if let Some(value) = instance.metadata.get(label) {
-                        *overview.labels.entry((label, value.clone())).or_default() += 1;
-                    }
-                }
-            }
-
-            let version = instance.metadata.get(VERSION).or(instance.release.as_ref());
-            if let Some(version) = version.filter(|version| !version.is_empty()) {
-                let share = overview.instances.versions.entry(version.clone()).or_default();
-                share.instances += 1;
-                if wants_traffic && health != Health::Unhealthy {
-                    share.weight += u64::from(instance.weight);
-                }
-            }
-        }
-
-        overview
     }
 }
 
@@ -133,15 +88,30 @@ impl Fleet<'_> {
 }
 
 /// Caches service overviews separately for each set of read permissions, so that only changed
-/// services are read again.
-#[derive(Default)]
-pub(crate) struct OverviewCache(Mutex<HashMap<ViewerRights, Arc<Mutex<OverviewsByService>>>>);
+/// services are read again, and of large services only the changed registrations.
+pub(crate) struct OverviewCache {
+    node: Node,
+    by_rights: Mutex<HashMap<ViewerRights, Arc<Mutex<OverviewsByService>>>>,
+}
+
+impl OverviewCache {
+    pub(crate) fn new(node: Node) -> OverviewCache {
+        OverviewCache { node, by_rights: Mutex::default() }
+    }
+}
 
 /// The patterns that a client may read (`None` for everything), and its identities as far as ACLs
 /// are concerned.
 type ViewerRights = (Option<BTreeSet<String>>, BTreeSet<AclId>);
-/// The cached overviews, keyed by namespace and service name.
-type OverviewsByService = HashMap<(Arc<str>, Arc<str>), CachedOverview>;
+/// A namespace and a service name.
+type QualifiedName = (Arc<str>, Arc<str>);
+
+#[derive(Default)]
+struct OverviewsByService {
+    overviews: HashMap<QualifiedName, CachedOverview>,
+    /// The tallies behind the overviews of large services.
+    tallies: HashMap<QualifiedName, CachedTally>,
+}
 
 #[derive(Clone)]
 struct CachedOverview {
@@ -150,8 +120,17 @@ struct CachedOverview {
     overview: Arc<ServiceOverview>,
 }
 
+struct CachedTally {
+    tally: InstanceTally,
+    /// The state that the tally reflects.
+    zxid: Zxid,
+    /// When all instances were last counted, by the cluster clock.
+    counted_ms: u64,
+}
+
 /// Provides the overviews of services for one client and one state of the tree.
 pub(super) struct OverviewReader<'a> {
+    node: Node,
     tree: &'a Tree,
     authority: &'a [AclId],
     cache: Arc<Mutex<OverviewsByService>>,
@@ -167,18 +146,21 @@ impl<'a> OverviewReader<'a> {
         let readable = readable.map(|entries| entries.into_iter().map(str::to_owned).collect());
         let rights: ViewerRights = (readable, tree.read_identities(authority));
 
-        let mut entries = overviews.0.lock();
+        let mut entries = overviews.by_rights.lock();
         if entries.len() >= GLANCE_READERS_MAX && !entries.contains_key(&rights) {
             entries.clear();
         }
         let cache = entries.entry(rights).or_default().clone();
         drop(entries);
 
-        let is_full = cache.lock().len() >= STANDINGS_KNOWN_MAX;
-        if is_full {
-            cache.lock().clear();
+        let reader = OverviewReader { node: overviews.node.clone(), tree, authority, cache };
+        let mut cache = reader.cache.lock();
+        if cache.overviews.len() >= STANDINGS_KNOWN_MAX {
+            cache.overviews.clear();
         }
-        OverviewReader { tree, authority, cache }
+        cache.tallies.retain(|(namespace, name), _| reader.is_large(namespace, name));
+        drop(cache);
+        reader
     }
 
     /// Returns the overview of a service, or `None` if the client may not read all of it.
@@ -186,15 +168,59 @@ impl<'a> OverviewReader<'a> {
         let selection = Selection::new(namespace, name);
         let service = ServiceView::new(self.tree, self.authority, selection).ok()?;
         let state = service.revision_and_checksum(true);
+        let key: QualifiedName = (Arc::from(namespace), Arc::from(name));
 
-        let key = (Arc::from(namespace), Arc::from(name));
-        let cached = self.cache.lock().get(&key).cloned();
+        let mut cache = self.cache.lock();
+        let cached = cache.overviews.get(&key).cloned();
         if let Some(cached) = cached.filter(|cached| cached.state == state) {
+            // Move the tally along, so that its next update needs only recent history.
+            if let Some(tally) = cache.tallies.get_mut(&key) {
+                tally.zxid = tally.zxid.max(self.tree.zxid());
+            }
             return Some(cached.overview);
         }
 
-        let overview = Arc::new(ServiceOverview::new(&service));
-        self.cache.lock().insert(key, CachedOverview { state, overview: overview.clone() });
+        // Take the tally out of the cache, so that other readers do not wait for the update.
+        let tally = cache.tallies.remove(&key);
+        drop(cache);
+        let tally = tally.and_then(|tally| self.update(&service, tally));
+        let tally = tally.unwrap_or_else(|| CachedTally {
+            tally: InstanceTally::new(&service),
+            zxid: self.tree.zxid(),
+            counted_ms: self.tree.cluster_ms(),
+        });
+        let overview = Arc::new(tally.tally.overview().clone());
+
+        // A tally must always belong to the overview that is cached with it.
+        let is_large = self.is_large(namespace, name);
+        let mut cache = self.cache.lock();
+        cache.overviews.insert(key.clone(), CachedOverview { state, overview: overview.clone() });
+        if is_large {
+            cache.tallies.insert(key, tally);
+        } else {
+            cache.tallies.remove(&key);
+        }
         Some(overview)
+    }
+
+    fn is_large(&self, namespace: &str, name: &str) -> bool {
+        let selection = Selection::new(namespace, name);
+        let (registrations, ..) = view::counts(self.tree, self.authority, &selection);
+        registrations >= TALLIED_REGISTRATIONS_MIN
+    }
+
+    /// Brings a tally to the reader's state. Returns `None` if it must be counted from scratch.
+    fn update(&self, service: &ServiceView<'_>, mut cached: CachedTally) -> Option<CachedTally> {
+        if self.tree.cluster_ms().saturating_sub(cached.counted_ms) >= RECOUNT_INTERVAL_MS {
+            return None;
+        }
+
+        // A concurrent reader may have moved the tally past this reader's state. Reading the same
+        // registrations again then moves it back.
+        let since = cached.zxid.min(self.tree.zxid());
+        let past = RecentChanges::of_service(&self.node, self.tree, &service.selection, since)?;
+        cached.tally.update(service, past.paths().into_iter().cloned().collect());
+        cached.zxid = self.tree.zxid();
+        Some(cached)
     }
 }

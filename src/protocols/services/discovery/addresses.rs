@@ -1,0 +1,71 @@
+//! Tracks which registrations of a service share an address, because a change to one of them can
+//! hide or reveal the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roost_core::types::ZnodePath;
+
+use super::instances::{Address, Registered};
+use super::view::ServiceView;
+
+/// The registrations of a service, indexed by address.
+#[derive(Default)]
+pub(crate) struct RegisteredAddresses {
+    /// The address of each registration.
+    pub(super) by_path: BTreeMap<ZnodePath, Address>,
+    /// The registrations at each address. Clients see only some of them.
+    by_address: BTreeMap<Address, BTreeSet<ZnodePath>>,
+}
+
+impl RegisteredAddresses {
+    /// Reloads the registrations at `paths`.
+    ///
+    /// Returns every registration that may look different as a result, including those that share
+    /// an address with a changed one. Each is paired with what clients see of it, which is `None`
+    /// if it is gone or `choose` hides it.
+    pub(crate) fn reload<'a>(
+        &mut self,
+        view: &ServiceView<'a>,
+        paths: BTreeSet<ZnodePath>,
+        choose: fn(Vec<Registered<'a>>) -> Vec<Registered<'a>>,
+    ) -> Vec<(ZnodePath, Option<Registered<'a>>)> {
+        let mut results = Vec::new();
+        let mut changed = BTreeSet::new();
+        let mut loaded = BTreeMap::new();
+
+        // Update the address of each dirty registration.
+        for path in paths {
+            if let Some(address) = self.by_path.remove(&path) {
+                self.by_address.entry(address.clone()).or_default().remove(&path);
+                changed.insert(address);
+            }
+            let Some(entry) = view.registered_at(path.as_str()) else {
+                results.push((path, None));
+                continue;
+            };
+
+            let address = entry.address();
+            self.by_path.insert(path.clone(), address.clone());
+            self.by_address.entry(address.clone()).or_default().insert(path.clone());
+            changed.insert(address);
+            loaded.insert(path, entry);
+        }
+
+        // Decide again which registrations are visible at each affected address.
+        for address in changed {
+            let group = &self.by_address[&address];
+            let registered = group.iter().filter_map(|path| {
+                loaded.remove(path).or_else(|| view.registered_at(path.as_str()))
+            });
+            for entry in choose(registered.collect()) {
+                loaded.insert(entry.path.clone(), entry);
+            }
+
+            results.extend(group.iter().map(|path| (path.clone(), loaded.remove(path))));
+            if group.is_empty() {
+                self.by_address.remove(&address);
+            }
+        }
+        results
+    }
+}
