@@ -84,6 +84,7 @@ const PAGE_OF = {
   many_children: 'TROUBLESHOOTING.md#clients',
   memory: 'PERFORMANCE.md#memory',
   quota: 'OPERATIONS.md#quotas',
+  slow_network: 'OPERATIONS.md#slow-networks',
   renewals_waiting: 'LIMITS.md#load-of-one-node',
   sessions: 'HTTP.md#sessions-and-idempotency-keys',
   settings: 'CONFIGURATION.md',
