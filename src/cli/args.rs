@@ -24,6 +24,7 @@ use super::dump::DumpArgs;
 use super::examples;
 use super::guess;
 use super::incidents::IncidentCommand;
+use super::kv::KvCommand;
 use super::manual::ManualArgs;
 use super::mirror::MirrorArgs;
 use super::output::CliError;
@@ -185,7 +186,7 @@ pub enum Command {
     /// are registered, failed, deregistered, left_behind (deregistration failed), check_passes,
     /// check_fails and check_not_yet.
     Run(RunArgs),
-    /// Render a template with the current service instances, and keep the file up to date.
+    /// Render a template with service instances and keys, and keep the file up to date.
     ///
     /// Templates use Jinja syntax. `service("web")` lists the instances that accept traffic, and
     /// omits unhealthy ones unless all are unhealthy. `instances("web")` lists every instance.
@@ -194,7 +195,11 @@ pub enum Command {
     /// health and metadata. For a metadata key that is not an identifier, write
     /// `it.metadata["zone-id"]|default("")`. Lines that contain only tags produce no output.
     ///
-    /// The file is first written once all services have been loaded. Updates replace the whole file
+    /// `key("app/port")` returns the value of a Consul key, and fails if the key is missing unless
+    /// you pass `default="80"`. `keys("app/")` maps the rest of each key with that prefix to its
+    /// value. Both accept `store="etcd"`, `store="nacos"` and `namespace="NAME"`.
+    ///
+    /// The file is first written once everything has been loaded. Updates replace the whole file
     /// and preserve its permissions. Changes in quick succession are batched: see --wait-min and
     /// --wait-max. While the registry is unavailable, the file is left unchanged. If all instances
     /// stop sending heartbeats at the same time, they stay in the file for ten minutes.
@@ -331,6 +336,9 @@ pub enum Verb {
     Getacl(GetArgs),
     /// Replace the access control list of a znode.
     Setacl(SetAclArgs),
+    /// Read and write Consul keys, etcd keys and Nacos entries.
+    #[command(subcommand)]
+    Kv(KvCommand),
     /// Watch for changes and print them as they happen.
     Watch(WatchArgs),
     /// Open, renew, close and list sessions.

@@ -42,6 +42,18 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "Find the znodes under /config that mention postgres",
         "roost search --below /config postgres",
     ),
+    ("kv put", "Set a Consul key", "roost kv put app/port 8080"),
+    (
+        "kv put",
+        "Publish a file as a Nacos entry",
+        "roost kv put --store nacos DEFAULT_GROUP/app.yaml --file app.yaml --format yaml",
+    ),
+    ("kv get", "Print an etcd key", "roost kv get --store etcd /config/db"),
+    ("kv get", "Show who holds a lock", "roost kv get --detailed service/leader"),
+    ("kv ls", "Find the keys that mention postgres", "roost kv ls --search postgres"),
+    ("kv rm", "Delete all Consul keys under app/", "roost kv rm -r app/"),
+    ("kv export", "Export the Consul keys under app/", "roost kv export app/"),
+    ("kv import", "Import the output of consul kv export", "roost kv import keys.json"),
     ("watch", "Watch the instances of web come and go", "roost watch /services/web"),
     (
         "render",

@@ -6,9 +6,10 @@ use std::ffi::OsString;
 use clap::Command;
 
 /// The commands, grouped by task.
-const GROUPS: [(&str, &str); 6] = [
+const GROUPS: [(&str, &str); 7] = [
     ("Getting started", "dev run services service manual"),
     ("Services", "search watch render drain override deregister undo history departures incidents"),
+    ("Configuration", "kv"),
     ("Znodes, as in zkCli", "ls get set create rm stat getacl setacl session shell"),
     (
         "Cluster",
@@ -65,10 +66,10 @@ const SUGGESTIONS: &[(&str, &str)] = &[
     ("users, user list, user get, role list, role get, acl", "roost access show"),
     ("token, acl token create", "roost access token {ann}"),
     ("weight", "roost override set NAME --service {web} --weight 50 --reason TEXT"),
-    ("kv get, get *", "roost get /{config}"),
-    ("kv put", "roost create /{config} DATA"),
-    ("kv delete", "roost rm /{config}"),
-    ("kv, get configmaps", "roost ls /"),
+    ("get *", "roost get /{config}"),
+    ("kv delete, kv del", "roost kv rm {KEY}"),
+    ("kv set", "roost kv put {KEY} VALUE"),
+    ("kv list, get configmaps", "roost kv ls"),
     ("ls *", "roost ls /{services}"),
     ("maint", "roost drain --service NAME ID"),
     ("snapshot save", "roost backup {file}"),
@@ -77,7 +78,7 @@ const SUGGESTIONS: &[(&str, &str)] = &[
     ("validate", "roost serve --check --config {file}"),
     ("tls", "roost cert ca"),
     ("monitor", "roost watch /"),
-    ("put", "roost create /{config} DATA"),
+    ("put", "roost kv put --store etcd {KEY} VALUE"),
     ("del, delete", "roost rm /{config}"),
     ("member add, join *, reconfig", "roost join --node ID --peer HOST:PORT --http HOST:PORT"),
     ("member remove, force-leave, operator raft remove-peer", "roost leave --node ID"),
@@ -246,7 +247,7 @@ mod tests {
             ("service list", "roost services"),
             ("--json -e a:1 register web", "roost service register web --addr HOST:PORT"),
             ("--endpoints=a:1 nodes", "roost status"),
-            ("kv get /app/colour", "roost get /app/colour"),
+            ("kv delete app/colour", "roost kv rm app/colour"),
             ("get svc", "roost services"),
             ("service status web", "roost service get web"),
             ("deregister web", "roost service deregister web ID"),

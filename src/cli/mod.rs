@@ -33,6 +33,7 @@ mod explain;
 mod fleet;
 mod guess;
 mod incidents;
+mod kv;
 mod manual;
 mod mirror;
 mod output;
@@ -344,6 +345,7 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         Verb::Stat { path } => znode::stat(context, &path).await,
         Verb::Getacl(args) => znode::get_acl(context, &args).await,
         Verb::Setacl(args) => znode::set_acl(context, &args).await,
+        Verb::Kv(command) => kv::execute(context, command).await,
         Verb::Watch(args) => watch::execute(context, &args).await,
         Verb::Session(command) => session::execute(context, &command).await,
         Verb::Services { of, troubled: true, .. } => fleet::troubled(context, &of.namespace).await,

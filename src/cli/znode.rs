@@ -10,7 +10,7 @@ use roost_client::client::{Client, Error, ReadOptions};
 use super::explain;
 use super::output::{CliError, data_line, local, stat_lines};
 use super::parse;
-use super::{Context, confirm};
+use super::{Context, confirm, kv};
 
 /// The limits for one `rm -r` transaction: the number of znodes, and the total size of their paths.
 const BATCH_ZNODES: usize = 1_000;
@@ -219,6 +219,7 @@ pub(super) async fn set(context: &Context, args: &SetArgs) -> Result<(), CliErro
     let data = args.data.clone().into_bytes();
     let changed = context.client.set(&args.path, data, args.data_version).await;
     let changed = changed.map_err(|error| explain::znode(error, &args.path))?;
+    kv::warn_if_not_a_key(&args.path, &args.data);
     context.output.result(&changed, String::new)
 }
 
@@ -373,6 +374,7 @@ pub(super) async fn create(context: &mut Context, args: &CreateArgs) -> Result<(
             _ => explain::znode(error, &args.path),
         })?;
 
+    kv::warn_if_not_a_key(&created.path, &args.data);
     context.output.result(&created, || format!("Created {}\n", created.path))?;
 
     // Without `--session`, the znode belongs to this process's session and only lasts as long as

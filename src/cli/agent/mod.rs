@@ -2,8 +2,8 @@
 //! know about roost.
 //!
 //! `run` keeps a command registered while it runs and, if there is a health check, while that check
-//! passes. `render` writes a file from a template and runs a command when a service's instances
-//! change. Both are built on the [`sdk`](roost_client::sdk).
+//! passes. `render` writes a file from a template and runs a command when a service's instances or
+//! keys change. Both are built on the [`sdk`](roost_client::sdk).
 //!
 //! Rules:
 //!
@@ -17,6 +17,7 @@
 
 pub(super) mod args;
 pub(super) mod check;
+mod keys;
 mod lines;
 pub(super) mod render;
 pub(super) mod run;

@@ -1,4 +1,4 @@
-//! `roost render`: keeps a file up to date with the instances of services.
+//! `roost render`: keeps a file up to date with the instances of services and with keys.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,6 +23,7 @@ use super::super::args::GlobalArgs;
 use super::super::output::{CliError, local, parent_dir};
 use super::super::signal;
 use super::args::RenderArgs;
+use super::keys::{LoadedKeys, TemplateKeys};
 use super::template::{self, Lookup, ServiceNames};
 use super::{registry, shell};
 
@@ -48,9 +49,11 @@ pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Re
     let written = Mutex::default();
     let command_pending = AtomicBool::new(false);
     let services = Arc::new(AllServices::default());
+    let keys = Arc::new(TemplateKeys::default());
+    let _loading = AbortOnDropHandle::new(spawn(keys.clone().keep_loaded(global.client()?)));
     let polling = services.clone().poll(registry, lookup.clone());
     let _polling = AbortOnDropHandle::new(spawn(polling));
-    let renderer = Renderer { name, text, lookup, services, args, written, command_pending };
+    let renderer = Renderer { name, text, lookup, services, keys, args, written, command_pending };
 
     let mut interrupted = Box::pin(signal::interrupted());
     tokio::select! {
@@ -116,14 +119,16 @@ impl AllServices {
     }
 }
 
-/// Waits until an instance list or the set of services changes.
+/// Waits until an instance list, the set of services or a key changes.
 async fn changed(
     lists: &mut watch::Receiver<u64>,
     names: &mut watch::Receiver<Option<Vec<String>>>,
+    keys: &mut watch::Receiver<LoadedKeys>,
 ) {
     tokio::select! {
         _ = lists.changed() => {}
         _ = names.changed() => {}
+        _ = keys.changed() => {}
     }
 }
 
@@ -155,6 +160,7 @@ struct Renderer {
     text: String,
     lookup: Lookup,
     services: Arc<AllServices>,
+    keys: Arc<TemplateKeys>,
     args: RenderArgs,
     /// The last text written. Pipes and devices cannot be read back for comparison.
     written: Mutex<Option<String>>,
@@ -172,6 +178,7 @@ impl Renderer {
     ) -> Result<(), CliError> {
         let mut changes = subscription.changes();
         let mut names = self.services.names.subscribe();
+        let mut keys = self.keys.loaded.subscribe();
         let deadline = Instant::now() + limit;
         let mut has_warned = false;
 
@@ -180,6 +187,7 @@ impl Renderer {
             // another attempt.
             changes.mark_unchanged();
             names.mark_unchanged();
+            keys.mark_unchanged();
             match self.render() {
                 Err(reason) => return Err(CliError::Local(reason)),
                 Ok(Some(text)) => match self.update(&text).await {
@@ -190,14 +198,14 @@ impl Renderer {
                     }
                     written => return written.map_err(local),
                 },
-                // Some of the template's services have not been loaded yet.
+                // Some of the template's services or keys have not been loaded yet.
                 Ok(None) => {}
             }
 
             tokio::select! {
-                () = changed(&mut changes, &mut names) => {}
+                () = changed(&mut changes, &mut names, &mut keys) => {}
                 () = sleep_until(deadline), if self.args.once || !has_warned => {
-                    let reason = "the template's services have not been loaded from the registry yet";
+                    let reason = "the template's keys or services have not been loaded from the registry yet";
                     if self.args.once {
                         return Err(CliError::Client(Error::Unreachable(reason.to_owned())));
                     }
@@ -212,6 +220,7 @@ impl Renderer {
     async fn render_on_change(&self, subscription: &Subscription) {
         let mut changes = subscription.changes();
         let mut names = self.services.names.subscribe();
+        let mut keys = self.keys.loaded.subscribe();
         let start = Instant::now();
 
         // Start with a pending update, to cover changes since the first render.
@@ -224,27 +233,27 @@ impl Renderer {
         loop {
             let due = debounce.due();
             tokio::select! {
-                            () = changed(&mut changes, &mut names) => debounce.changed(Instant::now()),
-                            () = sleep_until(retry_at.unwrap_or(start)), if retry_at.is_some() => {
-                                retry_at = None;
-                                debounce.changed(Instant::now());
-                            }
-                            () = sleep_until(due.unwrap_or(start)), if due.is_some() => {
-                                // Any change from now on triggers another update.
-                                debounce.pending = None;
-                                let result = match self.render() {
-                                    Ok(Some(text)) => self.update(&text).await,
-                                    Ok(None) => Ok(()),
-                                    Err(reason) => Err(reason),
-                                };
+                () = changed(&mut changes, &mut names, &mut keys) => debounce.changed(Instant::now()),
+                () = sleep_until(retry_at.unwrap_or(start)), if retry_at.is_some() => {
+                    retry_at = None;
+                    debounce.changed(Instant::now());
+                }
+                () = sleep_until(due.unwrap_or(start)), if due.is_some() => {
+                    // Any change from now on triggers another update.
+                    debounce.pending = None;
+                    let result = match self.render() {
+                        Ok(Some(text)) => self.update(&text).await,
+                        Ok(None) => Ok(()),
+                        Err(reason) => Err(reason),
+                    };
 
-            retry_at = None;
-            if let Err(reason) = result {
-            retry_at = Some(Instant::now() + RETRY_AFTER);
-            eprintln!("roost: {reason}; retrying in {} s", RETRY_AFTER.as_secs());
+                    retry_at = None;
+                    if let Err(reason) = result {
+                        retry_at = Some(Instant::now() + RETRY_AFTER);
+                        eprintln!("roost: {reason}; retrying in {} s", RETRY_AFTER.as_secs());
+                    }
+                }
             }
-                            }
-                        }
         }
     }
 
@@ -254,7 +263,11 @@ impl Renderer {
             services.requested.notify_one();
             services.names.borrow().clone()
         });
-        template::render(&self.name, &self.text, (&self.lookup, &names))
+        let keys = self.keys.functions(&self.args.of.namespace);
+
+        let rendered = template::render(&self.name, &self.text, (&self.lookup, &names), &keys);
+        self.keys.follow_used(&keys, matches!(rendered, Ok(Some(_))));
+        rendered
     }
 
     /// Writes the file and runs the command, unless the file already contains `text`. A command

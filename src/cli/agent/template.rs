@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use roost_client::sdk::Instance;
 
+use super::keys::KeyFunctions;
 use super::lines::without_tag_lines;
 
 /// Looks up the instances of a service. Returns `None` if they are not known yet.
@@ -20,6 +21,7 @@ pub(super) fn render(
     name: &str,
     template: &str,
     (lookup, names): (&Lookup, &ServiceNames),
+    keys: &Arc<KeyFunctions>,
 ) -> Result<Option<String>, String> {
     let unknown = Arc::new(Mutex::new(BTreeSet::new()));
     let mut environment = Environment::new();
@@ -66,8 +68,10 @@ pub(super) fn render(
         })
     });
 
+    keys.add_to(&mut environment);
+
     let rendered = environment.render_named_str(name, &without_tag_lines(template), context! {});
-    if !unknown.lock().is_empty() {
+    if !unknown.lock().is_empty() || keys.is_waiting() {
         // Ignore any error, because it may be caused by the missing data.
         return Ok(None);
     }
@@ -147,7 +151,7 @@ mod tests {
 
     fn render(name: &str, template: &str, lookup: &Lookup) -> Result<Option<String>, String> {
         let names: ServiceNames = Arc::new(|| Some(vec!["none".to_owned(), "web".to_owned()]));
-        super::render(name, template, (lookup, &names))
+        super::render(name, template, (lookup, &names), &Arc::default())
     }
 
     #[test]
@@ -157,7 +161,7 @@ mod tests {
         assert_eq!(text, "none:;web: 10.0.0.1:80 [::1]:80;");
 
         let unknown: ServiceNames = Arc::new(|| None);
-        assert_eq!(super::render("t", template, (&lookup(), &unknown)), Ok(None));
+        assert_eq!(super::render("t", template, (&lookup(), &unknown), &Arc::default()), Ok(None));
     }
 
     #[test]

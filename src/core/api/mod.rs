@@ -16,6 +16,7 @@ mod cluster;
 mod fleet;
 mod host;
 mod instances;
+mod keys;
 mod services;
 mod sessions;
 mod traffic;
@@ -41,6 +42,10 @@ pub use fleet::{
 };
 pub use host::{HostError, callable_host, validate_host};
 pub use instances::{Instance, Opaque, ServiceDelta, ServiceEvent, ServiceRefusal, WatchedService};
+pub use keys::{
+    ETCD_SERVICES_PREFIX, KeyDetail, KeyInfo, KeyList, KeyLock, KeyName, KeySaved, KeyStore,
+    KeysDeleted, NACOS_DEFAULT_NAMESPACE, NACOS_DETAILS, NACOS_ROOT,
+};
 pub use services::{
     Consumer, Drain, Drained, Gone, Origin, Provider, Registered, Registration, Service,
     ServiceSummary, ServiceVersion, Services, Unparsable, Versions, full_name,

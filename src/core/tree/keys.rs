@@ -301,6 +301,12 @@ impl Tree {
         Some(changes)
     }
 
+    /// Iterates over the keys in `range` in byte order, including hidden ones.
+    pub fn keys_in(&self, range: KeyRange) -> impl Iterator<Item = &Data> {
+        let keys = self.keys.present.range::<_, Data>(range.key.clone()..).map(|(key, _)| key);
+        keys.take_while(move |key| range.contains(key))
+    }
+
     /// Counts the keys in `range`, stopping at `max`.
     pub fn count_keys(&self, range: &KeyRange, max: usize) -> usize {
         self.keys.within(range).take(max).count()

@@ -158,6 +158,17 @@ impl KeyRange {
         KeyRange { key, end: Data::new(&[]) }
     }
 
+    /// Returns the range of all keys that start with `prefix`.
+    pub fn prefix(prefix: &[u8]) -> KeyRange {
+        // The end is the prefix with its last byte incremented, after dropping bytes that overflow.
+        let end = match prefix.iter().rposition(|byte| *byte != u8::MAX) {
+            Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+            None => vec![0],
+        };
+        let key: &[u8] = if prefix.is_empty() { &[0] } else { prefix };
+        KeyRange { key: Data::new(key), end: Data::new(&end) }
+    }
+
     /// Returns the bounds of the range, or `None` if the range is empty.
     pub fn bounds(&self) -> Option<impl RangeBounds<[u8]>> {
         let key = &self.key[..];

@@ -26,7 +26,7 @@ use crate::http_server::grpc::{Code, Status};
 use crate::services::{Caller, IndexedService, Projection, Registered, Selection};
 
 /// The prefix of all service keys.
-const ROOT: &[u8] = b"roost/";
+const ROOT: &[u8] = roost_core::api::ETCD_SERVICES_PREFIX;
 
 /// Returns the name of the service that `range` refers to, if it is a service's whole prefix or the
 /// key of a single instance.

@@ -38,6 +38,7 @@ mod fields;
 mod front;
 mod history;
 mod incidents;
+mod keys;
 mod login_expiry;
 mod long_reads;
 mod manual;

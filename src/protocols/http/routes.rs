@@ -12,9 +12,9 @@ use super::services::{
     discovery, drain, list, live, metadata, registrations, stream, subscribers, versions,
 };
 use super::{
-    HttpServer, access, audit, backup, cluster, history, incidents, multi, openapi, operation,
-    overrides, overview, policies, policy_trial, protection, remark, search, sessions, undo, watch,
-    znodes,
+    HttpServer, access, audit, backup, cluster, history, incidents, keys, multi, openapi,
+    operation, overrides, overview, policies, policy_trial, protection, remark, search, sessions,
+    undo, watch, znodes,
 };
 
 const READERS: Gate = Gate::Cluster(Right::Read);
@@ -56,6 +56,8 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .with_znode_path(routes!(znodes::get_acl, znodes::set_acl))
         .with_znode_path(routes!(znodes::get_watchers))
         .limited(routes!(multi::multi))
+        .limited(routes!(keys::list_keys, keys::delete_keys))
+        .limited(routes!(keys::get_key, keys::put_key, keys::delete_key))
         .limited(routes!(undo::get_deletions))
         .limited(routes!(undo::get_emptied))
         .limited(routes!(undo::undo))

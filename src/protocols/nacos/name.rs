@@ -10,7 +10,7 @@ pub(super) const DEFAULT_GROUP: &str = "DEFAULT_GROUP";
 /// The cluster of an instance that specifies none.
 pub(super) const DEFAULT_CLUSTER: &str = "DEFAULT";
 /// The name that some clients use for the default namespace.
-const DEFAULT_NAMESPACE: &str = "public";
+const DEFAULT_NAMESPACE: &str = roost_core::api::NACOS_DEFAULT_NAMESPACE;
 /// Separates the group from the service in a grouped name.
 const SEPARATOR: &str = "@@";
 

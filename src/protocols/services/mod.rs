@@ -20,6 +20,7 @@
 //! | `auth` | identifies the sender of a request |
 //! | `registration` | registration of instances by their providers |
 //! | `discovery` | the services as clients see them, and subscriptions to their changes |
+//! | `keys` | etcd keys, Consul keys and Nacos entries as one collection, for the HTTP API |
 //! | `admin` | operator actions on instances, and the health of all services |
 //!
 //! The instance that clients see is computed in one place:
@@ -34,6 +35,7 @@ pub(crate) mod auth;
 pub(crate) mod discovery;
 pub(crate) mod error;
 pub(crate) mod incidents;
+pub(crate) mod keys;
 pub(crate) mod registration;
 pub(crate) mod write;
 

@@ -11,9 +11,9 @@ use roost_core::types::{Code, Failure, Op, Perms, Reply, ZnodePath, Zxid};
 use crate::services::{Caller, ServiceError};
 
 /// The maximum number of attempts when other clients concurrently create or delete the same znodes.
-const ATTEMPTS_MAX: usize = 6;
+pub(super) const ATTEMPTS_MAX: usize = 6;
 /// How long a client should wait before retrying after the last attempt has failed, in ms.
-const RETRY_AFTER_MS: u64 = 50;
+pub(super) const RETRY_AFTER_MS: u64 = 50;
 
 /// Submits a single op and returns its reply and zxid. Fails if the tree rejects it.
 pub(crate) async fn submit(

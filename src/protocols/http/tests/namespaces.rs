@@ -91,6 +91,8 @@ async fn setup() -> TwoNamespaces {
     assert_eq!(api.send(&consumer, &as_b, "{}").await.status, 201);
     let metadata = "PUT /v1/services/hidden-service/metadata/r1?namespace=b";
     assert_eq!(api.send(metadata, &as_b, "hidden-data").await.status, 201);
+    let entry = "PUT /v1/key?store=nacos&namespace=b&key=G/hidden-instance";
+    assert_eq!(api.send(entry, &as_b, "hidden-data").await.status, 200);
     set_health_at(&api, INSTANCE, false).await;
     let drain =
         json!({"deadline_ms": 600_000, "wait": "none", "reason": "hidden-data"}).to_string();
@@ -177,7 +179,7 @@ async fn no_operation_leaks_a_foreign_namespace() {
         (services["services"].as_array().unwrap().len(), below)
     };
     assert_eq!(counts(A, &two.a).await, (0, Value::Null));
-    assert_eq!(counts(B, b).await, (1, json!(1)));
+    assert_eq!(counts(B, b).await, (1, json!(2)));
 
     // Check that the secrets are really there, by reading them as their owner.
     for uri in [

@@ -10,9 +10,9 @@ use crate::nacos::name::{DEFAULT_GROUP, registry_namespace};
 use crate::services::ServiceError;
 
 /// The parent znode of all groups in a namespace.
-pub(super) const ROOT: &str = "/nacos";
+pub(super) const ROOT: &str = roost_core::api::NACOS_ROOT;
 /// The name of the child znode that holds an entry's attributes.
-const DETAILS: &str = "details";
+const DETAILS: &str = roost_core::api::NACOS_DETAILS;
 
 /// An entry's name as the client spelled it. It serializes with the field names that clients
 /// expect.
