@@ -72,13 +72,28 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> WriterResult {
                 }
                 rejected => rejected,
             };
-            if let Err(err) = appended {
-                assert_eq!(err, Error::Stopping, "node {id}");
-                is_stopped = true;
+            match appended {
+                Ok(()) => {}
+                // A node that has had no leader for a few seconds rejects writes without executing
+                // them. On a busy machine, a round can last that long.
+                Err(Error::NoLeader) => break,
+                Err(err) => {
+                    assert_eq!(err, Error::Stopping, "node {id}");
+                    is_stopped = true;
+                }
             }
         }
 
-        let Some((tag, outcome)) = pipeline.next().await else { return written };
+        let Some((tag, outcome)) = pipeline.next().await else {
+            if is_stopped {
+                return written;
+            }
+
+            let can_continue =
+                || progress.should_stop.load(Ordering::Relaxed) || !node.cluster().is_isolated();
+            until("the node has a leader again", || can_continue().then_some(())).await;
+            continue;
+        };
         let response = match outcome {
             Ok(response) => response,
             Err(Error::OutcomeUnknown) => {
