@@ -19,7 +19,7 @@ for port in 8171 8172 8173 8081 8082 8083 8091 8092 8093 8101 8111 8121 9001; do
 done
 
 dir=$(mktemp -d)
-mkdir -p "$dir/target/release" && ln -s "$roost" "$dir/target/release/roost"
+mkdir -p "$dir/target/debug" && ln -s "$roost" "$dir/target/debug/roost"
 dev="" tour=""
 finish() {
     # What the tour has started is in its process group.
@@ -135,7 +135,7 @@ for page in "${pages[@]}"; do
     rm -rf "$dir/data"
     start_dev
     {
-        echo 'set -e -o pipefail; export PATH="$PWD/target/release:$PATH"'
+        echo 'set -e -o pipefail; export PATH="$PWD/target/debug:$PATH"'
         awk '/^```sh$/ { block = 1; next } /^```/ { block = 0 } block' "$(dirname "$readme")/docs/$page.md"
     } >"$dir/tour.sh"
     [ "$(wc -l <"$dir/tour.sh")" -gt 1 ] || failed "docs/$page.md has no block of shell"

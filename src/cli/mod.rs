@@ -138,6 +138,16 @@ fn warn_password_whitespace(password: &str) {
     }
 }
 
+/// Warns that this binary is many times slower than one that is built for use.
+fn warn_if_unoptimized() {
+    if cfg!(debug_assertions) {
+        eprintln!(
+            "roost: warning: this build is not optimized, so do not use it for measurements. To \
+             build one that is, run `cargo install --locked --profile dist --path .`"
+        );
+    }
+}
+
 /// Warns that a long-running command has a secret in its arguments, and suggests `alternative`.
 fn warn_secret_in_args(alternative: &str) {
     eprintln!(

@@ -43,7 +43,10 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
     // resulting errors.
     let _ = process::raise_descriptors_max();
     let client = global.client()?;
-    let output = Output { json: global.json };
+    let print_report = |report: Report| {
+        super::warn_if_unoptimized();
+        Output { json: global.json }.result(&report, || report.to_text())
+    };
 
     if let BenchLoad::Reconnect(args) = &args.load {
         let hosts = hosts(&client, global)?;
@@ -51,7 +54,6 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
             Credentials::Password { name, password } => Some(format!("{name}:{password}")),
             Credentials::Token(_) => None,
         });
-        let print_report = |report: Report| output.result(&report, || report.to_text());
         return reconnect::run(args, &hosts, login, print_report).await;
     }
 
@@ -62,8 +64,7 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
     };
 
     let cleared = workspace.clear().await;
-    let report = measured?;
-    output.result(&report, || report.to_text())?;
+    print_report(measured?)?;
     cleared
 }
 

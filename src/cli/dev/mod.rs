@@ -442,6 +442,7 @@ fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result
         text + "Press Ctrl-C to stop the cluster.\n"
     };
 
+    super::warn_if_unoptimized();
     super::Output { json: global.json }.result(&value, text)
 }
 
