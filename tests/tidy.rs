@@ -654,8 +654,7 @@ fn the_test_command_of_the_readme_is_what_the_gate_runs() {
         .find(|line| line.starts_with("cargo test"))
         .expect("the README has a cargo test command");
     let gate = read("scripts/check.sh");
-    // The gate runs several test binaries in parallel, so it appends the targets to the command.
-    let runs = |line: &str| line.trim_start().starts_with(command);
+    let runs = |line: &str| line.trim() == format!("step {command}");
     assert!(gate.lines().any(runs), "scripts/check.sh does not run {command:?}");
     assert!(command.contains("--workspace"), "{command:?} skips some tests");
 }

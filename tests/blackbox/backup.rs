@@ -1,7 +1,7 @@
 //! Tests `roost backup`: what it saves, and what it leaves behind when it fails.
 
 use std::fs;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -175,20 +175,34 @@ async fn an_offline_backup_after_quorum_loss_includes_uncommitted_entries() {
     assert!(cluster.client_from(1).get("/last", Default::default()).await.is_ok());
 }
 
-/// Runs `age` with the file `input` on stdin. Returns `None` if it is not installed.
-async fn age(args: &[&str], input: &Path) -> Option<Vec<u8>> {
+/// Runs `age` with the file `input` on stdin, and returns its output.
+async fn age(args: &[&str], input: &Path) -> Vec<u8> {
     let mut command = tokio::process::Command::new("age");
     let output = command.args(args).stdin(fs::File::open(input).unwrap()).output().await;
-    let output = match output {
-        Err(err) if err.kind() == ErrorKind::NotFound => return None,
-        output => output.unwrap(),
-    };
+    let output = output.expect("age is installed");
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Some(output.stdout)
+    output.stdout
+}
+
+/// The program that encrypts the backup which a test restores.
+#[derive(PartialEq)]
+enum EncryptedBy {
+    Roost,
+    Age,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_backup_is_restored_only_with_its_key() {
+    restore_encrypted_backup(EncryptedBy::Roost).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs age: scripts/install-test-tools.sh"]
+async fn age_and_roost_decrypt_each_others_backups() {
+    restore_encrypted_backup(EncryptedBy::Age).await;
+}
+
+async fn restore_encrypted_backup(encrypted_by: EncryptedBy) {
     let mut cluster = Cluster::start_with(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);
     // Enough data for more than one encrypted chunk.
@@ -234,20 +248,17 @@ async fn an_encrypted_backup_is_restored_only_with_its_key() {
 
     // `age` itself can decrypt the file, and roost can restore a file that `age` has encrypted.
     let mut file = path_of("one");
-    match age(&["-d", "-i", &path_of("key")], Path::new(&file)).await {
-        Some(plain) => {
-            fs::write(path_of("plain"), plain).unwrap();
-            read_backup(Path::new(&path_of("plain")));
-            let encrypted =
-                age(&["-r", &recipients[0]], Path::new(&path_of("plain"))).await.unwrap();
-            file = path_of("of-age");
-            fs::write(&file, encrypted).unwrap();
-            let args = ["--auth=super:test", "backup", &file, "--encrypt-to", &recipients[0]];
-            let rejected = roost(&endpoint, &args).await;
-            rejected
-                .assert_one_line_error(1, &["refusing to overwrite", "of-age: ", "another tool"]);
-        }
-        None => eprintln!("skipped: age is not installed, so only roost reads the file"),
+    if encrypted_by == EncryptedBy::Age {
+        let plain = age(&["-d", "-i", &path_of("key")], Path::new(&file)).await;
+        fs::write(path_of("plain"), plain).unwrap();
+        read_backup(Path::new(&path_of("plain")));
+
+        let encrypted = age(&["-r", &recipients[0]], Path::new(&path_of("plain"))).await;
+        file = path_of("of-age");
+        fs::write(&file, encrypted).unwrap();
+        let args = ["--auth=super:test", "backup", &file, "--encrypt-to", &recipients[0]];
+        let rejected = roost(&endpoint, &args).await;
+        rejected.assert_one_line_error(1, &["refusing to overwrite", "of-age: ", "another tool"]);
     }
 
     cluster.nodes[0].stop().await;

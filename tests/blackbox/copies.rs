@@ -149,8 +149,9 @@ async fn a_node_that_was_replaced_by_its_copy_does_not_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn during_an_upgrade_a_copy_finds_its_original_although_older_nodes_do_not_track_starts() {
-    let Some(released) = program("4e27f13") else { return };
+    let released = program("4e27f13");
     let mut cluster = start_cluster_with(&released).await;
     write(&cluster, "/before").await;
     cluster.nodes[0].stop().await;

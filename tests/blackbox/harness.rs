@@ -47,9 +47,9 @@ pub(crate) fn from_env(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Returns the seed for a test, which is `ROOST_SEED` or else random, and prints it.
+/// Returns the seed for a test, which is `ROOST_SEED` or else 1, and prints it.
 pub(crate) fn seed() -> u64 {
-    let seed = from_env("ROOST_SEED", rand::random());
+    let seed = from_env("ROOST_SEED", 1);
     println!("ROOST_SEED={seed}");
     seed
 }

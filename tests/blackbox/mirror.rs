@@ -13,7 +13,7 @@ use crate::harness::{
     Cluster, CommandOutput, Node, Ports, Process, ROOST, WAIT_TIMEOUT, create_log, eventually,
     roost,
 };
-use crate::zookeeper_server::{ZooKeeperServer, is_installed};
+use crate::zookeeper_server::ZooKeeperServer;
 
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 
@@ -302,11 +302,8 @@ async fn a_mirror_between_a_server_and_itself_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ZooKeeper: scripts/install-zookeeper.sh"]
 async fn a_tree_moves_to_zookeeper_and_back() {
-    if !is_installed() {
-        return;
-    }
-
     let cluster = start_cluster().await;
     let address = zk_addr(&cluster);
     let client = cluster.client_from(0);

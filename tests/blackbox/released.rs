@@ -37,25 +37,20 @@ fn file(name: &str) -> String {
     format!("{}/tests/released/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns the binary of a released commit. If it is unavailable, prints a message and returns
-/// `None`, or panics if `CI` is set.
-pub(crate) fn program(commit: &str) -> Option<PathBuf> {
+/// Returns the binary of a released commit, which the first call builds from the Git history.
+/// Tests that call this must be marked `#[ignore]`.
+pub(crate) fn program(commit: &str) -> PathBuf {
     if let Some(program) = env::var_os("ROOST_RELEASED").map(PathBuf::from)
         && program.components().any(|part| part.as_os_str() == commit)
     {
-        return Some(program);
+        return program;
     }
 
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/released.sh");
     let output = Command::new(script).arg(commit).output().unwrap();
-    if output.status.success() {
-        return Some(String::from_utf8(output.stdout).unwrap().trim_end().into());
-    }
-
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(env::var_os("CI").is_none(), "no binary for the released commit {commit}: {stderr}");
-    eprintln!("skipped: {stderr}");
-    None
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "no binary for the released commit {commit}: {stderr}");
+    String::from_utf8(output.stdout).unwrap().trim_end().into()
 }
 
 /// Starts `node` with the binary `program`, appending `extra_config` to its usual configuration.

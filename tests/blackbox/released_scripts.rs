@@ -110,6 +110,7 @@ fn is_compatible(released: &Value, current: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn a_script_gets_the_same_results_as_from_each_release() {
     let current = run_script(Path::new(ROOST), Some(roost::types::FEATURE_LEVEL_MAX)).await;
     for ((expected, step), (status, _)) in SCRIPT.iter().zip(&current) {
@@ -117,7 +118,7 @@ async fn a_script_gets_the_same_results_as_from_each_release() {
     }
 
     for (release, feature_level) in RELEASES {
-        let Some(binary) = program(release) else { continue };
+        let binary = program(release);
         let released = run_script(&binary, feature_level).await;
 
         for (((_, step), then), now) in SCRIPT.iter().zip(&released).zip(&current) {

@@ -235,8 +235,9 @@ async fn finish(client: &Client, load: &Load, workers: Vec<Worker>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn rolling_upgrade_causes_no_client_errors_and_then_raises_the_feature_level() {
-    let Some(released) = program("c0e616a") else { return };
+    let released = program("c0e616a");
     let released = released.as_path();
     let current = Path::new(ROOST);
     let mut cluster = start_cluster_with(released).await;
@@ -259,8 +260,9 @@ async fn rolling_upgrade_causes_no_client_errors_and_then_raises_the_feature_lev
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
-    let Some(released) = program("eed0aaf") else { return };
+    let released = program("eed0aaf");
     let mut cluster = start_cluster_with(&released).await;
     wait_for_feature_level(&cluster, 4).await;
     let client = cluster.client_from(0).with_timeout(CALL_TIMEOUT);
@@ -292,11 +294,13 @@ async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn an_upgrade_from_0_4_costs_no_provider() {
     an_upgrade_costs_no_provider("fbeb49c", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn an_upgrade_from_0_3_costs_no_provider() {
     an_upgrade_costs_no_provider("4e27f13", 2).await;
 }
@@ -304,7 +308,7 @@ async fn an_upgrade_from_0_3_costs_no_provider() {
 /// Upgrades a cluster from `release`, which has the feature level `level`, and checks that no
 /// provider is lost.
 async fn an_upgrade_costs_no_provider(release: &str, level: u32) {
-    let Some(released) = program(release) else { return };
+    let released = program(release);
     let mut cluster = start_cluster_with(&released).await;
     wait_for_feature_level(&cluster, level).await;
     let client = cluster.client_from(0).with_timeout(CALL_TIMEOUT);

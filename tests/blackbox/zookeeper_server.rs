@@ -9,17 +9,6 @@ use crate::harness::{Process, create_log};
 const JAVA: &str = "/usr/bin/java";
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 
-/// Returns whether ZooKeeper is installed. Panics if it is missing and `CI` is set.
-pub(crate) fn is_installed() -> bool {
-    let is_installed = Path::new(JAVA).exists() && Path::new(JAR).exists();
-    if !is_installed {
-        let message = "ZooKeeper is not installed; scripts/install-zookeeper.sh does it on Debian";
-        assert!(std::env::var_os("CI").is_none(), "{message}");
-        eprintln!("skipped: {message}");
-    }
-    is_installed
-}
-
 pub(crate) struct ZooKeeperServer {
     config: PathBuf,
     log: PathBuf,
@@ -29,7 +18,13 @@ pub(crate) struct ZooKeeperServer {
 
 impl ZooKeeperServer {
     /// Starts a new server with all the features that the tests need, and with fsync disabled.
+    /// Tests that call this must be marked `#[ignore]`.
     pub(crate) fn start(dir: &Path, port: u16) -> ZooKeeperServer {
+        assert!(
+            Path::new(JAVA).exists() && Path::new(JAR).exists(),
+            "ZooKeeper is not installed: on Debian, run scripts/install-zookeeper.sh"
+        );
+
         fs::create_dir_all(dir).unwrap();
         let config = dir.join("zoo.cfg");
         let data = dir.join("data");

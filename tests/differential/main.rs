@@ -31,11 +31,13 @@ use history::History;
 use servers::Server;
 
 #[test]
+#[ignore = "needs ZooKeeper: scripts/install-zookeeper.sh"]
 fn roost_answers_as_zookeeper_does() {
     compare(1, 1, 10_000);
 }
 
 #[test]
+#[ignore = "needs ZooKeeper: scripts/install-zookeeper.sh"]
 fn three_nodes_answer_as_one_zookeeper_does() {
     compare(3, 2, 4_000);
 }
@@ -43,10 +45,6 @@ fn three_nodes_answer_as_one_zookeeper_does() {
 /// Compares a roost cluster of `nodes` nodes with ZooKeeper, using a history of `ops` requests
 /// generated from `seed`. Environment variables can override both.
 fn compare(nodes: u64, seed: u64, ops: u64) {
-    if !zookeeper_server::is_installed() {
-        return;
-    }
-
     let seed = from_env("ROOST_SEED", seed);
     let ops = from_env("ROOST_OPS", ops);
     println!("ROOST_SEED={seed} ROOST_OPS={ops}, nodes: {nodes}");

@@ -18,8 +18,9 @@ const DIR: &str = "ROOST_TEST_FAILED_SYNC_DIR";
 const ENTRY_BYTES: usize = 40_000;
 
 #[test]
+#[ignore = "needs root and loop devices: scripts/install-test-tools.sh"]
 fn data_from_a_failed_sync_is_durable_once_the_store_is_reopened() {
-    let Some(mut volume) = Volume::create_with_faults("ext4") else { return };
+    let mut volume = Volume::create_with_faults("ext4");
 
     // The writer is either killed before it can record anything, or exits cleanly.
     for is_killed in [true, false] {

@@ -43,11 +43,13 @@ fn a_killed_process_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "needs root and loop devices: scripts/install-test-tools.sh"]
 fn a_power_cut_on_ext4_loses_nothing_acknowledged() {
     cut_power("ext4", 4, 6);
 }
 
 #[test]
+#[ignore = "needs root and loop devices: scripts/install-test-tools.sh"]
 fn a_power_cut_on_xfs_loses_nothing_acknowledged() {
     cut_power("xfs", 2, 4);
 }
@@ -57,7 +59,7 @@ fn a_power_cut_on_xfs_loses_nothing_acknowledged() {
 fn cut_power(kind: &str, stores: u64, cuts: u64) {
     let stores = env::var("ROOST_POWER_STORES").map_or(stores, |text| text.parse().unwrap());
     for seed in 100..100 + stores {
-        let Some(mut volume) = Volume::create(kind) else { return };
+        let mut volume = Volume::create(kind);
         let mut acked = 0;
         for round in 0..cuts {
             acked = crash(&volume.path(), seed, round, acked, |child| {

@@ -1,6 +1,5 @@
 //! A loop-mounted file system whose power can be cut.
 
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::thread;
@@ -28,18 +27,18 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// Creates and mounts a file system of type `kind`. Prints a message and returns `None` if the
-    /// environment does not allow it.
-    pub(crate) fn create(kind: &str) -> Option<Volume> {
+    /// Creates and mounts a file system of type `kind`. Panics if the environment does not allow
+    /// it, so tests that call this must be marked `#[ignore]`.
+    pub(crate) fn create(kind: &str) -> Volume {
         Volume::create_on(kind, false)
     }
 
     /// Like `create`, but on a disk whose writes can fail.
-    pub(crate) fn create_with_faults(kind: &str) -> Option<Volume> {
+    pub(crate) fn create_with_faults(kind: &str) -> Volume {
         Volume::create_on(kind, true)
     }
 
-    fn create_on(kind: &str, can_fail: bool) -> Option<Volume> {
+    fn create_on(kind: &str, can_fail: bool) -> Volume {
         let dir = tempfile::Builder::new().prefix("roost-powercut-").tempdir().unwrap();
         let mut volume = Volume { device: None, dir, mounted: false };
         let image = volume.image();
@@ -55,19 +54,12 @@ impl Volume {
         let cut = mounted.and_then(|()| volume.cut());
         let usable = cut.and_then(|()| volume.unmount()).and_then(|()| volume.mount());
 
-        match usable {
-            Ok(()) => Some(volume),
-            Err(reason) => {
-                // Write to stderr directly, because the test harness would swallow `eprintln!`.
-                let fuse = if can_fail { "FUSE, " } else { "" };
-                let needs = format!("root, loop devices, {fuse}mkfs.{kind}, and xfs_io or perl");
-                let _ = writeln!(
-                    io::stderr(),
-                    "SKIPPED: no power cuts on {kind} ({reason}); needs {needs}"
-                );
-                None
-            }
+        if let Err(reason) = usable {
+            let fuse = if can_fail { "FUSE, " } else { "" };
+            let needs = format!("root, loop devices, {fuse}mkfs.{kind}, and xfs_io or perl");
+            panic!("cannot cut the power on {kind} ({reason}): this test needs {needs}");
         }
+        volume
     }
 
     /// Returns the mount point.

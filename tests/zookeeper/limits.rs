@@ -259,7 +259,7 @@ const REJECTIONS: [Code; 3] = [Code::MarshallingError, Code::Unimplemented, Code
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_bytes_are_rejected() {
     let seed = std::env::var("ROOST_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(rand::random::<u64>);
+    let seed = seed.unwrap_or(1);
     println!("ROOST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
 

@@ -16,11 +16,9 @@ fn find_browser() -> Option<&'static str> {
 }
 
 #[test]
+#[ignore = "needs a browser: scripts/install-test-tools.sh"]
 fn the_report_renders_in_a_browser() {
-    let Some(browser) = find_browser() else {
-        eprintln!("skipped: no browser is installed ({})", BROWSERS.join(", "));
-        return;
-    };
+    let browser = find_browser().unwrap_or_else(|| panic!("none of {BROWSERS:?} is installed"));
 
     let results: Vec<roost_jepsen::run::RunResult> = serde_json::from_str(SUMMARY).unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
 //! Checks that the suite is neither too strict nor too weak. It must find no violations in etcd
 //! under faults, and it must find the known stale reads after ZooKeeper's `sync`. The tests are
-//! skipped if these systems are not installed.
+//! ignored by default, because these systems have to be installed.
 
 use std::fs;
 use std::path::Path;
@@ -65,11 +65,9 @@ fn path_option(option: &str, path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs etcd: scripts/install-etcd.sh"]
 fn the_suite_is_not_too_strict_for_etcd() {
-    if let Some(reason) = Etcd::missing() {
-        eprintln!("skipped: {reason}");
-        return;
-    }
+    assert_eq!(Etcd::missing(), None);
 
     let result = run(HARD, &["--target=etcd"]);
     for name in [ENOUGH, WITNESS, LINEARIZABLE, ATOMIC, MONOTONIC] {
@@ -78,11 +76,9 @@ fn the_suite_is_not_too_strict_for_etcd() {
 }
 
 #[test]
+#[ignore = "needs ZooKeeper: scripts/install-zookeeper.sh"]
 fn the_suite_is_not_too_weak_for_the_sync_of_zookeeper() {
-    if let Some(reason) = ZooKeeper::missing() {
-        eprintln!("skipped: {reason}");
-        return;
-    }
+    assert_eq!(ZooKeeper::missing(), None);
 
     // Whether a client reads at the right moment is a matter of chance, so allow several runs.
     let is_stale = |result: &RunResult| result.verdicts[LINEARIZABLE].is_violated();
