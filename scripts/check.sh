@@ -1,36 +1,48 @@
 #!/usr/bin/env bash
-# What a change has to pass. Changes no file of the source.
+# Runs the checks that a change has to pass. It does not modify the source.
 #
-#     scripts/check.sh                      the gate: all that is quick, and today's part of what is long
-#     scripts/check.sh long                 everything in full; takes hours
-#     scripts/check.sh compile test ...     only these parts: format compile test clients documents chaos
+#     scripts/check.sh                      the quick check for daily work: format compile test documents
+#     scripts/check.sh all                  every part once, with fixed seeds, as CI runs them
+#     scripts/check.sh long                 every part at full length, with new seeds; takes hours
+#     scripts/check.sh compile test ...     only these parts: format compile test external clients documents chaos
 #
 # A wrong format, a warning or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
 #
-# Simulation seeds, chaos families and the suites of real clients take too long for every change. Each day the gate runs
-# another part of them. ROOST_DAY repeats the part of a day; the run prints its number.
+# A long run prints its seed. To repeat the run, set ROOST_SEED to that number.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
 long=
 parts=("$@")
-if [ "${1:-}" = long ]; then
-    long=yes
+default_parts=(format compile test documents)
+if [ "${1:-}" = long ] || [ "${1:-}" = all ]; then
+    [ "$1" = all ] || long=yes
     parts=("${@:2}")
+    default_parts=(format compile test external clients documents chaos)
 fi
-[ ${#parts[@]} -gt 0 ] || parts=(format compile test clients documents chaos)
+[ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
     case $part in
-    format | compile | test | documents | chaos | clients) ;;
-    *) echo "check: unknown part '$part'; the parts are format compile test clients documents chaos" >&2; exit 2 ;;
+    format | compile | test | external | documents | chaos | clients) ;;
+    *) echo "check: unknown part '$part'; the parts are format compile test external clients documents chaos" >&2; exit 2 ;;
     esac
 done
 target="${CARGO_TARGET_DIR:-target}"
-day=${ROOST_DAY:-$(($(date +%s) / 86400))}
-case $day in
-*[!0-9]* | "") echo "check: ROOST_DAY is '$day'; it must be a number, as this script prints it" >&2; exit 2 ;;
-esac
+
+seed=7
+if [ "$long" ]; then
+    seed=${ROOST_SEED:-$((SRANDOM % 1000000000))}
+    case $seed in
+    *[!0-9]*) echo "check: ROOST_SEED is '$seed'; it must be a number, as this script prints it" >&2; exit 2 ;;
+    esac
+    echo "check: ROOST_SEED=$seed repeats this run"
+
+    export ROOST_SEED=$seed ROOST_SIM_FROM="${ROOST_SIM_FROM:-$seed}" PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-$seed}"
+    export ROOST_SIM_SEEDS="${ROOST_SIM_SEEDS:-1000}" ROOST_CASES="${ROOST_CASES:-5000}" PROPTEST_CASES="${PROPTEST_CASES:-2000}"
+    export ROOST_FAILOVERS="${ROOST_FAILOVERS:-200}" ROOST_CRASH_ROUNDS="${ROOST_CRASH_ROUNDS:-50}" ROOST_DRILLS="${ROOST_DRILLS:-20}"
+    export ROOST_POWER_STORES="${ROOST_POWER_STORES:-40}" ROOST_EVENTS="${ROOST_EVENTS:-1000000}"
+fi
 
 # The compiler wrapper reports Clippy's lints while it compiles, which saves a pass over the whole source. Warnings are errors.
 # A first run compiles nothing twice, so incremental compilation would only cost time. It can help later ones.
@@ -94,49 +106,22 @@ report() {
     exit 0
 }
 
-# Whether a long job belongs to this run: `today INDEX COUNT` chooses one job in COUNT for each day.
-today() {
-    [ "$long" ] || [ $(($1 % $2)) = $((day % $2)) ]
-}
-
+# The README's test command. It keeps both cores of a small machine busy, so nothing runs beside it.
 tests() {
-    # They wait more than they compute, too.
-    local -x RUST_TEST_THREADS="${RUST_TEST_THREADS:-4}"
-    if [ "$long" ]; then
-        local -x ROOST_SIM_SEEDS="${ROOST_SIM_SEEDS:-1000}" ROOST_CASES="${ROOST_CASES:-5000}" PROPTEST_CASES="${PROPTEST_CASES:-2000}"
-        local -x ROOST_FAILOVERS="${ROOST_FAILOVERS:-200}" ROOST_CRASH_ROUNDS="${ROOST_CRASH_ROUNDS:-50}" ROOST_DRILLS="${ROOST_DRILLS:-20}"
-        local -x ROOST_POWER_STORES="${ROOST_POWER_STORES:-40}" ROOST_EVENTS="${ROOST_EVENTS:-1000000}"
-    else
-        # The same random choices for the whole day, so that a failure can be repeated.
-        local -x ROOST_SIM_FROM="${ROOST_SIM_FROM:-$((1 + day % 10 * 12))}" PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-$day}"
-    fi
-    # These are the same every day.
-    local at=0 test skipped=()
-    for test in roost_answers_as_zookeeper_does three_nodes_answer_as_one_zookeeper_does; do
-        today $((at++)) 2 || skipped+=(--skip "$test")
-    done
-    # Cargo runs one program after the other, so a single long test would hold up all that follow.
-    beside run_tests --test 'b*' --
-    beside run_tests --lib --bins --
-    beside run_tests --test '[c-m]*' -- "${skipped[@]}"
-    beside run_tests --test '[!b-m]*' --
+    await_all
+    step cargo test --workspace --no-fail-fast
 }
 
-# Runs the tests of these targets, and says which took longest. Only with this variable do stable test programs print their times.
-run_tests() { # run_tests TARGETS... -- OPTIONS...
-    local output outcome
-    output=$(mktemp -p "$scratch")
-    cargo test --workspace --no-fail-fast --config 'target."cfg(all())".runner = ["env", "RUSTC_BOOTSTRAP=1"]' "$@" \
-        -Zunstable-options --report-time 2>&1 | tee "$output"
-    outcome=${PIPESTATUS[0]}
-    printf '\nThe slowest of these tests, in seconds:\n'
-    sed -nE 's/^test (.+) \.\.\. \w+ <([0-9.]+)s>$/\2 \1/p' "$output" | sort -rn | head
-    return "$outcome"
+# The tests that the README's command reports as ignored, because they need root, the Git history or other programs.
+external() {
+    local -x RUST_TEST_THREADS=2
+    beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored
+    beside cargo test --workspace --no-fail-fast --lib --bins --test '[!b]*' -- --ignored
 }
 
 documents() {
     # What takes longest begins first. Cargo runs one of its steps at a time. Compilers leave the processors to the tests beside them.
-    today 1 2 && beside nice cargo doc --workspace --no-deps --lib --examples
+    beside nice cargo doc --workspace --no-deps --lib --examples
     beside nice scripts/lint.sh
     beside nice scripts/deny.sh
     # A cluster from the Debian package.
@@ -148,7 +133,7 @@ documents() {
     beside nice cargo check --package roost --lib --no-default-features
     beside nice cargo check --package roost --lib --no-default-features --features client
     # The fuzz targets, without the engine that they are linked with when they run.
-    today 2 4 && beside nice env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
+    beside nice env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
         cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
     command -v promtool >/dev/null && beside promtool test rules tests/monitoring/alerts.yml
     # scripts/clients/install.sh installs it.
@@ -174,27 +159,26 @@ picture() {
 # The comparison of registries; each other workload and each family of faults on roost; five nodes in a ring; nodes in
 # namespaces, on a bridge and on a switch of the suite. What this machine cannot do is left out with a line.
 chaos() {
-    local at=0 workload family schedule
-    # Every day: locks, instances and an operator together, with roost's default settings.
+    local workload family schedule
+    # Locks, instances and an operator together, with roost's default settings.
     jepsen 420 "$out/mixed" run --target roost --workload mixed --schedule scripts/schedules/mixed.txt
-    today $((at++)) 5 && jepsen 600 "$out" compare --target roost,ap-described,ap-careful --seed 7 --duration 12s
+    jepsen 600 "$out" compare --target roost,ap-described,ap-careful --seed "$seed" --duration 12s
     for workload in set lock session watch multi monotonic; do
-        today $((at++)) 5 && jepsen 180 "$out/$workload" run --target roost --workload $workload --seed 7 --duration 10s
+        jepsen 180 "$out/$workload" run --target roost --workload $workload --seed "$seed" --duration 10s
     done
     # The same through etcd's protocol, and in the long run also with a real etcd, which grants fewer locks in the same time.
     local targets=roost-etcd length=10s
     [ -z "$long" ] || targets=roost-etcd,etcd length=30s
     for workload in register lock watch; do
-        today $((at++)) 5 && jepsen 180 "$out/etcd-$workload" run --target $targets --workload $workload --seed 7 --duration $length
+        jepsen 180 "$out/etcd-$workload" run --target $targets --workload $workload --seed "$seed" --duration $length
     done
     for family in clock rate fsync full power damage member copy; do
         # While all nodes are without power what clients write has no known outcome; those of registers also read.
         [ $family = power ] && workload=register || workload=set
-        today $((at++)) 5 && jepsen 180 "$out/$family" run --target roost --workload $workload --seed 7 --faults $family --duration 14s
+        jepsen 180 "$out/$family" run --target roost --workload $workload --seed "$seed" --faults $family --duration 14s
     done
-    today $((at++)) 5 && jepsen 180 "$out/five" run --target roost --workload set --schedule scripts/schedules/five.txt
+    jepsen 180 "$out/five" run --target roost --workload set --schedule scripts/schedules/five.txt
     for schedule in namespaces switch; do
-        today $((at++)) 5 || continue
         if [ "$(id -u)" != 0 ] || ! command -v nft >/dev/null || ! command -v ip >/dev/null; then
             echo "check: no root, nft or ip: the schedule $schedule is skipped"
             continue
@@ -204,40 +188,24 @@ chaos() {
     done
 }
 
-# Real, unmodified ZooKeeper clients, and those of this project. The suites that run every time are of the clients that most users
-# have.
+# Unmodified clients of every protocol, and roost's own. Each group of suites shares one cluster, and the longest groups start first.
 clients() {
     if ! command -v apt-get >/dev/null; then
         echo "check: no apt-get: the suites of clients are skipped"
         return
     fi
-    # These share the installed clients of this project, and take longest.
-    local suites=(roost-python roost-javascript manual) suite at=0
-    for suite in gunicorn-flask node-http uvicorn-fastapi express gunicorn-django uvicorn-workers http-server uvicorn-uvloop \
-        gunicorn-gevent; do
-        today $((at++)) 5 && suites+=("frameworks:$suite")
-    done
-    beside scripts/clients.sh "${suites[@]}"
-    # So many requests are compared with those of a real etcd.
+    local -x ROOST_SEED=$seed
+
+    # These share the installed clients of this project.
+    beside scripts/clients.sh roost-python roost-javascript manual frameworks
+    # ROOST_OPS is the number of requests that are compared with a real etcd.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh console consul etcd go
+    beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures
+    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs nacos:fleet
     beside scripts/clients.sh guarantees
-    suites=(kazoo-basics kazoo-tls zkcli)
-    at=0
-    for suite in four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures; do
-        today $((at++)) 4 && suites+=("$suite")
-    done
-    beside scripts/clients.sh "${suites[@]}"
-    suites=(eureka nacos nacos:config dns kazoo-login java-login xds)
-    today 0 4 && suites+=(xds:other)
-    today 1 4 && suites+=(etcd:programs)
-    today 2 4 && suites+=(nacos:fleet)
-    beside scripts/clients.sh "${suites[@]}"
-    suites=(etcd:watches)
-    [ "$long" ] && suites+=(etcd:watches-long)
-    beside scripts/clients.sh "${suites[@]}"
+    beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 }
 
-[ "$long" ] || echo "check: the long tests run in part; ROOST_DAY=$day repeats this part"
 compiled=
 for part in "${parts[@]}"; do
     case $part in
@@ -251,13 +219,12 @@ for part in "${parts[@]}"; do
     esac
 done
 await_all
-if [ -e "$out/report.html" ] && [[ " ${parts[*]} " == *" chaos "* ]] && today 0 5; then
+if [ -e "$out/report.html" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
     if [ -n "$browser" ]; then step picture; else echo "check: no browser, so the report is not looked at"; fi
 fi
-# That an overloaded cluster still does most of its work. Measures, so it runs alone.
-if [[ " ${parts[*]} " == *" chaos "* ]] && today 0 4; then
-    protocols=(--protocol zookeeper)
-    [ -z "$long" ] || protocols=()
-    step scripts/bench/storm.py --binary "$target/debug/roost" --ratio --share 0.3 "${protocols[@]}"
+# Measures whether an overloaded cluster still does most of its work. It runs alone, and only in a long run, because the result
+# depends on the machine.
+if [ "$long" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
+    step scripts/bench/storm.py --binary "$target/debug/roost" --ratio --share 0.3
 fi
 report
