@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::health::Health;
-use super::instance::{Instance, STATUS_DEFAULT, is_protocol_specific_key};
+use super::instance::{Instance, STATUS_DEFAULT, WEIGHT_DEFAULT, is_protocol_specific_key};
 use crate::types::{escape_name, table};
 
 /// The metadata key under which the JSON is stored. Consul does not allow dots in metadata keys, so
@@ -221,6 +221,15 @@ impl CheckedService {
 
         let text = serde_json::to_string(self).expect("texts and numbers always encode");
         metadata.insert(CONSUL.to_owned(), text);
+    }
+
+    /// Returns the weight of an instance that has `weight` while all of its checks pass. During a
+    /// warning it is lower, and a Consul weight of 1 stands for [`WEIGHT_DEFAULT`].
+    pub fn current_weight(&self, weight: u32) -> u32 {
+        if self.checks.iter().all(|check| check.status != CheckStatus::Warning) {
+            return weight;
+        }
+        weight.min(self.warning_weight.unwrap_or(1).saturating_mul(WEIGHT_DEFAULT))
     }
 
     /// Returns the metadata that the client registered, without the keys that the registry added.

@@ -33,11 +33,13 @@ impl Projection for Targets {
         let instance = &registered.instance;
         let bare = bare_host(&instance.host);
         let address = bare.parse::<IpAddr>().map(|address| Host::Address(address.to_canonical()));
+        let checked = registered.checked.as_ref();
         let target = DnsTarget {
             tags: CheckedService::instance_tags(instance).into_iter().collect(),
             host: address.unwrap_or_else(|_| Host::Name(instance.host.clone())),
             port: instance.port,
-            weight: instance.weight,
+            weight: checked
+                .map_or(instance.weight, |checked| checked.current_weight(instance.weight)),
         };
 
         let wants_traffic = instance.wants_traffic();
