@@ -19,8 +19,8 @@ const MAP_FIELDS: [&str; 6] =
 /// A parsed filter expression.
 #[derive(Clone, Debug)]
 pub(super) enum Filter {
-    And(Box<Filter>, Box<Filter>),
-    Or(Box<Filter>, Box<Filter>),
+    And(Vec<Filter>),
+    Or(Vec<Filter>),
     Not(Box<Filter>),
     /// Applies `test` to the field at the selector path `field`. `negated` inverts the result.
     Test {
@@ -78,8 +78,8 @@ impl Filter {
     /// fields present.
     pub(super) fn validate_selectors(&self, example: &Value) -> Result<(), String> {
         match self {
-            Filter::And(a, b) | Filter::Or(a, b) => {
-                a.validate_selectors(example).and_then(|()| b.validate_selectors(example))
+            Filter::And(terms) | Filter::Or(terms) => {
+                terms.iter().try_for_each(|term| term.validate_selectors(example))
             }
             Filter::Not(filter) => filter.validate_selectors(example),
             Filter::Test { field, .. } => {
@@ -94,8 +94,8 @@ impl Filter {
 
     pub(super) fn matches(&self, entry: &Value) -> bool {
         match self {
-            Filter::And(a, b) => a.matches(entry) && b.matches(entry),
-            Filter::Or(a, b) => a.matches(entry) || b.matches(entry),
+            Filter::And(terms) => terms.iter().all(|term| term.matches(entry)),
+            Filter::Or(terms) => terms.iter().any(|term| term.matches(entry)),
             Filter::Not(filter) => !filter.matches(entry),
             Filter::Test { field, test, negated: is_not } => {
                 field_matches(entry, field, test, *is_not)
@@ -225,21 +225,19 @@ struct Parser {
 
 impl Parser {
     fn parse_or(&mut self) -> Result<Filter, String> {
-        let first = self.parse_and()?;
-        if self.consume("or") {
-            Ok(Filter::Or(Box::new(first), Box::new(self.parse_nested(Parser::parse_or)?)))
-        } else {
-            Ok(first)
+        let mut terms = vec![self.parse_and()?];
+        while self.consume("or") {
+            terms.push(self.parse_and()?);
         }
+        Ok(Filter::Or(terms))
     }
 
     fn parse_and(&mut self) -> Result<Filter, String> {
-        let first = self.parse_unary()?;
-        if self.consume("and") {
-            Ok(Filter::And(Box::new(first), Box::new(self.parse_nested(Parser::parse_and)?)))
-        } else {
-            Ok(first)
+        let mut terms = vec![self.parse_unary()?];
+        while self.consume("and") {
+            terms.push(self.parse_unary()?);
         }
+        Ok(Filter::And(terms))
     }
 
     fn parse_unary(&mut self) -> Result<Filter, String> {
@@ -400,6 +398,15 @@ mod tests {
     }
 
     #[test]
+    fn a_long_flat_expression_is_not_nested() {
+        let terms: Vec<String> = (0..200).map(|number| format!("ID == {number}")).collect();
+        let entry = json!({"ID": 199});
+
+        assert!(Filter::parse(&terms.join(" or ")).unwrap().matches(&entry));
+        assert!(!Filter::parse(&terms.join(" and ")).unwrap().matches(&entry));
+    }
+
+    #[test]
     fn invalid_expressions_are_rejected_with_a_reason() {
         for (text, expected) in [
             ("", "expected a field"),
@@ -415,7 +422,7 @@ mod tests {
             ("Service.Meta[\"a\" == b", "bracket"),
             (&"not ".repeat(100_000), "nested"),
             (&"(".repeat(100_000), "nested"),
-            (&"a == b and ".repeat(100_000), "nested"),
+            (&"a == b and ".repeat(1_000), "expected a field"),
         ] {
             let err = Filter::parse(text).unwrap_err();
             assert!(err.contains(expected), "{:.40}: {err}", text);

@@ -55,13 +55,19 @@ impl QueryOptions {
 
         for (name, value) in pairs {
             match name.as_str() {
+                // As in Consul, an empty value counts as absent.
+                "index" | "wait" if value.is_empty() => {}
                 "index" => {
                     let index = value.parse::<u64>().map_err(|_| "Invalid index".to_owned());
                     options.index = Some(index?).filter(|index| *index > 0);
                 }
                 "wait" => {
                     let wait_ms = duration::parse(&value).ok_or("Invalid wait time")?;
-                    options.wait_ms = wait_ms.min(POLL_ANSWERED_MS_MAX);
+
+                    // Zero stands for the default. A client that sends it would otherwise spin.
+                    if wait_ms > 0 {
+                        options.wait_ms = wait_ms.min(POLL_ANSWERED_MS_MAX);
+                    }
                 }
                 "stale" if parse_bool(&name, &value)? => {
                     options.consistency = ConsistencyMode::Stale
@@ -151,6 +157,9 @@ mod tests {
         assert_eq!(options.tags, ["a", "b"]);
 
         assert_eq!(parse(&[("index", "0")]).unwrap().index, None);
+        assert_eq!(parse(&[("index", "")]).unwrap().index, None);
+        assert_eq!(parse(&[("wait", "")]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
+        assert_eq!(parse(&[("wait", "0s")]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert_eq!(parse(&[("wait", "1h")]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert_eq!(parse(&[]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert!(!parse(&[("passing", "false")]).unwrap().passing_only);
