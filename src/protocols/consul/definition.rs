@@ -45,7 +45,7 @@ pub(super) struct ServiceDefinition {
 
 /// The fields of a JSON object, looked up ignoring case and underscores, because clients send
 /// `CheckID`, `checkid` or `check_id`. Null fields count as absent.
-struct ObjectFields(BTreeMap<String, Value>);
+pub(super) struct ObjectFields(BTreeMap<String, Value>);
 
 impl ObjectFields {
     fn new(object: Map<String, Value>) -> ObjectFields {
@@ -56,20 +56,20 @@ impl ObjectFields {
         ObjectFields(map_of(fields))
     }
 
-    fn from_value(value: Value, label: &str) -> Result<ObjectFields, String> {
+    pub(super) fn from_value(value: Value, label: &str) -> Result<ObjectFields, String> {
         match value {
             Value::Object(object) => Ok(ObjectFields::new(object)),
             _ => Err(format!("{label} must be a JSON object")),
         }
     }
 
-    fn take(&mut self, name: &str) -> Option<Value> {
+    pub(super) fn take(&mut self, name: &str) -> Option<Value> {
         self.0.remove(&name.to_ascii_lowercase())
     }
 
     /// Takes a string field. An empty string counts as absent, because some clients send one for
     /// unset fields.
-    fn take_string(&mut self, name: &str) -> Result<Option<String>, String> {
+    pub(super) fn take_string(&mut self, name: &str) -> Result<Option<String>, String> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text).filter(|text| !text.is_empty())),
@@ -78,7 +78,7 @@ impl ObjectFields {
     }
 
     /// Takes an unsigned integer, given as a JSON number or a string.
-    fn take_u64(&mut self, name: &str) -> Result<Option<u64>, String> {
+    pub(super) fn take_u64(&mut self, name: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
         number.map(Some).ok_or_else(|| format!("{name} is {value}: expected an integer"))

@@ -1,18 +1,20 @@
-//! Consul's HTTP API for service discovery and registration.
+//! Consul's HTTP API: service discovery and registration, keys, sessions and locks.
 //!
-//! This module only translates; the rules live in `crate::services`. Consul clients expect an agent
-//! on every host. roost identifies the host by the request's source address instead, so two hosts
-//! can use the same service and check IDs.
+//! This module only translates; the rules live in `crate::services` and in the tree. Consul clients
+//! expect an agent on every host. roost identifies the host by the request's source address
+//! instead, so two hosts can use the same service and check IDs.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `request`, `query_options` | caller identity and query parameters |
 //! | `filter`, `duration` | `?filter=` expressions and Go durations |
-//! | `wait` | blocking queries |
+//! | `wait` | blocking queries for services |
 //! | `visible_instances` | aggregates over all instances |
 //! | `read` | health, catalog and status endpoints |
 //! | `agent` | agent endpoints, which show what the client's own host has registered |
 //! | `write`, `definition`, `registrations` | service and check registration, and lookup by ID |
+//! | `kv`, `session`, `txn` | keys, sessions and transactions |
+//! | `store` | what those three share: consistency, blocking queries and status codes |
 //! | `model`, `response` | instance JSON, response headers and errors |
 //! | `interface` | configuration section and startup |
 //!
@@ -25,6 +27,7 @@ mod definition;
 mod duration;
 mod filter;
 mod interface;
+mod kv;
 pub mod limits;
 mod model;
 mod query_options;
@@ -32,10 +35,13 @@ mod read;
 mod registrations;
 mod request;
 mod response;
+mod session;
+mod store;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
+mod txn;
 mod visible_instances;
 mod wait;
 mod write;
@@ -47,9 +53,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode, Uri};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
+use axum::routing::{delete, get, put};
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
@@ -79,8 +85,8 @@ pub struct ConsulServer {
     connections: FairLimit,
     /// Limits concurrent write requests.
     writes: FairLimit,
-    /// Limits concurrent TTL check updates. This is separate from `writes` because registrations
-    /// can block while there is no leader.
+    /// Limits concurrent TTL check updates and session renewals. This is separate from `writes`
+    /// because registrations can block while there is no leader.
     check_updates: FairLimit,
     /// Limits the memory used by request bodies, in bytes.
     bodies: FairLimit,
@@ -163,7 +169,7 @@ pub async fn serve(
 fn router(server: Arc<ConsulServer>) -> Router {
     let set_status = |status| put(move |request| write::set_check_status(request, status));
 
-    Router::new()
+    let routes = Router::new()
         .route("/v1/status/leader", get(read::leader))
         .route("/v1/status/peers", get(read::peers))
         .route("/v1/catalog/datacenters", get(read::datacenters))
@@ -202,12 +208,54 @@ fn router(server: Arc<ConsulServer>) -> Router {
         .route("/v1/agent/check/warn/{*id}", set_status(CheckStatus::Warning))
         .route("/v1/agent/check/fail/{*id}", set_status(CheckStatus::Critical))
         .route("/v1/agent/check/update/{*id}", put(write::update_check))
+        .route("/v1/kv/", get(kv::get).put(kv::put))
+        .route("/v1/kv/", delete(kv::delete))
+        .route("/v1/kv/{*key}", get(kv::get))
+        .route("/v1/kv/{*key}", put(kv::put))
+        .route("/v1/kv/{*key}", delete(kv::delete))
+        .route("/v1/txn", put(txn::run))
+        .route("/v1/session/create", put(session::create))
+        .route("/v1/session/renew/{*id}", put(session::renew))
+        .route("/v1/session/destroy/{*id}", put(session::destroy))
+        .route("/v1/session/info/{*id}", get(session::info))
+        .route("/v1/session/list", get(session::list))
+        .route("/v1/session/node/{*node}", get(session::list))
         .method_not_allowed_fallback(async || {
             ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
         })
         .fallback(async |uri: Uri| unsupported_endpoint(uri.path()))
         .layer(from_fn_with_state(server.clone(), limit_and_count))
-        .with_state(server)
+        .with_state(server);
+
+    // A layer runs after routing, so the path must be cleaned by an outer router.
+    Router::new().fallback_service(routes).layer(map_request(clean_path))
+}
+
+/// Serves a request under the path that Consul would redirect it to: repeated slashes count as one,
+/// and `/v1/kv` is `/v1/kv/`.
+async fn clean_path(mut request: Request) -> Request {
+    let path = request.uri().path();
+
+    // The IDs of services and checks can contain URLs.
+    let has_extra_slashes = path.contains("//") && !path.starts_with("/v1/agent/");
+    if !has_extra_slashes && path != "/v1/kv" {
+        return request;
+    }
+
+    let mut chars: Vec<char> = path.chars().collect();
+    chars.dedup_by(|next, previous| *next == '/' && *previous == '/');
+    let mut target = String::from_iter(chars);
+    if target == "/v1/kv" {
+        target.push('/');
+    }
+    if let Some(query) = request.uri().query() {
+        target = format!("{target}?{query}");
+    }
+
+    if let Ok(uri) = target.parse() {
+        *request.uri_mut() = uri;
+    }
+    request
 }
 
 /// Returns the error for an unsupported endpoint.
@@ -225,10 +273,6 @@ fn unsupported_endpoint(path: &str) -> ConsulError {
             (StatusCode::INTERNAL_SERVER_ERROR, message)
         }
         ("acl", _) => (StatusCode::UNAUTHORIZED, "ACL support disabled"),
-        ("kv" | "txn", _) => {
-            (unsupported, "roost does not support the Consul KV store: use another server for it")
-        }
-        ("session", _) => (unsupported, "roost does not support Consul sessions"),
         ("query", _) => (unsupported, "roost does not support prepared queries"),
         ("event", _) => (unsupported, "roost does not support Consul events"),
         ("agent", "maintenance") => (
@@ -252,22 +296,30 @@ async fn limit_and_count(
     request: Request,
     next: Next,
 ) -> Response {
-    // Status reports for checks have their own limit, separate from that of other writes.
-    let check_action = request.uri().path().strip_prefix("/v1/agent/check/");
+    let path = request.uri().path();
+    let is_for_store = store::is_store_path(path);
+
+    // Status reports for checks and renewals of sessions have their own limit, so that other writes
+    // cannot crowd them out.
+    let is_renewal = path.starts_with("/v1/session/renew/");
+    let check_action = path.strip_prefix("/v1/agent/check/");
     let is_check_update = check_action
         .is_some_and(|action| !action.starts_with("register") && !action.starts_with("deregister"));
     let limit = match *request.method() {
-        Method::PUT if is_check_update => Some(&server.check_updates),
-        Method::PUT => Some(&server.writes),
+        Method::PUT if is_check_update || is_renewal => Some(&server.check_updates),
+        Method::PUT | Method::DELETE => Some(&server.writes),
         _ => None,
     };
 
     let site = http_server::client_network(request.extensions());
-    let response = match limit.map(|limit| limit.take(site, 1)) {
+    let mut response = match limit.map(|limit| limit.take(site, 1)) {
         Some(None) => ConsulError::busy().into_response(),
         // The binding holds the permit until the handler returns.
         _permit => next.run(request).await,
     };
+    if is_for_store {
+        *response.status_mut() = store::store_status(response.status());
+    }
 
     server.requests.fetch_add(1, Ordering::Relaxed);
     if response.status().is_server_error() {

@@ -16,7 +16,7 @@ const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader")
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 /// The retry delay to suggest when the error carries none.
 const RETRY_AFTER_MS: u64 = 1_000;
@@ -124,6 +124,20 @@ pub(super) struct QueryMeta {
     pub(super) consistency: &'static str,
 }
 
+impl QueryMeta {
+    /// Returns the `X-Consul-*` headers for a result at `index`.
+    pub(super) fn headers(self, index: u64) -> [(HeaderName, HeaderValue); 4] {
+        let leader = if self.has_leader { "true" } else { "false" };
+        [
+            (KNOWN_LEADER, HeaderValue::from_static(leader)),
+            (LAST_CONTACT, HeaderValue::from(self.age_ms)),
+            (CONSISTENCY, HeaderValue::from_static(self.consistency)),
+            // Clients treat index 0 as a server bug.
+            (INDEX, HeaderValue::from(index.max(1))),
+        ]
+    }
+}
+
 impl IndexedBody {
     /// Serializes `body`, and compresses it if the client accepts gzip. `content_hash` defaults to
     /// the hash of the serialized text.
@@ -139,15 +153,7 @@ impl IndexedBody {
     }
 
     pub(super) fn to_response(&self, meta: QueryMeta) -> Response {
-        let leader = if meta.has_leader { "true" } else { "false" };
-        let headers = [
-            (KNOWN_LEADER, HeaderValue::from_static(leader)),
-            (LAST_CONTACT, HeaderValue::from(meta.age_ms)),
-            (CONSISTENCY, HeaderValue::from_static(meta.consistency)),
-            // Clients treat index 0 as a server bug.
-            (INDEX, HeaderValue::from(self.index.max(1))),
-        ];
-        (headers, self.body.to_response(JSON)).into_response()
+        (meta.headers(self.index), self.body.to_response(JSON)).into_response()
     }
 }
 

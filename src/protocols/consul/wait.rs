@@ -46,16 +46,16 @@ const WAKEUP_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct ResponseHashes(Mutex<HashMap<(u64, u64), u64>>);
 
 impl ResponseHashes {
-    fn record(&self, key: u64, body: &IndexedBody) {
+    pub(super) fn record(&self, key: u64, index: u64, content_hash: u64) {
         let mut hashes = self.0.lock();
         if hashes.len() >= CONSUL_ANSWERS_KNOWN_MAX {
             // This costs each blocking client one spurious wakeup.
             hashes.clear();
         }
-        hashes.insert((key, body.index), body.content_hash);
+        hashes.insert((key, index), content_hash);
     }
 
-    fn get(&self, key: u64, index: u64) -> Option<u64> {
+    pub(super) fn get(&self, key: u64, index: u64) -> Option<u64> {
         self.0.lock().get(&(key, index)).copied()
     }
 }
@@ -186,7 +186,7 @@ impl<'a> Query<'a> {
     ///
     /// Fails if the caller's credentials have expired or were revoked in the meantime.
     async fn respond(&mut self, mut body: IndexedBody) -> Result<Option<Response>, ConsulError> {
-        let ConsulRequest { server, caller, .. } = self.request;
+        let server = &self.request.server;
         let (tree, meta) = match self.immediate.take() {
             Some(immediate) => immediate,
             None => {
@@ -199,11 +199,7 @@ impl<'a> Query<'a> {
                     body.index = self.known.index;
                 }
 
-                if caller.login.has_ended(&server.node) {
-                    let message =
-                        "the credentials expired or were revoked while the query was blocking";
-                    return Err(ServiceError::with_message(Code::AuthFailed, message).into());
-                }
+                check_login(self.request)?;
 
                 // A consistent query has already confirmed the quorum, so the local state is recent
                 // enough.
@@ -216,7 +212,7 @@ impl<'a> Query<'a> {
         };
 
         // Remember what was sent at this index, for comparison when the client blocks on it.
-        server.response_hashes.record(self.request.cache_key(&tree), &body);
+        server.response_hashes.record(self.request.cache_key(&tree), body.index, body.content_hash);
         Ok(Some(body.to_response(meta)))
     }
 }
@@ -321,9 +317,18 @@ pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
     }
 }
 
+/// Fails if the caller's credentials have expired or were revoked since the request arrived.
+pub(super) fn check_login(request: &ConsulRequest) -> Result<(), ConsulError> {
+    if request.caller.login.has_ended(&request.server.node) {
+        let message = "the credentials expired or were revoked while the query was blocking";
+        return Err(ServiceError::with_message(Code::AuthFailed, message).into());
+    }
+    Ok(())
+}
+
 /// Adds up to 1/16 of jitter to `wait_ms`, so that clients do not all return simultaneously. Even
 /// the maximum wait then stays below a minute, after which proxies close idle requests.
-fn add_jitter_ms(wait_ms: u64, random: u64) -> u64 {
+pub(super) fn add_jitter_ms(wait_ms: u64, random: u64) -> u64 {
     wait_ms + random % (wait_ms / 16 + 1)
 }
 
@@ -377,7 +382,7 @@ mod tests {
     #[test]
     fn blocking_query_returns_only_when_its_result_changes() {
         let hashes = ResponseHashes::default();
-        hashes.record(1, &body(7, 70));
+        hashes.record(1, 7, 70);
         let known_at = |index| KnownResult { index, content_hash: hashes.get(1, index) };
 
         // The service changed, but the query's result did not.

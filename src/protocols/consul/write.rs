@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use serde_json::Value;
@@ -27,6 +28,35 @@ use super::response::ConsulError;
 use crate::http_server::{BODY_TIMED_OUT, BodyBudget, BodyError, try_read_body};
 use crate::services;
 
+/// A request body of at most `BYTES_MAX` bytes. It counts against the memory limit for bodies until
+/// it is dropped.
+pub(super) struct RawBody<const BYTES_MAX: usize> {
+    pub(super) bytes: Bytes,
+    budget: BodyBudget,
+}
+
+impl<const BYTES_MAX: usize> FromRequest<Arc<ConsulServer>> for RawBody<BYTES_MAX> {
+    type Rejection = ConsulError;
+
+    async fn from_request(
+        mut request: Request,
+        server: &Arc<ConsulServer>,
+    ) -> Result<RawBody<BYTES_MAX>, ConsulError> {
+        let label = "the request size in bytes";
+        let budget = BodyBudget::new(request.extensions().get());
+        request.extensions_mut().insert(budget.clone());
+
+        match try_read_body(request, &server.bodies, label, BYTES_MAX).await {
+            Ok(bytes) => Ok(RawBody { bytes, budget }),
+            // Unlike 400, this status tells clients that they can retry.
+            Err(BodyError::TimedOut) => {
+                Err(ConsulError::new(StatusCode::REQUEST_TIMEOUT, BODY_TIMED_OUT))
+            }
+            Err(BodyError::Rejected(err)) => Err(err.into()),
+        }
+    }
+}
+
 /// A JSON request body. It counts against the memory limit for bodies until it is dropped.
 pub(super) struct JsonBody {
     body: Value,
@@ -37,32 +67,23 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
     type Rejection = ConsulError;
 
     async fn from_request(
-        mut request: Request,
+        request: Request,
         server: &Arc<ConsulServer>,
     ) -> Result<JsonBody, ConsulError> {
-        let label = "the request size in bytes";
-        let budget = BodyBudget::new(request.extensions().get());
-        request.extensions_mut().insert(budget.clone());
-
-        let body = match try_read_body(request, &server.bodies, label, CONSUL_BODY_BYTES_MAX).await
-        {
-            Ok(body) => body,
-            // Unlike 400, this status tells clients that they can retry.
-            Err(BodyError::TimedOut) => {
-                return Err(ConsulError::new(StatusCode::REQUEST_TIMEOUT, BODY_TIMED_OUT));
-            }
-            Err(BodyError::Rejected(err)) => return Err(err.into()),
-        };
-
-        // Invalid UTF-16 is left for the JSON parser to reject.
-        let decoded = strip_bom(&body);
-        let json = decoded.as_deref().unwrap_or(&body[..]);
-        let body = serde_json::from_slice::<Value>(json).map_err(|err| {
-            let reason = syntax_error(&err, json, err.line(), err.column());
-            ConsulError::bad_request(format!("Request decode failed: {reason}"))
-        })?;
-        Ok(JsonBody { body, _budget: budget })
+        let raw = RawBody::<CONSUL_BODY_BYTES_MAX>::from_request(request, server).await?;
+        Ok(JsonBody { body: parse_json(&raw.bytes)?, _budget: raw.budget })
     }
+}
+
+/// Parses a request body as JSON. The error says where the syntax is wrong.
+pub(super) fn parse_json(body: &[u8]) -> Result<Value, ConsulError> {
+    // Invalid UTF-16 is left for the JSON parser to reject.
+    let decoded = strip_bom(body);
+    let json = decoded.as_deref().unwrap_or(body);
+    serde_json::from_slice::<Value>(json).map_err(|err| {
+        let reason = syntax_error(&err, json, err.line(), err.column());
+        ConsulError::bad_request(format!("Request decode failed: {reason}"))
+    })
 }
 
 /// Calls `parse` with the context that check definitions in this request are validated against.

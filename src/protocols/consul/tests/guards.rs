@@ -14,11 +14,8 @@ use crate::consul::limits::CONSUL_WRITES_MAX;
 async fn unsupported_features_fail_instead_of_returning_empty_results() {
     let bed = TestBed::new().await;
     for (request_line, status, expected) in [
-        ("GET /v1/kv/config", 501, "KV store"),
-        ("GET /v1/kv/?recurse", 501, "KV store"),
-        ("DELETE /v1/kv/config", 501, "KV store"),
+        ("GET /v1/query", 501, "prepared queries"),
         ("PUT /v1/catalog/register", 501, "read-only"),
-        ("PUT /v1/session/create", 501, "sessions"),
         ("GET /v1/connect/ca/roots", 500, "Connect must be enabled"),
         ("GET /v1/health/connect/web", 500, "Connect must be enabled"),
         ("GET /v1/acl/tokens", 401, "ACL support disabled"),

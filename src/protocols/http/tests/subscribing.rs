@@ -82,6 +82,20 @@ const CONSUL_REGISTRATION_ROUTES: [&str; 11] = [
     "/v1/agent/check/update/{*id}",
 ];
 
+/// The Consul routes for keys and sessions, which cannot reveal an instance. The Consul tests check
+/// that subscription rules apply to them.
+const CONSUL_STORE_ROUTES: [&str; 9] = [
+    "/v1/kv/",
+    "/v1/kv/{*key}",
+    "/v1/txn",
+    "/v1/session/create",
+    "/v1/session/renew/{*id}",
+    "/v1/session/destroy/{*id}",
+    "/v1/session/info/{*id}",
+    "/v1/session/list",
+    "/v1/session/node/{*node}",
+];
+
 /// The Eureka queries, each as the name of its `Query` variant and an example URI.
 const EUREKA_QUERIES: [(&str, &str); 6] = [
     ("All", "/eureka/apps"),
@@ -407,6 +421,7 @@ async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
         .map(|(route, _)| route)
         .into_iter()
         .chain(CONSUL_REGISTRATION_ROUTES)
+        .chain(CONSUL_STORE_ROUTES)
         .collect();
     assert_eq!(routes, listed, "Consul API");
 

@@ -149,6 +149,12 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
         self.add_topic(topic, None, vec![data_watch(path)])
     }
 
+    /// Like `subscribe`, but for the znode at `path` and all of its descendants.
+    pub(crate) fn subscribe_subtree(&self, topic: T, path: &ZnodePath) -> Result<(), ServiceError> {
+        let watch = Filter { path: path.clone(), kind: WatchKind::Subtree };
+        self.add_topic(topic, None, vec![watch.into()])
+    }
+
     /// Adds `topic` with its watches. Does nothing if the topic already exists.
     fn add_topic(
         &self,
@@ -331,8 +337,8 @@ impl<T: Ord + Hash + Clone> State<T> {
                 let topics = watched.filter_map(|watch| self.by_watched.get(&watch));
                 let topics: Vec<&BTreeSet<T>> = topics.collect();
                 if topics.is_empty() {
-                    // No topic watches this znode, so it is a layout policy, which can affect every
-                    // topic.
+                    // No topic watches exactly this znode, so it is in a watched subtree or is a
+                    // layout policy. Any topic may be affected.
                     return self.topics.keys().cloned().collect();
                 }
                 affected.extend(topics.into_iter().flatten().cloned());
