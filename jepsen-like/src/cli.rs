@@ -24,8 +24,8 @@ use crate::workload::Workload;
 /// The targets that run when `--target` is not given.
 const TARGETS: [&str; 6] = ["roost", "ap-described", "ap-careful", "rnacos", "zookeeper", "etcd"];
 /// Every valid target name, for error messages.
-const ALL_TARGETS: &str =
-    "roost, roost-zk, roost-tuned, roost-etcd, ap-described, ap-careful, rnacos, zookeeper, etcd";
+const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consul, ap-described, \
+                           ap-careful, rnacos, zookeeper, etcd";
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
 const DEFAULT_FAMILIES: &str = "network,process";
@@ -102,9 +102,9 @@ enum Verb {
 
 #[derive(Args)]
 struct RunArgs {
-    /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, ap-described, ap-careful,
-    /// rnacos, zookeeper, etcd. Defaults to every installed target that supports the workload,
-    /// except the `roost-` variants.
+    /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, roost-consul,
+    /// ap-described, ap-careful, rnacos, zookeeper, etcd. Defaults to every installed target that
+    /// supports the workload, except the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
     /// Comma-separated workloads, which run in sequence.
@@ -252,7 +252,7 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
     match name {
         "ap-described" => ap(Form::Described),
         "ap-careful" => ap(Form::Careful),
-        "roost" | "roost-zk" | "roost-tuned" | "roost-etcd" => {
+        "roost" | "roost-zk" | "roost-tuned" | "roost-etcd" | "roost-consul" => {
             let program = args.roost.clone().unwrap_or_else(|| current_exe.with_file_name("roost"));
             if !program.is_file() {
                 let path = program.display();
@@ -266,6 +266,7 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
                 "roost" => AccessMode::Http,
                 "roost-zk" => AccessMode::Zk,
                 "roost-tuned" => AccessMode::Tuned,
+                "roost-consul" => AccessMode::Consul,
                 _ => AccessMode::Etcd,
             };
             Ok(Arc::new(Roost { program, access: variant, workload: Workload::Registry }))

@@ -21,15 +21,18 @@
 //! The guarantee of a renewal also differs, and [`TargetClient::renew`] reports it. A ZooKeeper
 //! node responds to pings locally, even if it is partitioned from the leader that expires sessions.
 //!
-//! The Nacos protocol (`nacos`) supports only service providers.
+//! The Nacos protocol (`nacos`) supports only service providers, and the Consul protocol
+//! (`consul`) only keys, locks and watches.
 //!
 //! These clients deliberately do not retry, cache or record histories.
 
+mod consul;
 mod etcd;
 mod http;
 mod nacos;
 mod zk;
 
+pub use consul::ConsulClient;
 pub use etcd::EtcdClient;
 pub use http::HttpClient;
 pub use nacos::{NacosClient, SessionInstances};

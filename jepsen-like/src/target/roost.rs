@@ -1,4 +1,4 @@
-//! roost as a target, accessed over HTTP, the ZooKeeper protocol or the etcd protocol.
+//! roost as a target, accessed over HTTP or over the protocol of ZooKeeper, etcd or Consul.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use serde_json::json;
 
 use super::{Placement, System, eventually, first_line, wait_until_ready};
-use crate::client::{EtcdClient, HttpClient, TargetClient, ZkClient};
+use crate::client::{ConsulClient, EtcdClient, HttpClient, TargetClient, ZkClient};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 /// How the clients access roost.
@@ -24,6 +24,8 @@ pub enum AccessMode {
     Tuned,
     /// Over the etcd protocol.
     Etcd,
+    /// Over Consul's API for keys and sessions.
+    Consul,
 }
 
 /// Runs `roost serve`.
@@ -47,6 +49,7 @@ impl System for Roost {
             AccessMode::Zk => "roost-zk",
             AccessMode::Tuned => "roost-tuned",
             AccessMode::Etcd => "roost-etcd",
+            AccessMode::Consul => "roost-consul",
         }
         .into()
     }
@@ -57,6 +60,11 @@ impl System for Roost {
 
     fn runs(&self, workload: Workload) -> bool {
         match workload {
+            Workload::Registry | Workload::Session | Workload::Set
+                if self.access == AccessMode::Consul =>
+            {
+                false
+            }
             // etcd has no sequential keys.
             Workload::Set => self.access != AccessMode::Etcd,
             // The mixed workload uses all protocols anyway.
@@ -102,6 +110,7 @@ impl System for Roost {
                 Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT))
             }
             AccessMode::Etcd => Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?),
+            AccessMode::Consul => Arc::new(ConsulClient::new(node, addr, REQUEST_TIMEOUT)?),
         })
     }
 
@@ -118,6 +127,7 @@ impl System for Roost {
             (None, AccessMode::Http) => Vec::new(),
             (None, AccessMode::Zk | AccessMode::Tuned) => vec![("zk", *client)],
             (None, AccessMode::Etcd) => vec![("etcd", *client)],
+            (None, AccessMode::Consul) => vec![("consul", *client)],
         };
         for (section, port) in listeners {
             config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");
