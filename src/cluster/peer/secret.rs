@@ -49,18 +49,22 @@ impl Secret {
     }
 
     /// Derives a token for `purpose` that cannot be computed without the secret. Returns `None` if
-    /// the secret is guessable.
+    /// this node's own secret is guessable.
     pub fn derive_token(&self, purpose: &str) -> Option<String> {
-        self.weakness().is_none().then(|| self.own.derive_token(purpose))
+        self.own.weakness().is_none().then(|| self.own.derive_token(purpose))
     }
 
     /// Returns whether `code` is the token for `purpose` under either accepted secret. The
     /// comparison takes constant time.
+    ///
+    /// Anyone can compute the tokens of a guessable secret, so those are rejected. That does not
+    /// affect the tokens of the other secret, which clients rely on during a rotation.
     pub fn verify_token(&self, purpose: &str, code: &str) -> bool {
         let keys = [Some(&self.own), self.other.as_ref()].into_iter().flatten();
+        let keys = keys.filter(|key| key.weakness().is_none());
         let is_match =
             |key: &Key| bool::from(key.derive_token(purpose).as_bytes().ct_eq(code.as_bytes()));
-        self.weakness().is_none() && keys.fold(false, |found, key| found | is_match(key))
+        keys.fold(false, |found, key| found | is_match(key))
     }
 
     /// Returns the key that this node authenticates with when it calls other nodes.
@@ -120,6 +124,19 @@ impl Secret {
 #[cfg(test)]
 mod tests {
     use super::Secret;
+
+    #[test]
+    fn a_guessable_secret_invalidates_only_its_own_tokens() {
+        let strong = b"an old random text".as_slice();
+        let weak = b"bbbbbbbbbbbbbbbbbbbb".as_slice();
+        let code = Secret::new(strong).derive_token("x").unwrap();
+        let guessed = Secret::new(weak).own().derive_token("x");
+
+        for secret in [Secret::new(strong).accepting(weak), Secret::new(weak).accepting(strong)] {
+            assert!(secret.verify_token("x", &code) && !secret.verify_token("x", &guessed));
+        }
+        assert_eq!(Secret::new(strong).accepting(weak).derive_token("x"), Some(code));
+    }
 
     #[test]
     fn a_token_stays_valid_during_a_secret_rotation() {
