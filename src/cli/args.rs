@@ -310,10 +310,10 @@ pub enum Verb {
     Create(CreateArgs),
     /// Delete a znode.
     Rm(RmArgs),
-    /// List recent deletions and policy changes, or undo one.
+    /// List recent deletions, overwritten values and policy changes, or undo one.
     ///
-    /// The cluster remembers these changes for 12 hours, up to 32 MiB, as long as at least one node
-    /// keeps running. The last line of the list shows how far back it goes. A + after the number of
+    /// The cluster remembers deletions and policy changes for 12 hours, up to 32 MiB, as long as at
+    /// least one node keeps running. The list says how far back it goes. A + after the number of
     /// znodes means that only part of that deletion is remembered. A persistent sequential
     /// znode that is deleted on its own or within a session counts as a consumed queue message and
     /// is not remembered, unless it is a service instance. Sequential znodes that `roost rm -r`
@@ -325,6 +325,9 @@ pub enum Verb {
     /// ended, its provider has to register again, except for Consul clients, which register only
     /// once. Undoing a deregistration also lifts its --block. You need the same permissions as for
     /// the original change.
+    ///
+    /// Overwritten values are remembered for 7 days, up to 16 MiB, and the latest 20 are listed. A
+    /// value is reverted only if it has not changed again, so undo later changes first.
     Undo(UndoArgs),
     /// Print the metadata (stat) of a znode.
     Stat {

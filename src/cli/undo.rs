@@ -1,13 +1,17 @@
-//! `roost undo`: lists recent deletions, and restores one.
+//! `roost undo`: lists recent deletions and overwritten values, and reverts one of those changes.
 
-use roost_client::client::model::{Deletion, Deletions, NotRestored, Undo, Undone};
+use roost_client::client::model::{Deletion, Deletions, Edit, Edits, NotRestored, Undo, Undone};
 
 use super::output::{CliError, escape_controls, format_time, local, table_with_heading};
 use super::{Context, explain};
 
+/// The number of overwritten values that `roost undo` lists.
+const OVERWRITES_LISTED: &str = "20";
+
 #[derive(Debug, clap::Args)]
 pub struct UndoArgs {
-    /// Number of a deletion, or path of a deleted znode. If omitted, lists recent deletions.
+    /// Number of a change, or path of a deleted or overwritten znode. If omitted, lists recent
+    /// changes.
     #[arg(value_name = "NUMBER|PATH")]
     pub deletion: Option<String>,
     /// Show what would be restored, without changing anything.
@@ -22,7 +26,7 @@ pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), Cli
     let UndoArgs { deletion, dry_run, reason } = args;
     let deletion = match deletion {
         None => return list(context).await,
-        Some(path) if path.starts_with('/') => latest_deletion_at(context, &path).await?,
+        Some(path) if path.starts_with('/') => latest_change_at(context, &path).await?,
         Some(number) => number.parse().map_err(|_| {
             let problem = format!("{number:?} is neither a path nor the number of a deletion");
             CliError::Usage(format!("{problem}: list the deletions with `roost undo`"))
@@ -66,9 +70,33 @@ pub(super) fn format_undone(response: &Undone) -> String {
     if lines.is_empty() { "nothing is missing\n".to_owned() } else { lines }
 }
 
-/// Returns the number of the latest deletion at `path` that still has something to restore.
-async fn latest_deletion_at(context: &Context, path: &str) -> Result<u64, CliError> {
+/// Returns recent edits without their values. A node of version 0.5 or earlier records none.
+async fn fetch_edits(
+    context: &Context,
+    filter: (&str, &str),
+    limit: &str,
+) -> Result<Vec<Edit>, CliError> {
+    let parameters = [(filter.0, Some(filter.1)), ("limit", Some(limit)), ("data", Some("false"))];
+    match context.client.ask::<Edits>("/v1/edits", &parameters).await {
+        Ok(found) => Ok(found.edits),
+        Err(error) if error.status() == Some(404) => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the number of the latest deletion at `path` that still has something to restore, or else
+/// of the change that overwrote the value at `path`.
+async fn latest_change_at(context: &Context, path: &str) -> Result<u64, CliError> {
     let found: Deletions = context.client.ask("/v1/deletions", &[("path", Some(path))]).await?;
+    if let Some(missing) = found.deletions.iter().find(|deletion| deletion.missing > 0) {
+        return Ok(missing.deletion);
+    }
+
+    let latest_edit = fetch_edits(context, ("path", path), "1").await?.pop();
+    if let Some(overwrite) = latest_edit.filter(|edit| edit.op == "set") {
+        return Ok(overwrite.zxid);
+    }
+
     let Some(latest) = found.deletions.first() else {
         return Err(local(format!(
             "found no restorable deletion at {path} since {}: restore it from a backup with \
@@ -76,10 +104,6 @@ async fn latest_deletion_at(context: &Context, path: &str) -> Result<u64, CliErr
             format_time(found.since_ms)
         )));
     };
-
-    if let Some(missing) = found.deletions.iter().find(|deletion| deletion.missing > 0) {
-        return Ok(missing.deletion);
-    }
 
     // Znodes that only their provider can bring back do not count as missing. Do a dry run to get
     // the reason from the node.
@@ -93,6 +117,8 @@ async fn latest_deletion_at(context: &Context, path: &str) -> Result<u64, CliErr
 
 async fn list(context: &Context) -> Result<(), CliError> {
     let found: Deletions = context.client.ask("/v1/deletions", &[]).await?;
+    let overwrites = fetch_edits(context, ("overwrites", "true"), OVERWRITES_LISTED).await?;
+
     context.output.result(&found, || {
         let heading = ["NUMBER", "TIME", "PATH", "ZNODES", "INSTANCES", "MISSING", "BY", "REASON"];
         let row = |deletion: &Deletion| {
@@ -115,6 +141,24 @@ async fn list(context: &Context) -> Result<(), CliError> {
         let since = format_time(found.since_ms);
         let hint = "are not available on this node: restore them from a backup with `roost restore FILE \
              --path PATH`";
-        format!("{table}Deletions before {since} {hint}.\n")
+        format!("{table}Deletions before {since} {hint}.\n{}", format_overwrites(&overwrites))
     })
+}
+
+fn format_overwrites(overwrites: &[Edit]) -> String {
+    if overwrites.is_empty() {
+        return String::new();
+    }
+
+    let row = |edit: &Edit| {
+        vec![
+            edit.zxid.to_string(),
+            format_time(edit.at_ms),
+            edit.path.clone(),
+            edit.by.clone(),
+            edit.reason.clone().unwrap_or_default(),
+        ]
+    };
+    let heading = ["NUMBER", "TIME", "PATH", "BY", "REASON"];
+    format!("\nOverwritten values:\n{}", table_with_heading(heading, overwrites.iter().map(row)))
 }

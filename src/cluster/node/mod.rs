@@ -79,7 +79,7 @@ pub use access::permit::may_subscribe;
 pub use apply::applier::OperationStats;
 pub use apply::channels::{CloseReason, Inbox};
 pub use instances::overrides::drain::{
-    ActiveDrain, DrainProgress, DrainRequest, find_drain, may_drain,
+    ActiveDrain, DrainProgress, DrainRequest, find_drain, may_drain, may_drain_in_session,
 };
 pub use instances::owners::{Owners, OwningConnection};
 pub use journal::audit::AuditLine;
@@ -87,10 +87,12 @@ pub use journal::audit_file::AuditFile;
 pub use journal::change::on_behalf;
 pub use journal::deletions::{DeletedZnode, Deletion};
 pub use journal::departures::{Departure, HIDDEN_EMPTY_SERVICE, ServiceLoss};
+pub use journal::edits::Edit;
 pub use journal::history::{Happened, HistoryEntry};
 pub use journal::missed_writes::MissedWrites;
 pub use journal::totals::{MinuteTotals, TotalsByMinute};
 pub use membership::addresses::Addresses;
+pub use membership::audited::MemberChange;
 pub use membership::identity::Identity;
 pub use monitoring::checkup::ProcessInfo;
 pub use monitoring::gauges::NodeStats;

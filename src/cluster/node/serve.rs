@@ -12,7 +12,7 @@ use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::types::SessionId;
 
 use super::Node;
-use super::journal::deletions;
+use super::journal::{deletions, edits};
 use super::membership::{NO_CLUSTER_PREFIX, claim, level, members};
 use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
@@ -156,6 +156,7 @@ impl Handler for PeerDispatcher {
             CallKind::DetailedDeletions => {
                 respond_now(member, &payload, deletions::serve_with_details)
             }
+            CallKind::Edits => respond_now(member, &payload, edits::serve),
             CallKind::Standing => {
                 let caller = caller.clone();
                 async move { claim::serve(member?, caller, payload).await }.boxed()

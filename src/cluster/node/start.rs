@@ -29,7 +29,7 @@ use super::apply::applier::Applier;
 use super::barrier::Barrier;
 use super::instances::InstancesState;
 use super::journal::audit_file::{AuditFile, Writer};
-use super::journal::{Journal, deletions};
+use super::journal::{Journal, sharing};
 use super::membership::ClusterState;
 use super::membership::identity::Identity;
 use super::membership::own::Membership;
@@ -280,7 +280,7 @@ impl Node {
             node.stop().await;
             return Err(StartError::permanent(reason));
         }
-        node.spawn(deletions::fetch_missed(node.clone()));
+        node.spawn(sharing::fetch_missed(node.clone()));
         Ok(node)
     }
 }

@@ -65,6 +65,8 @@ table! {
         TimeLeft = 25,
         /// Like `Deletions`, but includes the sequence counters of the deleted znodes.
         DetailedDeletions = 26,
+        /// Asks which values clients changed before a given transaction.
+        Edits = 27,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -13,6 +13,7 @@
 
 mod access;
 mod cluster;
+mod edits;
 mod fleet;
 mod host;
 mod instances;
@@ -36,6 +37,7 @@ pub use cluster::{
     Checkup, Cluster, DigestAnswer, Finding, Member, MemberStatus, NewAddresses, NodeStatus,
     RecordBackup, Urgency,
 };
+pub use edits::{Edit, EditValue, Edits};
 pub use fleet::{
     ActionRequest, Cause, Condition, EffectReason, IncidentAction, LabelShare, ServiceInstances,
     VersionShare,

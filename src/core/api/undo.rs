@@ -106,7 +106,8 @@ pub struct Deletions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Undo {
-    /// A deletion ID from `GET /v1/deletions`, or the zxid of a change from `GET /v1/history`.
+    /// A deletion ID from `GET /v1/deletions`, or the zxid of a change from `GET /v1/edits` or
+    /// `GET /v1/history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<u64>,
     /// Up to 1000 znodes to restore, for example from a backup.

@@ -108,6 +108,14 @@ pub const TOTALS_KEPT_MAX: usize = 60_000;
 /// Maximum total size of the deleted znodes that a node keeps for undo, in bytes. The oldest are
 /// evicted first.
 pub const DELETED_BYTES_MAX: usize = 32 << 20;
+/// Maximum total size of the recent versions of values that a node keeps, in bytes. The oldest are
+/// evicted first.
+pub const EDITS_BYTES_MAX: usize = 16 << 20;
+/// Like [`EDITS_BYTES_MAX`], for the versions that high-volume writers have written.
+pub const BULK_EDITS_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of transactions whose versions of values a node keeps. High-volume writers get as
+/// many again. The oldest are evicted first.
+pub const EDITS_TXNS_MAX: usize = 10_000;
 /// Maximum number of deleted znodes restored in one transaction. Larger deletions take several
 /// transactions, and a request that lists more znodes is rejected with 400.
 pub const RESTORED_AT_ONCE_MAX: usize = 1_000;
@@ -193,6 +201,12 @@ pub const AUDIT_DELETIONS_PER_S_MAX: usize = 20;
 /// Maximum number of transactions in which providers register, update or deregister instances that
 /// a node writes to its audit log per second. The rest still appear in the history.
 pub const AUDIT_PROGRAMS_PER_S_MAX: usize = 100;
+/// Maximum number of audit log lines that one client gets for changing values in one top-level
+/// folder without a pause. Further changes are summarized in one line per hour.
+pub const AUDIT_EDITS_BURST_MAX: usize = 100;
+/// Maximum number of clients and folders for which a node tracks [`AUDIT_EDITS_BURST_MAX`]. Those
+/// that have been idle for longest are forgotten.
+pub const AUDIT_WRITERS_MAX: usize = 10_000;
 /// Maximum number of client identities in one audit log entry. The rest are omitted.
 pub const AUDIT_WHO_MAX: usize = 16;
 /// Maximum number of sessions in one liveness report to the leader. The rest go into the next

@@ -118,6 +118,9 @@ table! {
         /// [`ConsulKeys`](super::Op::ConsulKeys) and
         /// [`OpenConsulSession`](super::Op::OpenConsulSession).
         ConsulKeys = 5,
+        /// Nodes can ask each other for the recent changes to values. Earlier versions do not
+        /// understand that request.
+        SharedEdits = 5,
     }
 
     /// Returns the feature level that activates the feature.

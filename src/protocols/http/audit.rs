@@ -3,7 +3,7 @@ use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::node::AuditLine;
-use roost_core::access::{Right, TOKENS, is_access_path};
+use roost_core::access::{Right, is_access_path};
 use roost_core::identity::permits;
 use roost_core::system::is_automatic_record;
 use roost_core::tree::Tree;
@@ -25,7 +25,7 @@ pub(crate) struct AuditParams {
     /// pass `next` from the previous response.
     before: Option<u64>,
     /// Return only actions by people, and denied requests. This omits routine registrations by
-    /// providers and changes that roost makes by itself.
+    /// providers, the summaries of high-volume writers, and changes that roost makes by itself.
     #[serde(default)]
     people: bool,
     /// Return only successful actions, omitting denied and failed ones.
@@ -72,20 +72,23 @@ pub(crate) struct LineBody {
     /// own are logged as `register`, `update` and `leave`. Denials are `login`, `write`,
     /// `subscribe`, or the name of the missing permission. `disconnect` and `override` show what a
     /// policy with `mode: observe` would have done. `restore` means that the node loaded a complete
-    /// state, so earlier entries may be missing.
+    /// state, so earlier entries may be missing. `bulk` summarizes the changes of a high-volume
+    /// writer. Membership changes are `init`, `init_from_backup`, `add_member`, `promote_member`,
+    /// `set_addresses`, `remove_member` and `transfer_leadership`.
     op: &'static str,
-    /// The path of the znode.
+    /// The path of the znode. For a change to a member, `/zookeeper/config/server.ID`.
     path: String,
     /// The author of the change, taken from the request or the znode.
     set_by: Option<String>,
     /// The reason for the change, taken from the request (`--reason`) or the znode.
     reason: Option<String>,
     /// The policy, user, token or grant that was set or removed. Author, reason and secrets are
-    /// omitted.
+    /// omitted. For a membership change, the member's new addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     policy: Option<Map<String, Value>>,
-    /// `ok`, an error code, `denied`, or `observed`.
+    /// `ok`, an error code, `denied`, or `observed`. `requested` if a node was asked to remove
+    /// itself, which it cannot record afterwards.
     result: &'static str,
     /// The rule that denied or observed the request, as `policy/rule`. For authentication and
     /// permission failures, `access`.
@@ -93,15 +96,15 @@ pub(crate) struct LineBody {
     /// The rule's explanation.
     why: Option<String>,
     /// The number of further changes in the same transaction that were not logged individually
-    /// because there were too many.
+    /// because there were too many. For `bulk`, the number of changes since the previous summary.
     #[serde(skip_serializing_if = "Option::is_none")]
     more: Option<u64>,
 }
 
 /// Returns this node's in-memory audit log.
 ///
-/// The log records changes by operators, registrations, changes to what other clients own, and
-/// denied requests.
+/// The log records changes to values, policies, users and members, registrations, changes to what
+/// other clients own, and denied requests.
 #[utoipa::path(get, path = "/v1/audit", tag = "policies", params(AuditParams),
     responses((status = 200, description = "One page of the audit log", body = Audit)))]
 pub(crate) async fn get_audit(
@@ -128,8 +131,9 @@ pub(crate) async fn get_audit(
     // would reveal whether those entries contain the search words.
     let is_shown = |line: &AuditLine| may_read(&tree, &caller.authority, &line.path);
     let is_filtered = params.people || params.done || !words.is_empty();
+    let is_done = |line: &AuditLine| ["ok", "requested"].contains(&line.result);
     let is_wanted = |line: &AuditLine| {
-        (!params.people || is_by_people(line)) && (!params.done || line.result == "ok")
+        (!params.people || is_by_people(line)) && (!params.done || is_done(line))
     };
     if is_filtered {
         found.retain(|line| is_wanted(line) && contains_all_words(line, &words) && is_shown(line));
@@ -151,15 +155,9 @@ pub(super) fn is_by_people(line: &AuditLine) -> bool {
     // count.
     !is_automatic_record(&line.path)
         && !line.is_provider_action()
-        && !is_login_token(line)
+        && !line.is_login_token()
+        && !line.is_bulk()
         && (line.op == "expire" || line.who.iter().any(|who| who != "super"))
-}
-
-/// Returns whether an entry concerns a token that an etcd or Nacos client received in exchange for
-/// its password. Only tokens created by people have an author.
-fn is_login_token(line: &AuditLine) -> bool {
-    let is_token = line.path.starts_with(TOKENS) && line.policy.is_some();
-    is_token && line.set_by.is_none() && line.op != "delete"
 }
 
 /// Returns whether the entry contains all `words`, which must be lowercase.
@@ -221,7 +219,9 @@ fn to_line_body(line: &AuditLine) -> LineBody {
 
 #[cfg(test)]
 mod tests {
-    use super::{AuditLine, Map, TOKENS, is_by_people};
+    use roost_core::access::TOKENS;
+
+    use super::{AuditLine, Map, is_by_people};
 
     #[test]
     fn only_tokens_that_people_create_are_changes_by_people() {

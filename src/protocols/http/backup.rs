@@ -211,7 +211,7 @@ pub(crate) struct RestoreParams {
     request_body(content = Vec<u8>, content_type = "application/octet-stream", description = "The backup file"),
     responses((status = 200, description = "The cluster was initialised", body = ClusterInitialized)))]
 pub(crate) async fn restore_cluster(
-    QueryRequest { server, params, .. }: QueryRequest<RestoreParams>,
+    QueryRequest { server, caller, params }: QueryRequest<RestoreParams>,
     body: Body,
 ) -> HttpResult {
     // Take all permits: a restore needs a lot of memory, and only one can succeed. Wait for them,
@@ -238,6 +238,7 @@ pub(crate) async fn restore_cluster(
         head.cluster_id.as_deref().and_then(|id| u128::from_str_radix(id, 16).ok());
     let members = validate_founders(&server, requested_voters.unwrap_or(head.voters))?;
     let id = server.node().cluster().restore(tree, old_cluster_id, members).await?;
+    server.node().cluster().record_init(&caller.authority, true);
     initialized_response(&server, id)
 }
 

@@ -3,9 +3,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::Addresses;
+use roost_cluster::node::{Addresses, MemberChange};
 use roost_core::api::{Checkup, Cluster, Member, MemberStatus, NewAddresses};
-use roost_core::identity::client_address;
 use roost_core::limits::NODE_ID_MAX;
 use roost_core::types::{ClusterId, NodeId, Zxid};
 
@@ -106,9 +105,14 @@ pub(super) struct ClusterInitialized {
 /// of them.
 #[utoipa::path(post, path = "/v1/cluster/init", tag = "cluster", request_body = InitCluster,
     responses((status = 200, description = "The cluster was initialised", body = ClusterInitialized)))]
-pub(crate) async fn init_cluster(server: HttpServer, Json(body): Json<InitCluster>) -> HttpResult {
+pub(crate) async fn init_cluster(
+    server: HttpServer,
+    caller: Caller,
+    Json(body): Json<InitCluster>,
+) -> HttpResult {
     let members = validate_founders(&server, body.members)?;
     let id = server.node().cluster().init(members).await?;
+    server.node().cluster().record_init(&caller.authority, false);
     server.node().access().wait_for_bootstrap().await?;
     initialized_response(&server, id)
 }
@@ -156,7 +160,15 @@ pub(crate) struct MemberDone {
     zxid: u64,
 }
 
-fn member_response(server: &HttpServer, node: NodeId) -> HttpResult {
+/// Makes a `change` to the member `node`.
+async fn change_member(
+    server: &HttpServer,
+    caller: &Caller,
+    node: NodeId,
+    change: MemberChange,
+) -> HttpResult {
+    server.node().cluster().change_members(&caller.authority, change).await?;
+
     let zxid: Zxid = server.node().local().zxid();
     answer::ok(zxid, &MemberDone { node, zxid: zxid.0 })
 }
@@ -171,8 +183,7 @@ pub(crate) async fn add_learner(
 ) -> HttpResult {
     validate_member(&member)?;
     let node = member.node;
-    server.node().cluster().add_learner_for(client_address(&caller.authority), member).await?;
-    member_response(&server, node)
+    change_member(&server, &caller, node, MemberChange::AddLearner(member)).await
 }
 
 /// Changes a member's addresses. The member must be reachable at the new addresses.
@@ -180,31 +191,37 @@ pub(crate) async fn add_learner(
     responses((status = 200, description = "The addresses were changed", body = MemberDone)))]
 pub(crate) async fn set_addresses(
     server: HttpServer,
+    caller: Caller,
     Json(body): Json<NewAddresses>,
 ) -> HttpResult {
     let NewAddresses { node, peer_addr, http_addr, zk_addr } = body;
     let node = validate_node_id(node)?;
     let addresses = Addresses { node, peer_addr, http_addr, zk_addr };
-    server.node().cluster().set_addresses(addresses).await?;
-    member_response(&server, node)
+    change_member(&server, &caller, node, MemberChange::SetAddresses(addresses)).await
 }
 
 /// Promotes a learner to voter once it has caught up.
 #[utoipa::path(post, path = "/v1/cluster/promote", tag = "cluster", request_body = NodeName,
     responses((status = 200, description = "The node is a voter", body = MemberDone)))]
-pub(crate) async fn promote_node(server: HttpServer, Json(body): Json<NodeName>) -> HttpResult {
+pub(crate) async fn promote_node(
+    server: HttpServer,
+    caller: Caller,
+    Json(body): Json<NodeName>,
+) -> HttpResult {
     let node = validate_node_id(body.node)?;
-    server.node().cluster().promote(node).await?;
-    member_response(&server, node)
+    change_member(&server, &caller, node, MemberChange::Promote(node)).await
 }
 
 /// Removes a member from the cluster.
 #[utoipa::path(post, path = "/v1/cluster/remove", tag = "cluster", request_body = NodeName,
     responses((status = 200, description = "The node is no longer a member", body = MemberDone)))]
-pub(crate) async fn remove_node(server: HttpServer, Json(body): Json<NodeName>) -> HttpResult {
+pub(crate) async fn remove_node(
+    server: HttpServer,
+    caller: Caller,
+    Json(body): Json<NodeName>,
+) -> HttpResult {
     let node = validate_node_id(body.node)?;
-    server.node().cluster().remove(node).await?;
-    member_response(&server, node)
+    change_member(&server, &caller, node, MemberChange::Remove(node)).await
 }
 
 /// Transfers leadership to a node.
@@ -212,11 +229,11 @@ pub(crate) async fn remove_node(server: HttpServer, Json(body): Json<NodeName>) 
     responses((status = 200, description = "The node is the leader", body = MemberDone)))]
 pub(crate) async fn transfer_leadership(
     server: HttpServer,
+    caller: Caller,
     Json(body): Json<NodeName>,
 ) -> HttpResult {
     let node = validate_node_id(body.node)?;
-    server.node().cluster().transfer(node).await?;
-    member_response(&server, node)
+    change_member(&server, &caller, node, MemberChange::Transfer(node)).await
 }
 
 /// Runs diagnostics on all nodes, and lists the cluster's problems and how to fix them.

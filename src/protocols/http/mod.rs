@@ -31,6 +31,7 @@ mod backup;
 mod cluster;
 mod console;
 mod dto;
+mod edits;
 mod error;
 mod events;
 mod extract;

@@ -458,6 +458,30 @@ pub(crate) async fn set_policy(
     answer::ok(zxid, &PolicySet { warnings: effect.warnings, zxid: zxid.0 })
 }
 
+/// Fails with `no_node` if a policy does not exist and the caller manages only some paths.
+///
+/// The permission to remove a policy depends on its pattern. A missing policy has none, so deleting
+/// its znode would be denied with the advice to grant `operate` on the whole cluster.
+async fn check_missing_policy(
+    server: &HttpServer,
+    caller: &Caller,
+    kind: Kind,
+    name: &str,
+) -> Result<(), ServiceError> {
+    if server.node().local().may(&caller.authority, "/", Right::Operate) {
+        return Ok(());
+    }
+
+    let tree = server.latest().await?.tree;
+    if tree.get(&policy::policy_path(kind, name)).is_some() {
+        return Ok(());
+    }
+
+    let right = if kind == Kind::Overrides { Right::Steer } else { Right::Operate };
+    server.node().access().permit_anywhere(&caller.authority, right)?;
+    Err(ServiceError::with_message(Code::NoNode, no_such_policy(kind, name)).with_zxid(tree.zxid()))
+}
+
 /// Removes a policy. If a built-in policy has the same name, it takes effect again.
 #[utoipa::path(delete, path = "/v1/policies/{kind}/{name}", tag = "policies", params(RemoveParams),
     responses((status = 200, description = "The policy was removed", body = Done)))]
@@ -477,6 +501,8 @@ pub(crate) async fn remove_policy(
     }
     let path = ZnodePath::parse(&policy::policy_path(kind, &name))?;
     let caller = caller.with_reason(params.reason.as_deref())?;
+
+    check_missing_policy(&server, &caller, kind, &name).await?;
 
     let mut paths = vec![path];
     if kind == Kind::Overrides {

@@ -12,7 +12,7 @@ use super::services::{
     discovery, drain, list, live, metadata, registrations, stream, subscribers, versions,
 };
 use super::{
-    HttpServer, access, audit, backup, cluster, history, incidents, keys, multi, openapi,
+    HttpServer, access, audit, backup, cluster, edits, history, incidents, keys, multi, openapi,
     operation, overrides, overview, policies, policy_trial, protection, remark, search, sessions,
     undo, watch, znodes,
 };
@@ -59,6 +59,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .limited(routes!(keys::list_keys, keys::delete_keys))
         .limited(routes!(keys::get_key, keys::put_key, keys::delete_key))
         .limited(routes!(undo::get_deletions))
+        .limited(routes!(edits::get_edits))
         .limited(routes!(undo::get_emptied))
         .limited(routes!(undo::undo))
         .limited(routes!(sessions::open_session, sessions::list_sessions))

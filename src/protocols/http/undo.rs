@@ -17,7 +17,7 @@ use roost_core::types::{AclId, Code, Op, Perms, SessionId, ZnodePath, Zxid};
 
 use super::dto::{CreateOptions, acl_from_rules, decode_data};
 use super::{BodyRequest, Caller, HttpResult, QueryRequest, ServiceError, answer, long_read, read};
-use crate::services::admin::{self, Impact, RestoreRequest};
+use crate::services::admin::{self, Impact, Overwrites, RestoreRequest};
 use crate::services::discovery::view::may_subscribe_to_list;
 
 const DEFAULT_LIMIT: usize = 100;
@@ -92,29 +92,56 @@ fn describe(
     })
 }
 
-/// Undoes a deletion, or restores znodes from a backup.
+/// Undoes a deletion or a change to a value, or restores znodes from a backup.
 ///
-/// Znodes that exist again are left unchanged. Instances are returned to their sessions, if those
-/// are still open. Sequence counters never move backwards, and locks are never restored from a
-/// backup.
+/// Znodes that have been recreated or changed again are left unchanged. Instances are returned to
+/// their sessions, if those are still open. Sequence counters never move backwards, and locks are
+/// never restored from a backup.
 #[utoipa::path(post, path = "/v1/undo", tag = "znodes", request_body = Undo,
     responses((status = 200, description = "What was restored", body = Undone)))]
 pub(crate) async fn undo(BodyRequest { server, caller, body }: BodyRequest<Undo>) -> HttpResult {
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Register)?;
 
-    let (request, omissions) = match (body.deletion, body.znodes) {
-        (Some(zxid), None) if body.counters.is_empty() => from_deletion(node, &caller, zxid)?,
+    let caller = caller.with_reason(body.reason.as_deref())?;
+    let dry_run = body.dry_run;
+    let undone = match (body.deletion, body.znodes) {
+        (Some(zxid), None) if body.counters.is_empty() => {
+            undo_change(node, &caller, zxid, dry_run).await?
+        }
         (Some(_), None) => return Err(ServiceError::bad_arguments("counters requires znodes")),
-        (None, Some(znodes)) => (from_backup(node, &caller, znodes, body.counters)?, Vec::new()),
+        (None, Some(znodes)) => {
+            let request = from_backup(node, &caller, znodes, body.counters)?;
+            admin::restore(node, &caller, RestoreRequest { dry_run, ..request }).await?
+        }
         _ => return Err(ServiceError::bad_arguments("specify exactly one of deletion or znodes")),
     };
-
-    let caller = caller.with_reason(body.reason.as_deref())?;
-    let request = RestoreRequest { dry_run: body.dry_run, ..request };
-    let mut undone = admin::restore(node, &caller, request).await?;
-    undone.refused.extend(omissions);
     answer::ok(Zxid(undone.zxid), &undone)
+}
+
+/// Restores what the transaction `zxid` deleted, and reverts the values that it overwrote.
+async fn undo_change(
+    node: &Node,
+    caller: &Caller,
+    zxid: u64,
+    dry_run: bool,
+) -> Result<Undone, ServiceError> {
+    let overwrites = Overwrites::find(node, caller, zxid);
+    let (request, omissions) = match (from_deletion(node, caller, zxid), &overwrites) {
+        (Err(_), Some(overwrites)) => return overwrites.revert(node, caller, dry_run).await,
+        (deletion, _) => deletion?,
+    };
+
+    let mut undone = admin::restore(node, caller, RestoreRequest { dry_run, ..request }).await?;
+    undone.refused.extend(omissions);
+
+    if let Some(overwrites) = overwrites.filter(|overwrites| !overwrites.are_all_new()) {
+        let reverted = overwrites.revert(node, caller, dry_run).await?;
+        undone.restored.extend(reverted.restored);
+        undone.refused.extend(reverted.refused);
+        undone.zxid = reverted.zxid;
+    }
+    Ok(undone)
 }
 
 /// Builds the request that undoes the deletion `zxid`. Also returns the parts of the deletion that

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use roost_cluster::node::Node;
+use roost_cluster::node::{MemberChange, Node};
 use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::jute::{Reconfig, errors};
@@ -64,25 +64,31 @@ pub(super) async fn execute(
 
     // Run the steps detached from this future, because the client may disconnect between two of
     // them.
-    let result =
-        node.run_detached(apply_changes(node.clone(), change)).await.and_then(|result| result);
+    let result = node
+        .run_detached(apply_changes(node.clone(), authority, change))
+        .await
+        .and_then(|result| result);
     result.map_err(|error| error_code(&error))?;
     wait_until_configured(&node, &roles).await;
     Ok(())
 }
 
 /// Adds and promotes the joining members, and then removes the leaving ones.
-async fn apply_changes(node: Node, change: Reconfiguration) -> Result<(), Error> {
+async fn apply_changes(
+    node: Node,
+    authority: Vec<AclId>,
+    change: Reconfiguration,
+) -> Result<(), Error> {
     for (member, votes) in change.joining {
         let id = member.node;
-        node.cluster().add_learner(member).await?;
+        node.cluster().change_members(&authority, MemberChange::AddLearner(member)).await?;
         if votes {
-            node.cluster().promote(id).await?;
+            node.cluster().change_members(&authority, MemberChange::Promote(id)).await?;
         }
     }
 
     for id in change.leaving {
-        node.cluster().remove(id).await?;
+        node.cluster().change_members(&authority, MemberChange::Remove(id)).await?;
     }
     Ok(())
 }

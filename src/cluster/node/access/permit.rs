@@ -23,7 +23,7 @@ static PROVIDER_METADATA_PATTERNS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {
         .map(|text| text.parse::<Pattern>().expect("the pattern is valid"))
 });
 
-fn is_provider_metadata(path: &str) -> bool {
+pub(crate) fn is_provider_metadata(path: &str) -> bool {
     let in_namespace =
         path.strip_prefix("/ns/").and_then(|rest| rest.find('/').map(|index| &rest[index..]));
     let path = in_namespace.unwrap_or(path);
@@ -303,7 +303,7 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
 
 /// Returns whether a new znode with `data` is only a parent for other znodes. Curator stores the
 /// client's IP address in the parents that it creates.
-fn is_folder(data: Option<&[u8]>) -> bool {
+pub(crate) fn is_folder(data: Option<&[u8]>) -> bool {
     let text = data.map_or(Ok(""), std::str::from_utf8);
     text.is_ok_and(|text| text.is_empty() || text.parse::<IpAddr>().is_ok())
 }

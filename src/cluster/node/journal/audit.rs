@@ -6,6 +6,8 @@
 //!   because someone else could have its credentials. Lines are produced while the transaction is
 //!   applied, so they do not depend on the protocol, and all nodes have the same lines with the
 //!   same zxids.
+//! - Changes to values ([`edit_lines`](super::edit_lines)) and to the cluster's members
+//!   ([`member_lines`](super::member_lines)) are logged in the same way.
 //! - A request that a policy denies before it reaches the log gets a line, naming the rule, on the
 //!   node that denied it.
 //!
@@ -24,17 +26,20 @@ use roost_core::limits::{
     AUDIT_DENIALS_PER_S_MAX, AUDIT_INTERVENTIONS_MAX, AUDIT_WHO_MAX, POLICY_BYTES_MAX,
 };
 use roost_core::policy::{self, Denial};
-use roost_core::system::is_automatic_record;
+use roost_core::system::{DRAINS, Drain, is_automatic_record};
 use roost_core::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
 
 use super::Journal;
 use super::audit_file::Writer;
 use super::change::{AppliedChange, Author, author_from_data, is_audited_system_znode, on_behalf};
+use super::member_lines::{is_member_record, member_line};
 use crate::node::NodeAccess;
 use crate::node::access::{Actor, AuditedAction};
 
 /// The `op` of the line that marks a snapshot install.
 pub(super) const RESTORE: &str = "restore";
+/// The `op` of the line that summarizes the changes of a high-volume writer.
+pub(super) const BULK: &str = "bulk";
 
 /// One line of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -64,6 +69,9 @@ pub struct AuditLine {
     /// - `create`, `set`, `set_acl`, `delete`, `expire` or `deregister`,
     /// - `register`, `update` or `leave`, for a provider acting on registrations that may be its
     ///   own,
+    /// - `bulk`, for changes by a high-volume writer that have no lines of their own,
+    /// - `init`, `init_from_backup`, `add_member`, `promote_member`, `set_addresses`,
+    ///   `remove_member` or `transfer_leadership`, for a membership change,
     /// - `write` or `subscribe`, for a denial,
     /// - `disconnect` or `override`, for what a policy in `observe` mode would have done,
     /// - `restore`, when this node installed a snapshot at this zxid. Earlier lines may be missing
@@ -76,17 +84,18 @@ pub struct AuditLine {
     /// The reason, taken from the request or else from the znode's data.
     pub reason: Option<String>,
     /// The policy, user, token or grant that was set or removed, without its author, reason and
-    /// secrets.
+    /// secrets. For a membership change, the member's new addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<serde_json::Map<String, serde_json::Value>>,
     /// `ok`, the error code of a rejected transaction, `denied`, or `observed` if a policy would
-    /// have denied the request.
+    /// have denied the request. `requested` if a node was asked to remove itself.
     pub result: &'static str,
     /// For a denial, the policy's name, followed by a slash and the rule's id.
     pub rule: Option<String>,
     /// For a denial, the explanation.
     pub why: Option<String>,
     /// How many further changes of the same transaction were omitted because there were too many.
+    /// For `bulk`, the number of changes since the previous summary.
     #[serde(skip_serializing_if = "is_zero")]
     pub more: u64,
 }
@@ -100,6 +109,18 @@ impl AuditLine {
     /// Returns whether the line records a provider acting on registrations that may be its own.
     pub fn is_provider_action(&self) -> bool {
         ["register", "update", "leave"].contains(&self.op)
+    }
+
+    /// Returns whether the line summarizes the changes of a high-volume writer.
+    pub fn is_bulk(&self) -> bool {
+        self.op == BULK
+    }
+
+    /// Returns whether the line concerns a token that an etcd or Nacos client received in exchange
+    /// for its password. Only tokens created by people have an author.
+    pub fn is_login_token(&self) -> bool {
+        let is_token = self.path.starts_with(access::TOKENS) && self.policy.is_some();
+        is_token && self.set_by.is_none() && self.op != "delete"
     }
 
     /// Estimates the memory that the line's variable-length fields use.
@@ -118,18 +139,29 @@ fn as_hex<S: Serializer>(cluster: &ClusterId, serializer: S) -> Result<S::Ok, S:
 /// The category of an audit line. Each category has its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LineKind {
-    /// A change to policies, users or drains.
+    /// An operator's change to policies, users, drains or members.
     Administration,
-    /// A record that the registry itself wrote.
+    /// Something that the registry does by itself, or that is part of every deployment.
     SystemRecord,
     /// A change to something that another client owns.
     Intervention,
     /// The deletion of a znode that no session owns.
     Deletion,
+    /// The creation of a value, or a change to a value or an ACL.
+    Edit,
+    /// A summary of the changes of a high-volume writer.
+    Bulk,
     /// A provider acting on registrations that may be its own.
     Provider,
     /// A request that the tree rejected or a policy denied.
     Denied,
+}
+
+impl LineKind {
+    /// Returns whether lines of this kind accumulate without any operator doing anything.
+    pub(super) fn is_routine(self) -> bool {
+        matches!(self, LineKind::SystemRecord | LineKind::Provider | LineKind::Denied)
+    }
 }
 
 pub(super) const LINE_KINDS: usize = LineKind::Denied as usize + 1;
@@ -161,6 +193,10 @@ pub(super) fn audit_lines(
     let AppliedChange { txn, applied, .. } = change;
     let line = |op: &'static str, path: &str, data: Option<&[u8]>| txn_line(change, op, path, data);
 
+    if let Some(line) = member_line(change) {
+        return vec![(LineKind::Administration, line)];
+    }
+
     if let Err(failure) = &applied.result {
         let attempts = txn.op.parts().iter().filter_map(attempted_action);
         let rejected = attempts.map(|(op, path, data)| AuditLine {
@@ -173,15 +209,13 @@ pub(super) fn audit_lines(
     // Sort the events by category. Changes to system znodes get a line each.
     let mut lines = Vec::new();
     let mut interventions = Vec::new();
-    let mut losses = Vec::new();
     let mut registrations = Vec::new();
-    let system_line = |op, path: &str, data| {
-        let kind = if is_automatic_record(path) {
-            LineKind::SystemRecord
-        } else {
-            LineKind::Administration
-        };
-        (kind, line(op, path, data))
+    let system_line = |op, path: &str, data: Option<&[u8]>| {
+        let line = line(op, path, data);
+        let is_routine = is_automatic_record(path)
+            || line.is_login_token()
+            || is_routine_drain(change, path, data);
+        (if is_routine { LineKind::SystemRecord } else { LineKind::Administration }, line)
     };
 
     for event in &applied.events {
@@ -195,8 +229,6 @@ pub(super) fn audit_lines(
             // Health records are not anyone's doing, and there can be many of them.
         } else if change.is_intervention(event) {
             interventions.push(event);
-        } else if change.is_restorable_deletion(event) && event.stat.ephemeral_owner.is_none() {
-            losses.push(event);
         } else if include_providers && change.is_provider_action(event) {
             registrations.push(event);
         }
@@ -218,6 +250,7 @@ pub(super) fn audit_lines(
     } else {
         change.author()
     };
+    let kind = if change.is_from_client { LineKind::Intervention } else { LineKind::SystemRecord };
     let more = interventions.len().saturating_sub(AUDIT_INTERVENTIONS_MAX);
     for (index, event) in interventions.iter().enumerate().take(AUDIT_INTERVENTIONS_MAX) {
         let deletion = if change.is_deregistration(event) { "deregister" } else { "delete" };
@@ -228,27 +261,33 @@ pub(super) fn audit_lines(
             more: if index + 1 == AUDIT_INTERVENTIONS_MAX { more as u64 } else { 0 },
             ..line
         };
-        lines.push((LineKind::Intervention, line));
+        lines.push((kind, line));
     }
 
-    // For these categories, one line summarizes the whole transaction. It names the last event,
-    // because a subtree's root is deleted last.
-    for (kind, events) in [(LineKind::Deletion, losses), (LineKind::Provider, registrations)] {
-        let Some((last, others)) = events.split_last() else { continue };
+    // One line summarizes what a provider did to its own instances.
+    if let Some((last, others)) = registrations.split_last() {
         let action = match last.kind {
-            _ if kind == LineKind::Deletion => "delete",
             EventKind::Created => "register",
             EventKind::DataChanged => "update",
             EventKind::Deleted => "leave",
         };
         let line = line(action, last.path.as_str(), None);
-        lines.push((kind, AuditLine { more: others.len() as u64, ..line }));
+        lines.push((LineKind::Provider, AuditLine { more: others.len() as u64, ..line }));
     }
     lines
 }
 
+/// Returns whether a change to the system znode at `path` is a step of a drain that no operator
+/// requested: a provider drains its own instance on shutdown, or a drain reaches its deadline.
+fn is_routine_drain(change: &AppliedChange<'_>, path: &str, data: Option<&[u8]>) -> bool {
+    let Some(drain) = data.filter(|_| path.starts_with(DRAINS)).and_then(Drain::read) else {
+        return false;
+    };
+    !change.is_from_client || drain.session == change.txn.session.to_string()
+}
+
 /// Builds the line for one successful action of a transaction. `data` is the znode's new contents.
-fn txn_line(
+pub(super) fn txn_line(
     change: &AppliedChange<'_>,
     op: &'static str,
     path: &str,
@@ -328,7 +367,7 @@ impl Journal {
         AuditLine { zxid: zxid.0, at_ms, node, op, path, result: "ok", ..AuditLine::default() }
     }
 
-    fn lines_after(&self, seq: u64, limit: usize) -> Vec<Arc<AuditLine>> {
+    pub(super) fn lines_after(&self, seq: u64, limit: usize) -> Vec<Arc<AuditLine>> {
         let records = self.records.lock();
         let candidates = records.lines.iter().flat_map(|ring| {
             let from = ring.entries.partition_point(|(.., line)| line.seq <= seq);
@@ -420,9 +459,12 @@ pub(crate) fn identity_names(authority: &[AclId]) -> Vec<String> {
         (scheme, id) => format!("{scheme}:{id}"),
     };
 
-    // Neither a reason nor the authority for a drain's effects is an authenticated identity.
-    let is_identity =
-        |id: &&AclId| request_reason(std::slice::from_ref(*id)).is_none() && **id != on_behalf();
+    // The authority also carries entries that are not authenticated identities.
+    let is_identity = |id: &&AclId| {
+        request_reason(std::slice::from_ref(*id)).is_none()
+            && **id != on_behalf()
+            && !is_member_record(id)
+    };
     authority.iter().filter(is_identity).take(AUDIT_WHO_MAX).map(name).collect()
 }
 

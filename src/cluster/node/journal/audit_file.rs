@@ -4,6 +4,9 @@
 //! for the disk. If the process is killed, the queued lines are lost, but their transactions are
 //! still in the Raft log. After a restart, the node replays the log from its snapshot and writes
 //! the lines that the file lacks.
+//!
+//! In a large fleet, registrations fill the file within weeks. A second file therefore repeats all
+//! lines that are not routine. It is rotated separately, and so reaches back much further.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -11,7 +14,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
@@ -19,7 +22,7 @@ use parking_lot::Mutex;
 use roost_core::limits::AUDIT_QUEUE_MAX;
 use roost_core::types::ClusterId;
 
-use super::audit::{AuditLine, RESTORE};
+use super::audit::{AuditLine, LineKind, RESTORE};
 
 /// How many bytes at the end of a file are searched for its last transaction.
 const TAIL_BYTES: u64 = 256 << 10;
@@ -37,15 +40,32 @@ pub struct AuditFile {
 }
 
 impl AuditFile {
-    /// Returns the existing files, newest first.
+    /// Returns the existing files, newest first, followed by those that hold only changes.
     pub fn existing(&self) -> Vec<PathBuf> {
-        let older = (1..=self.kept).map(|number| rotated_path(&self.path, number));
-        std::iter::once(self.path.clone()).chain(older).take_while(|file| file.exists()).collect()
+        let of_path = |path: PathBuf| {
+            let older: Vec<_> = (1..=self.kept).map(|number| rotated_path(&path, number)).collect();
+            std::iter::once(path).chain(older).take_while(|file| file.exists())
+        };
+        of_path(self.path.clone()).chain(of_path(self.for_changes().path)).collect()
+    }
+
+    /// Returns the settings of the file without routine lines. For `audit.log`, that file is
+    /// `audit-changes.log`.
+    fn for_changes(&self) -> AuditFile {
+        let mut name = self.path.file_stem().unwrap_or_default().to_owned();
+        name.push("-changes");
+        if let Some(extension) = self.path.extension() {
+            name.push(".");
+            name.push(extension);
+        }
+        AuditFile { path: self.path.with_file_name(name), ..self.clone() }
     }
 }
 
+type QueuedLine = (LineKind, Arc<AuditLine>);
+
 struct OpenAuditFile {
-    queue: SyncSender<Arc<AuditLine>>,
+    queue: SyncSender<QueuedLine>,
     thread: JoinHandle<()>,
 }
 
@@ -61,20 +81,20 @@ impl Writer {
     pub(crate) fn start(file: AuditFile) -> Result<Writer, String> {
         let describe_error = |err: io::Error| format!("audit.path: {}: {err}", file.path.display());
         let unwritten = Arc::new(AtomicU64::new(0));
-        let mut file_writer =
-            FileWriter::open(file.clone(), unwritten.clone()).map_err(describe_error)?;
+        let all = FileWriter::open(file.clone(), unwritten.clone()).map_err(describe_error)?;
+        let changes = open_changes_file(&file);
 
         let (queue, lines) = sync_channel(AUDIT_QUEUE_MAX);
         let writing = std::thread::Builder::new()
             .name("audit".into())
-            .spawn(move || file_writer.run(&lines))
+            .spawn(move || write_lines(&lines, all, changes))
             .map_err(describe_error)?;
         Ok(Writer { open: Mutex::new(Some(OpenAuditFile { queue, thread: writing })), unwritten })
     }
 
     /// Queues a line. Returns `false` if the queue is full or closed.
-    pub(crate) fn push(&self, line: Arc<AuditLine>) -> bool {
-        self.open.lock().as_ref().is_some_and(|open| open.queue.try_send(line).is_ok())
+    pub(super) fn push(&self, kind: LineKind, line: Arc<AuditLine>) -> bool {
+        self.open.lock().as_ref().is_some_and(|open| open.queue.try_send((kind, line)).is_ok())
     }
 
     pub(super) fn unwritten(&self) -> u64 {
@@ -92,7 +112,41 @@ impl Writer {
     }
 }
 
-/// The state of the writer thread.
+/// Opens the file for the lines that are not routine. The node runs without it if it has access to
+/// only the configured file, or if that is a device such as `/dev/null`.
+fn open_changes_file(file: &AuditFile) -> Option<FileWriter> {
+    if !file.path.is_file() {
+        return None;
+    }
+
+    // Its lines are copies, so one that cannot be written does not count as lost.
+    let changes = file.for_changes();
+    let opened = FileWriter::open(changes.clone(), Arc::default());
+    if let Err(why) = &opened {
+        tracing::warn!(path = %changes.path.display(), %why, "cannot keep a separate audit log of changes: check the directory's permissions");
+    }
+    opened.ok()
+}
+
+/// Writes lines until the queue closes, flushing whenever it is empty.
+fn write_lines(lines: &Receiver<QueuedLine>, mut all: FileWriter, mut changes: Option<FileWriter>) {
+    loop {
+        let next = lines.try_recv();
+        if next.is_err() {
+            for file in std::iter::once(&mut all).chain(&mut changes) {
+                file.flush(Ok(()));
+            }
+        }
+
+        let Ok((kind, line)) = next.or_else(|_| lines.recv()) else { return };
+        all.append(&line);
+        if let Some(changes) = changes.as_mut().filter(|_| !kind.is_routine()) {
+            changes.append(&line);
+        }
+    }
+}
+
+/// An open audit file, which only the writer thread uses.
 struct FileWriter {
     file: AuditFile,
     writer: BufWriter<File>,
@@ -143,22 +197,10 @@ impl FileWriter {
         Ok(FileWriter { file, writer, bytes, last_txn, buffered: 0, is_failing: false, unwritten })
     }
 
-    /// Writes lines until the queue closes, flushing whenever it is empty.
-    fn run(&mut self, lines: &Receiver<Arc<AuditLine>>) {
-        loop {
-            let next = match lines.try_recv() {
-                Err(TryRecvError::Empty) => {
-                    self.flush(Ok(()));
-                    lines.recv().ok()
-                }
-                other => other.ok(),
-            };
-            let Some(line) = next else { return self.flush(Ok(())) };
-
-            self.buffered += 1;
-            if let Err(err) = self.write(&line) {
-                self.flush(Err(err));
-            }
+    fn append(&mut self, line: &AuditLine) {
+        self.buffered += 1;
+        if let Err(err) = self.write(line) {
+            self.flush(Err(err));
         }
     }
 

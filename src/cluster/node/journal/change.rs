@@ -15,6 +15,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
 
 use super::TxnPosition;
+use super::edits::is_lock_delay;
 
 /// The scheme and id of the identity that [`on_behalf`] returns.
 const ON_BEHALF: (&str, &str) = ("super", "lent");
@@ -108,7 +109,7 @@ impl<'a> AppliedChange<'a> {
         self.deregisters || self.is_instance_event(event)
     }
 
-    fn is_instance_event(&self, event: &Event) -> bool {
+    pub(super) fn is_instance_event(&self, event: &Event) -> bool {
         let list = self.tree.layouts().list_for_event(event);
         list.is_some_and(|list| list.category.is_instances())
     }
@@ -121,7 +122,7 @@ impl<'a> AppliedChange<'a> {
 
     /// Returns whether the registry writes on a client's behalf, with an authority that the client
     /// itself lacks.
-    fn is_on_behalf(&self) -> bool {
+    pub(super) fn is_on_behalf(&self) -> bool {
         self.txn.authority.iter().any(|id| (id.scheme.as_str(), id.id.as_str()) == ON_BEHALF)
     }
 
@@ -150,16 +151,18 @@ impl<'a> AppliedChange<'a> {
             let deletes_range = matches!(&self.txn.op, Op::Keys(txn) if deletes_range(txn));
             return deletes_range || !self.is_owner(event);
         }
-        !self.is_consumed_message(event) && !is_below("/zookeeper")
+        !self.is_queue_message(event) && !is_below("/zookeeper") && !is_lock_delay(path)
     }
 
-    /// Returns whether a deleted persistent znode looks like a message that a consumer has taken
-    /// from a queue.
-    fn is_consumed_message(&self, event: &Event) -> bool {
+    /// Returns whether a persistent znode looks like a message that is added to a queue or taken
+    /// from one.
+    pub(super) fn is_queue_message(&self, event: &Event) -> bool {
         let Some(number) = sequence_number(event.path.name()) else { return false };
 
         // Operators delete a subtree in batches, without a session.
-        let is_batch = self.txn.session.is_none() && self.applied.events.len() > 1;
+        let is_batch = event.kind == EventKind::Deleted
+            && self.txn.session.is_none()
+            && self.applied.events.len() > 1;
         if is_batch || self.tree.layouts().list_for_event(event).is_some() {
             return false;
         }
@@ -193,6 +196,11 @@ impl<'a> AppliedChange<'a> {
         };
 
         owner == self.txn.session || (owner.is_lease() && acts_with_leases)
+    }
+
+    /// Returns whether the transaction operates on etcd or Consul keys.
+    pub(super) fn writes_keys(&self) -> bool {
+        matches!(self.txn.op, Op::Keys(_) | Op::ConsulKeys(_))
     }
 
     /// Returns whether the transaction is an expiry: of a session, or of container and TTL znodes.

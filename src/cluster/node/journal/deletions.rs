@@ -3,13 +3,9 @@
 //! This covers persistent znodes, ephemeral znodes that were not deleted by their own session, and
 //! replaced policies. It excludes messages that consumers take from queues, and everything that
 //! only the registry writes.
-//!
-//! After a restart, a node fetches the deletions that it missed from the other members. Deletions
-//! can thus be undone for equally long on every node, even after a rolling upgrade.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +17,8 @@ use roost_core::types::{
 };
 
 use super::change::AppliedChange;
-use super::{Journal, Ring, TxnPosition};
+use super::sharing::{QUERY_TIMEOUT, RESPONSE_BYTES_MAX, RecordPage, SharedRecord};
+use super::{Journal, TxnPosition};
 use crate::node::{Node, NodeMonitoring};
 use crate::peer::CallKind;
 
@@ -30,11 +27,6 @@ pub(super) const RETENTION_MS: u64 = 12 * 3_600_000;
 /// The longest gap between two transactions of one client that still count as a single deletion, in
 /// milliseconds.
 const GROUP_GAP_MS_MAX: u64 = 60_000;
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a starting node checks whether it has caught up with the cluster.
-const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum size of a response in bytes, unless a single transaction's deletions are larger.
-const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The estimated memory that a znode needs besides its path and data, in bytes.
 const ZNODE_BYTES: usize = 150;
 
@@ -150,8 +142,7 @@ impl Deletion {
     }
 }
 
-/// A list of deletions, and the position from which it is complete.
-pub(crate) type DeletionPage = (Vec<Arc<TxnDeletions>>, Option<TxnPosition>);
+pub(crate) type DeletionPage = RecordPage<TxnDeletions>;
 
 /// Returns the restorable znodes that a transaction deleted, if any.
 ///
@@ -200,66 +191,19 @@ pub(super) fn restorable_deletions(
     Some(TxnDeletions { at, authority, session, znodes, bytes, details })
 }
 
-impl Ring<TxnDeletions> {
-    /// Returns a page of the deletions before `zxid`, newest first. The page holds at most
-    /// `bytes_max`, but always at least one transaction.
-    fn page_before(&self, zxid: u64, bytes_max: usize) -> DeletionPage {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for part in self.latest_first().filter(|part| part.at.zxid < zxid) {
-            bytes += part.bytes;
-            let last = page.last().map(|newer: &Arc<TxnDeletions>| newer.at);
-            if bytes > bytes_max && last.is_some() {
-                return (page, last);
-            }
-            page.push(part.clone());
-        }
-        (page, self.complete_since)
+impl SharedRecord for TxnDeletions {
+    fn position(&self) -> TxnPosition {
+        self.at
     }
 
-    /// Merges older deletions from another node, which are complete from `since` on. Returns
-    /// whether it is worth requesting more: there may be older ones, and the ring has capacity for
-    /// them.
-    fn merge_older(
-        &mut self,
-        parts: Vec<Arc<TxnDeletions>>,
-        since: TxnPosition,
-        now_ms: u64,
-    ) -> bool {
-        if self.complete_since.is_none_or(|own| own.zxid <= since.zxid) {
-            return false;
-        }
-
-        for part in parts {
-            if let Err(index) = self.entries.binary_search_by_key(&part.at.zxid, |(at, ..)| at.zxid)
-            {
-                self.insert(index, (part.at, part.bytes, part));
-            }
-        }
-
-        self.complete_since = Some(since);
-        self.evict(now_ms);
-        self.complete_since == Some(since)
-    }
-}
-
-/// Waits until this node is ready, and then fetches older deletions from each of the other members
-/// in turn.
-pub(crate) async fn fetch_missed(node: Node) {
-    while node.check_ready().is_err() {
-        tokio::time::sleep(READINESS_POLL_INTERVAL).await;
-    }
-
-    for status in node.consensus().status().members {
-        if status.member.node != node.id() {
-            while fetch_page(&node, status.member.node).await == Some(true) {}
-        }
+    fn bytes(&self) -> usize {
+        self.bytes
     }
 }
 
 /// Fetches the next page of deletions that this node lacks from `other`. Returns whether there may
 /// be more, or `None` if nothing could be fetched.
-async fn fetch_page(node: &Node, other: NodeId) -> Option<bool> {
+pub(super) async fn fetch_page(node: &Node, other: NodeId) -> Option<bool> {
     let journal = &node.inner.applier.journal;
     let before = journal.records.lock().deletions.complete_since?.zxid;
 

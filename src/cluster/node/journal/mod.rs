@@ -1,13 +1,17 @@
 //! The journal: what was applied recently, by whom and why. It backs the audit log, the service
-//! history, the list of missing instances, and the deletions that can be undone.
+//! history, the list of missing instances, and the changes that can be undone.
 //!
 //! | file | task |
 //! |---|---|
 //! | `change` | examines a transaction while it is applied |
 //! | `audit`, `audit_file` | who changed what, and which requests were denied |
+//! | `edit_lines`, `budget` | the audit lines for changed values, and their limits |
+//! | `member_lines` | the audit lines for changes to the cluster's members |
 //! | `history`, `totals` | the changes to services in the last hour, and their counts for the last week |
 //! | `departures` | instances that are no longer registered |
 //! | `deletions` | what clients have deleted in the last few hours, so that it can be restored |
+//! | `edits` | the recent versions of values, with their authors |
+//! | `sharing` | fetches deletions and edits from other nodes after a restart |
 //! | `missed_writes` | writes to missing znodes, which show that a deleted lock was released |
 //!
 //! Applying an entry must not block, and most transactions are of no interest to the journal. Of
@@ -16,13 +20,19 @@
 
 pub(super) mod audit;
 pub(super) mod audit_file;
+mod budget;
 pub(super) mod change;
 pub(super) mod deletions;
 pub(super) mod departures;
+mod edit_lines;
+pub(super) mod edits;
 pub(super) mod history;
+pub(super) mod member_lines;
 pub(super) mod missed_writes;
+pub(super) mod sharing;
 pub(super) mod totals;
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
@@ -31,8 +41,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use roost_core::limits::{
-    AUDIT_BYTES_MAX, AUDIT_DELETIONS_PER_S_MAX, AUDIT_LINES_MAX, AUDIT_PROGRAMS_PER_S_MAX,
-    DELETED_BYTES_MAX, DEPARTURES_BYTES_MAX, DEPARTURES_KEPT_MAX, HISTORY_KEPT_MAX,
+    AUDIT_BYTES_MAX, AUDIT_DELETIONS_PER_S_MAX, AUDIT_EDITS_BURST_MAX, AUDIT_LINES_MAX,
+    AUDIT_PROGRAMS_PER_S_MAX, BULK_EDITS_BYTES_MAX, DELETED_BYTES_MAX, DEPARTURES_BYTES_MAX,
+    DEPARTURES_KEPT_MAX, EDITS_BYTES_MAX, EDITS_TXNS_MAX, HISTORY_KEPT_MAX,
     MISSED_WRITES_BYTES_MAX,
 };
 use roost_core::tree::Tree;
@@ -41,9 +52,11 @@ use roost_core::types::Zxid;
 use crate::peer::NodeIdentity;
 use audit::{AuditLine, LINE_KINDS, LineKind, RateLimiter};
 use audit_file::Writer;
+use budget::Budgets;
 use change::AppliedChange;
 use deletions::TxnDeletions;
 use departures::Departure;
+use edits::TxnEdits;
 use history::HistoryEntry;
 use missed_writes::MissedWrite;
 use totals::Totals;
@@ -133,11 +146,16 @@ struct Records {
     denials: RateLimiter,
     losses: RateLimiter,
     programs: RateLimiter,
+    budgets: Budgets,
+
     history: Ring<HistoryEntry>,
     totals: Totals,
     departures: Ring<Departure>,
     deletions: Ring<TxnDeletions>,
     missed_writes: Ring<MissedWrite>,
+    edits: Ring<TxnEdits>,
+    /// The edits of high-volume writers, and of very large transactions.
+    bulk_edits: Ring<TxnEdits>,
 }
 
 pub(crate) struct Journal {
@@ -169,6 +187,7 @@ impl Journal {
             denials: RateLimiter::default(),
             losses: RateLimiter::default(),
             programs: RateLimiter::default(),
+            budgets: Budgets::default(),
             history: Ring::new(HISTORY_KEPT_MAX, usize::MAX, history::RETENTION_MS),
             totals: Totals::default(),
             departures: Ring::new(
@@ -178,6 +197,8 @@ impl Journal {
             ),
             deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::RETENTION_MS),
             missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::RETENTION_MS),
+            edits: Ring::new(EDITS_TXNS_MAX, EDITS_BYTES_MAX, edits::RETENTION_MS),
+            bulk_edits: Ring::new(EDITS_TXNS_MAX, BULK_EDITS_BYTES_MAX, edits::RETENTION_MS),
         };
 
         let dropped = AtomicU64::new(0);
@@ -193,7 +214,7 @@ impl Journal {
     }
 
     /// Records what a transaction did. `before` returns an earlier tree that still contains the
-    /// znodes that the transaction deleted.
+    /// znodes that the transaction deleted or overwrote.
     ///
     /// Cost: O(events). Takes no lock if there is nothing to record.
     pub(crate) fn record(&self, change: &AppliedChange<'_>, before: impl FnOnce() -> Arc<Tree>) {
@@ -207,8 +228,14 @@ impl Journal {
         let is_rate_limited = self.full_second.load(Ordering::Relaxed) == at.at_ms / 1_000;
         let lines = audit::audit_lines(change, !is_rate_limited);
         let (happenings, departures) = history::instance_changes(change);
-        let deletions = deletions::restorable_deletions(change, before);
-        if lines.is_empty() && happenings.is_empty() && deletions.is_none() {
+        let edited = edits::edit_events(change);
+        let planned_lines = edit_lines::plan_lines(change, &edited);
+
+        let before = LazyCell::new(before);
+        let deletions =
+            deletions::restorable_deletions(change, || LazyCell::force(&before).clone());
+        let has_edits = !edited.is_empty() || !planned_lines.is_empty();
+        if lines.is_empty() && happenings.is_empty() && deletions.is_none() && !has_edits {
             return;
         }
 
@@ -216,6 +243,13 @@ impl Journal {
         for (kind, line) in lines {
             self.add_line(&mut records, kind, line);
         }
+
+        let is_within_budget = self.add_planned_lines(&mut records, change, &planned_lines);
+        if !edited.is_empty() {
+            let is_bulk = !is_within_budget || edited.len() > AUDIT_EDITS_BURST_MAX;
+            records.add_edits(change, &edited, &before, is_bulk);
+        }
+
         for happening in happenings {
             records.totals.add(&happening);
             records.history.push(at, 0, Arc::new(happening));
@@ -233,6 +267,7 @@ impl Journal {
         records.totals.since_ms = records.history.complete_since.get_or_insert(at).at_ms;
         records.deletions.complete_since.get_or_insert(at);
         records.missed_writes.complete_since.get_or_insert(at);
+        records.edits.complete_since.get_or_insert(at);
     }
 
     /// Records that this node has installed a snapshot, and so has not seen the transactions that
@@ -245,6 +280,7 @@ impl Journal {
         records.history.complete_since = Some(TxnPosition { zxid: zxid.0, at_ms }.next());
         records.deletions.complete_since = records.history.complete_since;
         records.missed_writes.complete_since = records.history.complete_since;
+        records.edits.complete_since = records.history.complete_since;
         records.totals.since_ms = at_ms;
     }
 
@@ -273,7 +309,7 @@ impl Journal {
         let line = Arc::new(line);
         records.lines[kind as usize].push(at, line.bytes(), line.clone());
         if let Some(file) = &self.file
-            && !file.push(line)
+            && !file.push(kind, line)
         {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }

@@ -5,6 +5,7 @@
 //! | `members` | creates a cluster (optionally from a backup), adds and removes members, and describes them to clients |
 //! | `own` | this node's stored membership, the known starts of the other members, and the time of the last leader change |
 //! | `change` | has the leader carry out a membership change that any node accepted |
+//! | `audited` | records in the audit log which client requested a change |
 //! | `addresses` | verifies the addresses of members |
 //! | `identity` | the stored record of this node's cluster and of its starts |
 //! | `participation` | asks the other members whether this node is still a member and still has everything that it acknowledged |
@@ -13,6 +14,7 @@
 //! | `isolation` | disconnects clients when this node has had no leader for too long |
 
 pub(crate) mod addresses;
+pub(crate) mod audited;
 pub(crate) mod change;
 pub(crate) mod claim;
 pub(crate) mod identity;

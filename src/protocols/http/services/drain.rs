@@ -52,6 +52,8 @@ async fn start_drain(
     if params.dry_run == Some(true) {
         let view = server.latest().await?;
         read::get_readable(&view, path.as_str(), caller)?;
+        admin::check_may_drain(server.node(), &view.tree, caller, &path)?;
+
         let warning = admin::drain_warning(&view.tree, &path);
         let zxid = view.tree.zxid();
         let path = path.to_string();

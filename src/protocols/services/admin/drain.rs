@@ -81,7 +81,7 @@ pub(super) async fn start_drain(
 
     let result = node.instances().drain(&leaving).await?;
     result.map_err(|code| match code {
-        Code::NoAuth => steer_denied_error(&node.local(), caller, &leaving.path),
+        Code::NoAuth => deny_drain(node, caller, &leaving.path),
         code => ServiceError::with_message(code, describe_failure(code, &leaving.path)),
     })
 }
@@ -168,7 +168,7 @@ pub(crate) async fn drain_many(
     if paths.is_empty()
         && let Some(path) = denied.first()
     {
-        return Err(steer_denied_error(&tree, &caller, path));
+        return Err(deny_drain(node, &caller, path));
     }
 
     let not_drained = |path: &ZnodePath, cause: ServiceError| {
@@ -176,8 +176,7 @@ pub(crate) async fn drain_many(
         let message = cause.into_message();
         NotDrained { path, message }
     };
-    let refused =
-        denied.iter().map(|path| not_drained(path, steer_denied_error(&tree, &caller, path)));
+    let refused = denied.iter().map(|path| not_drained(path, deny_drain(node, &caller, path)));
     let mut response = DrainedMany {
         instances: Vec::new(),
         refused: refused.collect(),
@@ -207,16 +206,32 @@ pub(crate) async fn drain_many(
     Ok(response)
 }
 
-/// Returns whether the caller may drain the instance at `path`, because it owns the registration or
-/// has the `steer` permission.
 fn may_drain(tree: &Tree, caller: &Caller, path: &ZnodePath) -> bool {
-    let owner = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner());
-    owner.is_some_and(|owner| owner == caller.session)
-        || node::may_drain(tree, &caller.authority, path)
+    node::may_drain_in_session(tree, caller.session, &caller.authority, path)
 }
 
-fn steer_denied_error(tree: &Tree, caller: &Caller, path: &ZnodePath) -> ServiceError {
-    ServiceError::not_permitted(tree, &caller.authority, path.as_str(), Right::Steer)
+/// Checks that the caller may drain the instance at `path`.
+pub(crate) fn check_may_drain(
+    node: &Node,
+    tree: &Tree,
+    caller: &Caller,
+    path: &ZnodePath,
+) -> Result<(), ServiceError> {
+    if may_drain(tree, caller, path) { Ok(()) } else { Err(deny_drain(node, caller, path)) }
+}
+
+/// Returns the error for a caller that may not drain the instance at `path`. A missing permission
+/// is recorded in the audit log, as it is for a deregistration.
+fn deny_drain(node: &Node, caller: &Caller, path: &ZnodePath) -> ServiceError {
+    let tree = node.local();
+    let owner = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner());
+    let right = if owner == Some(caller.session) { Right::Register } else { Right::Steer };
+
+    match node.access().permit_at(caller.session, &caller.authority, path.as_str(), right) {
+        Err(error) => error.into(),
+        // The caller has the permission, so an ACL is the cause.
+        Ok(()) => ServiceError::not_permitted(&tree, &caller.authority, path.as_str(), right),
+    }
 }
 
 /// Returns a warning if the instance at `path` is the last one of its service that receives
@@ -242,9 +257,7 @@ pub(crate) async fn end_drain(
     path: &ZnodePath,
 ) -> Result<Zxid, ServiceError> {
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    if !may_drain(&tree, &caller, path) {
-        return Err(steer_denied_error(&tree, &caller, path));
-    }
+    check_may_drain(node, &tree, &caller, path)?;
 
     let not_draining = || format!("{path} is not draining");
     let (record, _) = find_drain(&tree, path)

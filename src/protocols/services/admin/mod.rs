@@ -9,7 +9,7 @@
 //! | `listed` | finds a service's registrations by name, in any layout |
 //! | `ending` | closes other clients' sessions |
 //! | `harm` | predicts a change's impact on consumers, so that operators can be warned |
-//! | `undo` | reverts deletions and policy changes |
+//! | `undo` | reverts deletions, overwritten values and policy changes |
 //! | `fleet` | the condition of all services, and their incidents |
 //! | `restart` | whether a node can be restarted safely |
 
@@ -25,7 +25,8 @@ mod undo;
 
 pub(crate) use deregister::deregister_many;
 pub(crate) use drain::{
-    drain, drain_many, drain_warning, end_drain, no_traffic_warning, wait_until_notified,
+    check_may_drain, drain, drain_many, drain_warning, end_drain, no_traffic_warning,
+    wait_until_notified,
 };
 pub(crate) use ending::{SessionFilter, check_may_close, close_other_sessions};
 pub(crate) use harm::{
@@ -33,4 +34,6 @@ pub(crate) use harm::{
 };
 pub(crate) use listed::{find_instance, list_patterns};
 pub(crate) use overrides::{instance_overrides, set_status, set_values};
-pub(crate) use undo::{RestoreRequest, count_restorable, deleted_znode_role, restore};
+pub(crate) use undo::{
+    Overwrites, RestoreRequest, count_restorable, deleted_znode_role, may_read_edit, restore,
+};

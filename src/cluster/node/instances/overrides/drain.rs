@@ -24,7 +24,7 @@ use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
 use roost_core::system::{DRAINS, Drain};
-use roost_core::tree::{Lifetime, Tree, Znode};
+use roost_core::tree::{Tree, Znode};
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, Txn, ZnodePath,
     Zxid,
@@ -48,7 +48,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct DrainRequest {
     /// The path of the instance.
     pub path: ZnodePath,
-    /// The client's session. A client may always drain its own instances.
+    /// The client's session. A client that may deregister an instance of this session may also
+    /// drain it.
     pub session: SessionId,
     /// The client's authenticated identities.
     pub authority: Vec<AclId>,
@@ -93,7 +94,7 @@ impl NodeInstances<'_> {
     ///
     /// - `NoNode` if the znode does not exist,
     /// - `BadArguments` if it is not an instance,
-    /// - `NoAuth` if the instance belongs to another session and the client may not drain it,
+    /// - `NoAuth` if the client may not drain the instance,
     /// - `Unimplemented` if consumers would have no way to see the drain before the instance is
     ///   removed.
     pub async fn drain(self, leaving: &DrainRequest) -> Result<Result<ActiveDrain, Code>, Error> {
@@ -169,10 +170,30 @@ impl NodeInstances<'_> {
 /// Returns whether a client may drain another client's instance at `path`. If authentication is not
 /// required, the parent's ACL decides, as it would for a deletion.
 pub fn may_drain(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
-    let parent = path.parent_str().and_then(|parent| tree.get(parent));
-    let may_delete = || parent.is_some_and(|znode| permits(znode.acl(), authority, Perms::DELETE));
     tree.may(authority, path.as_str(), Right::Steer)
-        && (tree.access().are_logins_required() || may_delete())
+        && (tree.access().are_logins_required() || acl_allows_deletion(tree, authority, path))
+}
+
+/// Like [`may_drain`], for a client that sends the token of `session`.
+///
+/// Draining one's own instance needs the same permissions as deregistering it. The token alone is
+/// not enough, because it can be copied, and it outlives the grants of its owner.
+pub fn may_drain_in_session(
+    tree: &Tree,
+    session: SessionId,
+    authority: &[AclId],
+    path: &ZnodePath,
+) -> bool {
+    let owner = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner());
+    let may_deregister = owner == Some(session)
+        && tree.may(authority, path.as_str(), Right::Register)
+        && acl_allows_deletion(tree, authority, path);
+    may_deregister || may_drain(tree, authority, path)
+}
+
+fn acl_allows_deletion(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
+    let parent = path.parent_str().and_then(|parent| tree.get(parent));
+    parent.is_some_and(|znode| permits(znode.acl(), authority, Perms::DELETE))
 }
 
 /// Returns the drain of the instance at `path`, along with the path of its record.
@@ -222,12 +243,10 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
     };
     let znode = tree.get(path.as_str()).ok_or(missing_code)?;
 
-    let is_own = !leaving.session.is_none()
-        && matches!(znode.lifetime(), Lifetime::Ephemeral(owner) if owner == leaving.session);
     if path.is_root() {
         return Err(Code::BadArguments);
     }
-    if !is_own && !may_drain(tree, &leaving.authority, path) {
+    if !may_drain_in_session(tree, leaving.session, &leaving.authority, path) {
         return Err(Code::NoAuth);
     }
     if tree.named_claim(path, znode).is_none() {

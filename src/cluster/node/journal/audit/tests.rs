@@ -23,10 +23,14 @@ impl Fixture {
     }
 
     fn apply(&mut self, audits: &[&Journal], op: Op) {
+        self.apply_in(audits, SessionId::NONE, op);
+    }
+
+    fn apply_in(&mut self, audits: &[&Journal], session: SessionId, op: Op) {
         self.seq += 1;
         let authority = vec![AclId::new("digest", "ann:hash"), AclId::new("ip", "10.0.0.1")];
         let origin = Origin { node: 2, incarnation: 1, seq: self.seq };
-        let txn = Txn { origin, ..Txn::new(SessionId::NONE, authority, op) };
+        let txn = Txn { origin, ..Txn::new(session, authority, op) };
         let time = TxnTime { wall_ms: 7, cluster_ms: 7 };
         let Outcome::Applied(applied) = self.tree.apply(time, &txn) else { panic!("{txn:?}") };
 
@@ -141,7 +145,7 @@ fn deletions_of_unowned_znodes_get_one_line_per_transaction() {
     let mut fixture = Fixture::new();
     let delete = |znode: &str| Op::Delete { path: path(znode), version: None };
     for znode in ["/config", "/config/db", "/config/job-0000000001"] {
-        fixture.apply(&[&audit], create(znode, ""));
+        fixture.apply(&[], create(znode, ""));
     }
 
     fixture.apply(&[&audit], delete("/config/job-0000000001"));
@@ -152,7 +156,7 @@ fn deletions_of_unowned_znodes_get_one_line_per_transaction() {
     assert_eq!(line.who, ["digest:ann", "ip:10.0.0.1"]);
 
     for _ in 0..AUDIT_DELETIONS_PER_S_MAX {
-        fixture.apply(&[&audit], create("/other", ""));
+        fixture.apply(&[], create("/other", ""));
         fixture.apply(&[&audit], delete("/other"));
     }
     assert_eq!(audit.lines_after(0, usize::MAX).len(), AUDIT_DELETIONS_PER_S_MAX);
@@ -255,8 +259,35 @@ fn full_file_is_rotated_and_the_oldest_is_deleted() {
     let expected: Vec<String> =
         (20 - kept.len()..20).map(|number| format!("/roost/{number}")).collect();
     assert!(kept == expected && kept.len() < 20, "{kept:?}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 6);
+    assert_eq!(file(dir.path(), 700).existing().len(), 6);
 
     let unwritable = AuditFile { path: dir.path().join("no/such"), bytes_max: 700, kept: 2 };
     assert!(Writer::start(unwritable).err().unwrap().contains("audit.path"));
+}
+
+#[test]
+fn routine_deployments_do_not_rotate_an_operators_change_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = new_journal(7, Some(Writer::start(file(dir.path(), 700)).unwrap()));
+    let (mut tree, session) = with_session();
+    for parent in ["/roost/drains", "/services/web/providers"] {
+        put(&mut tree, SessionId::NONE, parent, "");
+    }
+    let mut fixture = Fixture { tree, seq: 0 };
+    fixture.apply(&[&audit], create("/config", "1"));
+
+    // Each instance registers, and later drains itself.
+    let drain = format!(
+        r#"{{"czxid":1,"session":"{session}","set_by":"a","reason":"r","expires_at_ms":1}}"#
+    );
+    for n in 0..20 {
+        let instance = r#"{"host":"10.0.0.1","port":1}"#;
+        fixture.apply(&[&audit], create(&format!("/services/web/providers/{n}"), instance));
+        fixture.apply_in(&[&audit], session, create(&format!("/roost/drains/{n}"), &drain));
+    }
+    audit.close();
+
+    assert!(!logged_paths(dir.path().join("audit.log.2")).contains(&"/config".to_owned()));
+    assert_eq!(logged_paths(dir.path().join("audit-changes.log")), ["/config"]);
 }

@@ -3,10 +3,11 @@
 //!
 //! A restore must not weaken a lock: `counters` prevents sequence numbers from being reused, and
 //! `ephemerals` decides which ephemeral znodes may be restored. Everything that is not restored is
-//! reported.
+//! reported. `overwrites` reverts changes to values that still exist.
 
 mod counters;
 mod ephemerals;
+mod overwrites;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +23,7 @@ use crate::services::{Caller, ServiceError, write};
 use counters::Counters;
 pub(crate) use ephemerals::deleted_znode_role;
 use ephemerals::{EphemeralRules, reason_to_deny};
+pub(crate) use overwrites::{Overwrites, may_read_edit};
 
 const COUNTER_NEEDS_UPGRADE: &str = "its sequence counter cannot be restored until every member runs roost 0.6.0 or later, so \
      sequence numbers will be reused";
