@@ -79,7 +79,7 @@ impl ExpiryGate {
         if is_paused && valid.is_some() {
             self.woken_ms = Some(now_ms);
         }
-        if self.woken_ms.is_some_and(|woken_ms| now_ms - woken_ms > WAKING_MS_MAX) {
+        if self.woken_ms.is_some_and(|woken_ms| now_ms.saturating_sub(woken_ms) > WAKING_MS_MAX) {
             valid = None;
         }
         if valid.is_none() {
@@ -239,6 +239,12 @@ mod tests {
             let ticks: Vec<_> = ticks[..2].iter().copied().chain(cut_off).chain([back]).collect();
             assert_eq!(decisions(&ticks).last(), Some(&Restart), "{back_ms}");
         }
+    }
+
+    #[test]
+    fn full_timeout_if_the_clock_goes_backwards_right_after_a_pause() {
+        let ticks = [(0, Some(3), Some(0)), (900, Some(3), Some(900)), (800, Some(3), Some(0))];
+        assert_eq!(decisions(&ticks), [Restart, Wait, Restart]);
     }
 
     #[test]
