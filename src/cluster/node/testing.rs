@@ -33,7 +33,7 @@ impl Node {
     /// Starts a node in memory without a cluster. Its peers reach it at `"<id>:1"` on `links`. The
     /// password of `super` is `test`.
     pub async fn lone_at(links: &MemoryLinks, id: NodeId) -> Node {
-        Node::lone_with(links, id, Tree::new(), None).await
+        Node::lone_with(links, id, Tree::new(), None, MemoryStorage::default()).await
     }
 
     async fn lone_with(
@@ -41,6 +41,7 @@ impl Node {
         id: NodeId,
         tree: Tree,
         prober: Option<Arc<dyn Prober>>,
+        storage: MemoryStorage,
     ) -> Node {
         let addr = format!("{id}:1");
         let net = links.at(&addr);
@@ -51,7 +52,7 @@ impl Node {
             secret: Secret::new(b"a secret of tests"),
             net: Arc::new(net),
             acceptor,
-            storage: Arc::new(MemoryStorage::default()),
+            storage: Arc::new(storage),
             clock: Clock::simulated(1_700_000_000_000),
             seed: id,
             raft: raft::Options {
@@ -98,11 +99,30 @@ impl Node {
 
     /// Like [`Node::in_memory`], with an initial state and a prober.
     pub async fn with_prober(tree: Tree, prober: Option<Arc<dyn Prober>>) -> Node {
+        Node::with_storage(tree, prober, MemoryStorage::default()).await
+    }
+
+    /// Like [`Node::with_prober`], with a simulated disk whose commits take `commit_time`. The node
+    /// uses no other thread, so a test can run it entirely on a paused clock.
+    pub async fn with_commit_time(
+        tree: Tree,
+        prober: Option<Arc<dyn Prober>>,
+        commit_time: CommitTime,
+    ) -> Node {
+        let storage = MemoryStorage { commit_time: Some(commit_time), ..MemoryStorage::default() };
+        Node::with_storage(tree, prober, storage).await
+    }
+
+    async fn with_storage(
+        tree: Tree,
+        prober: Option<Arc<dyn Prober>>,
+        storage: MemoryStorage,
+    ) -> Node {
         // Enable all features up front, or the leader would raise the level in an extra
         // transaction.
         let tree = tree.with_all_features();
         let zxid = tree.zxid();
-        let node = Node::lone_with(&MemoryLinks::default(), 1, tree, prober).await;
+        let node = Node::lone_with(&MemoryLinks::default(), 1, tree, prober, storage).await;
 
         // As after a restart, the node does not know the changes that led to this state.
         node.inner.applier.with_subscribers(|subscribers| subscribers.hub.reset_all(zxid));

@@ -154,26 +154,45 @@ impl Channel {
         hidden.flatten().collect()
     }
 
-    /// Submits a write without waiting for it. Its response arrives in the inbox after those of
-    /// earlier writes. On failure, nothing was submitted and the op is handed back.
-    pub fn submit(&mut self, mut op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
-        // Translate deletions from the client's view of the tree to the real one.
-        if let Op::Multi(ops) = &mut *op {
-            let directories = self.hidden_deletions(ops);
-            ops.splice(0..0, directories);
-        }
-        if let Op::Delete { path, version } = &*op {
-            match self.node.local().translate_delete(path, *version, self.curator_by_default()) {
-                Ok(None) => {}
-                Ok(Some(deletion)) => *op = deletion,
-                Err(_) => {
+    /// Translates the deletions in `op` from the client's view of the tree to the real one. Returns
+    /// `None` if `op` needs no translation.
+    fn translate_deletions(&self, op: &Op) -> Result<Option<Op>, Error> {
+        match op {
+            Op::Multi(ops) => {
+                let mut translated = self.hidden_deletions(ops);
+                if translated.is_empty() {
+                    return Ok(None);
+                }
+
+                translated.extend_from_slice(ops);
+                Ok(Some(Op::Multi(translated)))
+            }
+            Op::Delete { path, version } => {
+                let tree = self.node.local();
+                tree.translate_delete(path, *version, self.curator_by_default()).map_err(|_| {
                     let rule = "curator".to_owned();
                     let reason = format!("{path} is a read-only view of the service's instances");
-                    return Err((Error::Forbidden { rule, why: reason, multi_index: None }, op));
-                }
+                    Error::Forbidden { rule, why: reason, multi_index: None }
+                })
             }
+            _ => Ok(None),
         }
+    }
 
+    /// Submits a write without waiting for it. Its response arrives in the inbox after those of
+    /// earlier writes. On failure, nothing was submitted and the op is handed back unchanged.
+    pub fn submit(&mut self, op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
+        match self.translate_deletions(&op) {
+            Ok(None) => self.submit_translated(op),
+            // Hand back the client's own op, because a retry translates it again.
+            Ok(Some(translated)) => {
+                self.submit_translated(Box::new(translated)).map_err(|(err, _)| (err, op))
+            }
+            Err(err) => Err((err, op)),
+        }
+    }
+
+    fn submit_translated(&mut self, op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
         let actor = (self.session, &self.authority[..]);
         let admitted = self.node.admit_writes().and_then(|()| self.node.access().admit(actor, &op));
         if let Err(err) = admitted {
@@ -335,5 +354,36 @@ impl Channel {
     #[deprecated(since = "0.6.0", note = "renamed to `disconnect`")]
     pub fn end(&self, reason: channels::CloseReason) {
         self.disconnect(reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::{path, put, with_session};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_deletion_is_handed_back_without_its_hidden_deletions() {
+        // A list whose only instance is dead looks empty to clients.
+        let (mut tree, session) = with_session();
+        let instance = path("/services/web/providers/a");
+        put(&mut tree, session, instance.as_str(), r#"{"host":"10.0.0.5","port":80}"#);
+        let czxid = tree.get(instance.as_str()).unwrap().stat().czxid;
+
+        let node = Node::with_commit_time(tree, None, Arc::new(Default::default)).await;
+        let instances = vec![(instance, czxid, None)];
+        let term = node.leadership().term;
+        node.submit_ok(SessionId::NONE, Op::SetDead { instances, dead: true, term }).await;
+
+        // A stopping node rejects every write.
+        let mut channel = node.open_channel(Vec::new()).unwrap();
+        node.inner.stop.cancel();
+
+        let deletion = Op::Delete { path: path("/services/web/providers"), version: None };
+        for op in [deletion.clone(), Op::Multi(vec![deletion])] {
+            assert!(channel.translate_deletions(&op).unwrap().is_some());
+            let (_, returned) = channel.submit(Box::new(op.clone())).unwrap_err();
+            assert_eq!(*returned, op);
+        }
     }
 }
