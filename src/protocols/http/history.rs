@@ -37,7 +37,8 @@ pub(crate) struct HistoryParams {
     from_ms: u64,
     /// Return only changes before this time, in ms since the Unix epoch.
     until_ms: Option<u64>,
-    /// Merge changes of the same kind to the same service within the same minute.
+    /// Merge changes of the same kind to the same service within the same minute, unless their
+    /// reasons differ.
     #[serde(default)]
     sums: bool,
     /// The start of the first bucket in `minutes`, in ms since the Unix epoch. Default: one hour
@@ -98,7 +99,8 @@ pub(crate) struct HistoryChange {
     ids: Vec<String>,
     /// The number of instances in the list after the change.
     left: u64,
-    /// Who registered, deregistered or removed the instances.
+    /// Who registered, deregistered or removed the instances. Omitted from a sum of changes that
+    /// different clients made.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     /// The reason, either supplied by the client or determined by roost.
@@ -154,13 +156,10 @@ pub(crate) async fn get_history(
             happening.at_ms >= detailed_since_ms && times_ms.contains(&happening.at_ms)
         }) {
             let Some(list) = visible_list(&happening.list) else { continue };
-            let key = (
-                happening.at_ms / MINUTE_MS,
-                &happening.list,
-                happening.what,
-                &happening.by,
-                &happening.reason,
-            );
+
+            // The author is not part of the key, because each pod is a client of its own.
+            let key =
+                (happening.at_ms / MINUTE_MS, &happening.list, happening.what, &happening.reason);
             if params.sums
                 && let Some(&index) = change_index.get(&key)
             {
@@ -168,6 +167,9 @@ pub(crate) async fn get_history(
                 let free_slots = IDS_MAX.saturating_sub(sum.ids.len());
                 sum.ids.extend(happening.ids.iter().take(free_slots).cloned());
                 sum.count += happening.count;
+                if sum.by != happening.by {
+                    sum.by = None;
+                }
             } else if changes.len() < limit {
                 change_index.insert(key, changes.len());
                 changes.push(to_history_change(list, happening));

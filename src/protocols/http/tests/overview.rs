@@ -1,10 +1,16 @@
 //! Tests of the requests that people use for troubleshooting: which services have problems, what
 //! has happened, and where something runs.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
+
+use roost_cluster::node::Node;
+use roost_core::tree::Tree;
 
 use super::health::set_health_at;
 use super::{TestApi, advance_until};
+use crate::http_server::testing::send;
 
 async fn register_in_zone(api: &TestApi, token: &str, service: &str, id: &str, zone: &str) {
     let provider =
@@ -246,6 +252,29 @@ async fn the_history_lists_each_kind_of_change() {
     let registered = sums["minutes"].as_array().unwrap().iter();
     let registered = registered.map(|bucket| bucket["counts"]["registered"].as_u64().unwrap_or(0));
     assert_eq!((registered.sum::<u64>(), pluck(&sums["changes"], "what")), (2, vec!["removed"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_history_sums_the_changes_of_different_clients() {
+    let node = Node::with_commit_time(Tree::new(), None, Arc::new(Default::default)).await;
+    let api = TestApi::with_node(node);
+    let (_, token) = api.open_session().await;
+    let auth = [("roost-session", token.as_str())];
+
+    // Each pod of `web` registers itself, whereas one agent registers all pods of `db`.
+    for pod in 1..=8 {
+        let host = format!("10.0.0.{pod}");
+        for (service, client) in [("web", host.as_str()), ("db", "10.0.1.1")] {
+            let request = format!("POST /v1/services/{service}/providers");
+            let provider = json!({"host": host, "port": 80}).to_string();
+            assert_eq!(send(&api.router, client, &request, &auth, provider).await.status(), 201);
+        }
+    }
+
+    let history = api.get("/v1/history?sums=true").await.json();
+    let sums = history["changes"].as_array().unwrap().iter();
+    let sums: Value = sums.map(|sum| json!([sum["service"], sum["count"], sum["by"]])).collect();
+    assert_eq!(sums, json!([["db", 8, "ip:10.0.1.1"], ["web", 8, null]]));
 }
 
 #[tokio::test]
