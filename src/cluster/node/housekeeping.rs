@@ -23,7 +23,7 @@ use super::Node;
 use super::access::founder;
 use super::instances::overrides::drain;
 use super::sessions::{expiry, protection};
-use super::writing::propose::{leading_term, propose, propose_as_super};
+use super::writing::propose::{Concern, Proposer, leading_term};
 use crate::raft::Consensus;
 
 /// How often the leader checks suspect sessions, in milliseconds.
@@ -96,12 +96,14 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
 /// While anything is still waiting on the cluster clock, this also writes the clock to the log
 /// periodically, because the next leader resumes from the last written value.
 fn delete_due(node: &Node, container_empty_ms: u64) {
+    let Some(proposer) = Proposer::new(node, Concern::Deadlines) else { return };
+
     let root = node.local();
     let cluster_ms = node.cluster_ms();
     let due = root.reapable(cluster_ms, container_empty_ms, REAPS_PER_TICK_MAX);
     let (drained, paths) = drain::split_due_drains(&root, due);
     for op in drained {
-        propose_as_super(node, op);
+        proposer.propose_as_super(op);
     }
 
     let unwritten_ms = cluster_ms.saturating_sub(root.cluster_ms());
@@ -109,15 +111,17 @@ fn delete_due(node: &Node, container_empty_ms: u64) {
     let is_behind = needs_clock && unwritten_ms >= CLOCK_UNWRITTEN_MS_MAX;
     if !paths.is_empty() || is_behind {
         // With no paths, this only advances the clock, which every batch carries.
-        propose(node, Op::Reap { paths });
+        proposer.propose(Op::Reap { paths });
     }
 }
 
 /// Updates `/zookeeper/config` if it no longer matches the membership.
 fn sync_zk_config(node: &Node, consensus: &Consensus) {
+    let Some(proposer) = Proposer::new(node, Concern::Members) else { return };
+
     let lines = render_zk_config(&consensus.status().members);
     if !node.local().shows_members(&lines) {
-        propose(node, Op::SetMembers { lines });
+        proposer.propose(Op::SetMembers { lines });
     }
 }
 

@@ -218,6 +218,7 @@ struct Inner {
     barrier: Barrier,
     /// The reference point from which the cluster clock advances.
     anchor: Mutex<time::Anchor>,
+    proposals: Mutex<writing::propose::PendingProposals>,
     wal: WalHandle,
     snapshots: Arc<Snapshots>,
     random: Mutex<StdRng>,

@@ -236,6 +236,7 @@ impl Node {
                 peers,
                 barrier,
                 anchor: Mutex::default(),
+                proposals: Mutex::default(),
                 wal,
                 snapshots,
                 random: Mutex::new(StdRng::seed_from_u64(options.seed)),

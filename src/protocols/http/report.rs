@@ -80,6 +80,9 @@ impl HttpServer {
                 reporter = Reporter::default();
             } else if let Err(error) = reporter.scan(&self, &send).await {
                 tracing::debug!(?error, "cannot record incidents: retrying");
+                // A write that has timed out can still take effect. Scanning before it does would
+                // repeat both the write and its webhook call.
+                self.node().wait_for_pending_writes().await;
             }
         }
     }

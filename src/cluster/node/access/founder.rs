@@ -19,7 +19,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{CreateMode, Data, Error, Feature, Op, ZnodePath, opaque};
 
 use super::login::hash_password;
-use crate::node::writing::propose::propose_as_super;
+use crate::node::writing::propose::{Concern, Proposer};
 use crate::node::{Node, NodeAccess};
 
 /// How long to wait for the first election and the creation of the administrator.
@@ -156,12 +156,14 @@ impl<'a> NodeAccess<'a> {
 
 /// Proposes the creation of the first administrator if it is still pending. Runs on the leader.
 pub(crate) fn propose_bootstrap(node: &Node) {
+    let Some(proposer) = Proposer::new(node, Concern::Bootstrap) else { return };
+
     let root = node.local();
     let Some(founder) = node.inner.access.founding.pending_founder(&root) else { return };
     if root.has(Feature::Users)
         && let Some(op) = founder.bootstrap_op(&root, node.wall_ms())
     {
-        propose_as_super(node, op);
+        proposer.propose_as_super(op);
     }
 }
 

@@ -8,6 +8,7 @@
 //! - Slots are removed only from the front, once their transaction has been applied.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -164,6 +165,11 @@ impl Outbox {
             "the byte count covers exactly the queued transactions"
         );
         Some(slot)
+    }
+
+    /// Returns the sequence numbers of the queued transactions. All lower ones have been applied.
+    pub(crate) fn seqs(&self) -> Range<u64> {
+        self.front_seq..self.front_seq + self.slots.len() as u64
     }
 
     pub(crate) fn len(&self) -> usize {

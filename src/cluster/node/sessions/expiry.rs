@@ -11,7 +11,7 @@ use roost_core::types::{Error, Feature, Op, SessionId, Silence};
 use super::protection;
 use crate::node::instances::health::has_probe_policy;
 use crate::node::instances::health::liveness_checks::LivenessCheck;
-use crate::node::writing::propose::propose;
+use crate::node::writing::propose::{Concern, Proposer};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
 
@@ -34,7 +34,10 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
     let root = node.local();
     let cluster_ms = node.cluster_ms();
     let mut expiring = Vec::new();
+    let mut proposers = Vec::new();
     for session in expired {
+        // The queue keeps returning a session until its expiry has been applied.
+        let Some(proposer) = Proposer::new(node, Concern::Expiry(session)) else { continue };
         let Some(record) = root.session(session) else {
             node.inner.applier.expiry.lock().remove(session);
             continue;
@@ -56,15 +59,19 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
             ExpiryDecision::Stays(for_ms) => {
                 expiry.postpone(session, now_ms + for_ms);
             }
-            fate => expiring.push((session, record.owner(), silence, fate)),
+            fate => {
+                expiring.push((session, record.owner(), silence, fate));
+                proposers.push(proposer);
+            }
         }
     }
 
     protection::log_timeouts(&root, &expiring);
-    for (session, unless_moved_from, silence, _) in expiring {
+    for ((session, unless_moved_from, silence, _), proposer) in expiring.into_iter().zip(proposers)
+    {
         // The owner protects a session that reattaches elsewhere before this is applied. The term
         // protects one that the next leader has renewed.
-        propose(node, Op::Expire { session, unless_moved_from, why: silence, term: Some(term) });
+        proposer.propose(Op::Expire { session, unless_moved_from, why: silence, term: Some(term) });
     }
 }
 

@@ -10,7 +10,7 @@ use roost_core::tree::{ExpiryDecision, Tree};
 use roost_core::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
 
 use super::expiry::classify_silence;
-use crate::node::writing::propose::{leading_term, propose_as_super};
+use crate::node::writing::propose::{Concern, Proposer, leading_term};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
 
@@ -101,9 +101,11 @@ pub(crate) fn check_suspects(node: &Node, after: &str, now_ms: u64) -> String {
 /// Proposes to delete the suspect record at `path`. It is matched by zxid, because a later record
 /// at the same path would belong to a new period of silence.
 fn remove_suspect_record(node: &Node, root: &Tree, path: ZnodePath) {
+    let Some(proposer) = Proposer::new(node, Concern::SuspectRecord(path.clone())) else { return };
+
     let czxid = root.get(path.as_str()).map(|znode| znode.stat().czxid);
     let candidates = czxid.map(|czxid| (path, czxid)).into_iter().collect();
-    propose_as_super(node, Op::Deregister { candidates });
+    proposer.propose_as_super(Op::Deregister { candidates });
 }
 
 /// Logs what happens to each timed-out session.

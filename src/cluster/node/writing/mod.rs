@@ -5,7 +5,7 @@
 //! | `keys` | rejects an idempotency key that was already used for a different request |
 //! | `forward` | sends the outbox to the leader |
 //! | `batcher` | combines the waiting transactions into one log entry on the leader |
-//! | `propose` | submits the leader's own writes |
+//! | `propose` | submits the leader's own writes, each of them once |
 
 pub(crate) mod batcher;
 pub(crate) mod forward;

@@ -1,11 +1,22 @@
 //! Writes that the leader initiates itself, such as session expiries.
+//!
+//! The leader's tasks compare the tree with what it should be, and propose the difference. While
+//! commits are slow, they find the same difference on every run. Proposing it each time would add
+//! load exactly when the cluster can least afford it, so a task has to get a [`Proposer`] first,
+//! which is refused while an earlier proposal about the same [`Concern`] is pending.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use roost_core::identity::superuser;
-use roost_core::types::{AclId, Op, SessionId, Txn};
+use roost_core::types::{AclId, Op, SessionId, Txn, ZnodePath};
 
 use crate::node::Node;
 use crate::node::apply::outbox::Waiter;
 use crate::raft::Leadership;
+
+/// How often [`Node::wait_for_pending_writes`] checks the outbox.
+const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the current term if this node is the leader and has applied all entries from earlier
 /// terms. Until then, it does not know all sessions.
@@ -22,21 +33,131 @@ pub(crate) fn confirmed_term(node: &Node) -> Option<u64> {
     leading_term(node).filter(|_| age_ms <= node.cluster().lease_ms())
 }
 
-/// Proposes `op` without waiting for the result. If it is lost or rejected, a later tick proposes
-/// it again.
-pub(crate) fn propose(node: &Node, op: Op) {
-    propose_as(node, Vec::new(), op);
+/// What a proposal of the leader is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Concern {
+    /// The creation of the first administrator.
+    Bootstrap,
+    /// The member list in `/zookeeper/config`.
+    Members,
+    /// The containers, TTL znodes and drains that are due, and the cluster clock.
+    Deadlines,
+    /// One plan that brings the tree in line with the overrides.
+    Overrides,
+    /// The expiry of a session.
+    Expiry(SessionId),
+    /// The removal of the suspect record at a path.
+    SuspectRecord(ZnodePath),
+    /// The death of an instance's provider, or its return.
+    Liveness { instance: ZnodePath, dead: bool },
+    /// A change of an instance's health.
+    Health { instance: ZnodePath, works: bool },
+    /// A new result of one of an instance's checks.
+    CheckResult { instance: ZnodePath, check: String },
 }
 
-/// Like [`propose`], but bypasses ACLs.
-pub(crate) fn propose_as_super(node: &Node, op: Op) {
-    propose_as(node, vec![superuser()], op);
+/// The concerns of the proposals that are still in the outbox, which also bounds their number.
+///
+/// A proposal is never lost on its way: the outbox keeps it, even across a leader change, until
+/// this node has applied it.
+#[derive(Default)]
+pub(crate) struct PendingProposals {
+    /// For each concern, a sequence number that is higher than those of all its proposals.
+    end_seqs: BTreeMap<Concern, u64>,
+    /// The entries that were added to `end_seqs`, oldest first.
+    queue: VecDeque<(u64, Concern)>,
 }
 
-fn propose_as(node: &Node, authority: Vec<AclId>, op: Op) {
-    let mut request = Txn::new(SessionId::NONE, authority, op);
-    let (ignored, _) = tokio::sync::oneshot::channel();
-    if let Err(err) = node.enqueue(&mut request, Waiter::Once(ignored)) {
-        tracing::debug!(%err, "postponing an internal write to a later tick");
+impl PendingProposals {
+    fn insert(&mut self, concern: &Concern, end_seq: u64) {
+        self.end_seqs.insert(concern.clone(), end_seq);
+        self.queue.push_back((end_seq, concern.clone()));
+    }
+
+    /// Forgets the proposals before `front_seq`, which have been applied.
+    fn remove_applied(&mut self, front_seq: u64) {
+        while self.queue.front().is_some_and(|(end_seq, _)| *end_seq <= front_seq)
+            && let Some((end_seq, concern)) = self.queue.pop_front()
+        {
+            // A later proposal may have the same concern.
+            if self.end_seqs.get(&concern) == Some(&end_seq) {
+                self.end_seqs.remove(&concern);
+            }
+        }
     }
 }
+
+/// Returns whether this node has proposed something about `concern` and has not applied it yet.
+pub(crate) fn is_pending(node: &Node, concern: &Concern) -> bool {
+    let front_seq = node.inner.applier.outbox.lock().seqs().start;
+
+    let mut proposals = node.inner.proposals.lock();
+    proposals.remove_applied(front_seq);
+    proposals.end_seqs.contains_key(concern)
+}
+
+/// Permission to make proposals about concerns for which none is pending.
+///
+/// It does not wait for results. If a proposal is rejected, or does not fit into the outbox, a later
+/// run of the task finds the same work to do.
+pub(crate) struct Proposer<'a> {
+    node: &'a Node,
+    concerns: Vec<Concern>,
+}
+
+impl<'a> Proposer<'a> {
+    /// Returns `None` if a proposal about `concern` is pending. Otherwise, a tree that is read after
+    /// this call includes the effects of all earlier ones.
+    pub(crate) fn new(node: &'a Node, concern: Concern) -> Option<Proposer<'a>> {
+        Proposer::for_all(node, vec![concern])
+    }
+
+    /// Like [`Proposer::new`], for an op that covers several concerns.
+    pub(crate) fn for_all(node: &'a Node, concerns: Vec<Concern>) -> Option<Proposer<'a>> {
+        if concerns.iter().any(|concern| is_pending(node, concern)) {
+            return None;
+        }
+        Some(Proposer { node, concerns })
+    }
+
+    pub(crate) fn propose(&self, op: Op) {
+        self.propose_as(Vec::new(), op);
+    }
+
+    /// Like [`Proposer::propose`], but bypasses ACLs.
+    pub(crate) fn propose_as_super(&self, op: Op) {
+        self.propose_as(vec![superuser()], op);
+    }
+
+    fn propose_as(&self, authority: Vec<AclId>, op: Op) {
+        let mut request = Txn::new(SessionId::NONE, authority, op);
+        let (ignored, _) = tokio::sync::oneshot::channel();
+        if let Err(err) = self.node.enqueue(&mut request, Waiter::Once(ignored)) {
+            tracing::debug!(%err, "postponing an internal write to a later tick");
+            return;
+        }
+
+        let end_seq = self.node.inner.applier.outbox.lock().seqs().end;
+        let mut proposals = self.node.inner.proposals.lock();
+        for concern in &self.concerns {
+            proposals.insert(concern, end_seq);
+        }
+    }
+}
+
+impl Node {
+    /// Waits until this node has applied all writes that it has submitted so far, however long that
+    /// takes. A write that has timed out is still pending, so a background task calls this before
+    /// it tries again.
+    pub async fn wait_for_pending_writes(&self) {
+        let seqs = || self.inner.applier.outbox.lock().seqs();
+
+        let end_seq = seqs().end;
+        while seqs().start < end_seq {
+            tokio::time::sleep(OUTBOX_POLL_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -23,7 +23,7 @@ use roost_net::probe::{HttpRequest, Probe, ProbeTarget, ProbeTls};
 
 use super::providers::ProbeScope;
 use super::rounds::{Outcome, ProbeConfig, Subject};
-use crate::node::writing::propose::propose_as_super;
+use crate::node::writing::propose::{Concern, Proposer};
 use crate::node::{Node, NodeInstances};
 
 /// Returns the service that a Consul client has registered at `path`. This is very cheap for other
@@ -154,9 +154,12 @@ pub(super) fn record_result(
     let cluster_ms = node.cluster_ms();
     let change = |service: &mut CheckedService| service.record_probe_result(id, result, cluster_ms);
     let (service, op) = tree.change_checks(path, change)?;
-    if let Some(op) = op {
+    let concern = Concern::CheckResult { instance: path.clone(), check: id.to_owned() };
+    if let Some(op) = op
+        && let Some(proposer) = Proposer::new(node, concern)
+    {
         tracing::info!(instance = %path, check = id, works = result.is_ok(), "health check status changed");
-        propose_as_super(node, op);
+        proposer.propose_as_super(op);
     }
 
     if service.has_ttl() {

@@ -50,7 +50,7 @@ use roost_net::probe::{ProbeOutcome, Probed, Prober};
 
 use super::InstancesState;
 use crate::blocking;
-use crate::node::writing::propose::{confirmed_term, propose_as_super};
+use crate::node::writing::propose::{Concern, Proposer, confirmed_term, is_pending};
 use crate::node::{Node, NodeInstances};
 
 /// The minimum interval between scans for instances to probe, in milliseconds.
@@ -278,9 +278,16 @@ impl HealthChecker {
     }
 
     /// Proposes to mark providers as dead or alive again.
-    fn propose_liveness(&mut self, node: &Node, proofs: Vec<LivenessChange>, now_ms: u64) {
+    fn propose_liveness(&mut self, node: &Node, mut proofs: Vec<LivenessChange>, now_ms: u64) {
         let root = node.local();
         let Some(term) = self.term.filter(|_| root.has(Feature::DeadPrograms)) else { return };
+
+        // Probes keep proving a death until it has been applied.
+        let concern = |proof: &LivenessChange| Concern::Liveness {
+            instance: proof.path.clone(),
+            dead: proof.dead,
+        };
+        proofs.retain(|proof| !is_pending(node, &concern(proof)));
         let (dead, back): (Vec<LivenessChange>, Vec<LivenessChange>) =
             proofs.into_iter().partition(|proof| proof.dead);
 
@@ -296,19 +303,25 @@ impl HealthChecker {
 
         for (proofs, dead) in [(dead, true), (back, false)] {
             for chunk in proofs.chunks(DEAD_PER_TXN_MAX) {
+                let concerns = chunk.iter().map(concern).collect();
+                let Some(proposer) = Proposer::for_all(node, concerns) else { continue };
+
                 tracing::info!(programs = chunk.len(), first = %chunk[0].path, dead, "instances went down or recovered");
                 let instances =
                     chunk.iter().map(|proof| (proof.path.clone(), proof.czxid, proof.owner));
                 let instances = instances.collect();
-                propose_as_super(node, Op::SetDead { instances, dead, term });
+                proposer.propose_as_super(Op::SetDead { instances, dead, term });
             }
         }
     }
 
     /// Proposes to mark an instance as healthy or unhealthy, if this node is the leader.
     fn propose_health(&self, node: &Node, path: ZnodePath, czxid: Zxid, works: bool) {
-        if let Some(term) = self.term {
-            propose_as_super(node, Op::SetHealth { path, czxid, works, term });
+        let concern = Concern::Health { instance: path.clone(), works };
+        if let Some(term) = self.term
+            && let Some(proposer) = Proposer::new(node, concern)
+        {
+            proposer.propose_as_super(Op::SetHealth { path, czxid, works, term });
         }
     }
 }

@@ -20,7 +20,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{SessionId, ZnodePath, Zxid};
 
 use crate::blocking;
-use crate::node::writing::propose::{confirmed_term, leading_term, propose_as_super};
+use crate::node::writing::propose::{Concern, Proposer, confirmed_term, leading_term};
 use crate::node::{Node, NodeInstances};
 
 /// The minimum interval between two runs.
@@ -60,6 +60,9 @@ pub(crate) async fn run(node: Node) {
     loop {
         tokio::time::sleep(pause).await;
         pause = EFFECTS_INTERVAL;
+
+        // Until the previous plan has been applied, a new one would repeat parts of it.
+        let Some(proposer) = Proposer::new(&node, Concern::Overrides) else { continue };
         let term = confirmed_term(&node);
         let root = node.local();
         if term.is_none() || root.zxid() == planned_zxid || !overrides::is_needed(&root) {
@@ -102,7 +105,7 @@ pub(crate) async fn run(node: Node) {
         for op in ops {
             // Write as `super`, because a client that may set overrides need not have write
             // permission on the instances.
-            propose_as_super(&node, op);
+            proposer.propose_as_super(op);
         }
     }
 }
