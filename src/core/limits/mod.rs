@@ -220,6 +220,9 @@ pub const REAPS_PER_TICK_MAX: usize = 1_000;
 /// Maximum total size of the paths that the leader deletes in one transaction, in bytes. The rest
 /// go into the next transaction.
 pub const REAPED_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of overrides of departed instances that the leader removes at once. The next run
+/// handles the rest.
+pub const ORPHANS_PER_RUN_MAX: usize = 500;
 /// How far the cluster clock may run ahead of the log while a TTL is pending, in ms. The leader
 /// then writes the time to the log. A leader change can extend a TTL by this much.
 pub const CLOCK_UNWRITTEN_MS_MAX: u64 = 5_000;

@@ -9,6 +9,7 @@
 //! | `configurators` | rules for Dubbo consumers, stored as znodes next to the providers |
 //! | `config_center` | the same rules in Dubbo's config center |
 //! | `drain` | reads drain records, and finds those that are no longer needed |
+//! | `orphans` | finds the overrides that were meant to end with an instance that is gone |
 //!
 //! [`crate::policy`] defines the fields of an override, and [`crate::system`] the records of
 //! effects and drains.
@@ -21,6 +22,7 @@ mod configurators;
 mod drain;
 mod effects;
 mod index;
+mod orphans;
 mod selected;
 
 pub use config_center::plan as plan_config_center;
@@ -31,3 +33,4 @@ pub use effects::{
     observed_with_index, plan, plan_with_index, preview,
 };
 pub use index::InstanceIndex;
+pub use orphans::{OrphanedOverride, find_orphans};

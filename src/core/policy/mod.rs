@@ -53,7 +53,7 @@ pub use admission::{
 pub use fields::{FieldError, Fields};
 pub use index::Reach;
 pub use notify::{Notify, Urgency};
-pub use overrides::{Overrides, Target, pointer_to};
+pub use overrides::{Overrides, Target, VALUES_SUFFIX, pointer_to};
 pub use pattern::{Pattern, PatternError, covering_roots};
 pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;

@@ -223,7 +223,7 @@ pub(super) fn audit_lines(
         if is_token_extension(event, &txn.authority) {
             // These recur every few minutes for each etcd client, and would displace other lines.
         } else if is_audited_system_znode(path) {
-            let deletion = if matches!(txn.op, Op::Reap { .. }) { "expire" } else { "delete" };
+            let deletion = if change.ends_lifetime(event) { "expire" } else { "delete" };
             lines.push(system_line(action_name(event, deletion), path, event.data.as_deref()));
         } else if path.starts_with("/roost/") {
             // Health records are not anyone's doing, and there can be many of them.

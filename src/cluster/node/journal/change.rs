@@ -208,6 +208,15 @@ impl<'a> AppliedChange<'a> {
         matches!(self.txn.op, Op::Expire { .. } | Op::ExpireSession { .. } | Op::Reap { .. })
     }
 
+    /// Returns whether the system znode that `event` deletes has reached the end of its lifetime: its
+    /// TTL has passed, or it is an override whose instance is gone.
+    pub(super) fn ends_lifetime(&self, event: &Event) -> bool {
+        let is_orphan = !self.is_from_client
+            && self.deregisters
+            && policy::parse_path(event.path.as_str()).is_some();
+        is_orphan || matches!(self.txn.op, Op::Reap { .. })
+    }
+
     /// Returns whether a sessionless client is closing the session of an instance at its own
     /// address. Eureka and Consul clients deregister this way, because they do not know their
     /// sessions.

@@ -6,6 +6,9 @@
 //!
 //! An instance has at most one such override for its status, and one for its weight and metadata.
 //! Both apply to all of its registrations, regardless of protocol (see [`Scope`]).
+//!
+//! If an instance ends without deregistering, the leader removes these overrides. It recognizes them
+//! by their names (`src/core/overrides/orphans.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +20,7 @@ use roost_cluster::node::Node;
 use roost_core::access::Right;
 use roost_core::checkup::{format_command, shell_word};
 use roost_core::identity::client_display_name;
-use roost_core::policy::{self, Kind, Mode, Overrides, Policy, PolicySpec, Target};
+use roost_core::policy::{self, Kind, Mode, Overrides, Policy, PolicySpec, Target, VALUES_SUFFIX};
 use roost_core::registry::{
     Instance, LayoutKind, Protocol, WEIGHT_DEFAULT, is_protocol_specific_key, native_list_path,
     parse_instance,
@@ -37,8 +40,6 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a weight and metadata override outlives a deregistered instance, in ms, in case it
 /// comes back. Nacos does the same.
 const VALUES_RETENTION_MS: u64 = 60_000;
-/// The name suffix of a weight and metadata override.
-const VALUES_SUFFIX: &str = "@values";
 
 /// The name and target of an override for a single instance.
 struct Scope {

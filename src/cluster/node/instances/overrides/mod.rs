@@ -2,13 +2,15 @@
 //!
 //! [`run`] writes whatever [`roost_core::overrides`] finds missing or obsolete, and records in the
 //! audit log what overrides in `observe` mode would change. [`drain`] marks an instance as
-//! draining, and removes it at a deadline.
+//! draining, and removes it at a deadline. [`orphans`] removes the overrides that end with their
+//! instance.
 //!
 //! On a large cluster, planning takes longer than a tick, so it runs on its own thread. On the
 //! [`housekeeping`](crate::node::housekeeping) thread it would delay the next tick, and a late tick
 //! resets all session timeouts.
 
 pub(crate) mod drain;
+mod orphans;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use roost_core::types::{SessionId, ZnodePath, Zxid};
 use crate::blocking;
 use crate::node::writing::propose::{Concern, Proposer, confirmed_term, leading_term};
 use crate::node::{Node, NodeInstances};
+use orphans::Orphans;
 
 /// The minimum interval between two runs.
 const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,10 +52,11 @@ impl PlanningPace {
 }
 
 /// Reconciles the tree with the overrides. Acts only while this node is the leader and has a
-/// quorum, and only after the tree has changed.
+/// quorum, and only after the tree has changed or while an override is waiting to be removed.
 pub(crate) async fn run(node: Node) {
     let mut planned_zxid = Zxid(0);
     let mut observed = BTreeSet::new();
+    let mut orphans = Orphans::default();
     let clock = node.inner.applier.clock.clone();
     let mut pause = EFFECTS_INTERVAL;
     let mut pace = PlanningPace::default();
@@ -65,7 +69,11 @@ pub(crate) async fn run(node: Node) {
         let Some(proposer) = Proposer::new(&node, Concern::Overrides) else { continue };
         let term = confirmed_term(&node);
         let root = node.local();
-        if term.is_none() || root.zxid() == planned_zxid || !overrides::is_needed(&root) {
+        if term.is_none() || !overrides::is_needed(&root) {
+            orphans = Orphans::default();
+            continue;
+        }
+        if root.zxid() == planned_zxid && orphans.is_empty() {
             continue;
         }
 
@@ -76,10 +84,11 @@ pub(crate) async fn run(node: Node) {
             planner.instances().with_index(|index| {
                 let mut ops = overrides::plan_with_index(&tree, index);
                 ops.extend(overrides::plan_config_center(&tree));
-                (overrides::observed_with_index(&tree, index), ops)
+                let orphaned = overrides::find_orphans(&tree, index);
+                (overrides::observed_with_index(&tree, index), orphaned, ops)
             })
         });
-        let Ok((now_observed, ops)) = planning.await else { return };
+        let Ok((now_observed, now_orphaned, mut ops)) = planning.await else { return };
         let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
         pause = pace.pause_after(took);
 
@@ -102,6 +111,7 @@ pub(crate) async fn run(node: Node) {
         }
         observed = now_observed;
 
+        ops.extend(orphans.update(now_orphaned, clock.now_ms()));
         for op in ops {
             // Write as `super`, because a client that may set overrides need not have write
             // permission on the instances.

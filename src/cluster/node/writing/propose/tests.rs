@@ -206,6 +206,17 @@ async fn the_record_of_a_former_suspect_is_removed_once() {
     assert_eq!(leader.node.local().suspect_count(), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_orphaned_override_is_removed_once() {
+    let leader = SlowLeader::start().await;
+    let at = policy_path(Kind::Overrides, "%2Fa");
+    let policy = br#"{"set_by":"a","reason":"b","pattern":"/a","weight":0}"#;
+    leader.create(SessionId::NONE, &at, policy, CreateMode::Persistent).await;
+
+    assert_eq!(leader.stall().await, 1);
+    assert!(leader.node.local().get(&at).is_none());
+}
+
 #[test]
 fn a_concern_is_pending_until_its_last_proposal_is_applied() {
     let mut proposals = PendingProposals::default();
