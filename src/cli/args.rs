@@ -32,6 +32,7 @@ use super::parse;
 use super::policy::{AuditArgs, PolicyCommand};
 use super::prepare::PrepareArgs;
 use super::protection::ProtectionCommand;
+use super::prune::PruneArgs;
 use super::restore::RestoreArgs;
 use super::service::{InstanceArgs, NamespaceArgs};
 use super::session::SessionCommand;
@@ -364,6 +365,13 @@ pub enum Verb {
     Service(ServiceCommand),
     /// Remove registrations by id, address, session or metadata.
     Deregister(DeregisterArgs),
+    /// Remove empty services and namespaces.
+    ///
+    /// The leader removes those that roost created once they have been empty for
+    /// znodes.folder_retention_ms. This command removes them immediately. It also removes folders
+    /// that were created before version 0.6.0, or by a client without any data, so check the list
+    /// with --dry-run first. Folders with data, an ACL, a quota, a policy or a subscriber are kept.
+    Prune(PruneArgs),
     /// Drain instances: stop their traffic now, and remove them at a deadline.
     ///
     /// Consumers immediately see the instance as draining, with weight 0. Stop its process when
@@ -714,6 +722,7 @@ mod tests {
         "restore file",
         "restore file --path /services/web --overwrite",
         "prepare roost-1 roost-2 roost-3",
+        "prune --dry-run",
         "undo",
         "undo /services/web",
         "restore --member 1=a:1,a:2 --member 2=b:1,b:2,b:3 -",

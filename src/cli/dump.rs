@@ -175,7 +175,7 @@ fn show_tree(tree: &Tree, out: Output) -> Result<(), CliError> {
 /// Returns a znode's mode and TTL, as the HTTP API reports them.
 pub(super) fn mode_of(znode: &Znode) -> (Mode, Option<u64>) {
     match znode.lifetime() {
-        Lifetime::Persistent => (Mode::Persistent, None),
+        Lifetime::Persistent | Lifetime::Folder { .. } => (Mode::Persistent, None),
         Lifetime::Ephemeral(_) => (Mode::Ephemeral, None),
         Lifetime::Container => (Mode::Container, None),
         Lifetime::Ttl { ttl_ms, .. } => (Mode::Ttl, Some(ttl_ms)),

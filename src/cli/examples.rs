@@ -136,6 +136,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ),
     ("rm", "Delete a znode", "roost rm /config/db/url"),
     ("rm", "Delete a whole subtree", "roost rm -r /config"),
+    ("prune", "List the empty services and namespaces", "roost prune --dry-run"),
+    ("prune", "Remove them", "roost prune --reason 'old preview services'"),
     ("undo", "List recent deletions and overwritten values", "roost undo"),
     ("undo", "Give a znode its previous value back", "roost undo /config/db"),
     ("undo", "Restore a deleted subtree", "roost undo /config --reason 'deleted by mistake'"),

@@ -42,6 +42,7 @@ mod parse;
 mod policy;
 mod prepare;
 mod protection;
+mod prune;
 mod restore;
 mod restore_path;
 mod service;
@@ -361,6 +362,7 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         Verb::Services { of, troubled: true, .. } => fleet::troubled(context, &of.namespace).await,
         Verb::Services { of, all, .. } => fleet::services(context, &of.namespace, all).await,
         Verb::Service(command) => service::execute(context, &command).await,
+        Verb::Prune(args) => prune::execute(context, args).await,
         Verb::Undo(args) => undo::execute(context, args).await,
         Verb::Deregister(args) => traffic::deregister(context, args).await,
         Verb::Drain(args) => drain::execute(context, args).await,

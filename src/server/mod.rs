@@ -146,6 +146,9 @@ pub async fn run(
     write_credentials(&node, &config.node.data_dir);
     node.spawn(warn_if_unauthenticated(node.clone()));
     node.spawn(node.clone().run_periodic_checkups());
+    if config.znodes.folder_retention_ms > 0 {
+        node.spawn(node.clone().remove_abandoned_folders(config.znodes.folder_retention_ms));
+    }
     let member_file = config.node.data_dir.join(MEMBER_FILE);
     node.spawn(watch_addresses(node.clone(), tls.clone(), is_for_nodes, member_file));
     if let Some(tls) = &tls {

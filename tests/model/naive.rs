@@ -337,6 +337,7 @@ impl Naive {
             Op::SetDead { .. } | Op::ApplyOverrides { .. } => Ok(Reply::Checked),
             // These histories never contain this op. The tree's unit tests cover it.
             Op::RaiseCounter { .. } => Err(Code::BadArguments),
+            Op::RemoveFolders { .. } => unreachable!("the tree's unit tests cover this op"),
             // `keys.rs` tests these.
             Op::Keys(_) | Op::Grant { .. } => Err(Code::BadArguments),
             // These histories never contain these ops. The tree's unit tests cover them.
@@ -407,6 +408,7 @@ impl Naive {
                 Lifetime::Ephemeral(txn.session)
             }
             CreateMode::Container => Lifetime::Container,
+            CreateMode::Folder => unreachable!("clients cannot request this mode"),
             CreateMode::Ttl(ttl_ms) | CreateMode::TtlSequential(ttl_ms) => {
                 Lifetime::Ttl { ttl_ms, renewed_ms: self.cluster }
             }

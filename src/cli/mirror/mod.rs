@@ -170,7 +170,9 @@ fn load_lifetimes(
                 Some(match tree.get(path)?.lifetime() {
                     Lifetime::Container => CreateMode::Container,
                     Lifetime::Ttl { ttl_ms, .. } => CreateMode::Ttl(ttl_ms),
-                    Lifetime::Persistent | Lifetime::Ephemeral(_) => CreateMode::Persistent,
+                    Lifetime::Persistent | Lifetime::Ephemeral(_) | Lifetime::Folder { .. } => {
+                        CreateMode::Persistent
+                    }
                 })
             })))
         }

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::call::Call;
 use super::error::Error;
 use super::model::{
-    Checkup, Deregistered, Deregistration, Done, DrainMany, DrainedMany, Undo, Undone, WhoAmI,
+    Checkup, Deregistered, Deregistration, Done, DrainMany, DrainedMany, Prune, Pruned, Undo,
+    Undone, WhoAmI,
 };
 use super::request::Client;
 
@@ -147,5 +148,10 @@ impl Client {
     /// Fails with `no_auth`, or with `no_node` if the node no longer remembers the deletion.
     pub async fn undo(&self, request: &Undo) -> Result<Undone, Error> {
         self.send(&Call::write(Method::POST, "/v1/undo").json(request)).await
+    }
+
+    /// Removes the folders of services and namespaces that are empty.
+    pub async fn prune(&self, request: &Prune) -> Result<Pruned, Error> {
+        self.send(&Call::write(Method::POST, "/v1/prune").json(request)).await
     }
 }

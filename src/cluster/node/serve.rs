@@ -136,6 +136,9 @@ impl Handler for PeerDispatcher {
             CallKind::Owned => {
                 respond_now(member, &payload, |node, paths| node.instances().locally_owned(paths))
             }
+            CallKind::WatchedFolders => respond_now(member, &payload, |node, roots: Vec<_>| {
+                node.instances().locally_watched_folders(&roots)
+            }),
             CallKind::Followers => respond_now(member, &payload, |node, parent| {
                 node.watching().local_child_subscribers(&parent)
             }),

@@ -67,6 +67,8 @@ table! {
         DetailedDeletions = 26,
         /// Asks which values clients changed before a given transaction.
         Edits = 27,
+        /// Asks which of the given services and namespaces have subscribers on a node.
+        WatchedFolders = 28,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -62,6 +62,9 @@ impl Tree {
                 self.apply_overrides(path);
                 Ok(Reply::Checked)
             }
+            Op::RemoveFolders { roots, selected_at } if self.has(Feature::RemovableFolders) => {
+                Ok(self.remove_folders(roots, *selected_at))
+            }
             Op::RaiseLevel { to, .. } => {
                 let had_unique_ids = self.has(Feature::UniqueSessionIds);
                 self.level = self.level.max(to.level());
@@ -174,6 +177,9 @@ impl Tree {
         if replaced.is_some() {
             self.unlink(&path);
         }
+        if mode.is_sequential() {
+            self.make_folder_permanent(parent_path);
+        }
 
         let incarnation = Incarnation { path: &path, czxid: self.zxid, owner };
         let data = self.override_written_data(
@@ -193,6 +199,9 @@ impl Tree {
         match mode {
             CreateMode::Persistent | CreateMode::PersistentSequential => Ok(Lifetime::Persistent),
             CreateMode::Container => Ok(Lifetime::Container),
+            CreateMode::Folder if self.has(Feature::RemovableFolders) => {
+                Ok(Lifetime::Folder { used_ms: self.time.cluster_ms })
+            }
             CreateMode::Ephemeral | CreateMode::EphemeralSequential if !session.is_none() => {
                 Ok(Lifetime::Ephemeral(session))
             }

@@ -103,6 +103,7 @@ impl Tree {
                 child_state.children.remove(path.as_str());
                 child_state.pzxid = zxid;
                 child_state.last_removal_ms = now_ms;
+                parent.record_folder_use(&znode, now_ms);
             });
         }
 

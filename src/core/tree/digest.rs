@@ -53,6 +53,7 @@ fn hash_metadata_at(path_hash: u64, znode: &Znode) -> RecordHash {
         Lifetime::Ephemeral(session) => (1, session.0, 0),
         Lifetime::Container => (2, 0, 0),
         Lifetime::Ttl { ttl_ms, renewed_ms } => (3, ttl_ms, renewed_ms),
+        Lifetime::Folder { used_ms } => (4, 0, used_ms),
     };
     let acl = if znode.acl.is_empty() { 0 } else { hash_acl(&znode.acl) };
 

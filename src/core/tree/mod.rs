@@ -35,6 +35,7 @@ mod counter;
 mod deregister;
 mod digest;
 mod due;
+mod folders;
 mod health;
 mod hiding;
 mod idempotency;
@@ -85,6 +86,7 @@ use crate::types::{
 pub use crate::identity::permits;
 pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
 pub use crate::registry::{Health, health_record_target, is_health_path};
+pub use folders::{EmptyFolder, FolderOwner};
 pub use idempotency::FINGERPRINT_SEPARATOR;
 pub use load::{Loader, SnapshotError};
 pub use quota::{Quota, QuotaLimits};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::Tree;
 use crate::access;
 use crate::identity::permits;
-use crate::types::{Acl, CreateMode, Data, Op, Perms, ZnodePath};
+use crate::types::{Acl, CreateMode, Data, Feature, Op, Perms, ZnodePath};
 
 fn create(path: &ZnodePath, data: Option<Data>, acl: Vec<Acl>, mode: CreateMode) -> Op {
     // The root has no parent. Substituting the root itself yields an op that the tree rejects.
@@ -22,6 +22,28 @@ impl Tree {
         parents: impl IntoIterator<Item = &'a ZnodePath>,
     ) -> Vec<Op> {
         self.create_missing_ops_with_mode(CreateMode::Persistent, parents)
+    }
+
+    /// Like [`Tree::create_missing_ops`], for the lists that registrations go into. The folders of
+    /// services and namespaces are marked, so that the leader removes them once they are abandoned.
+    pub fn create_missing_list_ops<'a>(
+        &self,
+        lists: impl IntoIterator<Item = &'a ZnodePath>,
+    ) -> Vec<Op> {
+        let mut ops = self.create_missing_ops(lists);
+        if !self.has(Feature::RemovableFolders) {
+            return ops;
+        }
+
+        for op in &mut ops {
+            // `/services` and `/ns` stay.
+            if let Op::Create { parent, mode, .. } = op
+                && !parent.is_root()
+            {
+                *mode = CreateMode::Folder;
+            }
+        }
+        ops
     }
 
     /// Like [`Tree::create_missing_ops`], but creates the znodes with `mode`.

@@ -121,6 +121,11 @@ table! {
         /// Nodes can ask each other for the recent changes to values. Earlier versions do not
         /// understand that request.
         SharedEdits = 5,
+        /// The folders that roost creates for a registration are marked with
+        /// [`CreateMode::Folder`](super::CreateMode::Folder), and
+        /// [`RemoveFolders`](super::Op::RemoveFolders) deletes abandoned ones. Nodes can ask each
+        /// other which of them have subscribers.
+        RemovableFolders = 5,
     }
 
     /// Returns the feature level that activates the feature.

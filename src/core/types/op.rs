@@ -46,6 +46,10 @@ pub enum CreateMode {
     Ttl(u64),
     /// Like `Ttl`, with a sequence number.
     TtlSequential(u64),
+    /// Like `Persistent`, for a folder that roost creates to hold registrations. The leader deletes
+    /// it once it has been abandoned. Clients cannot request this mode. Needs
+    /// [`Feature::RemovableFolders`](super::Feature::RemovableFolders).
+    Folder,
 }
 
 impl CreateMode {
@@ -269,6 +273,15 @@ pub enum Op {
         /// The lease's secret, generated at random by the origin node.
         password: Password,
     },
+    /// Deletes the empty folders of services and namespaces, and ignores those that have changed
+    /// since they were selected. Needs
+    /// [`Feature::RemovableFolders`](super::Feature::RemovableFolders).
+    RemoveFolders {
+        /// The paths of the services and namespaces.
+        roots: Vec<ZnodePath>,
+        /// The zxid of the state in which they were selected.
+        selected_at: Zxid,
+    },
 }
 
 impl Op {
@@ -408,8 +421,9 @@ pub enum Reply {
     Removed {
         znodes: u32,
     },
+    /// The reply to `Deregister` and `RemoveFolders`.
     Deregistered {
-        /// The deleted znodes, in the order of the candidates.
+        /// The deleted candidates or roots, in their original order.
         paths: Vec<ZnodePath>,
     },
     /// The reply to an `Expire` whose session is held.

@@ -231,6 +231,11 @@ impl Hub {
         subscriber.source = MessageSource::Lost;
     }
 
+    /// Returns whether any subscriber watches exactly `target`. Takes O(1).
+    pub fn is_watched(&self, target: &Watched) -> bool {
+        self.table.contains(target)
+    }
+
     /// Counts the subscribers that watch something that satisfies `predicate`. Takes O(filters).
     pub fn watching(&self, mut predicate: impl FnMut(&Watched) -> bool) -> usize {
         let is_match = |subscriber: &&Subscriber| subscriber.watched.iter().any(&mut predicate);

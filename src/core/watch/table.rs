@@ -82,6 +82,17 @@ impl Table {
         }
     }
 
+    /// Returns whether any subscriber watches exactly `target`.
+    pub(super) fn contains(&self, target: &Watched) -> bool {
+        match target {
+            Watched::Znodes(Filter { path, kind }) => self.paths[*kind as usize].contains_key(path),
+            Watched::Service(service) => self.services.contains_key(service),
+            Watched::Services(namespace) => self.namespaces.contains_key(namespace),
+            Watched::Names(namespace) => self.names.contains_key(namespace),
+            Watched::Beginning(prefix) => self.prefixes.contains_key(prefix),
+        }
+    }
+
     /// Returns whether the event at index `event` of `change` matches anything that subscriber `id`
     /// watches. Takes O(depth · log audience).
     pub(super) fn is_subscribed(&self, id: SubscriberId, change: &Change, event: usize) -> bool {

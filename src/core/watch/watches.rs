@@ -434,6 +434,11 @@ impl Watches {
         words.map(|word| unpack(*word).0).collect::<HashSet<u32>>().len()
     }
 
+    /// Returns whether any connection has a watch on exactly `path`. Takes O(1).
+    pub fn is_watched(&self, path: &str) -> bool {
+        self.by_path.contains_key(path)
+    }
+
     /// Returns the connections that would be notified if `path` got a new child (when `change` is
     /// [`WatchMode::Child`]) or new data (when it is [`WatchMode::Data`]).
     pub fn watchers_of(&self, path: &str, change: WatchMode) -> Vec<WatcherId> {

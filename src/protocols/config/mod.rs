@@ -259,6 +259,9 @@ section! {
         /// How long a container is kept after its last child is deleted, in ms. ZooKeeper deletes
         /// it at the next check.
         pub container_empty_ms: u64 = CONTAINER_EMPTY_MS,
+        /// How long the folders that roost created for a service or a namespace are kept once they
+        /// are empty, in ms. With 0, they are kept forever.
+        pub folder_retention_ms: u64 = 86_400_000,
     }
 }
 
@@ -381,6 +384,10 @@ impl Config {
         ensure!(
             znodes.container_empty_ms <= TTL_MS_MAX,
             "znodes.container_empty_ms: must be at most {TTL_MS_MAX}"
+        );
+        ensure!(
+            znodes.folder_retention_ms == 0 || znodes.folder_retention_ms >= 1_000,
+            "znodes.folder_retention_ms: must be at least 1000, or 0 to keep empty services forever"
         );
         ensure!(audit.bytes_max >= 1 << 16, "audit.bytes_max: must be at least 65536");
         ensure!(audit.files_kept <= 1_000, "audit.files_kept: must be at most 1000");

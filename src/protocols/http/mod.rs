@@ -54,6 +54,7 @@ mod overview;
 mod policies;
 mod policy_trial;
 mod protection;
+mod prune;
 mod read;
 mod remark;
 mod report;

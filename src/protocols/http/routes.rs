@@ -13,8 +13,8 @@ use super::services::{
 };
 use super::{
     HttpServer, access, audit, backup, cluster, edits, history, incidents, keys, multi, openapi,
-    operation, overrides, overview, policies, policy_trial, protection, remark, search, sessions,
-    undo, watch, znodes,
+    operation, overrides, overview, policies, policy_trial, protection, prune, remark, search,
+    sessions, undo, watch, znodes,
 };
 
 const READERS: Gate = Gate::Cluster(Right::Read);
@@ -96,6 +96,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .for_operators(routes!(access::who_am_i), false, Gate::Clients)
         .limited(routes!(search::search))
         .limited(routes!(search::search_znodes))
+        .for_operators(routes!(prune::prune), true, ADMINISTRATORS)
         .for_operators(routes!(access::get_access), false, ADMINISTRATORS)
         .for_operators(routes!(access::get_clients), false, ADMINISTRATORS)
         .for_operators(routes!(access::set_logins), true, ADMINISTRATORS)

@@ -2,11 +2,13 @@
 //!
 //! | folder | task |
 //! |---|---|
+//! | `folders` | removes abandoned services and namespaces |
 //! | `health` | probes instances to determine their health |
 //! | `lookup` | finds an instance by its address or ID |
 //! | `overrides` | applies overrides and drains |
 //! | `owners` | tracks instances that several connections have registered |
 
+mod folders;
 pub(super) mod health;
 mod lookup;
 pub(super) mod overrides;

@@ -44,6 +44,8 @@ pub(crate) enum Concern {
     Deadlines,
     /// One plan that brings the tree in line with the overrides.
     Overrides,
+    /// The removal of abandoned services and namespaces.
+    Folders,
     /// The expiry of a session.
     Expiry(SessionId),
     /// The removal of the suspect record at a path.

@@ -22,6 +22,7 @@ mod overview;
 mod permissions;
 mod policies;
 mod protection;
+mod prune;
 mod refusals;
 pub(super) mod requests;
 mod rules;

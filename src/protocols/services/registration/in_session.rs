@@ -255,7 +255,7 @@ pub(crate) async fn register_all(
 
     let plan = |tree: &Tree| {
         let mut ops: Vec<Op> = opening.iter().cloned().collect();
-        ops.extend(tree.create_missing_ops(entries.iter().map(|entry| &entry.parent)));
+        ops.extend(tree.create_missing_list_ops(entries.iter().map(|entry| &entry.parent)));
         ops.extend(entries.iter().flat_map(|entry| entry.ops(tree, session)));
         if ops.len() > MULTI_OPS_MAX {
             let message =

@@ -217,6 +217,18 @@ async fn an_orphaned_override_is_removed_once() {
     assert!(leader.node.local().get(&at).is_none());
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_service_is_removed_once() {
+    let leader = SlowLeader::start().await;
+    let node = &leader.node;
+    node.spawn(node.clone().remove_abandoned_folders(1_000));
+    let ops = node.local().create_missing_list_ops([&path("/services/web/providers")]);
+    node.submit_ok(SessionId::NONE, Op::Multi(ops)).await;
+
+    assert_eq!(leader.stall().await, 1);
+    assert!(node.local().get("/services/web").is_none());
+}
+
 #[test]
 fn a_concern_is_pending_until_its_last_proposal_is_applied() {
     let mut proposals = PendingProposals::default();

@@ -1,0 +1,32 @@
+use serde_json::json;
+
+use roost_core::types::{Op, SessionId, ZnodePath};
+use roost_core::watch::{ServiceName, Watched};
+
+use super::TestApi;
+
+#[tokio::test]
+async fn pruning_removes_the_empty_folders_of_earlier_versions_and_can_be_undone() {
+    let api = TestApi::new().await;
+    let services = ["/services/old", "/services/watched", "/ns/red/services/old"];
+    let lists = services.map(|service| ZnodePath::parse(&format!("{service}/providers")).unwrap());
+    let ops = api.node.local().create_missing_ops(&lists);
+    api.node.submit_ok(SessionId::NONE, Op::Multi(ops)).await;
+
+    assert_eq!(api.post("/v1/znodes/services/noted", "a note").await.status, 201);
+    let watched = vec![Watched::Service(ServiceName::new("", "watched"))];
+    let _subscription = api.node.subscribe(watched, None, 0).unwrap();
+
+    let expected = json!(["/services/old", "/ns/red/services/old", "/ns/red"]);
+    for dry_run in [true, false] {
+        let response = api.post("/v1/prune", json!({"dry_run": dry_run}).to_string()).await;
+        assert_eq!(response.json()["removed"], expected);
+        assert_eq!(api.node.local().get("/ns/red").is_some(), dry_run);
+    }
+    assert_eq!(api.post("/v1/prune", "{}").await.json()["removed"], json!([]));
+
+    let deletions = api.get("/v1/deletions?path=/services/old").await.json();
+    let undo = json!({"deletion": deletions["deletions"][0]["deletion"]});
+    assert_eq!(api.post("/v1/undo", undo.to_string()).await.status, 200);
+    assert!(api.node.local().get("/services/old/providers").is_some());
+}
