@@ -47,6 +47,18 @@ impl Node {
     }
 }
 
+#[cfg(any(test, feature = "testing"))]
+impl Node {
+    /// Moves the cluster clock and the simulated wall clock forward by `ms`. The monotonic clock is
+    /// unaffected, so no session expires.
+    pub fn skip_cluster_time(&self, ms: u64) {
+        // Anchor the clock in the current term first, because that would undo the jump.
+        self.batch_time();
+        self.inner.anchor.lock().cluster_ms += ms;
+        self.inner.applier.clock.jump_wall(ms.cast_signed());
+    }
+}
+
 impl Anchor {
     /// Returns the cluster time at the local time `now_ms`.
     ///

@@ -30,6 +30,8 @@ pub(super) mod history;
 pub(super) mod member_lines;
 pub(super) mod missed_writes;
 pub(super) mod sharing;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 pub(super) mod totals;
 
 use std::cell::LazyCell;

@@ -30,6 +30,7 @@ mod scale;
 mod scripts;
 mod services;
 mod sessions;
+mod soak;
 mod subscribing;
 mod traffic;
 mod watch;
