@@ -226,8 +226,8 @@ pub const ORPHANS_PER_RUN_MAX: usize = 500;
 /// Maximum number of empty services and namespaces that one transaction removes. The rest go into
 /// the next transaction.
 pub const FOLDERS_PER_TXN_MAX: usize = 250;
-/// Maximum number of transactions in which the leader removes empty services after one scan. The next
-/// scan handles the rest.
+/// Maximum number of transactions in which the leader removes empty services after one scan. The
+/// next scan handles the rest.
 pub const FOLDER_TXNS_PER_SCAN_MAX: usize = 20;
 /// How far the cluster clock may run ahead of the log while a TTL is pending, in ms. The leader
 /// then writes the time to the log. A leader change can extend a TTL by this much.

@@ -1,8 +1,8 @@
 //! Finds the overrides that have outlived their instance.
 //!
-//! Eureka's status, Consul's maintenance mode and Nacos's `PUT` are stored as overrides that end with
-//! the registration. A clean deregistration removes them, but an instance can also expire, or be
-//! drained or removed by an operator.
+//! Eureka's status, Consul's maintenance mode and Nacos's `PUT` are stored as overrides that end
+//! with the registration. A clean deregistration removes them, but an instance can also expire, or
+//! be drained or removed by an operator.
 //!
 //! Such an override is named after the path or the address that it selects. That distinguishes it
 //! from the overrides of `roost override`, which also apply to later registrations.
@@ -92,7 +92,8 @@ pub fn find_orphans(tree: &Tree, index: &mut InstanceIndex) -> Vec<OrphanedOverr
                         && addresses_of(tree, &path).iter().any(|claimed| claimed == address)
                 });
 
-                // The index omits part of a huge service, so only the list itself proves an absence.
+                // The index omits part of a huge service, so only the list itself proves an
+                // absence.
                 let scan = || addresses_in(tree, &list);
                 is_indexed || addresses.entry(service).or_insert_with(scan).contains(address)
             }

@@ -9,8 +9,8 @@ use crate::types::{is_ip_address, parse_address};
 /// The maximum weight, which is the highest that Nacos clients can register.
 const WEIGHT_MAX: u64 = 1_000_000;
 
-/// The name suffix of the override for the weight and metadata that a Eureka or Nacos client has set
-/// for one instance.
+/// The name suffix of the override for the weight and metadata that a Eureka or Nacos client has
+/// set for one instance.
 pub const VALUES_SUFFIX: &str = "@values";
 
 /// Narrows down which of the instances that match a pattern a policy or an operator selects.

@@ -4,9 +4,10 @@
 //! They outlive the instances, so that a service without instances is still known. Without their
 //! removal, every short-lived service would stay in all lists and metrics forever.
 //!
-//! A service is removed as a whole, and a namespace after its last service. Only folders that hold no
-//! information qualify, because the next registration must be able to create them again exactly as
-//! they were. The proposer also checks their age and their subscribers, which are not replicated.
+//! A service is removed as a whole, and a namespace after its last service. Only folders that hold
+//! no information qualify, because the next registration must be able to create them again exactly
+//! as they were. The proposer also checks their age and their subscribers, which are not
+//! replicated.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +75,8 @@ impl Znode {
 /// The policies that refer to specific folders.
 struct PolicyReferences<'a> {
     tree: &'a Tree,
-    /// The patterns of all custom policies, by the position and the text of each of their segments.
+    /// The patterns of all custom policies, by the position and the text of each of their
+    /// segments.
     by_segment: BTreeMap<(usize, &'a str), Vec<&'a Pattern>>,
 }
 
@@ -171,8 +173,8 @@ impl Tree {
         }
     }
 
-    /// Returns the folders of the service or the namespace at `root`, children first, if all of them
-    /// can be removed.
+    /// Returns the folders of the service or the namespace at `root`, children first, if all of
+    /// them can be removed.
     fn removable_folders<'a>(
         &'a self,
         root: &'a ZnodePath,

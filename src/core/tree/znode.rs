@@ -22,8 +22,8 @@ pub enum Lifetime {
         /// The cluster time of the last change to the data.
         renewed_ms: u64,
     },
-    /// The znode is a folder that roost created to hold registrations. It lives until it is deleted,
-    /// which the leader does once it has been abandoned. Clients see it as persistent.
+    /// The znode is a folder that roost created to hold registrations. It lives until it is
+    /// deleted, which the leader does once it has been abandoned. Clients see it as persistent.
     Folder {
         /// The cluster time at which the folder was created, or last lost an entry.
         used_ms: u64,

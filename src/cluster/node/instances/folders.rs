@@ -1,7 +1,7 @@
 //! The leader's task that removes abandoned services and namespaces.
 //!
-//! The tree knows which folders are empty, and since when (`src/core/tree/folders.rs`). Only the nodes
-//! know who subscribes to them, so the leader asks every member before it proposes a removal.
+//! The tree knows which folders are empty, and since when (`src/core/tree/folders.rs`). Only the
+//! nodes know who subscribes to them, so the leader asks every member before it proposes a removal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,8 +80,9 @@ async fn scan(
 }
 
 impl NodeInstances<'_> {
-    /// Returns those of the services and namespaces at `roots` that have no subscriber on any member.
-    /// Fails with the id of a member that does not respond. Needs [`Feature::RemovableFolders`].
+    /// Returns those of the services and namespaces at `roots` that have no subscriber on any
+    /// member. Fails with the id of a member that does not respond. Needs
+    /// [`Feature::RemovableFolders`].
     pub async fn unwatched_folders(self, roots: &[ZnodePath]) -> Result<Vec<ZnodePath>, NodeId> {
         let mut unwatched = Vec::new();
 

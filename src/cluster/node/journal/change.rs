@@ -31,8 +31,8 @@ pub(crate) struct AppliedChange<'a> {
     /// Whether the transaction contains an `Op::Deregister`, which removes registrations of any
     /// session.
     deregisters: bool,
-    /// The paths that the transaction created. Only collected if it also deleted something, because
-    /// a registration that replaces another does not count as a removal.
+    /// The paths that the transaction created. Only collected if it also deleted something,
+    /// because a registration that replaces another does not count as a removal.
     created: HashSet<&'a str>,
     /// Whether the transaction deleted ephemeral znodes of more than one session.
     spans_sessions: bool,
@@ -208,8 +208,8 @@ impl<'a> AppliedChange<'a> {
         matches!(self.txn.op, Op::Expire { .. } | Op::ExpireSession { .. } | Op::Reap { .. })
     }
 
-    /// Returns whether the system znode that `event` deletes has reached the end of its lifetime: its
-    /// TTL has passed, or it is an override whose instance is gone.
+    /// Returns whether the system znode that `event` deletes has reached the end of its lifetime:
+    /// its TTL has passed, or it is an override whose instance is gone.
     pub(super) fn ends_lifetime(&self, event: &Event) -> bool {
         let is_orphan = !self.is_from_client
             && self.deregisters

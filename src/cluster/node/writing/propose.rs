@@ -100,16 +100,16 @@ pub(crate) fn is_pending(node: &Node, concern: &Concern) -> bool {
 
 /// Permission to make proposals about concerns for which none is pending.
 ///
-/// It does not wait for results. If a proposal is rejected, or does not fit into the outbox, a later
-/// run of the task finds the same work to do.
+/// It does not wait for results. If a proposal is rejected, or does not fit into the outbox, a
+/// later run of the task finds the same work to do.
 pub(crate) struct Proposer<'a> {
     node: &'a Node,
     concerns: Vec<Concern>,
 }
 
 impl<'a> Proposer<'a> {
-    /// Returns `None` if a proposal about `concern` is pending. Otherwise, a tree that is read after
-    /// this call includes the effects of all earlier ones.
+    /// Returns `None` if a proposal about `concern` is pending. Otherwise, a tree that is read
+    /// after this call includes the effects of all earlier ones.
     pub(crate) fn new(node: &'a Node, concern: Concern) -> Option<Proposer<'a>> {
         Proposer::for_all(node, vec![concern])
     }

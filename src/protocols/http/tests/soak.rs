@@ -1,9 +1,10 @@
-//! Compresses the life of a cluster by skipping ahead on the cluster clock, and checks that the same
-//! live state always takes the same space.
+//! Compresses the life of a cluster by skipping ahead on the cluster clock, and checks that the
+//! same live state always takes the same space.
 //!
 //! Every day, all pods are replaced by pods with new addresses, preview services come and go, and
-//! operators set overrides that nobody removes. Names and addresses have a fixed width, so the sizes
-//! can be compared exactly. Tokio's clock is paused, so nothing depends on the speed of the machine.
+//! operators set overrides that nobody removes. Names and addresses have a fixed width, so the
+//! sizes can be compared exactly. Tokio's clock is paused, so nothing depends on the speed of the
+//! machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,8 +7,8 @@
 //! An instance has at most one such override for its status, and one for its weight and metadata.
 //! Both apply to all of its registrations, regardless of protocol (see [`Scope`]).
 //!
-//! If an instance ends without deregistering, the leader removes these overrides. It recognizes them
-//! by their names (`src/core/overrides/orphans.rs`).
+//! If an instance ends without deregistering, the leader removes these overrides. It recognizes
+//! them by their names (`src/core/overrides/orphans.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

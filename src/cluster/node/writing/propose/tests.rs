@@ -1,5 +1,5 @@
-//! Runs each of the leader's tasks while commits are stalled. The clock is paused, so the waits cost
-//! no real time.
+//! Runs each of the leader's tasks while commits are stalled. The clock is paused, so the waits
+//! cost no real time.
 
 use std::net::IpAddr;
 use std::sync::Arc;
