@@ -85,7 +85,8 @@ const COMMON_TYPE_NAMES: [&str; 11] = [
 ];
 
 /// The pure layers, which must not use anything in [`IMPURE`].
-const PURE: [&str; 15] = [
+const PURE: [&str; 16] = [
+    "sites",
     "access",
     "api",
     "types",

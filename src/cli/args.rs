@@ -36,6 +36,7 @@ use super::prune::PruneArgs;
 use super::restore::RestoreArgs;
 use super::service::{InstanceArgs, NamespaceArgs};
 use super::session::SessionCommand;
+use super::site::SiteCommand;
 use super::traffic::{DeregisterArgs, OverrideCommand};
 use super::undo::UndoArgs;
 use super::watch::WatchArgs;
@@ -393,6 +394,11 @@ pub enum Verb {
     /// List or confirm the session expiries that removal protection is holding back.
     #[command(subcommand)]
     Protection(ProtectionCommand),
+    /// Link this cluster with those of other sites, or evacuate a site.
+    #[command(subcommand)]
+    Site(SiteCommand),
+    /// List the linked sites, with the age of their data and the active failovers.
+    Sites,
     /// Create a new cluster.
     Init {
         /// A voting member: its id, peer address, client address and optional ZooKeeper address.
@@ -503,6 +509,9 @@ pub enum ServiceCommand {
         name: String,
         #[command(flatten)]
         of: NamespaceArgs,
+        /// List the instances that this linked site exports, from the local copy.
+        #[arg(long, value_name = "NAME")]
+        site: Option<String>,
     },
     /// List the clients that subscribe to a service, and whether they are up to date.
     Subscribers {

@@ -6,6 +6,17 @@ use clap::Command;
 const EXAMPLES: &[(&str, &str, &str)] = &[
     ("dev", "Start a three-node cluster in ./data/dev", "roost dev"),
     ("dev", "Start a single node, and delete its data on exit", "roost dev --nodes 1 --ephemeral"),
+    ("dev", "Start two linked sites", "roost dev --sites 2"),
+    ("sites", "Show the state of each link", "roost sites"),
+    ("site invite", "In east, invite the site west", "roost site invite west --as east >token"),
+    ("site link", "In west, link both sites", "roost site link token"),
+    ("site unlink", "Remove the link to east", "roost site unlink east --reason 'closed'"),
+    (
+        "site evacuate",
+        "Move traffic away from east",
+        "roost site evacuate east --reason 'power work'",
+    ),
+    ("site resume", "Let traffic return to east", "roost site resume east --reason 'work is done'"),
     (
         "run",
         "Register a web server while it runs",

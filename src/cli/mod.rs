@@ -49,6 +49,7 @@ mod service;
 mod session;
 mod shell;
 mod signal;
+mod site;
 mod stopped;
 mod traffic;
 mod undo;
@@ -371,6 +372,8 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         Verb::Audit(args) => policy::audit(context, &args).await,
         Verb::Policy(command) => policy::execute(context, &command).await,
         Verb::Protection(command) => protection::execute(context, &command).await,
+        Verb::Site(command) => site::execute(context, command).await,
+        Verb::Sites => site::list(context).await,
         Verb::Init { member } => cluster::init(context, &member).await,
         Verb::Join(args) => cluster::join(context, &args).await,
         Verb::Address(args) => cluster::address(context, args).await,

@@ -93,8 +93,14 @@ pub(super) async fn execute(
     command: &ServiceCommand,
 ) -> Result<(), CliError> {
     match command {
-        ServiceCommand::Get { name, of } => {
-            let service = context.client.in_namespace(&of.namespace).service(name).await;
+        ServiceCommand::Get { name, of, site } => {
+            let client = context.client.in_namespace(&of.namespace);
+            if let Some(site) = site {
+                let service = client.service_in_site(name, site).await?;
+                return context.output.result(&service, || service_table(&service));
+            }
+
+            let service = client.service(name).await;
             let hint = "list the services with `roost services`";
             let service = service
                 .map_err(|error| explain::not_found(error, &format!("the service {name}"), hint))?;

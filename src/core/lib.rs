@@ -12,6 +12,7 @@ pub mod overrides;
 pub mod policy;
 pub mod registry;
 pub mod session;
+pub mod sites;
 pub mod system;
 pub mod tree;
 pub mod types;

@@ -8,6 +8,7 @@ mod options;
 mod parts;
 mod settings;
 mod signals;
+mod sites;
 mod supervisor;
 mod webhook;
 
@@ -35,7 +36,7 @@ use roost_net::process;
 use roost_net::threads::Threads;
 use roost_net::tls::{Listener, Port, Tls, TlsFiles, TlsMode, names_in};
 use roost_protocols::config::Config;
-use roost_protocols::http::{self, HttpExtras};
+use roost_protocols::http::{self, HttpExtras, SiteTls};
 use roost_protocols::manual::Manual;
 
 use listeners::listen;
@@ -149,6 +150,7 @@ pub async fn run(
     if config.znodes.folder_retention_ms > 0 {
         node.spawn(node.clone().remove_abandoned_folders(config.znodes.folder_retention_ms));
     }
+    node.spawn(sites::run(node.clone(), config.node.data_dir.clone()));
     let member_file = config.node.data_dir.join(MEMBER_FILE);
     node.spawn(watch_addresses(node.clone(), tls.clone(), is_for_nodes, member_file));
     if let Some(tls) = &tls {
@@ -161,6 +163,7 @@ pub async fn run(
         origins: config.http.origins.clone(),
         addresses: config.addresses(),
         manual: Some(manual.with_console_link("../ui/")),
+        site_tls: SiteTls { is_enabled: config.http.tls != TlsMode::Off, ca: ca_file(&config) },
         ..HttpExtras::default()
     };
     if let Some(tls) = tls.clone() {
@@ -237,6 +240,7 @@ type ServerTask = (&'static str, JoinHandle<()>);
 /// Returns the URL at which local clients can reach the node with this `config`, and the TLS files
 /// that they need.
 pub fn local_endpoint(config: Config) -> Option<(String, TlsFiles)> {
+    let ca = ca_file(&config);
     let Config { http, tls, .. } = config;
     let port = http.listen.port();
     if http.tls != TlsMode::Required {
@@ -250,11 +254,16 @@ pub fn local_endpoint(config: Config) -> Option<(String, TlsFiles)> {
     let host = names.into_iter().find(|name| !name.contains('*'))?;
     let host = if host.contains(':') { format!("[{host}]") } else { host };
 
-    let sibling_ca = tls.certificate.with_file_name("ca.crt");
-    let ca = if tls.ca.as_os_str().is_empty() { sibling_ca } else { tls.ca };
-    let ca = Some(ca).filter(|ca| ca.exists());
     let files = TlsFiles { ca, certificate: Some(tls.certificate), key: Some(tls.key) };
     Some((format!("https://{host}:{port}"), files))
+}
+
+/// Returns the file with the certificate authority that issued the node's certificate, if known.
+fn ca_file(config: &Config) -> Option<PathBuf> {
+    let tls = &config.tls;
+    let sibling = tls.certificate.with_file_name("ca.crt");
+    let ca = if tls.ca.as_os_str().is_empty() { sibling } else { tls.ca.clone() };
+    Some(ca).filter(|ca| ca.exists())
 }
 
 /// Waits for `task` unless it has already finished. A join error means a panic, which exits the

@@ -338,6 +338,8 @@ impl Naive {
             // These histories never contain this op. The tree's unit tests cover it.
             Op::RaiseCounter { .. } => Err(Code::BadArguments),
             Op::RemoveFolders { .. } => unreachable!("the tree's unit tests cover this op"),
+            // These histories have no sites. The tests of `roost_core::sites` cover this op.
+            Op::Import { .. } => Err(Code::BadArguments),
             // `keys.rs` tests these.
             Op::Keys(_) | Op::Grant { .. } => Err(Code::BadArguments),
             // These histories never contain these ops. The tree's unit tests cover them.

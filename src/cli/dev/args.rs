@@ -20,7 +20,7 @@ fn about_ports() -> String {
     )
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct DevArgs {
     /// Use a temporary directory, and delete it on exit.
     #[arg(long, conflicts_with = "dir")]
@@ -28,6 +28,10 @@ pub struct DevArgs {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
+    /// Number of sites. Each is a cluster of its own, called east, west or north. They are linked
+    /// and export all services to each other.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=3))]
+    pub sites: u16,
     #[arg(long, alias = "port", value_parser = clap::value_parser!(u16).range(2000..=65_000), help = about_ports())]
     pub base_port: Option<u16>,
     /// Address at which other machines and containers reach this machine, such as 10.0.0.5. In a

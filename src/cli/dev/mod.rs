@@ -7,6 +7,7 @@
 mod args;
 mod ports;
 mod secure;
+mod sites;
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -140,17 +141,21 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
     let temporary = temporary.transpose().map_err(path_error("a temporary directory"))?;
     let dir = temporary.as_ref().map_or(args.dir.as_path(), tempfile::TempDir::path);
 
-    let mut nodes = prepare(dir, &args)?;
-    ports::check(&mut nodes)?;
+    let mut clusters = sites::prepare_all(dir, &args)?;
+    for nodes in &mut clusters {
+        ports::check(nodes)?;
+    }
 
     let phase = Phase::default();
     let mut supervisors = JoinSet::new();
-    for node in &nodes {
-        supervisors.spawn(boxed(supervise(node.clone(), nodes.clone(), phase.clone())));
+    for nodes in &clusters {
+        for node in nodes {
+            supervisors.spawn(boxed(supervise(node.clone(), nodes.clone(), phase.clone())));
+        }
     }
 
     let result = tokio::select! {
-        result = bring_up(&nodes, &phase, global) => result,
+        result = bring_up(&clusters, &phase, global) => result,
         () = interrupted() => Ok(()),
         _ = supervisors.join_next() => {
             Err(local("cannot start the cluster because a node keeps failing: see the node's log"))
@@ -311,16 +316,22 @@ fn add_missing_sections(file: &Path, planned: &Value) -> std::io::Result<()> {
     file_access::write(file, text.trim_end())
 }
 
-/// Initializes the cluster if it is new, waits until every node is ready, and prints the summary.
+/// Initializes each cluster if it is new, waits until every node is ready, and prints the summary.
 /// After that it never returns.
-async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Result<(), CliError> {
+async fn bring_up(
+    clusters: &[Vec<DevNode>],
+    phase: &Phase,
+    global: &GlobalArgs,
+) -> Result<(), CliError> {
     let started = Instant::now();
     let ready = async {
-        initialize(nodes).await?;
-        for node in nodes {
-            let probe = node.probe()?;
-            while probe.ready().await.is_err() && !is_removed(node, nodes).await {
-                sleep(POLL_INTERVAL).await;
+        for nodes in clusters {
+            initialize(nodes).await?;
+            for node in nodes {
+                let probe = node.probe()?;
+                while probe.ready().await.is_err() && !is_removed(node, nodes).await {
+                    sleep(POLL_INTERVAL).await;
+                }
             }
         }
         Ok::<(), CliError>(())
@@ -329,8 +340,11 @@ async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Resu
     match timeout(READY_TIMEOUT, ready).await {
         Ok(result) => result?,
         Err(_) => {
-            let logs: Vec<_> =
-                nodes.iter().map(|node| node.log_file().display().to_string()).collect();
+            let logs: Vec<_> = clusters
+                .iter()
+                .flatten()
+                .map(|node| node.log_file().display().to_string())
+                .collect();
             let secs = READY_TIMEOUT.as_secs();
             return Err(local(format!(
                 "the cluster is not ready after {secs} s: see {}",
@@ -341,8 +355,18 @@ async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Resu
 
     // Cancelling this token tells the supervisors that the cluster is ready.
     phase.ready.cancel();
-    update_addresses(nodes).await?;
-    announce(nodes, started.elapsed(), global)?;
+    for nodes in clusters {
+        update_addresses(nodes).await?;
+    }
+
+    if let [nodes] = clusters {
+        let (value, text) = summary(nodes, started.elapsed());
+        super::Output { json: global.json }.result(&value, || text)?;
+    } else {
+        sites::link_all(clusters).await?;
+        let summaries = clusters.iter().map(|nodes| summary(nodes, started.elapsed()).0);
+        sites::announce(clusters, summaries.collect(), global)?;
+    }
     std::future::pending().await
 }
 
@@ -396,8 +420,8 @@ async fn update_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Prints the cluster's endpoints and some commands to try.
-fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result<(), CliError> {
+/// Describes the cluster's endpoints and some commands to try, as JSON and as text.
+fn summary(nodes: &[DevNode], elapsed: Duration) -> (Value, String) {
     let endpoints: Vec<String> = nodes.iter().map(DevNode::url).collect();
     let login = nodes.iter().find_map(|node| node.login.as_ref());
     let interfaces: Vec<(&ProtocolInfo, String)> = INTERFACES
@@ -422,7 +446,7 @@ fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result
         value["auth"] = auth.as_str().into();
     }
 
-    let text = || {
+    let text = {
         let mut text =
             format!("{} nodes are ready after {} ms\n", nodes.len(), elapsed.as_millis());
         for (node, endpoint) in nodes.iter().zip(&endpoints) {
@@ -443,7 +467,7 @@ fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result
     };
 
     super::warn_if_unoptimized();
-    super::Output { json: global.json }.result(&value, text)
+    (value, text)
 }
 
 /// Returns whether the other nodes form a cluster that no longer includes `node`.
@@ -547,7 +571,15 @@ pub(super) mod tests {
     /// Returns the arguments for `nodes` nodes whose ports start at `base_port`.
     pub(in super::super) fn args(nodes: u16, base_port: u16) -> DevArgs {
         let base_port = Some(base_port);
-        DevArgs { ephemeral: false, nodes, base_port, host: None, secure: false, dir: "".into() }
+        DevArgs {
+            ephemeral: false,
+            nodes,
+            sites: 1,
+            base_port,
+            host: None,
+            secure: false,
+            dir: "".into(),
+        }
     }
 
     #[test]

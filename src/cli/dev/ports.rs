@@ -10,17 +10,26 @@ use crate::cli::output::{CliError, local};
 /// The first port of a cluster, if it is free. This is also the clients' default port.
 pub(super) const BASE: u16 = 8_081;
 /// The distance between the base ports of clusters on the same machine.
-const BLOCK: u16 = 200;
+pub(super) const BLOCK: u16 = 200;
 /// The number of base ports to try. Further clusters need an explicit `--base-port`.
 const CLUSTERS_MAX: u16 = 20;
 
 /// Returns a base port for a new cluster at which all HTTP and peer ports are free.
 pub(super) fn free_base(nodes: u16) -> u16 {
+    free_base_from(BASE, nodes)
+}
+
+/// Like [`free_base`], but starts to look at the port `first`.
+pub(super) fn free_base_from(first: u16, nodes: u16) -> u16 {
     let is_free = |port| TcpListener::bind((LOCAL, port)).is_ok();
     let all_free = |base: &u16| {
         (*base..base + nodes).all(|http| is_free(http) && is_free(http + PEER_PORT_OFFSET))
     };
-    (0..CLUSTERS_MAX).map(|number| BASE + BLOCK * number).find(all_free).unwrap_or(BASE)
+    (first..u16::MAX - BLOCK)
+        .step_by(BLOCK.into())
+        .take(CLUSTERS_MAX.into())
+        .find(all_free)
+        .unwrap_or(first)
 }
 
 /// Checks that the nodes can bind their ports. If a port for another registry's protocol is taken,

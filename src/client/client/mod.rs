@@ -37,6 +37,7 @@ mod restore;
 mod servers;
 mod services;
 mod sessions;
+mod sites;
 mod sse;
 mod stream;
 mod transport;

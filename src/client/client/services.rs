@@ -54,6 +54,12 @@ impl Client {
         self.service_with(name, self.reads()).await
     }
 
+    /// Returns the instances of a service that the linked `site` exports, from the local copy.
+    /// Fails with `no_node` if there is no such site or service.
+    pub async fn service_in_site(&self, name: &str, site: &str) -> Result<Service, Error> {
+        self.send(&self.read(self.service_url(name)).param("site", Some(site))).await
+    }
+
     /// Returns a service, read with the consistency in `options`. Fails with `no_node` if it does
     /// not exist.
     pub async fn service_with(&self, name: &str, options: ReadOptions) -> Result<Service, Error> {

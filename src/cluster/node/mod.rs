@@ -82,6 +82,7 @@ pub use instances::overrides::drain::{
     ActiveDrain, DrainProgress, DrainRequest, find_drain, may_drain, may_drain_in_session,
 };
 pub use instances::owners::{Owners, OwningConnection};
+pub use instances::site_contacts::SiteContact;
 pub use journal::audit::AuditLine;
 pub use journal::audit_file::AuditFile;
 pub use journal::change::on_behalf;

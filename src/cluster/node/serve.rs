@@ -133,6 +133,9 @@ impl Handler for PeerDispatcher {
             CallKind::DrainProgress => respond_now(member, &payload, |node, draining| {
                 node.instances().local_drain_progress(&draining)
             }),
+            CallKind::SiteContacts => {
+                respond_now(member, &payload, |node, ()| node.instances().local_site_contacts())
+            }
             CallKind::Owned => {
                 respond_now(member, &payload, |node, paths| node.instances().locally_owned(paths))
             }

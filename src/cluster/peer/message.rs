@@ -69,6 +69,8 @@ table! {
         Edits = 27,
         /// Asks which of the given services and namespaces have subscribers on a node.
         WatchedFolders = 28,
+        /// Asks the leader when it last heard from each linked site.
+        SiteContacts = 29,
     }
 
     /// Returns the byte that identifies this kind on the wire.

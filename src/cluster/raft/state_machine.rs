@@ -73,6 +73,7 @@ pub fn is_in_force(op: &Op, entry_term: u64) -> bool {
         | Op::Expire { term: Some(term), .. }
         | Op::SetHealth { term, .. }
         | Op::SetDead { term, .. }
+        | Op::Import { term, .. }
         | Op::RaiseLevel { term, .. } => term == entry_term,
         _ => true,
     }

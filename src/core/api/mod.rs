@@ -21,6 +21,7 @@ mod keys;
 mod prune;
 mod services;
 mod sessions;
+mod sites;
 mod traffic;
 mod undo;
 mod watch;
@@ -56,6 +57,11 @@ pub use services::{
 };
 pub use sessions::{
     ClosedSession, OpenedSession, RenewedSession, SessionDetail, SessionSummary, Sessions,
+};
+pub use sites::{
+    AcceptInvitation, ActiveFailover, EvacuateSite, EvacuationReport, ExportPage, ExportedZnode,
+    InviteSite, LinkSite, LinkState, LinkedSite, SiteAddress, SiteChanged, SiteEvacuation,
+    SiteInvited, Sites, StayingService,
 };
 pub use traffic::{Deregistered, Deregistration, DrainMany, DrainedMany, NotDrained, ProviderName};
 pub use undo::{

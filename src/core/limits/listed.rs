@@ -3,12 +3,13 @@
 use super::{Limit, limits};
 
 /// All listed limits, grouped by their heading in the manual.
-pub const LISTED: [(&str, &[Limit]); 6] = [
+pub const LISTED: [(&str, &[Limit]); 7] = [
     ("Znodes and requests", ZNODES),
     ("Sessions and services", SESSIONS),
     ("Watches and streams", WATCHES),
     ("Policies", POLICIES),
     ("Users and logins", LOGINS),
+    ("Sites", LINKED_SITES),
     ("Load of one node", LOAD),
 ];
 
@@ -260,6 +261,19 @@ limits! { LOGINS
     /// Maximum delay imposed on an authentication attempt because of earlier failed attempts, in
     /// ms.
     pub const LOGIN_PATIENCE_MS_MAX: u64 = 3_000;
+}
+
+limits! { LINKED_SITES
+    /// Maximum number of sites that one site can be linked with. Further invitations and links are
+    /// rejected with `bad_arguments`.
+    pub const SITE_LINKS_MAX: usize = 64;
+    /// How long an invitation for another site is valid, in ms. After that, it is rejected.
+    pub const INVITATION_TTL_MS: u64 = 3_600_000;
+    /// How long a linked site may fail to respond, in ms. After that, it is `unreachable`.
+    pub const SITE_SILENCE_MS_MAX: u64 = 5_000;
+    /// Maximum number of services that an evacuation names as unable to leave the site. The rest
+    /// are only counted.
+    pub const STAYING_SERVICES_MAX: usize = 1_000;
 }
 
 limits! { LOAD

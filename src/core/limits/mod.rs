@@ -137,6 +137,24 @@ pub const NODE_ID_MAX: u64 = 255;
 /// clients that have just seen it still create a child.
 pub const CONTAINER_EMPTY_MS: u64 = 5_000;
 
+/// The number of znodes after which a page of a complete export ends. The rest go into the next
+/// page.
+pub const EXPORT_PAGE_ZNODES_MAX: usize = 1_000;
+/// Maximum number of changed znodes in the response to an export request. With more, the importer
+/// gets a complete export.
+pub const EXPORT_CHANGES_MAX: usize = 5_000;
+/// The size in bytes after which a page of a complete export ends. If the changes are larger, the
+/// importer gets a complete export.
+pub const EXPORT_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a response from another site, in bytes. A larger one counts as a failed request.
+pub const EXPORT_RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// The number of znodes after which a transaction that imports from another site ends. The rest go
+/// into the next one.
+pub const IMPORT_CHANGES_MAX: usize = 250;
+/// The size in bytes after which a transaction that imports from another site ends. The rest goes
+/// into the next one.
+pub const IMPORT_BYTES_MAX: usize = 128 << 10;
+
 /// Maximum number of transactions in one Raft entry. The rest go into the next entry.
 pub const BATCH_TXNS_MAX: usize = 1024;
 /// Maximum total size of the transactions in one Raft entry, in bytes. A larger transaction gets

@@ -34,7 +34,7 @@ use super::selected::{Selected, overridable_claim, select_instances, set_at, sor
 use crate::codec;
 use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
 use crate::policy::{Kind, Mode, Overrides, policy_path};
-use crate::system::{DRAINS, Drain, EFFECTS, Effect, Patched, set_at_pointer};
+use crate::system::{DRAINS, Drain, EFFECTS, EVACUATION_OVERRIDE, Effect, Patched, set_at_pointer};
 use crate::tree::{Tree, Znode};
 use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 
@@ -60,6 +60,7 @@ pub fn is_needed(tree: &Tree) -> bool {
     !tree.policies().has_none(Kind::Overrides)
         || has_any(EFFECTS)
         || has_any(DRAINS)
+        || tree.has_withdrawals()
         || config_center::is_used(tree)
 }
 
@@ -150,11 +151,20 @@ pub fn observed_with_index(tree: &Tree, index: &mut InstanceIndex) -> BTreeSet<O
     observed.take(OBSERVED_MAX).collect()
 }
 
-/// Collects the effects of all enforced overrides, followed by those of all drains.
+/// Collects the effects of all enforced overrides, followed by those of an evacuation and of all
+/// drains.
 fn desired_state(tree: &Tree, index: &mut InstanceIndex) -> DesiredState {
     let mut wanted = DesiredState::default();
+    let mut stopped = HashSet::new();
     for selection in select_instances(tree, Mode::Enforce, index) {
         wanted.add(tree, &selection, false);
+        if selection.overrides.stops_traffic() {
+            stopped.insert(selection.path);
+        }
+    }
+
+    for list in tree.withdrawn_lists() {
+        wanted.add_evacuation(tree, &list, &stopped);
     }
 
     for record in tree.get(DRAINS).into_iter().flat_map(|parent| parent.children()) {
@@ -183,6 +193,23 @@ impl DesiredState {
 
     fn patch_ops(&self, tree: &Tree, patch_op: PatchPlanner) -> impl Iterator<Item = Op> {
         self.patches.iter().filter_map(move |(path, (patch, by))| patch_op(tree, path, patch, by))
+    }
+
+    /// Takes the local instances of `list` out of service, except those that overrides have already
+    /// `stopped`.
+    fn add_evacuation(&mut self, tree: &Tree, list: &ZnodePath, stopped: &HashSet<&ZnodePath>) {
+        let overrides = &Overrides::evacuating();
+        let paths = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
+
+        for path in paths.filter(|path| !stopped.contains(path)) {
+            let znode = tree.get(path.as_str()).filter(|znode| znode.site().is_none());
+            if let Some(znode) = znode
+                && let Some(claimed) = tree.instance_claim(path, znode).map(Arc::new)
+            {
+                let by = (EVACUATION_OVERRIDE, 0);
+                self.add(tree, &Selected { path, znode, claimed, overrides, by }, false);
+            }
+        }
     }
 
     /// Adds the effects of a drain, unless the instance has left.

@@ -38,6 +38,7 @@ mod probe;
 mod removal;
 mod rule;
 mod set;
+mod sites;
 pub mod verdict;
 
 use serde_json::Value;
@@ -58,6 +59,7 @@ pub use pattern::{Pattern, PatternError, covering_roots};
 pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;
 pub use set::{NamedPolicy, Policies, built_in_data};
+pub use sites::{ExportPolicy, FailoverPolicy, check_site_name};
 
 /// The root znode of all policies. It has one child per kind.
 pub const ROOT: &str = "/roost/policies";
@@ -82,6 +84,10 @@ table! {
         Layout = "layout",
         /// Whether Curator consumers see the providers that are registered in roost's own layout.
         Curator = "curator",
+        /// Which instances are shared with linked sites.
+        Export = "export",
+        /// When a service lists the instances of linked sites.
+        Failover = "failover",
     }
 
     /// Returns the name of the kind, as used in policy paths.
@@ -169,6 +175,10 @@ pub enum PolicySpec {
     Layout(CustomLayout),
     /// A [`Kind::Curator`] policy, which has only the common fields.
     Curator,
+    /// The fields of a [`Kind::Export`] policy.
+    Export(ExportPolicy),
+    /// The fields of a [`Kind::Failover`] policy.
+    Failover(FailoverPolicy),
 }
 
 impl PolicySpec {
@@ -189,6 +199,8 @@ impl PolicySpec {
             Kind::Notify => PolicySpec::Notify(Notify::parse(fields)?),
             Kind::Layout => PolicySpec::Layout(layout::parse(pattern, fields)?),
             Kind::Curator => PolicySpec::Curator,
+            Kind::Export => PolicySpec::Export(ExportPolicy::parse(fields)?),
+            Kind::Failover => PolicySpec::Failover(FailoverPolicy::parse(fields)?),
         })
     }
 }

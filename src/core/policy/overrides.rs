@@ -82,6 +82,12 @@ impl Overrides {
         }
     }
 
+    /// Returns the override that an evacuation applies to local instances.
+    pub fn evacuating() -> Overrides {
+        let status = Some("out_of_service".to_owned());
+        Overrides { target: Target::All, status, weight: None, labels: BTreeMap::new() }
+    }
+
     /// Returns a rank for the override with this name and pattern. If several overrides set the
     /// same value, the one with the highest rank wins: an override for a single instance, then the
     /// more specific pattern, then the later name.

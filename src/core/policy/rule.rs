@@ -1,7 +1,7 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, HashMap};
 
-use super::{FieldError, Fields};
+use super::{FieldError, Fields, check_site_name};
 use crate::identity::{Network, normalize_acl};
 use crate::registry::Claim;
 use crate::types::{Acl, AclId, Perms};
@@ -207,6 +207,10 @@ impl Principal {
         }
         if let Some(network) = Network::parse(text) {
             return Ok(Principal::Network(network));
+        }
+
+        if let Some(site) = text.strip_prefix("site:").filter(|it| check_site_name(it).is_ok()) {
+            return Ok(Principal::Identity(Acl::site(site).id));
         }
 
         // Reuse the ACL validation to check that the identity is well formed.

@@ -117,12 +117,19 @@ impl Policies {
             _ => None,
         });
 
+        let has_copied_keys = self.layouts.has_copied_keys;
         self.layouts = Layouts::new(layouts.take(LAYOUTS_MAX), changed).with_keys(has_keys);
+        self.layouts.has_copied_keys = has_copied_keys;
 
         // Install the built-in etcd policy, unless an operator has replaced it.
         if has_keys && self.get(Kind::Removal, ETCD_POLICY_NAME).is_none() {
             self.remove(Kind::Removal, ETCD_POLICY_NAME);
         }
+    }
+
+    /// Treats the copies of other sites' etcd registrations as services from now on.
+    pub fn enable_copied_keys(&mut self) {
+        self.layouts.has_copied_keys = true;
     }
 
     /// Returns the layouts as of the last call to `rebuild_layouts`.

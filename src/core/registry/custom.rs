@@ -7,7 +7,7 @@ use super::place::{
     instance_lists, list_at, namespaced,
 };
 use crate::limits::PARENT_PATH_BYTES_MAX;
-use crate::types::{Data, Event, PathError, Stat, ZnodePath, Zxid};
+use crate::types::{Data, Event, PathError, Stat, ZnodePath, Zxid, registering_owner};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -230,6 +230,8 @@ pub struct Layouts {
     changed: Zxid,
     /// Whether etcd registrations are treated as services.
     pub has_keys: bool,
+    /// Whether that includes the copies of other sites' keys, under `/ns/@SITE/etcd`.
+    pub has_copied_keys: bool,
 }
 
 impl Layouts {
@@ -242,7 +244,7 @@ impl Layouts {
         }
 
         let changed = if by_root.is_empty() { Zxid(0) } else { changed };
-        Layouts { custom: Arc::new(by_root), changed, has_keys: false }
+        Layouts { custom: Arc::new(by_root), changed, has_keys: false, has_copied_keys: false }
     }
 
     /// Enables or disables the [`LayoutKind::Etcd`] layout.
@@ -265,7 +267,16 @@ impl Layouts {
         if let Some(list) = list_at(path) {
             return if self.is_folder(path, &list) { None } else { Some(list) };
         }
-        self.custom_list_at(path).or_else(|| etcd_list_at(path).filter(|_| self.has_keys))
+        self.custom_list_at(path)
+            .or_else(|| etcd_list_at(path).filter(|_| self.has_keys))
+            .or_else(|| self.copied_keys_at(path))
+    }
+
+    fn copied_keys_at<'a>(&self, path: &'a str) -> Option<List<'a>> {
+        let rest = path.strip_prefix("/ns/").filter(|rest| rest.starts_with('@'))?;
+        let (namespace, path) = rest.split_at(rest.find('/')?);
+        let list = etcd_list_at(path).filter(|_| self.has_copied_keys)?;
+        Some(List { namespace, ..list })
     }
 
     fn custom_list_at<'a>(&'a self, path: &'a str) -> Option<List<'a>> {
@@ -309,7 +320,7 @@ impl Layouts {
             list.layout.contains(
                 name,
                 data.as_deref(),
-                stat.ephemeral_owner,
+                registering_owner(stat.ephemeral_owner, &event.acl),
                 event.is_conditional(),
             )
         };

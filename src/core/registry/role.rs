@@ -15,7 +15,7 @@ use super::edition::Edition;
 use super::instance::parse_object;
 use super::parse::{self, EntryFormat, ValueSource};
 use super::place::{Category, LayoutKind, List, PROVIDERS};
-use crate::types::{Event, SessionId, is_below_keys, is_consul_path};
+use crate::types::{Event, SessionId, is_below_keys, is_consul_path, registering_owner};
 
 /// The number of digits that ZooKeeper appends to the name of a sequential znode.
 const SEQUENCE_DIGITS: usize = 10;
@@ -44,7 +44,7 @@ impl<'a> StoredEntry<'a> {
         StoredEntry {
             path: event.path.as_str(),
             data: event.data.as_deref(),
-            owner: event.stat.ephemeral_owner,
+            owner: registering_owner(event.stat.ephemeral_owner, &event.acl),
             is_conditional: event.is_conditional(),
         }
     }

@@ -8,6 +8,7 @@ mod backup;
 mod drains;
 mod effects;
 mod incidents;
+mod sites;
 mod suspects;
 mod tombstones;
 
@@ -18,6 +19,10 @@ pub use backup::{BACKUP, LastBackup};
 pub use drains::{DRAINS, Drain};
 pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
 pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};
+pub use sites::{
+    EVACUATION_OVERRIDE, LINK_SECRETS, LINKS, SITES, WITHDRAWN, copy_site, split_namespace,
+    withdrawal_path, withdrawn_list,
+};
 pub use suspects::{LOSSES, Loss, SUSPECTS, Suspect};
 pub use tombstones::{TOMBSTONES, Tombstone, address_prefix, parse_scope, tombstone_scope};
 

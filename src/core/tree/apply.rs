@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use super::imports::check_not_imported;
 use super::overriding::Incarnation;
 use super::znode::next_version;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, lists};
@@ -64,6 +65,10 @@ impl Tree {
             }
             Op::RemoveFolders { roots, selected_at } if self.has(Feature::RemovableFolders) => {
                 Ok(self.remove_folders(roots, *selected_at))
+            }
+            Op::Import { site, changes, .. } if self.has(Feature::Sites) => {
+                self.import(site, changes);
+                Ok(Reply::Checked)
             }
             Op::RaiseLevel { to, .. } => {
                 let had_unique_ids = self.has(Feature::UniqueSessionIds);
@@ -145,10 +150,12 @@ impl Tree {
             return Err(Code::BadArguments);
         }
 
-        // An existing znode is replaced only if a restarted provider registers again.
+        // An existing znode is replaced only if a restarted provider registers again, or if it is a
+        // failover instance, over which a local registration takes precedence.
         let replaced = self.nodes.get(path.as_str());
         let is_ephemeral = matches!(lifetime, Lifetime::Ephemeral(_));
         if let Some(existing) = replaced
+            && !(existing.site().is_some() && existing.num_children() == 0)
             && !(is_ephemeral && self.is_restarted(&path, existing, data, client.session))
         {
             return Err(Code::NodeExists);
@@ -231,6 +238,7 @@ impl Tree {
         check_permitted(parent, client, Perms::DELETE)?;
 
         let znode = self.require_znode(path)?;
+        check_not_imported(znode, client)?;
         check_version(version, znode.version)?;
         if znode.num_children() != 0 {
             return Err(Code::NotEmpty);
@@ -333,6 +341,10 @@ impl Tree {
 
         let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::ADMIN)?;
+        if znode.site().is_some() {
+            // The list is what marks the znode as imported, so not even the superuser may change it.
+            return Err(Code::NoAuth);
+        }
         check_version(aversion, znode.aversion)?;
 
         self.replace_acl(path, rules);

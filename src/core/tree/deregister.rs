@@ -1,6 +1,7 @@
 //! Deregistration, and the tombstones that prevent a deregistered instance from returning.
 
 use super::apply::{OpClient, check_not_health_record, check_permitted};
+use super::imports::check_not_imported;
 use super::{BUILT_IN, Tree};
 use crate::registry::StoredEntry;
 use crate::system::{TOMBSTONES, Tombstone, address_prefix, parse_scope};
@@ -29,6 +30,7 @@ impl Tree {
 
             let parent = path.parent_str().and_then(|parent| self.get(parent));
             check_permitted(parent.ok_or(Code::NoNode)?, client, Perms::DELETE)?;
+            check_not_imported(znode, client)?;
             paths.push(path.clone());
         }
 

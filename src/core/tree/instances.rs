@@ -7,7 +7,7 @@
 use super::{Tree, Znode};
 use crate::policy::{Kind, Pattern};
 use crate::registry::{Claim, EntryRole, StoredEntry};
-use crate::types::{Feature, SessionId, ZnodePath};
+use crate::types::{Feature, SessionId, ZnodePath, registering_owner};
 
 impl Znode {
     /// Returns the properties that determine the role of this znode, which is stored at `path`.
@@ -15,7 +15,7 @@ impl Znode {
         StoredEntry {
             path: path.as_str(),
             data: self.bytes(),
-            owner: self.ephemeral_owner().unwrap_or(SessionId::NONE),
+            owner: registering_owner(self.ephemeral_owner().unwrap_or_default(), &self.acl),
             is_conditional: self.key_state().is_conditional,
         }
     }
@@ -67,8 +67,12 @@ impl Tree {
     }
 
     /// Returns the role of a znode. An unconfirmed znode counts as an instance if a removal policy
-    /// names its folder.
+    /// names its folder. A copy from another site is never an instance of this one.
     pub fn role(&self, entry: &StoredEntry<'_>) -> EntryRole {
+        if self.is_copy(entry.path) {
+            return EntryRole::Other;
+        }
+
         let role = self.layouts().role(entry);
         if role != EntryRole::Unconfirmed {
             return role;

@@ -209,7 +209,8 @@ impl Tree {
             None => None,
         };
 
-        if let Some((path, znode)) = self.get_key(key) {
+        // A put replaces a failover instance, as if the key did not exist.
+        if let Some((path, znode)) = self.get_key(key).filter(|(_, znode)| znode.site().is_none()) {
             let path = path.clone();
             let current_value = znode.data.clone();
             let state = znode.key_state();

@@ -368,8 +368,11 @@ impl Loader {
             is_unbounded || znode.data_len() <= DATA_BYTES_MAX,
             "the data of {path} exceeds {DATA_BYTES_MAX} bytes"
         );
+
+        // The entry that marks an imported znode is the only one that clients cannot set.
+        let rules = &znode.acl[..znode.acl.len() - usize::from(znode.site().is_some())];
         ensure!(
-            normalize_acl(&znode.acl, &[], true).as_deref() == Ok(&znode.acl),
+            normalize_acl(rules, &[], true).as_deref() == Ok(rules),
             "the access control list of {path} is not well formed"
         );
 

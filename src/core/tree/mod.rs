@@ -39,6 +39,7 @@ mod folders;
 mod health;
 mod hiding;
 mod idempotency;
+mod imports;
 mod instances;
 mod key_txn;
 mod keys;

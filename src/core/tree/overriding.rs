@@ -17,7 +17,7 @@ use super::{Lifetime, Tree, Znode};
 use crate::limits::DATA_BYTES_MAX;
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
-use crate::system::{DRAINS, Drain, Effect, Patched, set_at_pointer};
+use crate::system::{DRAINS, Drain, EVACUATION_OVERRIDE, Effect, Patched, set_at_pointer};
 use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
 
 /// One registration of an instance. A restart creates another one, even at the same path.
@@ -128,13 +128,14 @@ impl Tree {
 
     /// Returns whether the feature is active and any override, effect record or drain exists. This
     /// lets most writes skip the override logic.
-    fn may_have_overrides(&self) -> bool {
+    pub(super) fn may_have_overrides(&self) -> bool {
         if !self.has(Feature::OverridesInWrites) {
             return false;
         }
 
         !self.policies().has_none(Kind::Overrides)
             || self.has_effects()
+            || self.has_withdrawals()
             || self.get(DRAINS).is_some_and(|drains| drains.num_children() > 0)
     }
 
@@ -214,6 +215,18 @@ impl Tree {
         }
 
         let mut selected: Vec<_> = by_precedence.into_values().collect();
+
+        // An evacuation must not mask an override that stops traffic, because other sites are shown
+        // the instance as it would be without the evacuation.
+        let is_imported = || self.get(entry.path).is_some_and(|znode| znode.site().is_some());
+        if role == EntryRole::Instance
+            && self.is_withdrawn(incarnation.path.parent_str().unwrap_or_default())
+            && !is_imported()
+            && !selected.iter().any(|(_, overrides)| overrides.stops_traffic())
+        {
+            selected.push((EVACUATION_OVERRIDE.to_owned(), Overrides::evacuating()));
+        }
+
         if let Some((_, drain)) = self.drain_at(incarnation.path)
             && drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
         {

@@ -107,6 +107,9 @@ impl Tree {
             self.reload_policy(path);
         }
         self.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
+        if self.has(Feature::Sites) {
+            self.policies.enable_copied_keys();
+        }
 
         for path in &self.paths_below(access::ROOT) {
             self.on_access_change(path);

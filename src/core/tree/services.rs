@@ -8,7 +8,7 @@ use imbl::ordmap::DiffItem;
 use super::path_set::PathSet;
 use super::{PathTable, Tree, Znode};
 use crate::registry::{self, Health, LayoutKind, Layouts};
-use crate::types::{KEYS, ZnodePath, Zxid};
+use crate::types::{KEYS, ZnodePath, Zxid, registering_owner};
 
 /// A summary of a list, without its entries. It can be recomputed from the znodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl Znode {
     /// Returns whether this znode, a child called `name` of a list with `layout`, counts as an
     /// entry of the list.
     pub fn is_entry_of(&self, layout: LayoutKind<'_>, name: &str) -> bool {
-        let owner = self.ephemeral_owner().unwrap_or_default();
+        let owner = registering_owner(self.ephemeral_owner().unwrap_or_default(), &self.acl);
         layout.contains(name, self.bytes(), owner, self.key_state().is_conditional)
     }
 }
@@ -300,7 +300,9 @@ impl Tree {
     pub(super) fn on_layouts_change(&mut self, before: &Layouts) {
         let mut roots: BTreeSet<String> =
             before.custom_roots().chain(self.layouts().custom_roots()).collect();
-        if before.has_keys != self.layouts().has_keys {
+        if before.has_keys != self.layouts().has_keys
+            || before.has_copied_keys != self.layouts().has_copied_keys
+        {
             roots.insert(KEYS.to_owned());
         }
 

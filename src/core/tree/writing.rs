@@ -101,7 +101,7 @@ impl Tree {
     /// No client may access users, tokens and grants directly. Any other znode inherits the list of
     /// its nearest existing ancestor if that is not world-readable, so that restricting a subtree
     /// also covers znodes created later. Otherwise the znode is open to everyone.
-    fn default_acl(&self, path: &ZnodePath) -> Vec<Acl> {
+    pub(super) fn default_acl(&self, path: &ZnodePath) -> Vec<Acl> {
         if access::is_access_path(path.as_str()) {
             return vec![Acl::everyone(Perms(0))];
         }

@@ -126,6 +126,9 @@ table! {
         /// [`RemoveFolders`](super::Op::RemoveFolders) deletes abandoned ones. Nodes can ask each
         /// other which of them have subscribers.
         RemovableFolders = 5,
+        /// Clusters can be linked as sites. Adds the op [`Import`](super::Op::Import), and nodes can
+        /// ask the leader about its contact with other sites.
+        Sites = 5,
     }
 
     /// Returns the feature level that activates the feature.

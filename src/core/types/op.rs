@@ -5,8 +5,8 @@ use std::cell::Cell;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
-    Acl, AclId, Code, ConsulOperation, ConsulOutcome, ConsulSession, Data, Event, KeyTxn,
-    KeyTxnReply, Origin, Owner, Requirement, SessionId, Stat, ZnodePath, Zxid, table,
+    Acl, AclId, Code, ConsulOperation, ConsulOutcome, ConsulSession, Data, Event, ImportChange,
+    KeyTxn, KeyTxnReply, Origin, Owner, Requirement, SessionId, Stat, ZnodePath, Zxid, table,
 };
 
 /// The secret with which a client proves that it owns a session.
@@ -281,6 +281,13 @@ pub enum Op {
         roots: Vec<ZnodePath>,
         /// The zxid of the state in which they were selected.
         selected_at: Zxid,
+    },
+    /// Writes copies or failover instances of another site. Has no effect in a later term. Needs
+    /// [`Feature::Sites`](super::Feature::Sites).
+    Import {
+        site: String,
+        changes: Vec<ImportChange>,
+        term: u64,
     },
 }
 

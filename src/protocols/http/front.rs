@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use roost_cluster::node::{Node, Purpose};
 use roost_core::access::{Access, Right};
 use roost_core::identity::{Credentials, Peer, read_only_superuser, superuser};
+use roost_core::sites::CREDENTIAL_PREFIX;
 use roost_core::types::{AclId, Code};
 use roost_net::process::ConnectionClass;
 
@@ -151,6 +152,11 @@ async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceE
     let peer = parts.extensions.get::<Peer>();
     let credentials = authorization(&parts.headers);
     let parsed = credentials.as_ref().ok().and_then(Option::as_ref);
+    if matches!(parsed, Some(Credentials::Token(token)) if token.starts_with(CREDENTIAL_PREFIX)) {
+        // Without this check, an open cluster would treat the other site as an anonymous client.
+        let message = "a link credential may only be used for GET /v1/export";
+        return Err(ServiceError::with_message(Code::NoAuth, message));
+    }
     let keeps_session = is_session_upkeep(&parts);
     let is_anonymous_probe =
         parsed.is_none() && parts.method == Method::GET && parts.uri.path() == CLUSTER_PATH;

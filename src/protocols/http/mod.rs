@@ -63,6 +63,7 @@ mod search;
 mod service_override;
 mod services;
 mod sessions;
+mod sites;
 mod stream;
 mod syntax;
 #[cfg(test)]
@@ -107,6 +108,7 @@ pub use error::codes as error_codes;
 pub use origin::WebOrigin;
 pub use report::WebhookSender;
 pub use routes::{document, router};
+pub use sites::SiteTls;
 
 /// Settings and data that the rest of the server supplies to the HTTP API, which does not depend on
 /// the other protocols.
@@ -123,6 +125,8 @@ pub struct HttpExtras {
     pub addresses: Vec<(&'static str, SocketAddr)>,
     /// The built-in manual, if it should be served.
     pub manual: Option<Manual>,
+    /// What an invitation tells other sites about TLS.
+    pub site_tls: SiteTls,
 }
 
 /// Serves the HTTP API on `listener` until `shutdown` is cancelled, which also terminates open

@@ -184,7 +184,11 @@ pub(crate) async fn test_policy(
                     body.write.as_ref().map(|write| (write.path.as_str(), write.data.as_deref()));
                 result.entries = preview_layout(&readable, name, (pattern, layout), write)?;
             }
-            PolicySpec::Admission(_) | PolicySpec::Probe(_) | PolicySpec::Curator => {}
+            PolicySpec::Admission(_)
+            | PolicySpec::Probe(_)
+            | PolicySpec::Curator
+            | PolicySpec::Export(_)
+            | PolicySpec::Failover(_) => {}
         }
         policies.set(kind, name, policy);
     }

@@ -11,6 +11,7 @@ use super::front::{Gate, RouteState, fallback, front};
 use super::services::{
     discovery, drain, list, live, metadata, registrations, stream, subscribers, versions,
 };
+use super::sites::{self, evacuations, export, links};
 use super::{
     HttpServer, access, audit, backup, cluster, edits, history, incidents, keys, multi, openapi,
     operation, overrides, overview, policies, policy_trial, protection, prune, remark, search,
@@ -112,6 +113,18 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .limited(routes!(versions::get_version))
         .limited(routes!(versions::versions))
         .unlimited(routes!(watch::poll))
+        .for_operators(routes!(sites::get_sites), false, READERS)
+        .for_operators(routes!(links::invite_site), true, ADMINISTRATORS)
+        .for_operators(routes!(links::link_site), true, ADMINISTRATORS)
+        .for_operators(routes!(links::unlink_site), true, ADMINISTRATORS)
+        .for_operators(
+            routes!(evacuations::evacuate_site, evacuations::resume_site),
+            true,
+            Gate::Clients,
+        )
+        // Other sites authenticate these two requests with secrets that the handlers check.
+        .for_operators(routes!(links::accept_invitation), true, Gate::Open)
+        .for_operators(routes!(export::export), false, Gate::Open)
         .for_operators(routes!(cluster::get_cluster), false, Gate::Clients)
         .for_operators(routes!(cluster::get_checkup), false, OPERATORS)
         .for_operators(routes!(cluster::get_nodes), false, READERS)

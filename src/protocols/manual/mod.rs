@@ -77,13 +77,13 @@ macro_rules! all_pages {
     ($($folder:ident $interface:literal)+) => {
         pages! {
             "": "index" = "README.md" "CONCEPTS" "COMPARED";
-            "Operate": "INSTALL" "SECURITY" "MONITORING" "OPERATIONS" "BACKUP" "TROUBLESHOOTING" "CONSOLE";
+            "Operate": "INSTALL" "SECURITY" "MONITORING" "OPERATIONS" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
             "Develop": "INTEGRATION" "KEYS" "TRAFFIC" "TESTING" "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
             "Move": "MIGRATION_ZOOKEEPER" "MIGRATION";
             "Interfaces": "HTTP" $($interface)+;
             "HTTP requests": "REQUESTS" "REQUESTS_ACCESS" "REQUESTS_CLUSTER" "REQUESTS_KEYS" "REQUESTS_OPERATION" "REQUESTS_POLICIES" "REQUESTS_SERVICES"
-                "REQUESTS_SESSIONS" "REQUESTS_WATCH" "REQUESTS_ZNODES";
+                "REQUESTS_SESSIONS" "REQUESTS_SITES" "REQUESTS_WATCH" "REQUESTS_ZNODES";
             "Reference": "CONFIGURATION" "COMMANDS" "PROTECTION" "NOTIFY" "SERVICES" "CONSISTENCY" "LIMITS" "ERRORS" "METRICS"
                 "PERFORMANCE" "CHANGELOG" = "CHANGELOG.md";
             "Contribute": "ARCHITECTURE" = "ARCHITECTURE.md" "TESTS" = "tests/README.md";

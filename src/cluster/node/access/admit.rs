@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use roost_core::access;
 use roost_core::identity::{client_address, is_super};
 use roost_core::policy::{self, Denial, Kind, Reach, WriteRequest};
-use roost_core::system::{DRAINS, LOSSES, SUSPECTS};
+use roost_core::sites;
+use roost_core::system::{DRAINS, LOSSES, SITES, SUSPECTS, copy_site};
 use roost_core::tree::{Lifetime, Tree, is_health_path};
 use roost_core::types::{AclId, Error, Op, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
@@ -179,6 +180,13 @@ fn find_denial(
             "path: only the registry itself can write here. To drain an instance, use POST \
                  /v1/drain",
         );
+    }
+    if (path == SITES || is_below(SITES)) && !is_super {
+        return invalid("path: only the registry itself can write here: use `roost site`");
+    }
+    if let Some(site) = copy_site(&path).filter(|site| sites::link(root, site).is_some()) {
+        let why = format!("{path} is in a read-only copy of the site {site}: write it in {site}");
+        return Err(Error::NotPermitted { why, multi_index });
     }
     if access::is_access_path(&path) && !is_super {
         return invalid("path: only the registry itself can write here: use `roost access`");

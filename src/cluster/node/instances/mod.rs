@@ -7,12 +7,14 @@
 //! | `lookup` | finds an instance by its address or ID |
 //! | `overrides` | applies overrides and drains |
 //! | `owners` | tracks instances that several connections have registered |
+//! | `site_contacts` | remembers when the leader last heard from each linked site |
 
 mod folders;
 pub(super) mod health;
 mod lookup;
 pub(super) mod overrides;
 pub(super) mod owners;
+pub(super) mod site_contacts;
 
 use std::sync::Arc;
 
@@ -24,12 +26,14 @@ use roost_net::probe::Prober;
 use super::NodeInstances;
 use health::liveness_checks::LivenessChecks;
 use owners::Owners;
+use site_contacts::SiteContacts;
 
 #[derive(Default)]
 pub(super) struct InstancesState {
     pub(super) liveness_checks: LivenessChecks,
     pub(super) prober: Option<Arc<dyn Prober>>,
     pub(super) owners: Arc<Owners>,
+    pub(super) site_contacts: SiteContacts,
     pub(super) index: Mutex<InstanceIndex>,
 }
 

@@ -49,7 +49,7 @@ use roost_core::limits::{
     MISSED_WRITES_BYTES_MAX,
 };
 use roost_core::tree::Tree;
-use roost_core::types::Zxid;
+use roost_core::types::{Op, Zxid};
 
 use crate::peer::NodeIdentity;
 use audit::{AuditLine, LINE_KINDS, LineKind, RateLimiter};
@@ -222,6 +222,11 @@ impl Journal {
     pub(crate) fn record(&self, change: &AppliedChange<'_>, before: impl FnOnce() -> Arc<Tree>) {
         let at = change.position();
         self.first_txn.call_once(|| self.mark_complete_since(at));
+
+        // What happens to another site's instances is recorded in that site.
+        if matches!(change.txn.op, Op::Import { .. }) {
+            return;
+        }
         for write in MissedWrite::from_change(change) {
             self.records.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
         }

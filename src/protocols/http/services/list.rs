@@ -17,6 +17,7 @@ use roost_core::types::{Zxid, map_of};
 use super::json::{Conflict, ServiceBody, ServiceDelta, format_checksum, service_body};
 use super::list_stream;
 use super::{ServiceUrl, resolve_namespace};
+use crate::http::sites::namespace_in_site;
 use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
     answer, long_read, read,
@@ -32,6 +33,8 @@ pub(crate) struct ServicesParams {
     /// The namespace. Default: the one in the URL, or the default namespace.
     #[serde(default)]
     namespace: String,
+    /// Read the local copy of what this linked site exports. Default: this site.
+    site: Option<String>,
     /// Return only services whose names start with this prefix.
     #[serde(default)]
     prefix: String,
@@ -88,6 +91,7 @@ pub(crate) async fn list_services(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ServicesParams>,
 ) -> HttpResult {
     let namespace = resolve_namespace(url.namespace, Some(params.namespace))?;
+    let namespace = namespace_in_site(&server, namespace, params.site.as_deref())?;
     let limit = read::page_limit(params.limit)?;
     let selection = Selection {
         namespace,
@@ -147,6 +151,8 @@ pub(crate) struct ServiceParams {
     /// The namespace. Default: the one in the URL, or the default namespace.
     #[serde(default)]
     namespace: String,
+    /// Read the local copy of what this linked site exports. Default: this site.
+    site: Option<String>,
     /// Return only instances in this group.
     group: Option<String>,
     /// Return only instances of this layout or framework.
@@ -202,8 +208,9 @@ pub(crate) async fn get_service(
         return Err(ServiceError::bad_arguments(message));
     }
 
+    let namespace = resolve_namespace(url.namespace, Some(params.namespace))?;
     let selection = Selection {
-        namespace: resolve_namespace(url.namespace, Some(params.namespace))?,
+        namespace: namespace_in_site(&server, namespace, params.site.as_deref())?,
         service: url.name,
         layout: params.layout,
         group: params.group,

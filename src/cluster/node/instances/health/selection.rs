@@ -83,7 +83,8 @@ fn policy_probes<'a>(
     probed_roots(tree).into_iter().flat_map(|top| tree.descendants(top)).map(
         move |(path, znode)| {
             let (probing, rounds) = policy_of(path.parent_str()?)?;
-            let claimed = probed_claim(tree, path, znode)?;
+            // A failover instance is probed by its own site.
+            let claimed = probed_claim(tree, path, znode).filter(|_| znode.site().is_none())?;
             let mut targets = Vec::new();
             add_policy_targets(&mut targets, &claimed, probing, prober);
 

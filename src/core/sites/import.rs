@@ -1,0 +1,135 @@
+//! Turns the responses of an exporting site into changes to its copies.
+
+use std::collections::BTreeSet;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+use super::export::{DubboZnode, is_shareable};
+use super::records::{copy_path, copy_roots};
+use crate::api::{ExportPage, ExportedZnode};
+use crate::registry::{EntryRole, StoredEntry};
+use crate::system::split_namespace;
+use crate::tree::Tree;
+use crate::types::{Data, IMPORTED_LEASE, ImportChange, ZnodePath};
+
+/// The position of an import from one site.
+///
+/// Each request must be sent after the changes from the previous response were applied. A copy then
+/// never returns to an earlier state.
+#[derive(Clone, Debug, Default)]
+pub struct Importer {
+    site: String,
+    /// The exporter's zxid up to which the copies are complete, or 0 before the first import.
+    since: u64,
+    /// The complete export that is in progress.
+    scan: Option<ExportScan>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct ExportScan {
+    /// The zxid of the first page. Whatever changed during the scan is fetched again afterwards.
+    zxid: u64,
+    after: Option<String>,
+    /// The copies that the pages so far have confirmed.
+    confirmed: BTreeSet<ZnodePath>,
+}
+
+impl Importer {
+    /// Creates an importer that starts with a complete export of `site`.
+    pub fn new(site: &str) -> Importer {
+        Importer { site: site.to_owned(), ..Importer::default() }
+    }
+
+    /// Returns the parameters `since` and `after` for the next request.
+    pub fn position(&self) -> (u64, Option<&str>) {
+        match &self.scan {
+            Some(scan) => (0, scan.after.as_deref()),
+            None => (self.since, None),
+        }
+    }
+
+    /// Returns whether a complete export has been received, and no other is in progress.
+    pub fn is_current(&self) -> bool {
+        self.since > 0 && self.scan.is_none()
+    }
+
+    /// Returns the changes that bring the copies in `tree` in line with `page`, and advances the
+    /// position. If the changes cannot be applied, start again with a new importer.
+    pub fn receive(&mut self, tree: &Tree, page: &ExportPage) -> Vec<ImportChange> {
+        let site = self.site.as_str();
+        let mut changes = Vec::new();
+        let mut confirmed = Vec::new();
+        let mut removed: Vec<&str> = page.remove.iter().map(String::as_str).collect();
+
+        for exported in &page.upsert {
+            let copy = copy_path(site, &exported.path).zip(validate(tree, exported));
+            let Some((path, data)) = copy else {
+                removed.push(&exported.path);
+                continue;
+            };
+
+            confirmed.push(path.clone());
+            if !tree.has_imported(site, &path, data.as_deref()) {
+                changes.push(ImportChange::Put { path, data });
+            }
+        }
+
+        // Removals come last, so that a list is never empty just because its instances were
+        // replaced.
+        let removed = removed.into_iter().filter_map(|path| copy_path(site, path));
+        let removed = removed.filter(|path| tree.get(path.as_str()).is_some());
+        changes.extend(removed.map(|path| ImportChange::Remove { path }));
+
+        if !page.full {
+            self.since = page.zxid;
+            return changes;
+        }
+
+        let first_page = || ExportScan { zxid: page.zxid, ..ExportScan::default() };
+        let mut scan = self.scan.take().unwrap_or_else(first_page);
+        scan.confirmed.extend(confirmed);
+        scan.after.clone_from(&page.next);
+
+        if scan.after.is_some() {
+            self.scan = Some(scan);
+        } else {
+            let obsolete = copies(tree, site).filter(|path| !scan.confirmed.contains(*path));
+            changes.extend(obsolete.map(|path| ImportChange::Remove { path: path.clone() }));
+            self.since = scan.zxid;
+        }
+
+        changes
+    }
+}
+
+/// Returns the changes that remove every copy from `site`.
+pub fn remove_all_copies(tree: &Tree, site: &str) -> Vec<ImportChange> {
+    copies(tree, site).map(|path| ImportChange::Remove { path: path.clone() }).collect()
+}
+
+/// Iterates over the copies from `site`. The tree removes empty folders, so these are the leaves.
+fn copies<'a>(tree: &'a Tree, site: &'a str) -> impl Iterator<Item = &'a ZnodePath> {
+    let znodes = copy_roots(tree, site).flat_map(move |root| tree.subtree(root.as_str()));
+    znodes.filter(|(_, znode)| znode.num_children() == 0).map(|(path, _)| path)
+}
+
+/// Returns the data of an exported znode if this site also takes it for an instance or for Dubbo's
+/// metadata. A layout that only the exporter knows fails this check.
+fn validate(tree: &Tree, exported: &ExportedZnode) -> Option<Option<Data>> {
+    let path = ZnodePath::parse(&exported.path).ok()?;
+    let data = exported.data.as_ref().map(|data| BASE64_STANDARD.decode(data)).transpose().ok()?;
+    let data = data.as_deref();
+
+    let (namespace, _) = split_namespace(path.as_str());
+    let entry =
+        StoredEntry { path: path.as_str(), data, owner: IMPORTED_LEASE, is_conditional: false };
+    let is_valid = match DubboZnode::at(path.as_str()) {
+        Some(dubbo) if !dubbo.applications(data).is_empty() => true,
+        _ => {
+            tree.layouts().entry_at(&path).is_some_and(|(list, _)| list.namespace == namespace)
+                && tree.layouts().role(&entry) == EntryRole::Instance
+        }
+    };
+
+    (is_valid && is_shareable(namespace)).then(|| data.map(Data::new))
+}

@@ -1,0 +1,48 @@
+//! Several sites: what a cluster exports, what it imports, and when it fails over.
+//!
+//! Each site is a cluster of its own. The leader of the importing site pulls the exported instances
+//! and stores them as *copies* in a read-only namespace, such as `/ns/@east`. When a service has too
+//! few local instances, the leader also writes *failover instances* into the service's own lists,
+//! where the clients of every protocol find them.
+//!
+//! | file | task |
+//! |---|---|
+//! | `records` | links, credentials, invitations and evacuations, as stored in the tree |
+//! | `serving` | the local instances that receive traffic |
+//! | `export` | builds the response to an export request |
+//! | `import` | turns that response into changes to the copies |
+//! | `choice` | chooses the sites whose instances a service lists |
+//! | `failover` | plans the failover instances of one service |
+//! | `planner` | plans again for the services that have changed |
+//! | `status` | summarizes the links for operators |
+//!
+//! Rules:
+//!
+//! - A site exports only its own instances, so there are no loops and no transitive exports.
+//! - Only instances and the Dubbo metadata that describes them leave a site. The importer checks
+//!   that again, so a faulty site cannot write anything else.
+//! - Silence never deletes a copy.
+//!
+//! Everything here is a function of the tree. `src/server/sites/` does the I/O.
+
+mod choice;
+mod export;
+mod failover;
+mod import;
+mod planner;
+mod records;
+mod serving;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub use export::Exporter;
+pub use import::{Importer, remove_all_copies};
+pub use planner::{FailoverPlanner, SiteChange};
+pub use records::{
+    CREDENTIAL_PREFIX, Evacuation, INVITATION_PREFIX, Invitation, LinkSecrets, SiteLink,
+    copy_namespace, create_record_ops, evacuation, evacuation_path, invitation_path,
+    is_same_secret, link, link_path, link_secrets, links, own_name, own_name_ops, parse_credential,
+    put_record_ops, report_ops, secrets_path,
+};
+pub use status::{site_namespace, summarize};

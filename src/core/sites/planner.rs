@@ -1,0 +1,151 @@
+//! Keeps the failover instances of all services up to date, by planning again for those that have
+//! changed.
+//!
+//! The plan depends only on the tree and on a few timers. A new leader starts with a new planner,
+//! which examines every service once and restarts the timers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::export::{DubboZnode, is_shareable};
+use super::failover::{self, ServiceId, ServiceMemory, Topology};
+use super::records::EVACUATIONS;
+use crate::api::{StayingService, full_name};
+use crate::policy::{self, Kind};
+use crate::registry::health_record_target;
+use crate::system::{EFFECTS, Effect, LINKS, TOMBSTONES, split_namespace};
+use crate::tree::Tree;
+use crate::types::{ImportChange, ZnodePath};
+
+/// A change, and the site in whose name it is made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteChange {
+    /// The site that the znode is imported from, or this site for a withdrawal.
+    pub site: String,
+    /// The change.
+    pub change: ImportChange,
+}
+
+/// Plans failover instances and the effects of evacuations.
+#[derive(Default)]
+pub struct FailoverPlanner {
+    /// The state for which the last plan was made.
+    planned: Option<Tree>,
+    /// The services that have a timer, or traffic that cannot leave an evacuated site.
+    services: BTreeMap<ServiceId, ServiceMemory>,
+    /// The lists that have lost the instances of each evacuated site.
+    vacated: BTreeMap<String, BTreeSet<ZnodePath>>,
+}
+
+impl FailoverPlanner {
+    /// Returns the changes that `tree` needs at `now_ms` on the cluster clock. They must be applied
+    /// in order and before the next call, or else followed by [`FailoverPlanner::invalidate`].
+    pub fn plan(&mut self, tree: &Tree, now_ms: u64) -> Vec<SiteChange> {
+        let topology = Topology::read(tree);
+        let changed = self.planned.as_ref().and_then(|before| changed_services(before, tree));
+        let mut changes = Vec::new();
+
+        let is_due = |memory: &ServiceMemory| memory.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        let is_complete = changed.is_none();
+        let mut services = changed.unwrap_or_else(|| all_services(tree));
+        let remembered = self.services.iter().filter(|(_, memory)| is_complete || is_due(memory));
+        services.extend(remembered.map(|(service, _)| service.clone()));
+
+        for service in services {
+            let mut memory = self.services.remove(&service).unwrap_or_default();
+            changes.extend(failover::plan(tree, &topology, &service, &mut memory, now_ms));
+            if memory != ServiceMemory::default() {
+                self.services.insert(service, memory);
+            }
+        }
+
+        // A list can be deleted while it is withdrawn.
+        if is_complete {
+            let deleted =
+                tree.withdrawn_lists().filter(|it| tree.services().list(it.as_str()).is_none());
+            changes.extend(deleted.map(|list| SiteChange {
+                site: topology.own_name.clone(),
+                change: ImportChange::Reinstate { list },
+            }));
+        }
+
+        self.vacated.retain(|site, _| topology.is_evacuated(site));
+        for SiteChange { site, change } in &changes {
+            if let ImportChange::Remove { path } = change
+                && topology.is_evacuated(site)
+            {
+                self.vacated.entry(site.clone()).or_default().extend(path.parent());
+            }
+        }
+
+        // Add before removing, so that consumers always have somewhere to go.
+        changes.sort_by_key(|SiteChange { change, .. }| {
+            matches!(change, ImportChange::Remove { .. } | ImportChange::Withdraw { .. })
+        });
+
+        self.planned = Some(tree.clone());
+        changes
+    }
+
+    /// Makes the next plan examine every service, because the last one may not have been applied.
+    pub fn invalidate(&mut self) {
+        self.planned = None;
+    }
+
+    /// Returns the lists from which the evacuation of the linked `site` has removed instances.
+    pub fn vacated_lists(&self, site: &str) -> Vec<ZnodePath> {
+        self.vacated.get(site).into_iter().flatten().cloned().collect()
+    }
+
+    /// Returns the services that still send traffic to the evacuated `site`.
+    pub fn staying(&self, site: &str) -> Vec<StayingService> {
+        let staying = self.services.iter().filter_map(|((namespace, name), memory)| {
+            let reason = (*memory.staying.get(site)?).to_owned();
+            Some(StayingService { service: full_name(namespace, name), reason })
+        });
+        staying.collect()
+    }
+}
+
+/// Returns the local service that `name` in `namespace` belongs to, which differs for a copy.
+fn local_service(namespace: &str, name: &str) -> Option<ServiceId> {
+    let namespace = namespace.rsplit_once('@').map_or(namespace, |(local, _)| local);
+    is_shareable(namespace).then(|| (namespace.to_owned(), name.to_owned()))
+}
+
+fn all_services(tree: &Tree) -> BTreeSet<ServiceId> {
+    let services = tree.services().all_after(None);
+    services.filter_map(|(namespace, name, _)| local_service(namespace, name)).collect()
+}
+
+/// Returns the services that have changed since `before`, or `None` if any service may be affected.
+fn changed_services(before: &Tree, tree: &Tree) -> Option<BTreeSet<ServiceId>> {
+    let mut services = BTreeSet::new();
+
+    for path in tree.changed_since(before)? {
+        let parent = path.parent_str().unwrap_or_default();
+        let policy = policy::parse_path(path.as_str());
+        if [LINKS, EVACUATIONS, TOMBSTONES].contains(&parent)
+            || matches!(policy, Some((Kind::Failover | Kind::Admission | Kind::Layout, _)))
+        {
+            return None;
+        }
+
+        if let Some(dubbo) = DubboZnode::at(path.as_str()) {
+            let (namespace, _) = split_namespace(path.as_str());
+            let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+            let applications = dubbo.applications(data);
+            services.extend(applications.iter().filter_map(|it| local_service(namespace, it)));
+        }
+
+        // A change to a health or effect record is a change to its instance.
+        let target = match parent {
+            EFFECTS => Effect::target_path(path),
+            _ => health_record_target(path.as_str()),
+        };
+        if let Some((list, _)) = tree.layouts().entry_at(target.as_ref().unwrap_or(path)) {
+            services.extend(local_service(list.namespace, &list.service));
+        }
+    }
+
+    Some(services)
+}

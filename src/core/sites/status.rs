@@ -1,0 +1,87 @@
+//! Summarizes the links and evacuations for operators.
+
+use super::failover::{LocalEntries, failover_instances, remote_instances};
+use super::records::{
+    EVACUATIONS, SiteLink, copy_namespace, copy_roots, evacuation, link, links, own_name, read,
+};
+use crate::api::{ActiveFailover, EvacuationReport, LinkState, LinkedSite, SiteEvacuation, Sites};
+use crate::tree::Tree;
+
+/// Describes this site's links as far as the tree knows them. The age of a reachable site and the
+/// errors are not replicated, so they are left out. Takes O(copies + their services' instances).
+pub fn summarize(tree: &Tree, wall_ms: u64) -> Sites {
+    let site = own_name(tree).map(str::to_owned);
+    let links: Vec<LinkedSite> = links(tree).map(|link| describe(tree, link, wall_ms)).collect();
+
+    let records = tree.get(EVACUATIONS).into_iter().flat_map(|records| records.children());
+    let evacuations = records.filter_map(|path| {
+        let (_, record) = evacuation(tree, path.name())?;
+        let reports = tree.get(path.as_str())?.children();
+        let reports: Vec<EvacuationReport> =
+            reports.filter_map(|report| read(tree, report.as_str())).collect();
+
+        // Only a site's own evacuation travels to the other sites.
+        let mut pending: Vec<String> = site.iter().cloned().collect();
+        if site.as_deref() == Some(path.name()) {
+            let linked = links.iter().filter(|link| link.state != LinkState::Unlinking);
+            pending.extend(linked.map(|link| link.name.clone()));
+        }
+        pending.retain(|site| reports.iter().all(|report| report.site != *site));
+
+        let site = path.name().to_owned();
+        Some(SiteEvacuation {
+            site,
+            set_by: record.set_by,
+            reason: record.reason,
+            reports,
+            pending,
+        })
+    });
+    let evacuations = evacuations.collect();
+
+    Sites { site, links, evacuations, zxid: tree.zxid().0 }
+}
+
+fn describe(tree: &Tree, link: SiteLink, wall_ms: u64) -> LinkedSite {
+    let name = link.address.name.as_str();
+    let mut site = LinkedSite {
+        name: name.to_owned(),
+        state: link.state,
+        age_ms: link.last_contact_ms.map(|contact_ms| wall_ms.saturating_sub(contact_ms)),
+        addresses: link.address.urls.clone(),
+        evacuated: link.evacuation.is_some() || evacuation(tree, name).is_some(),
+        ..LinkedSite::default()
+    };
+
+    for root in copy_roots(tree, name) {
+        let (namespace, _) = root.name().rsplit_once('@').unwrap_or_default();
+
+        for (service, _) in tree.services().named(root.name(), "", "") {
+            let id = (namespace.to_owned(), service.to_owned());
+            let local = LocalEntries::read(tree, &id);
+            for remote in remote_instances(tree, &id, name) {
+                site.instances += 1;
+                site.overlapping += u64::from(local.overlaps(&remote.instance));
+            }
+
+            let listed = failover_instances(tree, &id);
+            let instances = listed.values().filter(|site| **site == name).count() as u64;
+            if instances > 0 {
+                let (namespace, service) = id;
+                site.failovers.push(ActiveFailover { namespace, service, instances });
+            }
+        }
+    }
+
+    site
+}
+
+/// Returns the namespace in which a client finds the services that `site` has in `namespace`.
+/// Returns `None` if `site` is neither this site nor a linked one.
+pub fn site_namespace(tree: &Tree, namespace: &str, site: &str) -> Option<String> {
+    if own_name(tree) == Some(site) {
+        return Some(namespace.to_owned());
+    }
+
+    link(tree, site).map(|_| copy_namespace(namespace, site))
+}

@@ -1,0 +1,1 @@
+//! Tests of exports, imports and failover, on two trees without any I/O.

@@ -1,0 +1,231 @@
+//! Writes the znodes that come from other sites: copies and failover instances.
+//!
+//! An imported znode is persistent. Its access control list lets clients read it, and names its
+//! site as the only writer ([`imported_from`]). An import never changes or removes any other znode,
+//! so a plan that was made for an older state cannot harm a local registration.
+
+use serde_json::Value;
+
+use super::apply::OpClient;
+use super::overriding::Incarnation;
+use super::{Lifetime, Tree, Znode};
+use crate::identity::is_super;
+use crate::limits::DATA_BYTES_MAX;
+use crate::system::{
+    LINK_SECRETS, WITHDRAWN, copy_site, split_namespace, withdrawal_path, withdrawn_list,
+};
+use crate::types::{
+    Acl, Code, Data, Feature, ImportChange, Perms, SessionId, ZnodePath, imported_from,
+    is_below_keys,
+};
+
+impl Znode {
+    /// Returns the site that this znode was imported from, or `None` for a local znode.
+    pub fn site(&self) -> Option<&str> {
+        imported_from(&self.acl)
+    }
+}
+
+impl Tree {
+    /// Applies [`Op::Import`](crate::types::Op::Import). Skips the changes that are not possible.
+    pub(super) fn import(&mut self, site: &str, changes: &[ImportChange]) {
+        // A change that was in flight during an unlink must not leave anything behind.
+        let is_linked = self.get(&format!("{LINK_SECRETS}/{site}")).is_some();
+
+        for change in changes {
+            match change {
+                ImportChange::Put { path, data } if is_linked => {
+                    self.put_imported(site, path, data.clone());
+                }
+                ImportChange::Provide { path, data } if is_linked => {
+                    self.provide(site, path, data.clone());
+                }
+                ImportChange::Put { .. } | ImportChange::Provide { .. } => {}
+                ImportChange::Remove { path } => self.remove_imported(site, path),
+                ImportChange::Withdraw { list } => self.set_withdrawn(list, true),
+                ImportChange::Reinstate { list } => self.set_withdrawn(list, false),
+            }
+        }
+    }
+
+    /// Returns whether the znode at `path` is imported from `site` and has `data`, apart from the
+    /// values that local overrides have changed.
+    pub fn has_imported(&self, site: &str, path: &ZnodePath, data: Option<&[u8]>) -> bool {
+        let Some(znode) = self.get(path.as_str()).filter(|znode| znode.site() == Some(site)) else {
+            return false;
+        };
+        if is_below_keys(path.as_str()) {
+            return znode.bytes() == data;
+        }
+
+        // Applying and reverting an override reformats the JSON, so equal bytes are not required.
+        if self.effect_record(path).is_none() && znode.bytes() == data {
+            return true;
+        }
+        let wanted = data.and_then(|data| serde_json::from_slice::<Value>(data).ok());
+        wanted.is_some() && self.registered(path) == wanted
+    }
+
+    /// Returns whether `path` is in a namespace that holds the copies of another site.
+    pub fn is_copy(&self, path: &str) -> bool {
+        if copy_site(path).is_none() {
+            return false;
+        }
+
+        let (_, within) = split_namespace(path);
+        let namespace = &path[..path.len() - within.len()];
+        self.get(namespace).is_some_and(|znode| znode.site().is_some())
+    }
+
+    /// Returns whether an evacuation has taken any local instances out of service.
+    pub fn has_withdrawals(&self) -> bool {
+        self.has(Feature::Sites)
+            && self.nodes.get(WITHDRAWN).is_some_and(|records| records.num_children() > 0)
+    }
+
+    /// Iterates over the lists whose local instances an evacuation has taken out of service.
+    pub fn withdrawn_lists(&self) -> impl Iterator<Item = ZnodePath> {
+        let records = self.nodes.get(WITHDRAWN).filter(|_| self.has(Feature::Sites));
+        records.into_iter().flat_map(|records| records.children()).filter_map(withdrawn_list)
+    }
+
+    /// Returns whether an evacuation has taken the local instances of `list` out of service.
+    pub fn is_withdrawn(&self, list: &str) -> bool {
+        self.has_withdrawals()
+            && withdrawal_path(list).is_ok_and(|record| self.get(record.as_str()).is_some())
+    }
+
+    fn put_imported(&mut self, site: &str, path: &ZnodePath, data: Option<Data>) {
+        if !self.can_import(path, data.as_ref()) || self.has_imported(site, path, data.as_deref()) {
+            return;
+        }
+
+        if let Some(znode) = self.get(path.as_str()) {
+            if znode.site() == Some(site) {
+                let incarnation = Incarnation { path, czxid: znode.czxid, owner: None };
+                let data = self.override_written_data(incarnation, data, SessionId::NONE);
+                let result = self.replace_data(path, data, None);
+                debug_assert!(result.is_ok(), "the znode exists");
+            }
+        } else if self.create_import_parents(site, path) {
+            let acl = self.imported_acl(site, path);
+            self.create_znode(path, data, acl, Lifetime::Persistent);
+            if self.may_have_overrides() {
+                self.apply_overrides(path);
+            }
+        }
+    }
+
+    /// Creates an ordinary znode, unless it exists.
+    fn provide(&mut self, site: &str, path: &ZnodePath, data: Option<Data>) {
+        if self.can_import(path, data.as_ref())
+            && self.get(path.as_str()).is_none()
+            && self.create_import_parents(site, path)
+        {
+            let acl = self.default_acl(path);
+            self.create_znode(path, data, acl, Lifetime::Persistent);
+        }
+    }
+
+    fn can_import(&self, path: &ZnodePath, data: Option<&Data>) -> bool {
+        let root = path.as_str().split('/').nth(1).unwrap_or_default();
+        !["", "roost", "zookeeper"].contains(&root)
+            && self.is_path_length_allowed(path)
+            && data.is_none_or(|data| data.len() <= DATA_BYTES_MAX)
+    }
+
+    /// Creates the missing ancestors of `path`. Returns false if an existing one is unsuitable.
+    ///
+    /// The folders of a copy are imported too, which makes its whole namespace read-only. The
+    /// folders of a failover instance are ordinary ones, because local providers register in them.
+    fn create_import_parents(&mut self, site: &str, path: &ZnodePath) -> bool {
+        let mut ancestors: Vec<&str> = path.self_and_ancestors().skip(1).collect();
+        ancestors.reverse();
+
+        for ancestor in ancestors {
+            let owner = copy_site(ancestor).filter(|copied| *copied == site);
+            if let Some(existing) = self.get(ancestor) {
+                if existing.ephemeral_owner().is_some() || existing.site() != owner {
+                    return false;
+                }
+                continue;
+            }
+
+            let Ok(folder) = ZnodePath::parse(ancestor) else { return false };
+            let acl = match owner {
+                Some(site) => self.imported_acl(site, &folder),
+                None => self.default_acl(&folder),
+            };
+
+            // The directories of etcd keys disappear with their last key.
+            let is_directory = is_below_keys(ancestor);
+            let lifetime = if is_directory { Lifetime::Container } else { Lifetime::Persistent };
+            self.create_znode(&folder, None, acl, lifetime);
+        }
+
+        true
+    }
+
+    /// Returns the access control list for a new imported znode. Whoever could read a local znode
+    /// at the same path can read it.
+    fn imported_acl(&self, site: &str, path: &ZnodePath) -> Vec<Acl> {
+        let inherited = self.default_acl(path);
+        let mut rules = Vec::new();
+        if inherited.is_empty() {
+            rules.push(Acl::everyone(Perms::READ));
+        }
+
+        for rule in inherited.into_iter().filter(|rule| rule.perms.allows(Perms::READ)) {
+            let rule = Acl { perms: Perms::READ, id: rule.id };
+            if !rules.contains(&rule) {
+                rules.push(rule);
+            }
+        }
+
+        rules.push(Acl::site(site));
+        rules
+    }
+
+    /// Removes an imported znode, and the imported folders that are empty without it.
+    fn remove_imported(&mut self, site: &str, path: &ZnodePath) {
+        let mut next = Some(path.clone());
+        while let Some(path) = next
+            && let Some(znode) = self.get(path.as_str())
+            && znode.site() == Some(site)
+            && znode.num_children() == 0
+        {
+            self.unlink(&path);
+            next = path.parent();
+        }
+    }
+
+    /// Takes the local instances of `list` out of service, or puts them back. Takes O(instances in
+    /// the list).
+    fn set_withdrawn(&mut self, list: &ZnodePath, is_withdrawn: bool) {
+        let Ok(record) = withdrawal_path(list.as_str()) else { return };
+        match self.get(record.as_str()) {
+            None if is_withdrawn => {
+                self.put_record(&record, b"{}", Lifetime::Persistent);
+            }
+            Some(znode) if !is_withdrawn && znode.num_children() == 0 => {
+                self.unlink(&record);
+            }
+            _ => return,
+        }
+
+        let children = self.get(list.as_str()).into_iter().flat_map(|list| list.children());
+        let children: Vec<ZnodePath> = children.cloned().collect();
+        for path in &children {
+            self.apply_overrides(path);
+        }
+    }
+}
+
+/// Rejects a client's attempt to remove an imported znode. Only its site decides when it goes.
+pub(super) fn check_not_imported(znode: &Znode, client: OpClient<'_>) -> Result<(), Code> {
+    if znode.site().is_some() && !is_super(client.authority) {
+        return Err(Code::NoAuth);
+    }
+
+    Ok(())
+}

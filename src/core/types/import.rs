@@ -1,0 +1,86 @@
+//! The changes that import znodes from another site, and the mark that such znodes carry.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Acl, AclId, Data, Perms, SessionId, ZnodePath};
+
+/// The scheme of the identity that owns the znodes imported from a site. No client can have such an
+/// identity, or put it into an access control list.
+const SITE_SCHEME: &str = "site";
+
+/// Stands for the lease that an imported etcd key has in its own site. Some keys count as
+/// registrations only if they have a lease.
+pub const IMPORTED_LEASE: SessionId = SessionId(u64::MAX);
+
+/// One step of an [`Op::Import`](super::Op::Import).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImportChange {
+    /// Creates or updates an imported znode, unless the path belongs to another znode.
+    Put {
+        /// The path of the copy or the failover instance.
+        path: ZnodePath,
+        /// The registration.
+        data: Option<Data>,
+    },
+    /// Removes a znode if it was imported from the site.
+    Remove {
+        /// The path of the copy or the failover instance.
+        path: ZnodePath,
+    },
+    /// Creates an ordinary znode that failover instances depend on, unless it exists.
+    Provide {
+        /// The path of the znode.
+        path: ZnodePath,
+        /// The data of the znode.
+        data: Option<Data>,
+    },
+    /// Takes the local instances of a list out of service, including those that register later.
+    Withdraw {
+        /// The path of the list.
+        list: ZnodePath,
+    },
+    /// Reverts `Withdraw`.
+    Reinstate {
+        /// The path of the list.
+        list: ZnodePath,
+    },
+}
+
+impl ImportChange {
+    /// Returns the path that the change refers to.
+    pub fn path(&self) -> &ZnodePath {
+        match self {
+            ImportChange::Put { path, .. }
+            | ImportChange::Remove { path }
+            | ImportChange::Provide { path, .. } => path,
+            ImportChange::Withdraw { list } | ImportChange::Reinstate { list } => list,
+        }
+    }
+
+    /// Returns the size of the path and the data.
+    pub fn bytes(&self) -> usize {
+        let data = match self {
+            ImportChange::Put { data, .. } | ImportChange::Provide { data, .. } => data.as_deref(),
+            _ => None,
+        };
+        self.path().as_str().len() + data.map_or(0, <[u8]>::len)
+    }
+}
+
+impl Acl {
+    /// Returns the entry that marks a znode as imported from `site`. It must come last.
+    pub fn site(site: &str) -> Acl {
+        Acl { perms: Perms::WRITE, id: AclId::new(SITE_SCHEME, site) }
+    }
+}
+
+/// Returns the site from which a znode with this access control list was imported.
+pub fn imported_from(acl: &[Acl]) -> Option<&str> {
+    let last = acl.last().filter(|rule| rule.id.scheme == SITE_SCHEME)?;
+    Some(&last.id.id)
+}
+
+/// Returns the session or lease that decides whether a znode counts as a registration.
+pub fn registering_owner(owner: SessionId, acl: &[Acl]) -> SessionId {
+    if imported_from(acl).is_some() { IMPORTED_LEASE } else { owner }
+}

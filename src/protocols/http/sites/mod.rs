@@ -1,0 +1,82 @@
+//! The routes for several sites. [`roost_core::sites`] explains how sites work together.
+//!
+//! `links` and `evacuations` serve operators. `export` serves the leaders of other sites, which
+//! authenticate with a link credential instead of as users.
+
+pub(crate) mod evacuations;
+pub(crate) mod export;
+pub(crate) mod links;
+
+use std::path::PathBuf;
+
+use roost_cluster::blocking::work_on;
+use roost_cluster::node::{Node, View};
+use roost_core::api::{LinkState, Sites};
+use roost_core::limits::SITE_SILENCE_MS_MAX;
+use roost_core::sites;
+use roost_core::types::{Code, Error};
+
+use super::cluster::format_cluster_id;
+use super::{HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, read};
+
+/// How other sites connect to this node's HTTP port.
+#[derive(Clone, Debug, Default)]
+pub struct SiteTls {
+    /// Whether the port accepts TLS.
+    pub is_enabled: bool,
+    /// The file with the certificate authority that other sites must trust.
+    pub ca: Option<PathBuf>,
+}
+
+/// Lists the linked sites, with the state of each link and the age of its data.
+#[utoipa::path(get, path = "/v1/sites", tag = "sites", params(ReadParams),
+    responses((status = 200, description = "This site and its links", body = Sites)))]
+pub(crate) async fn get_sites(ReadRequest { server, consistency, .. }: ReadRequest) -> HttpResult {
+    let view = consistency.view(&server).await?;
+    let sites = describe(server.node(), &view).await;
+    read::respond(&view, &sites)
+}
+
+/// Describes the links, including what only the leader knows about them.
+async fn describe(node: &Node, view: &View) -> Sites {
+    let tree = &view.tree;
+    if sites::links(tree).next().is_none() {
+        return sites::summarize(tree, node.wall_ms());
+    }
+
+    let mut summary = work_on(tree.znode_count(), || sites::summarize(tree, node.wall_ms()));
+    let mut contacts = node.instances().site_contacts().await;
+    for link in &mut summary.links {
+        if let Some(contact) = contacts.remove(&link.name) {
+            link.age_ms = contact.age_ms.or(link.age_ms);
+            link.error = contact.error;
+        } else if link.state == LinkState::Linked {
+            // The last leader would have marked the site as unreachable if it had been silent for
+            // any longer than this.
+            let state_age_ms = view.age_ms.unwrap_or(0);
+            link.age_ms = Some(SITE_SILENCE_MS_MAX + state_age_ms);
+        }
+    }
+
+    summary
+}
+
+/// Returns the namespace that holds the services that `site` has in `namespace`, or `namespace`
+/// itself if the client has not asked for a site.
+pub(crate) fn namespace_in_site(
+    server: &HttpServer,
+    namespace: String,
+    site: Option<&str>,
+) -> Result<String, ServiceError> {
+    let Some(site) = site else { return Ok(namespace) };
+    sites::site_namespace(&server.node().local(), &namespace, site).ok_or_else(|| unknown(site))
+}
+
+fn unknown(site: &str) -> ServiceError {
+    let message = format!("there is no link to a site {site:?}: `roost sites` lists the links");
+    ServiceError::with_message(Code::NoNode, message)
+}
+
+fn own_cluster_id(node: &Node) -> Result<String, ServiceError> {
+    Ok(node.cluster_id().map(format_cluster_id).ok_or(Error::NotInitialized)?)
+}

@@ -1,0 +1,235 @@
+//! The leader's work for linked sites. [`roost_core::sites`] makes the decisions, and this module
+//! does the I/O.
+//!
+//! | file | task |
+//! |---|---|
+//! | `puller` | one task per link, which pulls the other site's instances and writes the copies |
+//! | `failover` | one task that writes the failover instances and finishes unlinking |
+//! | `reports` | counts the consumers that were notified of an evacuation |
+//!
+//! This file starts and stops those tasks, and records the state of each link. Every import carries
+//! the leader's term, so the writes of a deposed leader have no effect. A cluster without links
+//! runs none of the tasks.
+
+mod failover;
+mod puller;
+mod reports;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use roost_cluster::node::{Node, SiteContact};
+use roost_core::api::LinkState;
+use roost_core::identity::superuser;
+use roost_core::limits::{IMPORT_BYTES_MAX, IMPORT_CHANGES_MAX, SITE_SILENCE_MS_MAX};
+use roost_core::sites::{self, SiteLink};
+use roost_core::tree::Tree;
+use roost_core::types::{Error, ImportChange, Op, SessionId, Txn, Zxid};
+use roost_net::threads::boxed;
+
+use puller::{PullStatus, Puller};
+use reports::SharedReports;
+
+/// How often a node checks whether it has to start importing.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often the leader checks the state of its links.
+const LINK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A follower whose state is no older than this assumes that its leader is importing, in ms.
+const FRESH_STATE_MS: u64 = 1_000;
+
+/// Imports from the linked sites whenever this node is the leader. `data_dir` receives their
+/// certificate authorities.
+pub(super) async fn run(node: Node, data_dir: PathBuf) {
+    // The last time at which some leader is known to have been watching the links, in ms since the
+    // Unix epoch. A link that is recorded as `linked` was in order then.
+    let mut watched_at_ms = None;
+
+    loop {
+        let is_linked = sites::links(&node.local()).next().is_some();
+        if is_linked {
+            let last_write_ms = node.local().wall_ms();
+            let since_ms = *watched_at_ms.get_or_insert(last_write_ms);
+            let age_ms = node.read_stale().ok().and_then(|view| view.age_ms);
+
+            if let Some(term) = node.instances().importing_term() {
+                Importing { node: node.clone(), term }.supervise(&data_dir, since_ms).await;
+                node.instances().set_site_contacts(BTreeMap::new());
+                watched_at_ms = Some(node.wall_ms());
+            } else if !node.is_leading() && age_ms.is_some_and(|age_ms| age_ms <= FRESH_STATE_MS) {
+                watched_at_ms = Some(node.wall_ms());
+            }
+        }
+
+        sleep(IDLE_INTERVAL).await;
+    }
+}
+
+/// The leader during one term.
+#[derive(Clone)]
+struct Importing {
+    node: Node,
+    term: u64,
+}
+
+/// A running puller. Dropping it stops the task.
+struct RunningLink {
+    /// The zxid at which the link's credentials were stored. Linking again restarts the puller.
+    linked_at: Option<Zxid>,
+    status: Arc<Mutex<PullStatus>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Importing {
+    /// Runs the tasks for all links until the term ends or no link is left.
+    async fn supervise(self, data_dir: &Path, watched_at_ms: u64) {
+        let reports = SharedReports::default();
+        let failover = failover::run(self.clone(), reports.clone());
+        let _failover = AbortOnDropHandle::new(tokio::spawn(boxed(failover)));
+        let mut running: BTreeMap<String, RunningLink> = BTreeMap::new();
+
+        while self.node.instances().importing_term() == Some(self.term) {
+            let tree = self.node.local();
+            let mut links: Vec<SiteLink> = sites::links(&tree).collect();
+            if links.is_empty() {
+                return;
+            }
+
+            links.retain(|link| link.state != LinkState::Unlinking);
+            running.retain(|site, running| {
+                links.iter().any(|link| link.address.name == *site)
+                    && running.linked_at == linked_at(&tree, site)
+            });
+
+            let mut contacts = BTreeMap::new();
+            let mut ops = Vec::new();
+            for link in links {
+                let site = link.address.name.clone();
+                let running = running.entry(site.clone()).or_insert_with(|| {
+                    self.start_puller(&tree, &link, data_dir, watched_at_ms, &reports)
+                });
+
+                let status = running.status.lock().clone();
+                let contact = SiteContact { age_ms: status.age_ms(), error: status.error.clone() };
+                contacts.insert(site, contact);
+                ops.extend(self.state_change_ops(&tree, &link, &status));
+            }
+            self.node.instances().set_site_contacts(contacts);
+
+            // If this write fails, the next round repeats it.
+            drop(tree);
+            if !ops.is_empty() {
+                drop(self.submit(Op::Multi(ops)).await);
+            }
+            sleep(LINK_INTERVAL).await;
+        }
+    }
+
+    fn start_puller(
+        &self,
+        tree: &Tree,
+        link: &SiteLink,
+        data_dir: &Path,
+        watched_at_ms: u64,
+        reports: &SharedReports,
+    ) -> RunningLink {
+        // Until the site responds, its copies are as old as the last leader left them.
+        let contact_ms = match link.state {
+            LinkState::Linked => Some(watched_at_ms),
+            _ => link.last_contact_ms,
+        };
+        let age_ms = contact_ms.map(|contact_ms| self.node.wall_ms().saturating_sub(contact_ms));
+        let status = Arc::new(Mutex::new(PullStatus::new(age_ms, link.evacuation)));
+
+        let site = &link.address.name;
+        let puller = Puller {
+            leader: self.clone(),
+            link: link.clone(),
+            ca_file: data_dir.join(format!("site-{site}.ca.crt")),
+            status: status.clone(),
+            reports: reports.clone(),
+        };
+
+        let task = AbortOnDropHandle::new(tokio::spawn(boxed(puller.run())));
+        RunningLink { linked_at: linked_at(tree, site), status, _task: task }
+    }
+
+    /// Returns the ops that bring the record of `link` in line with its puller's `status`. There
+    /// are none while nothing changes.
+    fn state_change_ops(&self, tree: &Tree, link: &SiteLink, status: &PullStatus) -> Vec<Op> {
+        let site = &link.address.name;
+        let is_silent = status.silence_ms() > SITE_SILENCE_MS_MAX;
+        let state = match link.state {
+            LinkState::Linked if is_silent => LinkState::Unreachable,
+            _ if status.is_current && !is_silent => LinkState::Linked,
+            state => state,
+        };
+
+        let mut updated = SiteLink { state, evacuation: status.evacuation, ..link.clone() };
+        if state != link.state {
+            updated.since_cluster_ms = self.node.cluster_ms();
+            if state == LinkState::Linked {
+                updated.last_contact_ms = None;
+                tracing::info!(site, "the site is linked");
+            } else {
+                let age_ms = status.age_ms().unwrap_or(0);
+                updated.last_contact_ms = Some(self.node.wall_ms().saturating_sub(age_ms));
+                tracing::warn!(site, error = status.error, "the site is unreachable");
+            }
+        }
+
+        match sites::link_path(site) {
+            Ok(path) if updated != *link => sites::put_record_ops(tree, &path, &updated),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Applies `changes` in the name of `site`, and waits until this node has applied them.
+    ///
+    /// They are written in small transactions, one at a time, so that the requests of local clients
+    /// never wait behind a large import.
+    async fn import(&self, site: &str, changes: Vec<ImportChange>) -> Result<(), Error> {
+        let mut changes = changes.into_iter().peekable();
+
+        while changes.peek().is_some() {
+            let tree = self.node.local();
+            let mut batch = Vec::new();
+            let mut znodes = 0;
+            let mut bytes = 0;
+            while znodes < IMPORT_CHANGES_MAX
+                && bytes < IMPORT_BYTES_MAX
+                && let Some(change) = changes.next()
+            {
+                // A withdrawal rewrites every instance in its list.
+                znodes += 1 + tree.get(change.path().as_str()).map_or(0, |it| it.num_children());
+                bytes += change.bytes();
+                batch.push(change);
+            }
+
+            drop(tree);
+            self.submit(Op::Import { site: site.to_owned(), changes: batch, term: self.term })
+                .await?;
+        }
+
+        Ok(())
+    }
+
+    /// Submits `op` as the registry itself. A rejection by the tree is not an error, because it
+    /// means that a record has changed, which the next round sees.
+    async fn submit(&self, op: Op) -> Result<(), Error> {
+        self.node.submit(Txn::new(SessionId::NONE, vec![superuser()], op)).await.map(drop)
+    }
+}
+
+/// Returns the zxid at which the credentials of the link to `site` were stored.
+fn linked_at(tree: &Tree, site: &str) -> Option<Zxid> {
+    let path = sites::secrets_path(site).ok()?;
+    Some(tree.get(path.as_str())?.stat().mzxid)
+}

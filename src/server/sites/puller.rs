@@ -1,0 +1,203 @@
+//! Pulls the instances of one site, and writes them as copies.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use roost_client::client::{Client, Credentials, TlsFiles};
+use roost_cluster::blocking::work_on;
+use roost_cluster::file_access;
+use roost_core::api::{ExportPage, LinkState};
+use roost_core::sites::{self, Importer, LinkSecrets, SiteLink};
+use roost_core::types::truncate_message;
+
+use super::Importing;
+use super::reports::SharedReports;
+
+/// The pause after a failed request.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The pause after the other site has refused a request, which only an operator can fix.
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+
+/// How often everything is imported again. This catches the few changes that cause no event, such
+/// as a new access control list.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
+
+/// What a puller has heard from its site.
+#[derive(Clone, Debug)]
+pub(super) struct PullStatus {
+    /// When the site last responded, or else when the puller started.
+    heard_at: Instant,
+    /// The age of the copies at `heard_at`, in ms. `None` if they were never confirmed.
+    age_ms: Option<u64>,
+    /// Whether the last response completed an import.
+    pub(super) is_current: bool,
+    /// The ID of the evacuation that the site has announced.
+    pub(super) evacuation: Option<u64>,
+    /// The reason why the last request failed.
+    pub(super) error: Option<String>,
+}
+
+impl PullStatus {
+    pub(super) fn new(age_ms: Option<u64>, evacuation: Option<u64>) -> PullStatus {
+        PullStatus { heard_at: Instant::now(), age_ms, is_current: false, evacuation, error: None }
+    }
+
+    /// Returns for how long the site has not responded, in ms.
+    pub(super) fn silence_ms(&self) -> u64 {
+        self.heard_at.elapsed().as_millis() as u64
+    }
+
+    /// Returns the age of the copies, in ms.
+    pub(super) fn age_ms(&self) -> Option<u64> {
+        self.age_ms.map(|age_ms| age_ms + self.silence_ms())
+    }
+
+    /// Records a response that arrived at `at` and has been applied. The age is only reset once an
+    /// import is complete.
+    fn record_response(&mut self, at: Instant, is_current: bool, evacuation: Option<u64>) {
+        let age_ms = if is_current { Some(at.elapsed().as_millis() as u64) } else { self.age_ms() };
+        *self = PullStatus { is_current, ..PullStatus::new(age_ms, evacuation) };
+    }
+}
+
+/// The task that imports from one site.
+pub(super) struct Puller {
+    pub(super) leader: Importing,
+    pub(super) link: SiteLink,
+    /// Where to store the site's certificate authority, because the client reads it from a file.
+    pub(super) ca_file: PathBuf,
+    pub(super) status: Arc<Mutex<PullStatus>>,
+    pub(super) reports: SharedReports,
+}
+
+impl Puller {
+    /// Imports until the task is cancelled.
+    pub(super) async fn run(self) {
+        let (client, secrets) = loop {
+            match self.connect() {
+                Ok(connected) => break connected,
+                Err(reason) => self.fail(reason, REFUSED_PAUSE).await,
+            }
+        };
+
+        if let Some(acceptance) = &secrets.acceptance
+            && self.link.state == LinkState::Connecting
+        {
+            while let Err(error) = client.accept_invitation(acceptance).await {
+                self.fail_request(&error).await;
+            }
+        }
+
+        let site = &self.link.address.name;
+        let mut importer = Importer::new(site);
+        let mut synced_at = Instant::now();
+        loop {
+            if importer.is_current() && synced_at.elapsed() > RESYNC_INTERVAL {
+                importer = Importer::new(site);
+            }
+
+            let parameters = self.parameters(&importer);
+            let page = match client.export(&parameters).await {
+                Ok(page) => page,
+                Err(error) => {
+                    self.fail_request(&error).await;
+                    continue;
+                }
+            };
+
+            let received_at = Instant::now();
+            if let Err(reason) = self.apply(&mut importer, &page).await {
+                importer = Importer::new(site);
+                self.fail(reason, RETRY_PAUSE).await;
+                continue;
+            }
+
+            if page.full {
+                synced_at = received_at;
+            }
+            self.status.lock().record_response(received_at, importer.is_current(), page.evacuation);
+        }
+    }
+
+    /// Returns a client for the other site, and the link's secrets. Fails with a message for
+    /// operators.
+    fn connect(&self) -> Result<(Client, LinkSecrets), String> {
+        let node = &self.leader.node;
+        let tree = node.local();
+        let address = &self.link.address;
+
+        let cluster_id = node.cluster_id().map(|id| format!("{id:032x}"));
+        let secrets = sites::link_secrets(&tree, &address.name)
+            .filter(|secrets| Some(&secrets.cluster_id) == cluster_id.as_ref())
+            .ok_or("this site was restored from a backup: link the sites again")?;
+
+        let mut files = TlsFiles::default();
+        if let Some(ca) = &address.ca {
+            file_access::write(&self.ca_file, ca)
+                .map_err(|err| format!("cannot write {}: {err}", self.ca_file.display()))?;
+            files.ca = Some(self.ca_file.clone());
+        }
+
+        let credential = secrets.credential(sites::own_name(&tree).unwrap_or_default());
+        let client = Client::new(address.urls.clone()).map_err(|err| err.message().to_owned())?;
+        Ok((client.with_tls(files).with_login(Credentials::Token(credential)), secrets))
+    }
+
+    /// Returns the query of the next export request, including any report about an evacuation.
+    fn parameters(&self, importer: &Importer) -> Vec<(&'static str, String)> {
+        let (since, after) = importer.position();
+        let mut parameters = vec![("since", since.to_string())];
+        parameters.extend(after.map(|after| ("after", after.to_owned())));
+
+        if let Some((id, report)) = self.reports.get(&self.link.address.name) {
+            parameters.extend([
+                ("evacuation", id.to_string()),
+                ("notified", report.notified.to_string()),
+                ("lagging", report.lagging.to_string()),
+                ("staying", report.staying_count.to_string()),
+            ]);
+        }
+
+        parameters
+    }
+
+    /// Writes the differences between `page` and the copies. Fails with a message for operators.
+    async fn apply(&self, importer: &mut Importer, page: &ExportPage) -> Result<(), String> {
+        let address = &self.link.address;
+        if page.cluster_id != address.cluster_id {
+            return Err(
+                "another cluster responds at its addresses: link the sites again".to_owned()
+            );
+        }
+
+        let changes = {
+            let tree = self.leader.node.local();
+            let work = if page.full { tree.znode_count() } else { page.upsert.len() };
+            work_on(work, || importer.receive(&tree, page))
+        };
+
+        let written = self.leader.import(&address.name, changes).await;
+        written.map_err(|error| format!("cannot store its instances: {error}"))
+    }
+
+    async fn fail_request(&self, error: &roost_client::client::Error) {
+        let is_refused = error.status().is_some_and(|status| status < 500 && status != 429);
+
+        // The first requests of an inviting site can reach a node that has not applied the link.
+        let is_new = self.status.lock().error.is_none();
+        let pause = if is_refused && !is_new { REFUSED_PAUSE } else { RETRY_PAUSE };
+        self.fail(error.message().to_owned(), pause).await;
+    }
+
+    /// Records why the import has failed, and waits before the next attempt.
+    async fn fail(&self, reason: String, pause: Duration) {
+        tracing::debug!(site = self.link.address.name, reason, "cannot import from the site");
+        self.status.lock().error = Some(truncate_message(reason).into_owned());
+        sleep(pause).await;
+    }
+}
