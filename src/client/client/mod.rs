@@ -58,7 +58,7 @@ pub use roost_core::api as model;
 pub use roost_core::watch::WatchKind;
 pub use roost_net::probe::{Probe, ProbeFailure};
 pub use roost_net::tls::TlsFiles;
-pub use servers::{ConsulClient, EurekaClient, Servers};
+pub use servers::{ConsulClient, EurekaClient, RegistryResponse, Servers};
 pub use sse::{SseMessage, SseOverflow, SseParser};
 pub use stream::Stream;
 pub use watch::{ServiceWatch, Watch, WatchFilter};

@@ -1,20 +1,21 @@
 //! HTTP clients for other registries. The mirror uses them to read those registries and to register
 //! instances there.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Request, StatusCode};
+use hyper::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use url::Url;
+use url::{Url, form_urlencoded};
 
 use roost_net::probe::full_body;
 use roost_net::tls::TlsFiles;
@@ -32,6 +33,8 @@ const CONSUL_CONCURRENCY: usize = 16;
 const CONSUL: &str = "consul";
 /// The etcd route that exchanges a user name and password for a token.
 const ETCD_AUTH_PATH: [&str; 3] = ["v3", "auth", "authenticate"];
+/// The Nacos route that exchanges a user name and password for a token.
+const NACOS_AUTH_PATH: [&str; 4] = ["v1", "auth", "users", "login"];
 
 /// The interchangeable servers of another registry. Requests go to one server until it fails, then
 /// to the next.
@@ -40,11 +43,91 @@ pub struct Servers {
     all: Arc<[Server]>,
     current: Arc<AtomicUsize>,
     transport: Transport,
-    /// The auth token that etcd issued for the credentials.
-    token: Arc<Mutex<Option<Credentials>>>,
+    /// The timeout for the start of a response.
+    response_timeout: Duration,
+    /// How requests authenticate. This changes when etcd or Nacos issues a token.
+    auth: Arc<Mutex<RequestAuth>>,
 }
 
-#[derive(Debug)]
+/// How a request to another registry authenticates.
+#[derive(Clone, Default)]
+enum RequestAuth {
+    /// With the configured credentials, in the `Authorization` header.
+    #[default]
+    Configured,
+    /// Not at all. A request for a token has the credentials in its body.
+    Anonymous,
+    /// With this value of the `Authorization` header.
+    Header(String),
+    /// With this token in the `accessToken` query parameter.
+    Parameter(String),
+}
+
+impl fmt::Debug for RequestAuth {
+    /// Omits the token.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RequestAuth")
+    }
+}
+
+/// A request that can be sent to any of the servers.
+struct RegistryRequest<'a> {
+    method: &'a str,
+    path: &'a [&'a str],
+    /// The query parameters.
+    fields: &'a [(&'a str, String)],
+    /// The content type and the content.
+    body: Option<(&'static str, Bytes)>,
+}
+
+impl<'a> RegistryRequest<'a> {
+    fn new(
+        method: &'a str,
+        path: &'a [&'a str],
+        fields: &'a [(&'a str, String)],
+        body: Option<Value>,
+    ) -> RegistryRequest<'a> {
+        let body = body.map(|body| ("application/json", Bytes::from(body.to_string())));
+        RegistryRequest { method, path, fields, body }
+    }
+}
+
+/// A response of another registry, whose status is a success or 404.
+#[derive(Clone, Debug)]
+pub struct RegistryResponse {
+    /// The `host:port` of the server that responded.
+    address: String,
+    path: String,
+    status: StatusCode,
+    headers: HeaderMap,
+    text: String,
+}
+
+impl RegistryResponse {
+    /// Returns whether the status is 404.
+    pub fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+
+    /// Returns the value of the header `name`, if it is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Parses the body. Fails if the status is 404, or if the body is not the expected JSON.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        let RegistryResponse { address, path, status, text, .. } = self;
+        let parsed = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
+        parsed.ok_or_else(|| {
+            Error::BadAnswer(format!(
+                "{address} returned {status} instead of JSON for /{path}: check that this is \
+                     the right port"
+            ))
+        })
+    }
+}
+
+#[derive(Clone, Debug)]
 struct Server {
     /// The URL, with credentials removed.
     url: Url,
@@ -94,13 +177,37 @@ impl Servers {
             let reason = "the URL of a server is missing or not valid: expected http://HOST:PORT";
             return Err(Error::Invalid(reason.to_owned()));
         };
-        let (current, token) = Default::default();
-        Ok(Servers { all, current, transport: Transport::new(tls), token })
+        let response_timeout = if all.len() > 1 { FAILOVER_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let (current, auth) = Default::default();
+        Ok(Servers { all, current, transport: Transport::new(tls), response_timeout, auth })
     }
 
     /// Returns the `host:port` of each server.
     pub fn addresses(&self) -> impl Iterator<Item = String> {
         self.all.iter().map(Server::address)
+    }
+
+    /// Returns the `host:port` of the server that gets the next request.
+    pub fn current_address(&self) -> String {
+        self.current_server().address()
+    }
+
+    /// Returns a client for each server, beginning with the current one. They never fail over.
+    pub fn each(&self) -> Vec<Servers> {
+        let only = |index: usize| Servers {
+            all: Arc::from([self.all[index].clone()]),
+            current: Arc::default(),
+            ..self.clone()
+        };
+        self.failover_order().map(only).collect()
+    }
+
+    /// Returns the user name, if the credentials are a name and a password.
+    pub fn user_name(&self) -> Option<&str> {
+        match &self.current_server().credentials {
+            Some(Credentials::Password { name, .. }) => Some(name),
+            _ => None,
+        }
     }
 
     /// Sends a GET request with the query parameters `fields` and parses the JSON response. Fails
@@ -110,56 +217,40 @@ impl Servers {
         path: &[&str],
         fields: &[(&str, String)],
     ) -> Result<T, Error> {
-        self.call_json("GET", path, fields, None).await
+        self.send("GET", path, fields, None).await?.json()
     }
 
     /// Posts `body` to the server's base URL. Fails unless the response has a success status.
     pub async fn post(&self, body: Value) -> Result<(), Error> {
-        match self.call("POST", &[], &[], Some(body)).await? {
-            (status, _) if status.is_success() => Ok(()),
-            (status, _) => Err(Error::BadAnswer(format!("the server returned {status}"))),
+        match self.send("POST", &[], &[], Some(body)).await?.status {
+            status if status.is_success() => Ok(()),
+            status => Err(Error::BadAnswer(format!("the server returned {status}"))),
         }
     }
 
     /// Calls an etcd method through its JSON gateway, authenticating if necessary.
     pub async fn ask_etcd(&self, method: &[&str], request: Value) -> Result<Value, Error> {
         let path = [&["v3"], method].concat();
-        let response = self.call_json("POST", &path, &[], Some(request.clone())).await;
-        let is_unauthorized = response.as_ref().is_err_and(|error| error.status() == Some(401));
+        let request = RegistryRequest::new("POST", &path, &[], Some(request));
+        let auth = self.auth.lock().clone();
+        let response = self.call(&request, &auth).await;
+
+        // A JSON Web Token also becomes invalid whenever a user or a role changes.
+        let needs_token = response.as_ref().is_err_and(|error| {
+            error.status() == Some(401) || error.message().contains("revision of auth store is old")
+        });
         let credentials = self.current_server().credentials.clone();
-        let Some(Credentials::Password { name, password }) =
-            credentials.filter(|_| is_unauthorized)
+        let Some(Credentials::Password { name, password }) = credentials.filter(|_| needs_token)
         else {
-            return response;
+            return response?.json();
         };
 
         // There is no token yet, or it has expired. Get a new one and retry.
         let credentials = Some(json!({ "name": name, "password": password }));
-        let auth_response: Value =
-            self.call_json("POST", &ETCD_AUTH_PATH, &[], credentials).await?;
-        *self.token.lock() =
-            auth_response["token"].as_str().map(|token| Credentials::Token(token.to_owned()));
-        self.call_json("POST", &path, &[], Some(request)).await
-    }
-
-    /// Sends a request and parses the JSON response. A 404 is an error here.
-    async fn call_json<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        path: &[&str],
-        fields: &[(&str, String)],
-        body: Option<Value>,
-    ) -> Result<T, Error> {
-        let (status, text) = self.call(method, path, fields, body).await?;
-        let parsed = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
-        parsed.ok_or_else(|| {
-            let address = self.current_server().address();
-            let path = path.join("/");
-            Error::BadAnswer(format!(
-                "{address} returned {status} instead of JSON for /{path}: check that this is \
-                     the right port"
-            ))
-        })
+        let login = RegistryRequest::new("POST", &ETCD_AUTH_PATH, &[], credentials);
+        let auth = RequestAuth::Header(self.obtain_token(&login, "token").await?);
+        *self.auth.lock() = auth.clone();
+        self.call(&request, &auth).await?.json()
     }
 
     /// Sends a write request. A 404 counts as success, so the target does not have to exist.
@@ -170,28 +261,106 @@ impl Servers {
         fields: &[(&str, String)],
         body: Option<Value>,
     ) -> Result<(), Error> {
-        self.call(method, path, fields, body).await.map(drop)
+        self.send(method, path, fields, body).await.map(drop)
+    }
+
+    /// Sends a request with the query parameters `fields`. Fails if no server responds, or if the
+    /// status is neither a success nor 404.
+    ///
+    /// Only Nacos takes query parameters. If it denies such a request, this logs in and retries.
+    pub async fn send(
+        &self,
+        method: &str,
+        path: &[&str],
+        fields: &[(&str, String)],
+        body: Option<Value>,
+    ) -> Result<RegistryResponse, Error> {
+        let request = RegistryRequest::new(method, path, fields, body);
+        let auth = self.auth.lock().clone();
+        let response = self.call(&request, &auth).await;
+
+        match &self.current_server().credentials {
+            Some(credentials) if !fields.is_empty() && is_denied(&response) => {
+                self.retry_with_nacos_token(&request, credentials).await
+            }
+            _ => response,
+        }
+    }
+
+    /// Repeats a request that Nacos has denied, because it had no token or an expired one.
+    ///
+    /// URLs end up in access logs, so the password is only ever sent in the body of the login.
+    async fn retry_with_nacos_token(
+        &self,
+        request: &RegistryRequest<'_>,
+        credentials: &Credentials,
+    ) -> Result<RegistryResponse, Error> {
+        let token = match credentials {
+            Credentials::Token(token) => token.clone(),
+            Credentials::Password { name, password } => {
+                let form = form_urlencoded::Serializer::new(String::new())
+                    .append_pair("username", name)
+                    .append_pair("password", password)
+                    .finish();
+                let body = Some(("application/x-www-form-urlencoded", Bytes::from(form)));
+                let login =
+                    RegistryRequest { method: "POST", path: &NACOS_AUTH_PATH, fields: &[], body };
+                self.obtain_token(&login, "accessToken").await?
+            }
+        };
+
+        let mut auth = RequestAuth::Header(format!("Bearer {token}"));
+        let mut response = self.call(request, &auth).await;
+
+        // Some releases of Nacos 2 overlook the header, because they match its name with the wrong
+        // case. They then look for a user without a name.
+        let lacks_user = response.as_ref().is_err_and(|error| {
+            let message = error.message().to_lowercase();
+            message.contains("user not found") || message.contains("unknown user")
+        });
+        if lacks_user {
+            auth = RequestAuth::Parameter(token);
+            response = self.call(request, &auth).await;
+        }
+
+        if !is_denied(&response) {
+            *self.auth.lock() = auth;
+        }
+        response
+    }
+
+    /// Sends a `login` request, and returns the token in the `field` of its response.
+    async fn obtain_token(
+        &self,
+        login: &RegistryRequest<'_>,
+        field: &str,
+    ) -> Result<String, Error> {
+        let response: Value = self.call(login, &RequestAuth::Anonymous).await?.json()?;
+        response[field].as_str().map(str::to_owned).ok_or_else(|| {
+            let address = self.current_address();
+            Error::BadAnswer(format!("{address} accepted the password, but returned no token"))
+        })
     }
 
     fn current_server(&self) -> &Server {
         &self.all[self.current.load(Ordering::Relaxed)]
     }
 
-    /// Sends a request to the current server, failing over to each of the others in turn. Returns
-    /// the status, which is a success or 404, and the body.
+    /// Returns the indexes of all servers, beginning with the current one.
+    fn failover_order(&self) -> impl Iterator<Item = usize> + use<> {
+        let first = self.current.load(Ordering::Relaxed);
+        (first..self.all.len()).chain(0..first)
+    }
+
+    /// Sends a request to the current server, failing over to each of the others in turn.
     async fn call(
         &self,
-        method: &str,
-        path: &[&str],
-        fields: &[(&str, String)],
-        body: Option<Value>,
-    ) -> Result<(StatusCode, String), Error> {
-        let body = body.map(|body| Bytes::from(body.to_string()));
-        let first = self.current.load(Ordering::Relaxed);
+        request: &RegistryRequest<'_>,
+        auth: &RequestAuth,
+    ) -> Result<RegistryResponse, Error> {
         let mut last_error = Error::Unreachable(String::new());
-
-        for index in (first..first + self.all.len()).map(|index| index % self.all.len()) {
-            match self.call_server(&self.all[index], method, path, fields, body.clone()).await {
+        for index in self.failover_order() {
+            match self.call_server(&self.all[index], request, auth).await {
                 Ok(response) => {
                     self.current.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -203,54 +372,45 @@ impl Servers {
         Err(last_error)
     }
 
-    /// Sends a request to `server`. If the request has query parameters, the credentials are
-    /// appended to them, because Nacos expects them there.
+    /// Sends a request to `server`.
     async fn call_server(
         &self,
         server: &Server,
-        method: &str,
-        path: &[&str],
-        fields: &[(&str, String)],
-        body: Option<Bytes>,
-    ) -> Result<(StatusCode, String), Error> {
+        &RegistryRequest { method, path, fields, ref body }: &RegistryRequest<'_>,
+        auth: &RequestAuth,
+    ) -> Result<RegistryResponse, Error> {
         let mut url = server.url.clone();
         url.path_segments_mut().expect("a URL with a host has a path").extend(path);
         if !fields.is_empty() {
-            let mut query = url.query_pairs_mut();
-            query.extend_pairs(fields);
-            match &server.credentials {
-                Some(Credentials::Password { name, password }) => {
-                    query.append_pair("username", name).append_pair("password", password);
-                }
-                Some(Credentials::Token(token)) => drop(query.append_pair("accessToken", token)),
-                None => {}
-            }
+            url.query_pairs_mut().extend_pairs(fields);
+        }
+        if let RequestAuth::Parameter(token) = auth {
+            url.query_pairs_mut().append_pair("accessToken", token);
         }
 
         let mut request = Request::builder().method(method).uri(url.as_str());
         request = request.header(ACCEPT, "application/json");
 
-        // If etcd has issued a token, send that instead of the configured credentials.
-        let authorization = match &*self.token.lock() {
-            Some(Credentials::Token(token)) => Some(token.clone()),
-            _ => server.credentials.as_ref().map(Credentials::authorization),
+        let authorization = match auth {
+            RequestAuth::Configured => server.credentials.as_ref().map(Credentials::authorization),
+            RequestAuth::Header(value) => Some(value.clone()),
+            RequestAuth::Anonymous | RequestAuth::Parameter(_) => None,
         };
-        // etcd does not issue a token if the request has an `Authorization` header.
-        if let Some(authorization) = authorization.filter(|_| path != ETCD_AUTH_PATH) {
+        if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        if body.is_some() {
-            request = request.header(CONTENT_TYPE, "application/json");
+        if let Some((content_type, _)) = body {
+            request = request.header(CONTENT_TYPE, *content_type);
         }
 
         let address = server.address();
-        let body = full_body(body.unwrap_or_default());
+        let body = full_body(body.as_ref().map_or_else(Bytes::new, |(_, bytes)| bytes.clone()));
         let timed_out = |_| Error::Timeout(format!("{address} is not responding"));
         let unreachable =
             |error: Error| Error::Unreachable(format!("{address}: {}", error.message()));
-        let response_timeout = if self.all.len() > 1 { FAILOVER_TIMEOUT } else { RESPONSE_TIMEOUT };
-        let response = timeout(response_timeout, self.transport.send(request, body)).await;
+        let response = timeout(self.response_timeout, self.transport.send(request, body)).await;
         let response = response.map_err(timed_out)?.map_err(unreachable)?;
+        let headers = response.headers().clone();
         let status = response.status();
         let text = timeout(RESPONSE_TIMEOUT, read(response))
             .await
@@ -259,7 +419,7 @@ impl Servers {
         let text = String::from_utf8_lossy(&text).into_owned();
 
         if status.is_success() || status == StatusCode::NOT_FOUND {
-            return Ok((status, text));
+            return Ok(RegistryResponse { address, path: path.join("/"), status, headers, text });
         }
         let message = format!("{address}: {status} {}", text.chars().take(200).collect::<String>());
 
@@ -271,6 +431,11 @@ impl Servers {
         let code = "refused".to_owned();
         Err(Error::Refused(Refusal { status, code, message, ..Refusal::default() }))
     }
+}
+
+/// Returns whether a request failed because of its credentials or permissions.
+fn is_denied(response: &Result<RegistryResponse, Error>) -> bool {
+    response.as_ref().is_err_and(|error| matches!(error.status(), Some(401 | 403)))
 }
 
 /// A client for Eureka servers, with URLs such as `http://host:8761/eureka`.
