@@ -1,13 +1,21 @@
 //! Reads service instances from Consul, and registers their copies there.
+//!
+//! A registration belongs to one agent: only that agent can renew or remove it, and it is critical
+//! while that agent is down. The mirror therefore registers its copies again when it fails over.
 
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use roost_client::client::ConsulClient;
+use roost_client::client::{ConsulClient, Error, RegistryResponse, Servers};
 use roost_core::types::map_of;
 
 use super::registry::{
-    CopyChange, InstanceKey, Instances, LEASE_S, MARK, MirroredInstance, Registry, RegistryFuture,
-    mark_of,
+    CONCURRENCY, InstanceKey, Instances, LEASE_S, MARK, MirroredInstance, Registry,
+    RegistryContents, RegistryFuture, mark_of, renew_each,
 };
 
 const PROTOCOL: &str = "consul";
@@ -18,23 +26,233 @@ const META_MAX: usize = 64;
 const META_KEY_BYTES_MAX: usize = 128;
 const META_VALUE_BYTES_MAX: usize = 512;
 
-impl Registry for ConsulClient {
-    fn keeps_copies(&self) -> bool {
-        true
+/// The service under which Consul lists its own servers.
+const OWN_SERVICE: &str = "consul";
+/// The header with which Consul 1.11 and later admit that a response is incomplete.
+const FILTERED_HEADER: &str = "x-consul-results-filtered-by-acls";
+const TOKEN_HINT: &str = "the token needs `node:read` and `service:write`";
+
+/// The id prefixes of the checks that take an instance out of service on purpose: Consul's
+/// maintenance modes, and the check that roost adds during a drain.
+const WITHDRAWING_CHECKS: [&str; 3] = ["_node_maintenance", "_service_maintenance:", "status:"];
+
+/// Consul agents or roost nodes, with URLs such as `http://host:8500`.
+pub(crate) struct Consul {
+    client: ConsulClient,
+    /// Whether the servers are Consul agents. roost nodes share their registrations.
+    has_agents: bool,
+    memory: RefCell<ConsulMemory>,
+}
+
+/// What the mirror remembers of Consul between requests.
+#[derive(Default)]
+struct ConsulMemory {
+    /// The agent that served the previous read.
+    agent: Option<String>,
+    /// Whether the catalog has ever listed Consul's own service.
+    has_seen_own_service: bool,
+    /// The services whose instances the token may not see.
+    hidden: BTreeSet<String>,
+    /// The registration of each copy, for an agent that turns out not to know it.
+    registrations: BTreeMap<InstanceKey, Value>,
+}
+
+/// The responses to one read of all services. Consul does not deny such reads. It leaves out what
+/// the token may not see.
+#[derive(Default)]
+struct ConsulCatalog {
+    /// The entries of `GET /v1/health/service/<name>`, by service.
+    services: BTreeMap<String, Vec<Value>>,
+    lists_own_service: bool,
+    is_filtered: bool,
+}
+
+impl Consul {
+    /// Returns a client for Consul agents.
+    pub(crate) fn agents(servers: Servers) -> Consul {
+        Consul { has_agents: true, ..Consul::roost(servers) }
     }
 
-    fn instances(&self) -> RegistryFuture<'_, Instances> {
-        Box::pin(async move { Ok(parse_instances(&ConsulClient::instances(self).await?)) })
+    /// Returns a client for the Consul listeners of roost nodes.
+    pub(crate) fn roost(servers: Servers) -> Consul {
+        Consul { client: ConsulClient(servers), has_agents: false, memory: RefCell::default() }
     }
 
-    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a> {
-        Box::pin(async move {
-            match change {
-                CopyChange::Register(copy) => self.register(&copy).await,
-                CopyChange::Renew => self.pass(&copy_id(name)).await,
-                CopyChange::Remove => self.deregister(&copy_id(name)).await,
+    /// Returns the response to a GET request, and whether Consul says that it has filtered it.
+    async fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<(T, bool), Error> {
+        let response = self.client.0.send("GET", path, &[], None).await?;
+        Ok((response.json()?, response.header(FILTERED_HEADER) == Some("true")))
+    }
+
+    /// Reads the instances of the services in the catalog for which `is_wanted` holds.
+    async fn read_catalog(&self, is_wanted: impl Fn(&str) -> bool) -> Result<ConsulCatalog, Error> {
+        let (mut names, is_filtered): (Map<String, Value>, bool) =
+            self.get(&["v1", "catalog", "services"]).await?;
+        let lists_own_service = names.remove(OWN_SERVICE).is_some();
+        let mut catalog =
+            ConsulCatalog { services: BTreeMap::new(), lists_own_service, is_filtered };
+
+        let names = names.into_iter().map(|(name, _)| name).filter(|name| is_wanted(name));
+        let lists = stream::iter(names).map(async |name: String| {
+            let list = self.get::<Vec<Value>>(&["v1", "health", "service", &name]).await;
+            list.map(|list| (name, list))
+        });
+        let lists: Vec<_> = lists.buffer_unordered(CONCURRENCY).try_collect().await?;
+        for (name, (entries, is_filtered)) in lists {
+            catalog.is_filtered |= is_filtered;
+            catalog.services.insert(name, entries);
+        }
+        Ok(catalog)
+    }
+
+    async fn read_contents(&self) -> Result<RegistryContents, Error> {
+        let mut catalog = self.read_catalog(|_| true).await?;
+
+        // The catalog only lists services that have instances. If one seems to have none, either
+        // its last instance has just left, or the token may not read the nodes of its instances.
+        let mut hidden = BTreeSet::new();
+        let empty = catalog.empty_services();
+        if self.has_agents && !empty.is_empty() {
+            let again = self.read_catalog(|name| empty.contains(name)).await?;
+            hidden = again.empty_services();
+            catalog.services.extend(again.services);
+        }
+
+        let mut memory = self.memory.borrow_mut();
+        memory.has_seen_own_service |= catalog.lists_own_service;
+        let is_blank = self.has_agents && !catalog.lists_own_service && catalog.services.is_empty();
+        if is_blank && memory.has_seen_own_service {
+            let message = format!("it no longer lists any service, not even its own: {TOKEN_HINT}");
+            return Err(Error::BadAnswer(message));
+        }
+
+        let entries: Vec<Value> = catalog.services.into_values().flatten().collect();
+        let mut contents = RegistryContents::from(parse_instances(&entries));
+        memory.remember_registrations(&entries);
+
+        // Move the copies to the new agent now. Consul takes a few seconds to notice that the old
+        // one is down, so consumers may never see them fail.
+        let agent = self.client.0.current_address();
+        let has_failed_over = memory.agent.replace(agent.clone()).is_some_and(|old| old != agent);
+        if self.has_agents && has_failed_over {
+            let copies = contents.instances.values_mut().filter(|listed| listed.mark.is_some());
+            copies.for_each(|copy| *copy = MirroredInstance::outdated_copy());
+        }
+
+        if let Some(first) = hidden.first() {
+            let others = if hidden.len() > 1 { " and other services" } else { "" };
+            let message = format!("it hides the instances of {first}{others}: {TOKEN_HINT}");
+            contents.problem = Some(message);
+        } else if is_blank {
+            contents.warning = Some(format!("it lists no service, not even its own: {TOKEN_HINT}"));
+        } else if catalog.is_filtered {
+            contents.warning = Some(format!("it hides some services or nodes: {TOKEN_HINT}"));
+        }
+        memory.hidden = hidden;
+        Ok(contents)
+    }
+
+    /// Registers a copy with the current agent.
+    async fn register_copy(&self, name: &InstanceKey, copy: &Value) -> Result<(), Error> {
+        self.client.register(copy).await?;
+        // If the agent already has the copy, its check keeps its status, which may be critical.
+        self.client.pass(&copy_id(name)).await
+    }
+
+    /// Renews a copy, or registers it if the current agent does not know it.
+    async fn renew_copy(&self, name: InstanceKey) -> Result<(), Error> {
+        let id = copy_id(&name);
+        let path = ["v1", "agent", "check", "pass", id.as_str()];
+        let is_renewed = is_known(self.client.0.send("PUT", &path, &[], None).await);
+        if is_renewed == Ok(true) {
+            return Ok(());
+        }
+
+        // An error may come from another agent than the one that does not know the copy.
+        let copy = self.memory.borrow().registrations.get(&name).cloned();
+        match copy {
+            Some(copy) => self.register_copy(&name, &copy).await,
+            None => is_renewed.map(drop),
+        }
+    }
+
+    /// Removes a copy from the first agent that knows it. Fails if no agent responds.
+    async fn remove_copy(&self, name: &InstanceKey) -> Result<(), Error> {
+        self.memory.borrow_mut().registrations.remove(name);
+
+        let id = copy_id(name);
+        let path = ["v1", "agent", "service", "deregister", id.as_str()];
+        let mut results = Vec::new();
+        for agent in self.client.0.each() {
+            match is_known(agent.send("PUT", &path, &[], None).await) {
+                Ok(true) => return Ok(()),
+                result => results.push(result.map(drop)),
             }
+        }
+        results.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+    }
+}
+
+impl Registry for Consul {
+    fn read(&self) -> RegistryFuture<'_, RegistryContents> {
+        Box::pin(self.read_contents())
+    }
+
+    fn hides(&self, (service, _): &InstanceKey) -> bool {
+        self.memory.borrow().hidden.contains(service)
+    }
+
+    fn register<'a>(&'a self, name: &'a InstanceKey, copy: Value) -> RegistryFuture<'a> {
+        Box::pin(async move {
+            self.register_copy(name, &copy).await?;
+            self.memory.borrow_mut().registrations.insert(name.clone(), copy);
+            Ok(())
         })
+    }
+
+    fn renew(&self, copies: BTreeSet<InstanceKey>) -> RegistryFuture<'_> {
+        Box::pin(renew_each(copies, async move |name| self.renew_copy(name).await))
+    }
+
+    fn remove<'a>(&'a self, name: &'a InstanceKey) -> RegistryFuture<'a> {
+        Box::pin(self.remove_copy(name))
+    }
+}
+
+impl ConsulCatalog {
+    fn empty_services(&self) -> BTreeSet<String> {
+        let empty = self.services.iter().filter(|(_, entries)| entries.is_empty());
+        empty.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+impl ConsulMemory {
+    /// Reconstructs the registrations of the copies that an earlier run of the mirror has made.
+    fn remember_registrations(&mut self, entries: &[Value]) {
+        for entry in entries {
+            let Some((name, MirroredInstance { mark: Some(mark), .. })) = parse_entry(entry) else {
+                continue;
+            };
+            let Some(service) = entry["Service"].as_object() else { continue };
+
+            self.registrations.entry(name).or_insert_with_key(|name| {
+                let host = entry["Service"]["Address"].as_str().unwrap_or_default();
+                let (mut copy, _) = build_copy(name, host, service);
+                copy["Meta"][MARK] = mark.into();
+                copy
+            });
+        }
+    }
+}
+
+/// Returns whether the agent knew the service or check of a request. Older agents report an unknown
+/// one as a server error.
+fn is_known(response: Result<RegistryResponse, Error>) -> Result<bool, Error> {
+    let unknown = ["Unknown service", "Unknown check", "does not have associated TTL"];
+    match response {
+        Ok(response) => Ok(!response.is_not_found()),
+        Err(error) if unknown.iter().any(|text| error.message().contains(text)) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
@@ -65,6 +283,9 @@ fn non_empty_str(value: Option<&Value>) -> Option<&str> {
     value?.as_str().filter(|text| !text.is_empty())
 }
 
+/// Parses one instance. Returns `None` if it fails its checks: a provider that has moved away can
+/// leave such a registration behind forever, as can an agent that has died, and neither must stand
+/// in the way of a new copy.
 fn parse_entry(entry: &Value) -> Option<(InstanceKey, MirroredInstance)> {
     let service = entry.get("Service")?.as_object()?;
     let host = non_empty_str(service.get("Address"))
@@ -75,7 +296,17 @@ fn parse_entry(entry: &Value) -> Option<(InstanceKey, MirroredInstance)> {
     let meta = service.get("Meta").and_then(Value::as_object);
     let mark = non_empty_str(meta.and_then(|meta| meta.get(MARK)));
     let checks = entry.get("Checks").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let is_critical = checks.iter().any(|check| check["Status"] == "critical");
+    let critical = checks.iter().filter(|check| check["Status"] == "critical");
+    let critical: Vec<&str> =
+        critical.map(|check| check["CheckID"].as_str().unwrap_or_default()).collect();
+    let is_critical = !critical.is_empty();
+
+    // `serfHealth` is the check of the agent itself.
+    let withdraws = |id: &&str| WITHDRAWING_CHECKS.iter().any(|prefix| id.starts_with(prefix));
+    let is_withdrawn = critical.iter().any(withdraws) && !critical.contains(&"serfHealth");
+    if is_critical && !is_withdrawn {
+        return None;
+    }
 
     // Connect proxies only make sense in their own registry. roost rejects instances without a
     // port, and Consul rejects those with no weight.
@@ -120,6 +351,7 @@ fn is_valid_meta(key: &str, value: &Value) -> bool {
     !key.is_empty()
         && key.len() <= META_KEY_BYTES_MAX
         && key.chars().all(is_allowed)
+        && !key.starts_with("consul-")
         && value.as_str().is_some_and(|value| value.len() <= META_VALUE_BYTES_MAX)
 }
 
@@ -141,7 +373,7 @@ mod tests {
 
     #[test]
     fn copy_keeps_the_fields_that_consumers_read_and_has_a_ttl() {
-        let meta = json!({"zone": "a", "dubbo.url": "x", "long": "x".repeat(600)});
+        let meta = json!({"zone": "a", "dubbo.url": "x", "long": "x".repeat(600), "consul-x": ""});
         let all = parse_instances(&[entry("shop-1", "", &meta, "warning")]);
         let (copy, mark) = all[&name("10.0.0.7:80")].copy.clone().unwrap();
         assert_eq!(copy["Meta"], json!({"zone": "a", "roost-mirror": mark}));
@@ -164,7 +396,14 @@ mod tests {
     }
 
     #[test]
-    fn unhealthy_or_unregistrable_instances_are_not_copied() {
+    fn a_failing_registration_does_not_prevent_a_new_copy() {
+        let left_behind = entry("a", "10.0.0.1", &json!({}), "critical");
+        let on_dead_agent = entry("b", "10.0.0.2", &json!({MARK: "consul-1"}), "critical");
+        assert_eq!(parse_instances(&[left_behind, on_dead_agent]), Instances::new());
+    }
+
+    #[test]
+    fn withdrawn_or_unregistrable_instances_are_not_copied() {
         let mut all = [
             entry("a", "10.0.0.1", &json!({}), "critical"),
             entry("b", "10.0.0.2", &json!({}), "passing"),
@@ -172,6 +411,7 @@ mod tests {
             entry("d", "10.0.0.4", &json!({}), "passing"),
             entry("e", "10.0.0.5", &json!({"roost-mirror": "eureka-1"}), "passing"),
         ];
+        all[0]["Checks"][1]["CheckID"] = "_service_maintenance:a".into();
         all[1]["Service"]["Port"] = 0.into();
         all[2]["Service"]["Kind"] = "connect-proxy".into();
         all[3]["Service"]["Weights"]["Passing"] = 0.into();

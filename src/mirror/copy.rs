@@ -19,13 +19,16 @@ use super::side::{Connection, Session, Version};
 use super::tally::{Progress, Summary};
 use super::walk::{Depth, TargetInfo, Visit, Walk, WalkOptions};
 use super::znode::ZnodeKind;
-use super::{MirrorError, MirrorRoot, Result, Side};
+use super::{MirrorError, MirrorRoot, Result, Side, quantity};
 
 /// The interval between connection attempts, and between checks of another mirror's lock.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a one-off copy waits for a lost server or for another mirror to finish. It is longer
 /// than an election, and longer than the session timeout of a mirror that was killed.
 pub(super) const WAIT_MS_MAX: u64 = 40_000;
+/// How many outages a one-off copy survives. Without a limit, a request that always breaks the
+/// connection would be repeated forever.
+const OUTAGES_MAX: u32 = 100;
 /// How many times differences are rechecked before they are reported, because either side may have
 /// changed during the comparison.
 const COMPARISONS_MAX: usize = 4;
@@ -114,8 +117,29 @@ struct TaskState {
     id: u64,
     /// Whether both sides have been reached at least once.
     has_connected: bool,
-    /// When the task started waiting for a connection or a lock.
-    waits_since_ms: Option<u64>,
+    outages: Outages,
+}
+
+/// Decides whether a one-off task keeps waiting for a lost server.
+#[derive(Default)]
+struct Outages {
+    /// When the current outage began.
+    since_ms: Option<u64>,
+    /// The number of outages that have ended.
+    ended: u32,
+}
+
+impl Outages {
+    /// Records a failed attempt, and returns whether another one is worthwhile.
+    fn may_retry(&mut self, now_ms: u64) -> bool {
+        let since_ms = *self.since_ms.get_or_insert(now_ms);
+        now_ms - since_ms < WAIT_MS_MAX && self.ended < OUTAGES_MAX
+    }
+
+    /// Records that both sides work, so that the next outage gets the full waiting time.
+    fn end(&mut self) {
+        self.ended = self.ended.saturating_add(self.since_ms.take().is_some().into());
+    }
 }
 
 impl Mirror {
@@ -129,12 +153,9 @@ impl Mirror {
                 result => return result,
             };
 
-            let now_ms = self.clock.now_ms();
-            let since_ms = *state.waits_since_ms.get_or_insert(now_ms);
-
             // Once both sides have been reached, `Follow` retries forever and other tasks retry for
             // a limited time.
-            let may_retry = task == Task::Follow || now_ms - since_ms < WAIT_MS_MAX;
+            let may_retry = task == Task::Follow || state.outages.may_retry(self.clock.now_ms());
             if !state.has_connected || !may_retry {
                 return Err(MirrorError::Lost(reason));
             }
@@ -212,7 +233,7 @@ impl Mirror {
 
         let others = match missing.count() {
             0 => String::new(),
-            count => format!(" and {count} others"),
+            count => format!(" and {}", quantity(count as u64, "other", "others")),
         };
         Err(MirrorError::Fatal(format!(
             "the access control list of {first}{others} is missing, because it is in the \
@@ -270,11 +291,10 @@ impl Mirror {
             is_between_roosts: source.is_roost && target.is_roost,
         };
 
+        state.outages.end();
         self.progress.znodes.store(0, Ordering::Relaxed);
         let mut walk = Walk::new(self, (source, target), &mut record, &mut state.learned, rule);
         if task == Task::Follow {
-            state.waits_since_ms = None;
-
             // `follow` only ever returns an error.
             match walk.follow().await? {}
         }
@@ -302,7 +322,8 @@ impl Mirror {
             }
 
             let mut learned = TargetInfo::default();
-            let rule = WalkOptions::default();
+            // The source is unknown. If it was roost, providers were copied to their stored paths.
+            let rule = WalkOptions { is_between_roosts: target.is_roost, ..WalkOptions::default() };
             // This walk never reads from the source, so pass the target for both sides.
             let sides = (&target, &target);
             let mut walk = Walk::new(self, sides, &mut record, &mut learned, rule);
@@ -356,4 +377,30 @@ pub fn check_root_path(path: &ZnodePath) -> Result<(), String> {
     let is_reserved = path.as_str() == "/zookeeper" || path.as_str().starts_with("/zookeeper/");
     ensure!(!is_reserved, "cannot copy {path}: it is reserved for the servers");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_outage_gets_the_full_waiting_time() {
+        let mut outages = Outages::default();
+        assert!(outages.may_retry(0));
+        outages.end();
+
+        let later_ms = 10 * WAIT_MS_MAX;
+        assert!(outages.may_retry(later_ms));
+        assert!(!outages.may_retry(later_ms + WAIT_MS_MAX));
+    }
+
+    #[test]
+    fn a_connection_that_breaks_every_time_is_given_up() {
+        let mut outages = Outages::default();
+        for _ in 0..OUTAGES_MAX {
+            assert!(outages.may_retry(0));
+            outages.end();
+        }
+        assert!(!outages.may_retry(0));
+    }
 }

@@ -8,6 +8,7 @@ use roost_core::types::Code;
 
 use super::batch::{outcome, write};
 use super::known::Copies;
+use super::services::{directories, is_service};
 use super::walk::Walk;
 use super::znode::{ZnodeKind, ZnodeMetadata, open_acl, sequence_counter};
 use super::{MirrorError, Result, describe_code};
@@ -98,11 +99,17 @@ impl Walk<'_> {
             let paths = level.iter().map(|relative| self.place.target(relative)).collect();
             let heads = self.target.read_metadata(paths).await?;
             let mut parents = Vec::new();
+            let mut children = BTreeSet::new();
             for (relative, head) in level.into_iter().zip(heads) {
                 match head {
                     Ok(Some(head)) => {
                         if head.stat.num_children > 0 {
                             parents.push(relative.clone());
+                        }
+                        // No listing shows the directories in which roost stores providers.
+                        if self.rule.is_between_roosts && is_service(&self.place.target(&relative))
+                        {
+                            children.extend(directories(&relative));
                         }
                         if head.kind != ZnodeKind::Ephemeral
                             && predicate(&self.record.known, &relative)
@@ -117,12 +124,12 @@ impl Walk<'_> {
 
             let paths = parents.iter().map(|relative| self.place.target(relative)).collect();
             let lists = self.target.children(paths, false).await?;
-            level = Vec::new();
             for (parent, names) in parents.iter().zip(lists) {
                 if let Ok(Some(names)) = names {
-                    level.extend(names.into_iter().map(|name| format!("{parent}/{name}")));
+                    children.extend(names.into_iter().map(|name| format!("{parent}/{name}")));
                 }
             }
+            level = children.into_iter().collect();
             level.retain(|relative| !self.place.is_excluded(relative));
         }
 

@@ -4,18 +4,23 @@
 //! copies share one lease, which no other key has.
 //!
 //! Locks and election candidates are not copied. A copy would arrive too late to exclude anyone on
-//! the other side, and it would keep blocking the lock there after its holder has released it.
+//! the other side, and it would keep blocking the lock there after its holder has released it. Not
+//! every lock can be recognized, so a copy that may be one is removed as soon as its original is.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use roost_client::client::{Error, Servers};
+use roost_client::client::{Error, Refusal, Servers};
 use roost_core::registry::{EntryRole, Layouts, StoredEntry};
 use roost_core::types::{SessionId, ZnodePath, map_of};
 
+use super::etcd_keys::{KeyScanner, Readable};
 use super::registry::{
-    CopyChange, InstanceKey, Instances, LEASE_S, MirroredInstance, Registry, RegistryFuture,
+    InstanceKey, Instances, LEASE_S, MirroredInstance, Registry, RegistryContents, RegistryFuture,
     mark_of,
 };
 
@@ -27,78 +32,129 @@ const COPY_LEASE: &str = "491495846772";
 /// The placeholder that keys use as the service part of their `InstanceKey`.
 const KEY: &str = "key";
 
+/// The directory in which python-etcd3 and etcd3gw keep their locks.
+const PYTHON_LOCKS: &str = "/locks/";
+
 /// An etcd cluster, with URLs such as `http://host:2379`.
-pub(crate) struct Etcd(pub(crate) Servers);
+pub(crate) struct Etcd {
+    servers: Servers,
+    scanner: KeyScanner,
+    /// The keys that the latest read covered.
+    readable: RefCell<Readable>,
+}
 
 impl Etcd {
-    /// Renews the lease of the copies, granting it if necessary, and reads all keys.
-    async fn read_instances(&self) -> Result<Instances, Error> {
+    pub(crate) fn new(servers: Servers) -> Etcd {
+        Etcd { scanner: KeyScanner::new(servers.clone()), servers, readable: RefCell::default() }
+    }
+
+    async fn read_contents(&self) -> Result<RegistryContents, Error> {
+        let (keys, readable) = self.scanner.scan().await?;
+        let warning = readable.restriction();
+        self.readable.replace(readable);
+        Ok(RegistryContents { instances: parse_instances(&keys), problem: None, warning })
+    }
+
+    /// Renews the lease of the copies, granting it if necessary.
+    async fn renew_lease(&self) -> Result<(), Error> {
         let lease = json!({ "ID": COPY_LEASE });
-        let renewed = self.0.ask_etcd(&["lease", "keepalive"], lease).await?;
-        if renewed["result"]["TTL"].is_null() {
-            let lease = json!({ "ID": COPY_LEASE, "TTL": LEASE_S });
-            self.0.ask_etcd(&["lease", "grant"], lease).await?;
+        let response = self.servers.ask_etcd(&["lease", "keepalive"], lease).await?;
+
+        // The response is a stream, which can report an error after a success status.
+        let Some(renewed) = response.get("result") else {
+            return Err(Error::BadAnswer(format!("the keep-alive failed: {response}")));
+        };
+        if !renewed["TTL"].is_null() {
+            return Ok(());
         }
 
-        // A range from the zero byte to the zero byte selects all keys.
-        let first = BASE64_STANDARD.encode([0]);
-        let all = json!({ "key": first, "range_end": first });
-        Ok(parse_instances(&self.0.ask_etcd(&["kv", "range"], all).await?))
+        let lease = json!({ "ID": COPY_LEASE, "TTL": LEASE_S });
+        match self.servers.ask_etcd(&["lease", "grant"], lease).await {
+            Err(error) if !error.message().contains("lease already exists") => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a copy, unless a client owns the key.
+    async fn put(&self, name: &str, value: &Value) -> Result<(), Error> {
+        let key = BASE64_STANDARD.encode(name);
+        if needs_plain_put(name, value) {
+            return self.put_unconditionally(&key, value).await;
+        }
+
+        let put = json!([{ "request_put": { "key": key, "value": value, "lease": COPY_LEASE } }]);
+        // A provider may have just written the key, so only create it or replace a copy.
+        let replace = json!({ "compare": [compare_is_copy(&key)], "success": put });
+        let txn = json!({
+            "compare": [{ "key": key, "target": "CREATE", "create_revision": 0 }],
+            "success": put,
+            "failure": [{ "request_txn": replace }],
+        });
+        self.servers.ask_etcd(&["kv", "txn"], txn).await.map(drop)
     }
 
     /// Writes a copy with a plain put. If that overwrites a key that a client has just written,
     /// restores the client's key.
-    async fn put_unconditionally(&self, key: String, value: Value) -> Result<(), Error> {
+    async fn put_unconditionally(&self, key: &str, value: &Value) -> Result<(), Error> {
         let put = json!({ "key": key, "value": value, "lease": COPY_LEASE, "prev_kv": true });
-        let response = self.0.ask_etcd(&["kv", "put"], put).await?;
+        let response = self.servers.ask_etcd(&["kv", "put"], put).await?;
 
         let replaced = &response["prev_kv"];
         if replaced.is_object() && replaced["lease"] != COPY_LEASE {
             let value = replaced["value"].as_str().unwrap_or_default();
             let lease = replaced["lease"].as_str().unwrap_or("0");
             let put = json!({ "key": key, "value": value, "lease": lease });
-            self.0.ask_etcd(&["kv", "put"], put).await?;
+            self.servers.ask_etcd(&["kv", "put"], put).await?;
         }
         Ok(())
     }
 }
 
 impl Registry for Etcd {
-    fn instances(&self) -> RegistryFuture<'_, Instances> {
-        Box::pin(self.read_instances())
+    fn read(&self) -> RegistryFuture<'_, RegistryContents> {
+        Box::pin(self.read_contents())
     }
 
-    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a> {
+    fn hides(&self, (_, key): &InstanceKey) -> bool {
+        !self.readable.borrow().contains(key.as_bytes())
+    }
+
+    fn register<'a>(&'a self, name: &'a InstanceKey, copy: Value) -> RegistryFuture<'a> {
+        Box::pin(async move {
+            // The mirror would never see this copy again, and so could not remove it.
+            if self.hides(name) {
+                let message = "the mirror's etcd user may not read this key".to_owned();
+                let code = "refused".to_owned();
+                let refusal = Refusal { status: 400, code, message, ..Refusal::default() };
+                return Err(Error::Refused(refusal));
+            }
+
+            match self.put(&name.1, &copy).await {
+                // The status is 404 if the lease does not exist yet, or has expired.
+                Err(Error::BadAnswer(_)) => {
+                    self.renew_lease().await?;
+                    self.put(&name.1, &copy).await
+                }
+                result => result,
+            }
+        })
+    }
+
+    fn renew(&self, _: BTreeSet<InstanceKey>) -> RegistryFuture<'_> {
+        Box::pin(self.renew_lease())
+    }
+
+    fn remove<'a>(&'a self, name: &'a InstanceKey) -> RegistryFuture<'a> {
         let key = BASE64_STANDARD.encode(&name.1);
-        let txn = match change {
-            CopyChange::Register(copy) if needs_plain_put(&name.1, &copy) => {
-                return Box::pin(self.put_unconditionally(key, copy));
-            }
-            CopyChange::Register(copy) => {
-                let put =
-                    json!([{ "request_put": { "key": key, "value": copy, "lease": COPY_LEASE } }]);
-                // A provider may have just written the key, so only create it or replace a copy.
-                let replace = json!({ "compare": [compare_is_copy(&key)], "success": put });
-                json!({
-                    "compare": [{ "key": key, "target": "CREATE", "create_revision": 0 }],
-                    "success": put,
-                    "failure": [{ "request_txn": replace }],
-                })
-            }
-            // Every read of the instances already renews the shared lease.
-            CopyChange::Renew => return Box::pin(async { Ok(()) }),
-            CopyChange::Remove => {
-                let delete = json!([{ "request_delete_range": { "key": key } }]);
-                json!({ "compare": [compare_is_copy(&key)], "success": delete })
-            }
-        };
-        Box::pin(async move { self.0.ask_etcd(&["kv", "txn"], txn).await.map(drop) })
+        let delete = json!([{ "request_delete_range": { "key": key } }]);
+        let txn = json!({ "compare": [compare_is_copy(&key)], "success": delete });
+        Box::pin(async move { self.servers.ask_etcd(&["kv", "txn"], txn).await.map(drop) })
     }
 }
 
-/// Returns whether roost would mistake an instance for a lock if a conditional transaction created
-/// it. This applies to formats that contain only an address, such as go-zero's.
-fn needs_plain_put(key: &str, base64_value: &Value) -> bool {
+/// Returns whether roost recognizes a leased key as an instance. `is_conditional` says whether a
+/// conditional transaction created it.
+fn is_instance(key: &str, base64_value: &Value, is_conditional: bool) -> bool {
     let Ok(path) = ZnodePath::from_key(key.as_bytes()) else { return false };
     let Ok(value) = BASE64_STANDARD.decode(base64_value.as_str().unwrap_or_default()) else {
         return false;
@@ -106,17 +162,23 @@ fn needs_plain_put(key: &str, base64_value: &Value) -> bool {
 
     // Only the presence of a lease matters, not its id.
     let owner = SessionId(u64::MAX);
-    let plain =
-        StoredEntry { path: path.as_str(), data: Some(&value), owner, is_conditional: false };
-    let conditional = StoredEntry { is_conditional: true, ..plain };
-
-    let layouts = Layouts::default().with_keys(true);
-    layouts.role(&plain) == EntryRole::Instance && layouts.role(&conditional) != EntryRole::Instance
+    let entry = StoredEntry { path: path.as_str(), data: Some(&value), owner, is_conditional };
+    Layouts::default().with_keys(true).role(&entry) == EntryRole::Instance
 }
 
-/// Returns whether a key is a lock or a candidate of etcd's Lock and Election services, or of Go's
-/// `concurrency` package. They name the key after its lease in hexadecimal.
+/// Returns whether roost would mistake an instance for a lock if a conditional transaction created
+/// it. This applies to formats that contain only an address, such as go-zero's.
+fn needs_plain_put(key: &str, base64_value: &Value) -> bool {
+    is_instance(key, base64_value, false) && !is_instance(key, base64_value, true)
+}
+
+/// Returns whether a key is certainly a lock or an election candidate. etcd's Lock and Election
+/// services and Go's `concurrency` package name the key after its lease in hexadecimal.
 fn is_lock(key: &str, decimal_lease: &str) -> bool {
+    if key.starts_with(PYTHON_LOCKS) {
+        return true;
+    }
+
     let Ok(lease) = decimal_lease.parse::<i64>() else { return false };
     let name = key.rsplit('/').next().unwrap_or(key);
 
@@ -129,22 +191,24 @@ fn compare_is_copy(key: &str) -> Value {
     json!({ "key": key, "target": "LEASE", "lease": COPY_LEASE })
 }
 
-/// Parses a range response, in which bytes are base64-encoded and zero or empty fields are omitted.
-/// Keys that are not UTF-8 are skipped.
-fn parse_instances(response: &Value) -> Instances {
-    let keys = response["kvs"].as_array().into_iter().flatten();
-    let listed = keys.filter_map(|kv| {
+/// Parses the keys of range responses, in which bytes are base64-encoded and zero or empty fields
+/// are omitted. Keys that are not UTF-8 are skipped.
+fn parse_instances(keys: &[Value]) -> Instances {
+    let listed = keys.iter().filter_map(|kv| {
         let text = |field: &str| kv[field].as_str().unwrap_or_default();
         let key = String::from_utf8(BASE64_STANDARD.decode(text("key")).ok()?).ok()?;
         let value = Value::from(text("value"));
         let mark = mark_of(PROTOCOL, &value);
 
         let instance = match text("lease") {
-            COPY_LEASE => MirroredInstance { mark: Some(mark), copy: None },
+            COPY_LEASE => MirroredInstance {
+                may_be_lock: !is_instance(&key, &value, false),
+                ..MirroredInstance::copy_with_mark(&mark)
+            },
             // Without a lease, nothing would delete the copy once the mirror has stopped.
             "" => MirroredInstance::default(),
             lease if is_lock(&key, lease) => MirroredInstance::default(),
-            _ => MirroredInstance { mark: None, copy: Some((value, mark)) },
+            _ => MirroredInstance::new(PROTOCOL, None, || Some((value, mark))),
         };
         Some(((KEY.to_owned(), key), instance))
     });
@@ -168,7 +232,7 @@ mod tests {
             kv
         });
         let kvs: Vec<Value> = kvs.collect();
-        parse_instances(&json!({ "header": {}, "kvs": kvs, "count": "1" }))
+        parse_instances(&kvs)
     }
 
     #[test]
@@ -203,6 +267,7 @@ mod tests {
     fn locks_and_candidates_are_not_copied() {
         let old = read(&[
             (b"lock/1267", "", Some("4711")),
+            (b"/locks/job", "a uuid", Some("4711")),
             (b"election/1267", "10.0.0.1:80", Some("4711")),
             (b"shop/4711", "10.0.0.1:80", Some("4711")),
         ]);
@@ -222,7 +287,14 @@ mod tests {
     }
 
     #[test]
-    fn a_server_without_keys_has_no_instances() {
-        assert!(parse_instances(&json!({ "header": {} })).is_empty());
+    fn only_copies_that_are_certainly_instances_outlast_their_originals() {
+        let copies = read(&[
+            (b"jobs/leader", "host-7", Some(COPY_LEASE)),
+            (b"shop/4711", "10.0.0.1:80", Some(COPY_LEASE)),
+        ]);
+
+        let name = |key: &str| (KEY.to_owned(), key.to_owned());
+        let plan = Plan::new(&read(&[]), &copies, &mut RemovalGuard::default(), 0);
+        assert_eq!((plan.remove, plan.hold), (vec![name("jobs/leader")], vec![name("shop/4711")]));
     }
 }

@@ -17,15 +17,17 @@
 //! 4. The target's sequence counters are never behind the source's, so no sequence number is used
 //!    twice.
 //!
-//! `registry` compares the instances in roost with those in another registry, and `eureka`,
-//! `consul`, `nacos` and `etcd` read and copy them. The Eureka and Consul HTTP clients are in
-//! `client`, because applications can use them too.
+//! A `bridge` mirrors instances between roost and another registry, in both directions. `registry`
+//! compares the two sides, and `eureka`, `consul`, `nacos` and `etcd` read and write them. Their
+//! HTTP clients are in `client`, because applications can use them too.
 
 mod batch;
-mod consul;
+pub(crate) mod bridge;
+pub(crate) mod consul;
 mod copy;
 mod correct;
 pub(crate) mod etcd;
+mod etcd_keys;
 mod eureka;
 mod files;
 mod follow;
@@ -39,6 +41,8 @@ pub mod registry;
 mod services;
 mod side;
 mod tally;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod walk;
 mod znode;
@@ -76,6 +80,11 @@ const SOURCE_AUTH_HINT: &str =
 fn describe_code(code: i32) -> String {
     let known = Code::ALL.into_iter().find(|known| known.number() == code);
     known.map_or_else(|| format!("error {code}"), |code| code.to_string())
+}
+
+/// Formats `count` with the `singular` or the `plural` of a phrase.
+pub(crate) fn quantity(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
 fn unexpected_response() -> MirrorError {

@@ -1,15 +1,17 @@
 //! Reads service instances from Nacos, and registers their copies there.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use roost_client::client::{Error, Servers};
-use roost_core::types::map_of;
 
 use super::registry::{
-    CONCURRENCY, CopyChange, InstanceKey, Instances, LEASE_S, MARK, MirroredInstance, Registry,
-    RegistryFuture, mark_of,
+    CONCURRENCY, InstanceKey, Instances, LEASE_S, MARK, MirroredInstance, Registry,
+    RegistryContents, RegistryFuture, mark_of, renew_each,
 };
 
 const PROTOCOL: &str = "nacos";
@@ -19,7 +21,16 @@ const PAGE_SIZE: usize = 500;
 
 /// A Nacos cluster, with URLs such as `http://host:8848/nacos`. The mirror uses the default
 /// namespace.
-pub(crate) struct Nacos(pub(crate) Servers);
+pub(crate) struct Nacos {
+    servers: Servers,
+    /// The services that had instances in the previous read.
+    services: RefCell<BTreeSet<String>>,
+}
+
+#[derive(Deserialize)]
+struct NacosHosts {
+    hosts: Vec<Map<String, Value>>,
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,14 +47,19 @@ struct NacosService {
 }
 
 impl Nacos {
-    async fn read_instances(&self) -> Result<Instances, Error> {
-        let mut names = Vec::new();
+    pub(crate) fn new(servers: Servers) -> Nacos {
+        Nacos { servers, services: RefCell::default() }
+    }
+
+    /// Returns the names of all services, in the form `group@@name`.
+    async fn service_names(&self) -> Result<BTreeSet<String>, Error> {
+        let mut names = BTreeSet::new();
         for page in 1.. {
             let fields = [("pageNo", page), ("pageSize", PAGE_SIZE)];
             let fields = fields.map(|(name, value)| (name, value.to_string()));
             let fields = [&fields[..], &[("hasIpCount", "true".to_owned())]].concat();
             let response: NacosServicesPage =
-                self.0.read(&["v1", "ns", "catalog", "services"], &fields).await?;
+                self.servers.read(&["v1", "ns", "catalog", "services"], &fields).await?;
 
             let is_last = response.service_list.is_empty() || page * PAGE_SIZE >= response.count;
             let services = response.service_list.into_iter();
@@ -54,43 +70,83 @@ impl Nacos {
                 break;
             }
         }
-
-        let lists = stream::iter(names).map(async |name: String| {
-            self.0.read(&["v1", "ns", "instance", "list"], &[("serviceName", name)]).await
-        });
-        let lists: Vec<Value> = lists.buffer_unordered(CONCURRENCY).try_collect().await?;
-        Ok(parse_instances(&lists))
-    }
-}
-
-impl Registry for Nacos {
-    fn instances(&self) -> RegistryFuture<'_, Instances> {
-        Box::pin(self.read_instances())
+        Ok(names)
     }
 
-    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a> {
-        let mut fields = instance_params(name);
-        let (method, action): (&str, &[&str]) = match change {
-            CopyChange::Register(copy) => {
-                let text = |field: &str| copy[field].as_str().unwrap_or_default().to_owned();
-                fields.extend(["weight", "metadata"].map(|field| (field, text(field))));
-                ("POST", &[])
+    /// Returns the instances of a service. Two of them have the same key if a provider has
+    /// registered over gRPC next to its copy.
+    async fn hosts(&self, service: &str) -> Result<Vec<(InstanceKey, MirroredInstance)>, Error> {
+        let fields = [("serviceName", service.to_owned())];
+        let list: NacosHosts =
+            self.servers.read(&["v1", "ns", "instance", "list"], &fields).await?;
+        Ok(list.hosts.iter().filter_map(|host| parse_host(service, host)).collect())
+    }
+
+    async fn read_contents(&self) -> Result<RegistryContents, Error> {
+        // Pages are slices of an unordered set, so a service can be on none of them if another one
+        // comes or goes meanwhile. That must not look as if its instances were gone.
+        let mut names = self.service_names().await?;
+        names.extend(self.services.borrow().iter().cloned());
+
+        let lists = stream::iter(names).map(async |name: String| self.hosts(&name).await);
+        let lists: Vec<_> = lists.buffer_unordered(CONCURRENCY).try_collect().await?;
+
+        // A provider's own registration takes precedence over its copy.
+        let mut instances = Instances::new();
+        for (name, host) in lists.into_iter().flatten() {
+            if host.mark.is_none() || !instances.contains_key(&name) {
+                instances.insert(name, host);
             }
-            CopyChange::Renew => ("PUT", &["beat"]),
-            CopyChange::Remove => ("DELETE", &[]),
-        };
-        let path = [&["v1", "ns", "instance"], action].concat();
-        Box::pin(async move { self.0.change(method, &path, &fields, None).await })
+        }
+
+        self.services.replace(instances.keys().map(|(service, _)| service.clone()).collect());
+        Ok(instances.into())
+    }
+
+    /// Returns, for each current registration of `name`, whether it is a copy.
+    async fn look_up(&self, name: &InstanceKey) -> Result<Vec<bool>, Error> {
+        let hosts = self.hosts(&name.0).await?.into_iter().filter(|(key, _)| key == name);
+        Ok(hosts.map(|(_, host)| host.mark.is_some()).collect())
     }
 }
 
-fn parse_instances(services: &[Value]) -> Instances {
-    let hosts = services.iter().flat_map(|service| {
-        let hosts = service.get("hosts").and_then(Value::as_array).into_iter().flatten();
-        let name = service.get("name").and_then(Value::as_str).unwrap_or_default();
-        hosts.filter_map(move |host| parse_host(name, host.as_object()?))
-    });
-    map_of(hosts)
+// A copy has the same identity as the registration of a provider that uses the HTTP API, so each
+// change first checks that the provider has not moved here since the latest read.
+impl Registry for Nacos {
+    fn read(&self) -> RegistryFuture<'_, RegistryContents> {
+        Box::pin(self.read_contents())
+    }
+
+    fn register<'a>(&'a self, name: &'a InstanceKey, copy: Value) -> RegistryFuture<'a> {
+        Box::pin(async move {
+            if self.look_up(name).await?.contains(&false) {
+                return Ok(());
+            }
+
+            let text = |field: &str| copy[field].as_str().unwrap_or_default().to_owned();
+            let mut fields = instance_params(name);
+            fields.extend(["weight", "metadata"].map(|field| (field, text(field))));
+            self.servers.change("POST", &["v1", "ns", "instance"], &fields, None).await
+        })
+    }
+
+    fn renew(&self, copies: BTreeSet<InstanceKey>) -> RegistryFuture<'_> {
+        Box::pin(renew_each(copies, async move |name: InstanceKey| {
+            let fields = instance_params(&name);
+            self.servers.change("PUT", &["v1", "ns", "instance", "beat"], &fields, None).await
+        }))
+    }
+
+    fn remove<'a>(&'a self, name: &'a InstanceKey) -> RegistryFuture<'a> {
+        Box::pin(async move {
+            if !self.look_up(name).await?.contains(&true) {
+                return Ok(());
+            }
+
+            let fields = instance_params(name);
+            self.servers.change("DELETE", &["v1", "ns", "instance"], &fields, None).await
+        })
+    }
 }
 
 /// Returns the query parameters that identify an instance, whose name has the form
@@ -139,8 +195,7 @@ mod tests {
     use super::*;
 
     fn parse_single(host: Value) -> (InstanceKey, MirroredInstance) {
-        let all = parse_instances(&[json!({"name": "G@@shop", "hosts": [host]})]);
-        all.into_iter().next().unwrap()
+        parse_host("G@@shop", host.as_object().unwrap()).unwrap()
     }
 
     fn host(metadata: Value) -> Value {
@@ -160,7 +215,7 @@ mod tests {
         assert_eq!(metadata, expected);
         assert_eq!(
             parse_single(host(metadata)),
-            (name.clone(), MirroredInstance { mark: Some(mark), copy: None })
+            (name.clone(), MirroredInstance::copy_with_mark(&mark))
         );
 
         let fields =
@@ -180,6 +235,6 @@ mod tests {
             [parse_single(unhealthy).1, parse_single(from_eureka).1],
             [MirroredInstance::default(), MirroredInstance::default()]
         );
-        assert!(parse_instances(&[json!({}), json!({"hosts": [{}]})]).is_empty());
+        assert_eq!(parse_host("G@@shop", &Map::new()), None);
     }
 }

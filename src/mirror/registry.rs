@@ -4,9 +4,10 @@
 //! A copy is a registration that has a *mark* in its metadata. The mirror only renews, updates and
 //! removes copies. When a provider registers itself in the target, it replaces its copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::LocalBoxFuture;
+use futures::{StreamExt, stream};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -31,6 +32,9 @@ pub struct MirroredInstance {
     /// The registration and mark for a copy of this instance. `None` if it must not be copied, for
     /// example because the other registry would reject it.
     pub copy: Option<(Value, String)>,
+    /// Whether this could be a lock instead of an instance. Such a copy is never kept after its
+    /// original is gone.
+    pub may_be_lock: bool,
 }
 
 /// All instances of a registry.
@@ -42,25 +46,61 @@ pub(crate) const CONCURRENCY: usize = 16;
 /// The future of a request to a registry.
 pub(crate) type RegistryFuture<'a, T = ()> = LocalBoxFuture<'a, Result<T, Error>>;
 
-/// A change that the mirror makes to a copy.
-pub(crate) enum CopyChange {
-    Register(Value),
-    /// Has no effect if the registry does not know the copy, in which case the next comparison
-    /// registers it again.
-    Renew,
-    Remove,
+/// The result of reading a registry.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RegistryContents {
+    pub(crate) instances: Instances,
+    /// Why some instances are missing. The mirror is then failing, although it copies the others.
+    pub(crate) problem: Option<String>,
+    /// Why some instances could be missing, which may be intended.
+    pub(crate) warning: Option<String>,
+}
+
+impl From<Instances> for RegistryContents {
+    fn from(instances: Instances) -> RegistryContents {
+        RegistryContents { instances, problem: None, warning: None }
+    }
 }
 
 /// A client for a registry, or for roost nodes that speak its protocol.
+///
+/// What the mirror has read is always somewhat out of date, so `register` and `remove` must make
+/// sure that they leave a provider's own registration alone.
 pub(crate) trait Registry {
-    /// Returns whether the copy of a migrated provider continues to exist next to its own
-    /// registration, which hides it. In other registries, both have the same id.
-    fn keeps_copies(&self) -> bool {
+    /// Reads all instances.
+    fn read(&self) -> RegistryFuture<'_, RegistryContents>;
+
+    /// Returns whether the latest read could not have seen `name`, for lack of a permission.
+    fn hides(&self, _name: &InstanceKey) -> bool {
         false
     }
 
-    fn instances(&self) -> RegistryFuture<'_, Instances>;
-    fn change<'a>(&'a self, name: &'a InstanceKey, change: CopyChange) -> RegistryFuture<'a>;
+    /// Creates or updates a copy.
+    fn register<'a>(&'a self, name: &'a InstanceKey, copy: Value) -> RegistryFuture<'a>;
+
+    /// Sends a heartbeat for each of `copies`. It is not an error if one of them does not exist,
+    /// because the next comparison registers it again.
+    fn renew(&self, copies: BTreeSet<InstanceKey>) -> RegistryFuture<'_>;
+
+    /// Removes a copy, if it exists.
+    fn remove<'a>(&'a self, name: &'a InstanceKey) -> RegistryFuture<'a>;
+}
+
+/// Calls `renew` for all `copies`, even if it fails for some. Returns the last error.
+pub(super) async fn renew_each(
+    copies: BTreeSet<InstanceKey>,
+    renew: impl AsyncFn(InstanceKey) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let renew = &renew;
+    let mut responses = stream::iter(copies)
+        .map(|name| async move { renew(name).await })
+        .buffer_unordered(CONCURRENCY);
+
+    let mut result = Ok(());
+    while let Some(response) = responses.next().await {
+        result = response.and(result);
+    }
+    result
 }
 
 /// The changes needed to bring the target up to date.
@@ -70,13 +110,15 @@ pub struct Plan {
     pub register: Vec<(InstanceKey, Value)>,
     /// The copies that only need a heartbeat.
     pub renew: Vec<InstanceKey>,
+    /// The copies that are kept for now, because many originals have disappeared at once.
+    pub hold: Vec<InstanceKey>,
     /// The copies whose originals are gone.
     pub remove: Vec<InstanceKey>,
 }
 
-/// Delays mass removals by tracking how long most originals have been missing.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RemovalGuard(Option<u64>);
+/// Delays mass removals. It records when each of the affected originals disappeared.
+#[derive(Clone, Debug, Default)]
+pub struct RemovalGuard(BTreeMap<InstanceKey, u64>);
 
 /// Returns the mark for copies of `registration`: the mirror's protocol and a hash of the
 /// registration.
@@ -94,11 +136,23 @@ impl MirroredInstance {
         mark: Option<&str>,
         copy: impl FnOnce() -> Option<(Value, String)>,
     ) -> MirroredInstance {
-        let Some(mark) = mark else { return MirroredInstance { mark: None, copy: copy() } };
+        let Some(mark) = mark else {
+            return MirroredInstance { copy: copy(), ..MirroredInstance::default() };
+        };
 
         // Version 0.3.0 wrote only the hash, without a protocol.
         let is_own = mark.split_once('-').is_none_or(|(marked_by, _)| marked_by == protocol);
-        MirroredInstance { mark: is_own.then(|| mark.to_owned()), copy: None }
+        if is_own { MirroredInstance::copy_with_mark(mark) } else { MirroredInstance::default() }
+    }
+
+    /// Returns one of this mirror's copies.
+    pub fn copy_with_mark(mark: &str) -> MirroredInstance {
+        MirroredInstance { mark: Some(mark.to_owned()), ..MirroredInstance::default() }
+    }
+
+    /// Returns a copy that has to be registered again, because its mark matches no original.
+    pub fn outdated_copy() -> MirroredInstance {
+        MirroredInstance::copy_with_mark("")
     }
 }
 
@@ -119,22 +173,32 @@ impl Plan {
             }
         }
 
-        let copies = to.iter().filter(|(_, instance)| instance.mark.is_some());
-        let has_original = |name: &InstanceKey| {
-            from.get(name)
-                .is_some_and(|original| original.mark.is_none() && original.copy.is_some())
-        };
-        let (kept, gone): (Vec<&InstanceKey>, Vec<&InstanceKey>) =
-            copies.map(|(name, _)| name).partition(|name| has_original(name));
+        let mut copy_count = 0;
+        let mut vanished = Vec::new();
+        for (name, copy) in to.iter().filter(|(_, instance)| instance.mark.is_some()) {
+            copy_count += usize::from(!copy.may_be_lock);
+            match from.get(name).filter(|original| original.mark.is_none()) {
+                Some(original) if original.copy.is_some() => {}
+                None if !copy.may_be_lock => vanished.push(name),
+                // The source says that the instance must get no traffic, or a lock was released.
+                _ => plan.remove.push(name.clone()),
+            }
+        }
 
-        // If most originals are gone, keep their copies for a while.
-        let is_mass_removal = gone.len() > kept.len();
-        let since_ms = is_mass_removal.then(|| *guard.0.get_or_insert(now_ms));
-        guard.0 = since_ms;
-        let gone = gone.into_iter().cloned();
-        match since_ms {
-            Some(since_ms) if now_ms < since_ms + MASS_REMOVAL_DELAY_MS => plan.renew.extend(gone),
-            _ => plan.remove.extend(gone),
+        // If most originals are gone, keep their copies for a while. They do not all come back at
+        // the same time, so the late ones are still kept when they are no longer the majority.
+        let is_mass_removal = 2 * vanished.len() > copy_count;
+        let missing_since = std::mem::take(&mut guard.0);
+        for name in vanished {
+            match missing_since.get(name).copied().or(is_mass_removal.then_some(now_ms)) {
+                Some(since_ms) => {
+                    guard.0.insert(name.clone(), since_ms);
+                    let is_held = now_ms < since_ms + MASS_REMOVAL_DELAY_MS;
+                    let list = if is_held { &mut plan.hold } else { &mut plan.remove };
+                    list.push(name.clone());
+                }
+                None => plan.remove.push(name.clone()),
+            }
         }
         plan
     }
@@ -151,7 +215,7 @@ mod tests {
     fn original(id: &str, zone: &str) -> (InstanceKey, MirroredInstance) {
         let copy = Value::from(zone);
         let mark = mark_of("eureka", &copy);
-        (name(id), MirroredInstance { mark: None, copy: Some((copy, mark)) })
+        (name(id), MirroredInstance::new("eureka", None, || Some((copy, mark))))
     }
 
     fn copy(id: &str, zone: &str) -> (InstanceKey, MirroredInstance) {
@@ -204,7 +268,7 @@ mod tests {
 
         let from = Instances::from([original("a", "x"), original("c", "x")]);
         let plan = Plan::new(&from, &to, &mut RemovalGuard::default(), 0);
-        let expected = Plan { register: vec![], renew: vec![name("a")], remove: vec![name("b")] };
+        let expected = Plan { renew: vec![name("a")], remove: vec![name("b")], ..Plan::default() };
         assert_eq!(plan, expected);
 
         let old = MirroredInstance::new("eureka", Some("0123456789abcdef"), || None);
@@ -219,10 +283,28 @@ mod tests {
         let both = [name("a"), name("b")];
         for now_ms in [1_000, MASS_REMOVAL_DELAY_MS] {
             let plan = Plan::new(&from, &to, &mut guard, now_ms);
-            assert_eq!(plan.renew, both, "{now_ms}");
+            assert_eq!(plan.hold, both, "{now_ms}");
             assert!(plan.remove.is_empty(), "{now_ms}");
         }
 
         assert_eq!(Plan::new(&from, &to, &mut guard, 1_000 + MASS_REMOVAL_DELAY_MS).remove, both);
+    }
+
+    #[test]
+    fn the_last_originals_to_return_after_a_restart_keep_their_copies() {
+        let mut guard = RemovalGuard::default();
+        let to = Instances::from([copy("a", "x"), copy("b", "x"), copy("c", "x")]);
+        assert_eq!(Plan::new(&Instances::new(), &to, &mut guard, 0).hold.len(), 3);
+
+        let from = Instances::from([original("a", "x"), original("b", "x")]);
+        let plan = Plan::new(&from, &to, &mut guard, 20_000);
+        assert_eq!((plan.hold, plan.remove), (vec![name("c")], vec![]));
+    }
+
+    #[test]
+    fn the_copy_of_a_drained_instance_is_removed_even_if_it_is_the_only_one() {
+        let from = Instances::from([(name("a"), MirroredInstance::default())]);
+        let to = Instances::from([copy("a", "x")]);
+        assert_eq!(Plan::new(&from, &to, &mut RemovalGuard::default(), 0).remove, [name("a")]);
     }
 }

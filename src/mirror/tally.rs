@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicU64;
 
 use serde::Serialize;
 
+use super::quantity;
+
 /// The maximum number of differences that are kept with their paths. Any more are only counted.
 const EXAMPLES_MAX: usize = 1_000;
 
@@ -55,9 +57,13 @@ impl fmt::Display for Summary {
     /// Formats the counts as one sentence.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Summary { znodes, created, changed, deleted, ephemerals_left_out, .. } = self;
-        write!(f, "{znodes} znodes: {created} created, {changed} changed, {deleted} deleted")?;
+        let znodes = quantity(*znodes, "znode", "znodes");
+        write!(f, "{znodes}: {created} created, {changed} changed, {deleted} deleted")?;
         match ephemerals_left_out {
             0 => Ok(()),
+            1 => f.write_str(
+                "; 1 ephemeral znode not copied, because only --follow deletes it with its original",
+            ),
             left_out => write!(
                 f,
                 "; {left_out} ephemeral znodes not copied, because only --follow deletes them with their originals"

@@ -135,6 +135,39 @@ async fn a_mirror_keeps_the_target_in_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finishing_between_roost_clusters_deletes_the_copies_of_instances() {
+    let source = start_cluster().await;
+    let target = start_cluster().await;
+    let from = source.client_from(0);
+    let to = target.client_from(0);
+
+    let path = "/services/shop/providers/a";
+    let data = br#"{"host":"192.0.2.7","port":80}"#.to_vec();
+    let mode = Mode::Ephemeral;
+    let instance = Create { path: path.into(), data, mode, parents: true, ..Create::default() };
+    let session = from.open_session(600_000).await.unwrap();
+    from.with_session(&session.token).create(&instance).await.unwrap();
+
+    let log = create_log(target.dir.path(), "mirror");
+    let line = format!("mirror --from {} --to {} --follow", zk_addr(&source), zk_addr(&target));
+    let mut mirror_process = Process::roost(&line.split(' ').collect::<Vec<_>>(), "", &log);
+    wait_for_existence(&to, path, true).await;
+    mirror_process.wait_for_output("current").await;
+    mirror_process.signal(Signal::SIGINT);
+    assert!(mirror_process.wait_for_exit().await.success());
+
+    // If the mirror could not close its session, its lock remains until the session expires.
+    let finish = format!("--finish --to {}", zk_addr(&target));
+    let output = eventually("the mirror's lock is released", async || {
+        let result = mirror(&finish).await;
+        (result.code == 0).then_some(result.out)
+    })
+    .await;
+    assert_eq!(output, "finished: deleted 1 copy of an ephemeral znode\n");
+    assert!(!exists(&to, path).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     let source = start_cluster().await;
     let target = start_cluster().await;

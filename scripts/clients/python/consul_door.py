@@ -232,6 +232,8 @@ class Mirror(ConsulTest):
         wait_for(lambda: self.halves(there) == [7001, 7003], "the copy of the program that has moved")
         self.assertEqual(self.halves(here), [7001, 7003])
         # Nothing is left of its former copy.
+        check = f"/v1/agent/check/pass/roost-mirror-{self.service}-{HOST}:7001"
+        wait_for(lambda: ask(1, "PUT", check)[0] == 404, "the end of its former copy")
         mirror.terminate()
         mirror.wait(PATIENCE_S)
         ask(1, "PUT", f"/v1/agent/service/deregister/{self.service}-old-1")

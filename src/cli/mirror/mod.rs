@@ -11,7 +11,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use roost_client::client::{self, ConsulClient, EurekaClient, Servers};
+use roost_client::client::{self, EurekaClient, Servers};
 use roost_core::tree::Lifetime;
 use roost_core::types::{CreateMode, ZnodePath};
 use roost_net::clock::Clock;
@@ -23,12 +23,13 @@ use super::output::{CliError, Output, local};
 use super::parse;
 use super::signal::interrupted;
 use super::{warn_password_whitespace, warn_secret_in_args};
+use crate::mirror::consul::Consul;
 use crate::mirror::etcd::Etcd;
 use crate::mirror::nacos::Nacos;
 use crate::mirror::registry::Registry;
 use crate::mirror::{
     self, ConflictPolicy, Lifetimes, Mirror, MirrorError, MirrorRoot, MirrorSource, Progress, Side,
-    Summary, Task,
+    Summary, Task, quantity,
 };
 
 /// How often the progress display is updated.
@@ -69,7 +70,7 @@ pub struct MirrorArgs {
     /// credentials.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub eureka: Vec<String>,
-    /// Like --eureka, but for a Consul agent, such as http://HOST:8500.
+    /// Like --eureka, but for Consul agents, such as http://HOST:8500.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub consul: Vec<String>,
     /// Like --eureka, but for Nacos servers, such as http://HOST:8848/nacos.
@@ -231,8 +232,8 @@ fn warn_of_secrets(args: &MirrorArgs) {
     }
 }
 
-/// Creates a registry's client for the given servers.
-type RegistryClient = fn(Servers) -> Box<dyn Registry>;
+/// Creates a registry's client for the given servers, which are roost nodes if the flag is set.
+type RegistryClient = fn(Servers, bool) -> Box<dyn Registry>;
 
 /// Mirrors instances between roost and the registry `name` at `urls`. roost serves that registry's
 /// API under `path`.
@@ -263,7 +264,8 @@ async fn mirror_registry(
         )));
     }
 
-    registry::execute(name, client(external), client(roost), Output { json: global.json }).await
+    let output = Output { json: global.json };
+    registry::execute(name, client(external, false), client(roost, true), output).await
 }
 
 pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(), CliError> {
@@ -271,10 +273,12 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
 
     // Mirror another registry if one was given, and a znode tree otherwise.
     let registries: [(&str, &[String], &str, RegistryClient); 4] = [
-        ("Eureka", &args.eureka, "/eureka", |servers| Box::new(EurekaClient(servers))),
-        ("Consul", &args.consul, "", |servers| Box::new(ConsulClient(servers))),
-        ("Nacos", &args.nacos, "/nacos", |servers| Box::new(Nacos(servers))),
-        ("etcd", &args.etcd, "", |servers| Box::new(Etcd(servers))),
+        ("Eureka", &args.eureka, "/eureka", |servers, _| Box::new(EurekaClient(servers))),
+        ("Consul", &args.consul, "", |servers, is_roost| {
+            Box::new(if is_roost { Consul::roost(servers) } else { Consul::agents(servers) })
+        }),
+        ("Nacos", &args.nacos, "/nacos", |servers, _| Box::new(Nacos::new(servers))),
+        ("etcd", &args.etcd, "", |servers, _| Box::new(Etcd::new(servers))),
     ];
     let registry = registries.into_iter().find(|(_, urls, ..)| !urls.is_empty());
     if args.follow || registry.is_some() {
@@ -332,7 +336,9 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
 
     if args.finish {
         let summary = mirror.finish().await.map_err(to_cli_error)?;
-        let text = format!("finished: deleted {} copies of ephemeral znodes\n", summary.deleted);
+        let copies =
+            quantity(summary.deleted, "copy of an ephemeral znode", "copies of ephemeral znodes");
+        let text = format!("finished: deleted {copies}\n");
         return report(&summary, text, output);
     }
 
@@ -365,9 +371,10 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         (Task::Verify, 0) => {
             let left_out = match summary.ephemerals_left_out {
                 0 => String::new(),
+                1 => "; 1 ephemeral znode is only in the source".to_owned(),
                 count => format!("; {count} ephemeral znodes are only in the source"),
             };
-            format!("{} znodes are equal{left_out}\n", summary.znodes)
+            format!("{} equal{left_out}\n", quantity(summary.znodes, "znode is", "znodes are"))
         }
         (Task::Verify, _) => String::new(),
         _ => format!("{summary}\n"),
@@ -455,6 +462,7 @@ fn print_status(
     let value = json!({ "state": state, "lag_ms": lag_ms, "pending": pending });
     output.result(&value, || {
         let seconds = Duration::from_millis(lag_ms).as_secs_f64();
-        format!("{state}: lag {seconds:.1} s, {pending} changes to copy\n")
+        let changes = quantity(pending, "change", "changes");
+        format!("{state}: lag {seconds:.1} s, {changes} to copy\n")
     })
 }
