@@ -82,4 +82,8 @@ pub enum EntryError {
     /// One of the endpoints is not a JSON object.
     #[error("an endpoint is not an object")]
     InvalidEndpoint,
+
+    /// The values of an operator make the instance invalid, as the message describes.
+    #[error("{0}")]
+    InvalidOverride(String),
 }

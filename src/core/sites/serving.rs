@@ -71,7 +71,7 @@ impl<'a> LocalList<'a> {
         }
 
         let mut instance = if evacuated.is_empty() {
-            tree.instance(&self.list, path, data.as_deref(), health).ok()?.instance
+            tree.effective_instance(&self.list, path, data.as_deref(), health).ok()?.instance
         } else {
             let registered = parse_instance(&self.list, path.name(), data.as_deref()).ok()?;
             effective(path.name(), registered, &BTreeMap::new(), health).instance

@@ -87,7 +87,8 @@ impl Tree {
             for (pointer, value) in shown {
                 set_at_pointer(&mut json, &pointer, value);
             }
-            let shown = serde_json::from_value(json).map_err(|err| err.to_string())?;
+            let shown = serde_json::from_value(json)
+                .map_err(|err| registry::EntryError::InvalidOverride(err.to_string()))?;
             let Instance { weight, status, metadata, .. } = shown;
             registered = Instance { weight, status, metadata, ..registered };
         }
