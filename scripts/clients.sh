@@ -28,7 +28,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript frameworks eureka nacos nacos:fleet nacos:config dns console consul etcd etcd:programs etcd:watches go xds xds:other)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript frameworks eureka nacos nacos:fleet nacos:config dns console console:configuration consul etcd etcd:programs etcd:watches go xds xds:other)
 fi
 
 work=$target/clients
@@ -128,6 +128,9 @@ suite() {
     console)
         # Modules are found beside the script.
         cp "$here/node/console.mjs" "$here/node/shop.mjs" "$work/node/" && (cd "$work/node" && node console.mjs)
+        ;;
+    console:configuration)
+        cp "$here/node/configuration.mjs" "$work/node/" && (cd "$work/node" && node configuration.mjs)
         ;;
     c)
         mkdir -p "$work/c" &&

@@ -23,6 +23,7 @@ mod failover;
 mod fields;
 mod harness;
 mod hostile;
+mod kv;
 mod ledger;
 mod load;
 mod manual;

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use serde::Deserialize;
-use utoipa::IntoParams;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 use roost_core::api::{
     Done, Encoding, KeyDetail, KeyList, KeyName, KeySaved, KeyStore, KeysDeleted,
@@ -216,6 +216,25 @@ pub(crate) async fn get_key(
 
     let lock = keys::find_lock(&view.tree, &key, &caller.authority);
     read::respond(&view, &KeyDetail { info: key.info(true), lock, zxid: view.tree.zxid().0 })
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct KeyPath {
+    /// The znode that stores the key if it exists.
+    path: String,
+}
+
+/// Returns the path of a key's znode, whether or not the key exists.
+///
+/// Use it to watch for a key that does not exist yet, or to list the edits of a deleted one.
+#[utoipa::path(get, path = "/v1/key/path", tag = "keys", params(GetKeyParams),
+    responses((status = 200, description = "The path", body = KeyPath)))]
+pub(crate) async fn get_key_path(
+    QueryRequest { server, params, .. }: QueryRequest<GetKeyParams>,
+) -> HttpResult {
+    let GetKeyParams { store, key, key_encoding, namespace } = params;
+    let path = key_name(store, namespace.as_deref(), &key, key_encoding)?.path()?;
+    answer::ok(server.node().local().zxid(), &KeyPath { path: path.to_string() })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -59,6 +59,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .limited(routes!(multi::multi))
         .limited(routes!(keys::list_keys, keys::delete_keys))
         .limited(routes!(keys::get_key, keys::put_key, keys::delete_key))
+        .limited(routes!(keys::get_key_path))
         .limited(routes!(undo::get_deletions))
         .limited(routes!(edits::get_edits))
         .limited(routes!(undo::get_emptied))

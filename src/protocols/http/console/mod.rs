@@ -25,6 +25,8 @@ const FILES: &[(&str, &[u8])] = files![
     "index.html" "keys.js" "lib/LICENSE" "lib/directive-helpers.js" "lib/directive.js" "lib/directives/repeat.js"
     "lib/lit-html.js" "load.js" "nodes.js" "overview.js" "parts.js" "policies.js" "rights.js"
     "search.js" "service.js" "services.js" "session.js" "shares.js" "span.js" "style.css" "text.js"
+    "config-actions.js" "config-key.js" "config-names.js" "configuration.js" "diff.js" "syntax.js"
+    "values.js" "lib/js-yaml.js" "lib/js-yaml.LICENSE"
     "timeline.js" "traffic.js" "tree.js" "undo.js"
 ];
 

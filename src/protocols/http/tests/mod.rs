@@ -10,6 +10,7 @@ mod health;
 mod hostile;
 mod incidents;
 mod increments;
+mod keys;
 mod layouts;
 mod list_stream;
 mod live;

@@ -2,8 +2,12 @@
 //
 // An action is an object:
 //   title, about      what the window says
-//   fields            {name: {label, kind, value, options, hint}}
-//   check(values)     asks the node what would happen, and returns {lines, mustType}; called again when a field changes
+//   fields            {name: {label, kind, value, options, hint, isShown}}
+//   check(values)     asks the node what would happen, and returns {lines, view, mustType, isPointless, accept}; called again when a
+//                     field changes. `accept` is called if this result is the one that the window shows.
+//   mustReview        nothing can be sent until the check of the latest input is shown. An error with `needsReview` repeats the check.
+//   typeLabel(word)   asks for the word in `mustType`, if that is not the name of a service
+//   isWide            the window has room for an editor
 //   run(values)       does it, and returns {done, undo}; `undo` is `{label, requests}`, see undo.js
 
 import { html, nothing } from './lib/lit-html.js';
@@ -72,6 +76,9 @@ async function check() {
   // After a later change of a field, this asks again.
   if (open !== asked || turn !== asked.turn) return;
   Object.assign(asked, result, { isChecking: false });
+  result.effect?.accept?.();
+  // A confirmation only counts for what was shown when it was typed.
+  if (asked.action.mustReview) asked.typed = '';
   redraw();
 }
 
@@ -82,6 +89,7 @@ function change(name, value) {
   // What an action does does not depend on its reason.
   if (name !== 'reason') {
     open.turn += 1;
+    open.isChecking ||= open.action.mustReview;
     clearTimeout(timer);
     timer = setTimeout(check, 250);
   }
@@ -102,6 +110,7 @@ async function submit(event) {
     if (!open) return tell(text.actions.failed(error.message));
     Object.assign(open, { isBusy: false, error });
     redraw();
+    if (error.needsReview) check();
   }
 }
 
@@ -130,6 +139,9 @@ const control = (name, { kind, options, hint, required }, value) => {
       ${options.map(([option, label]) => html`<option value=${option} ?selected=${String(option) === String(value)}>${label}</option>`)}
     </select>`;
   }
+  if (kind === 'file') {
+    return html`<input name=${name} type="file" @change=${(event) => change(name, event.target.files[0])}>`;
+  }
   if (kind === 'text') {
     return html`<textarea name=${name} rows="10" spellcheck="false" .value=${value} @input=${onInput}></textarea>`;
   }
@@ -139,6 +151,7 @@ const control = (name, { kind, options, hint, required }, value) => {
 
 const form = ({ action, values, effect, error, isBusy, isChecking, typed }) => {
   const isConfirmed = !effect?.mustType || typed === effect.mustType;
+  const isReviewed = !action.check || (effect && !effect.isPointless && !(action.mustReview && isChecking));
   const type = (event) => {
     open.typed = event.target.value;
     redraw();
@@ -147,20 +160,20 @@ const form = ({ action, values, effect, error, isBusy, isChecking, typed }) => {
     <form @submit=${submit}>
       <h2 id="action-title">${action.title}</h2>
       ${action.about ? html`<p>${action.about}</p>` : nothing}
-      ${Object.entries(action.fields).map(
-        ([name, field]) => html`<label>${field.label} ${control(name, field, values[name])}</label>`,
+      ${Object.entries(action.fields).map(([name, field]) =>
+        field.isShown?.(values) === false ? nothing : html`<label>${field.label} ${control(name, field, values[name])}</label>`,
       )}
       <div class="effect" aria-live="polite">
         ${isChecking && !effect ? html`<p class="quiet">${text.actions.checking}</p>` : nothing}
-        ${effect?.lines.map((line) => html`<p>${line}</p>`)}
+        ${effect?.lines.map((line) => html`<p>${line}</p>`)} ${effect?.view}
         ${error ? html`<p class="error" role="alert">${why(error)}</p>` : nothing}
       </div>
       ${effect?.mustType
-        ? html`<label class="last">${text.actions.typeName(effect.mustType)} <input autocomplete="off" .value=${typed} @input=${type}></label>`
+        ? html`<label class="last">${(action.typeLabel ?? text.actions.typeName)(effect.mustType)} <input autocomplete="off" .value=${typed} @input=${type}></label>`
         : nothing}
       <p class="buttons">
         <button type="button" @click=${close}>${text.cancel}</button>
-        <button class="main ${action.isHard ? 'hard' : ''}" ?disabled=${isBusy || !isConfirmed || (action.check && !effect)}>${action.send}</button>
+        <button class="main ${action.isHard ? 'hard' : ''}" ?disabled=${isBusy || !isConfirmed || !isReviewed}>${action.send}</button>
       </p>
     </form>`;
 };
@@ -171,7 +184,7 @@ const cancelled = () => {
 };
 
 export const dialog = () =>
-  html`<dialog id="action" aria-labelledby="action-title" @cancel=${cancelled}>${open ? form(open) : nothing}</dialog>`;
+  html`<dialog id="action" class=${open?.action.isWide ? 'wide' : nothing} aria-labelledby="action-title" @cancel=${cancelled}>${open ? form(open) : nothing}</dialog>`;
 
 export const toasts = () => html`
   <div class="notes" aria-live="polite">

@@ -8,6 +8,8 @@ import * as api from './api.js';
 import { dialog, enterPage, toasts } from './actions.js';
 import { audit } from './audit.js';
 import { changes } from './changes.js';
+import { configKey } from './config-key.js';
+import { configuration } from './configuration.js';
 import { headline } from './headline.js';
 import { incidents } from './incidents.js';
 import { bindKeys, keepFocus, keysDialog } from './keys.js';
@@ -24,7 +26,7 @@ import { session } from './session.js';
 import { duration, text } from './text.js';
 import { tree } from './tree.js';
 
-const PAGES = { overview, services, service, session, changes, nodes, tree, policies, audit };
+const PAGES = { overview, services, service, session, configuration, key: configKey, changes, nodes, tree, policies, audit };
 // Ages grow, and samples come, also while nothing changes.
 const IDLE_MS = 10_000;
 const SEEN_MAX = 20;
@@ -53,7 +55,7 @@ function navigate() {
     return draw();
   }
   // Another filter or tab: what is shown stays until the new data have come.
-  const subject = JSON.stringify([page, params.name, params.ns, params.path, params.id]);
+  const subject = JSON.stringify([page, params.name, params.ns, params.path, params.id, page === 'key' && params.store]);
   const before = subject === state.subject ? state.data : {};
   const { cluster, incidents, nodes } = state.data;
   const data = { ...(seen.get(location.href) ?? before), cluster, incidents, nodes };
@@ -231,10 +233,12 @@ const who = () => {
 // Their lists show only the span of time that somebody has marked, also on the way from one to the other.
 const HAS_SPAN = ['overview', 'changes', 'audit'];
 
+const LISTED_UNDER = { service: 'services', key: 'configuration' };
+
 const navigation = ({ from, to } = state.params) => html`
   <nav aria-label=${text.navigation.console}>
     ${Object.entries(text.pages).map(([page, title]) => {
-      const isHere = page === state.page || (page === 'services' && state.page === 'service');
+      const isHere = page === (LISTED_UNDER[state.page] ?? state.page);
       return html`<a href=${href(page, HAS_SPAN.includes(page) ? { from, to } : {})} aria-current=${isHere ? 'page' : nothing}>${title}</a>`;
     })}
     <a href=${MANUAL}>${text.manual}</a>

@@ -5,7 +5,7 @@ import { html } from './lib/lit-html.js';
 import { text } from './text.js';
 
 const OFF = 'roost-keys-off';
-const PAGES = { o: 'overview', s: 'services', c: 'changes', n: 'nodes', t: 'tree', p: 'policies', a: 'audit' };
+const PAGES = { o: 'overview', s: 'services', k: 'configuration', c: 'changes', n: 'nodes', t: 'tree', p: 'policies', a: 'audit' };
 
 let isGoing = false;
 

@@ -2,17 +2,18 @@
 
 import { get, read, search, send, sendRaw, znodeUrl } from './api.js';
 import { button } from './actions.js';
+import { escapingStoreAt, hrefOfZnode } from './config-names.js';
+import { forTextField, withLineEndings } from './diff.js';
 import { html, nothing } from './lib/lit-html.js';
 import { atMostEvery } from './load.js';
-import { badge, choiceGroup, choices, filterField, fullName, go, here, href, instead, moment, show, steps, table } from './parts.js';
+import { badge, filterField, fullName, go, here, href, instead, moment, show, steps, table } from './parts.js';
 import { bytes, number, text } from './text.js';
 import { effect, unservedOf } from './traffic.js';
 import { base64Of } from './undo.js';
+import { bytesFrom, editableText, valueView } from './values.js';
 
 const words = text.tree;
 const CHILDREN = 200;
-// More of it would take a browser seconds to show.
-const SHOWN_BYTES = 65_536;
 
 const childOf = (path, name) => (path === '/' ? `/${name}` : `${path}/${name}`);
 
@@ -22,58 +23,9 @@ const crumbs = (path) => {
   return html`<a href=${href('tree')} aria-label="/">/</a>${names.map((name, at) => html`${at ? ' / ' : ' '}${link(name, at)}`)}`;
 };
 
-/** Returns the text of some bytes, or undefined if they are none. */
-function textOf(data) {
-  try {
-    return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(data);
-  } catch {
-    return undefined;
-  }
-}
-
-/** Returns the text of the first bytes; a character that is cut at their end does not count. */
-const beginningOf = (data) =>
-  data.length <= SHOWN_BYTES ? textOf(data) : [0, 1, 2, 3].map((cut) => textOf(data.subarray(0, SHOWN_BYTES - cut))).find((it) => it !== undefined);
-
-function pretty(shown) {
-  try {
-    return JSON.stringify(JSON.parse(shown), null, 2);
-  } catch {
-    return undefined;
-  }
-}
-
-function hex(data) {
-  const lines = [];
-  for (let at = 0; at < Math.min(data.length, SHOWN_BYTES / 16); at += 16) {
-    const row = [...data.subarray(at, at + 16)];
-    const digits = row.map((byte) => byte.toString(16).padStart(2, '0')).join(' ');
-    const signs = row.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : '.')).join('');
-    lines.push(`${at.toString(16).padStart(6, '0')}  ${digits.padEnd(47)}  ${signs}`);
-  }
-  return lines.join('\n');
-}
-
-/** Saves bytes as a file. A link to the znode would have no login. */
-function save(data, name) {
-  const link = Object.assign(document.createElement('a'), { href: URL.createObjectURL(new Blob([data])), download: name });
-  link.click();
-  URL.revokeObjectURL(link.href);
-}
-
 function dataView({ data, isNull }, path, as) {
   if (isNull) return html`<p class="quiet">${words.noData}</p>`;
-  if (!data.length) return html`<p class="quiet">${words.emptyData}</p>`;
-  const plain = beginningOf(data);
-  const json = plain !== undefined && data.length <= SHOWN_BYTES ? pretty(plain) : undefined;
-  const forms = { json, text: plain, hex: hex(data) };
-  const known = Object.entries(words.as).filter(([name]) => forms[name] !== undefined);
-  const current = forms[as] === undefined ? ['json', 'text', 'hex'].find((name) => forms[name] !== undefined) : as;
-  const shown = current === 'hex' ? SHOWN_BYTES / 16 : SHOWN_BYTES;
-  return html`
-    ${choiceGroup(choices('as', known, current), html`<button type="button" class="plain" @click=${() => save(data, path.split('/').pop() || 'root')}>${words.download}</button>`)}
-    <pre class="code" tabindex="0">${forms[current]}</pre>
-    ${data.length > shown ? html`<p class="quiet">${words.cut(shown, data.length)}</p>` : nothing}`;
+  return valueView(data, { fileName: path.split('/').pop() || 'root', as });
 }
 
 const statView = (stat) => {
@@ -106,16 +58,16 @@ const watchersView = ({ data, children, unknown }) => {
 };
 
 const edit = (path, { data, version }) => {
-  const old = data?.length ? textOf(data) : '';
+  const old = editableText(data);
   return {
     title: text.actions.znode.edit(path),
     about: old === undefined ? words.binary : undefined,
     send: text.actions.znode.save,
-    fields: old === undefined ? {} : { data: { label: words.data, kind: 'text', value: old } },
+    fields: old === undefined ? {} : { data: { label: words.data, kind: 'text', value: forTextField(old) } },
     check: old === undefined ? () => Promise.reject(new Error(words.binary)) : undefined,
     async run(values) {
       const put = (body, tag) => sendRaw('PUT', znodeUrl('znodes', path), body, { more: { 'If-Match': `"${tag}"` } });
-      const { stat } = await put(values.data, version).catch(explain);
+      const { stat } = await put(withLineEndings(values.data, old), version).catch(explain);
       const back = { method: 'PUT', path: znodeUrl('znodes', path), text: old, more: { 'If-Match': `"${stat.version}"` } };
       return { done: text.actions.znode.saved(path), undo: { requests: [back] } };
     },
@@ -134,6 +86,10 @@ const create = (path) => ({
   fields: { name: { label: words.name, required: true }, data: { label: words.data, kind: 'text' } },
   async run({ name, data }) {
     const child = childOf(path, name);
+    // A name with slashes can lead there from any parent. The empty root itself is harmless, and can carry an ACL.
+    const store = escapingStoreAt(data ? child : child.slice(0, child.lastIndexOf('/')));
+    if (store) throw new Error(words.notAKey(store));
+
     await sendRaw('POST', znodeUrl('znodes', child), data);
     return { done: text.actions.znode.created(child), undo: { requests: [{ method: 'DELETE', path: znodeUrl('znodes', child) }] } };
   },
@@ -180,8 +136,7 @@ const childrenView = ({ children, next, stat }, path, params) => {
 /** Returns the data as bytes, which no conversion can damage, and their version. */
 async function dataOf(path) {
   const { data, encoding, stat } = await read(znodeUrl('znodes', path));
-  const ofBase64 = () => Uint8Array.from(atob(data), (char) => char.charCodeAt(0));
-  return { data: encoding === 'base64' ? ofBase64() : new TextEncoder().encode(data ?? ''), isNull: data === null, version: stat.version };
+  return { data: bytesFrom({ data, encoding }), isNull: data === null, version: stat.version };
 }
 
 const foundView = ({ znodes, next }) => {
@@ -218,6 +173,7 @@ export const tree = {
     const stat = children?.value?.stat;
     const right = stat?.ephemeral_owner ? 'register' : 'write';
     const isLeaf = stat?.num_children === 0;
+    const store = escapingStoreAt(path);
     return html`
       <h1 class="path">${crumbs(path)}</h1>
       <div class="tools">
@@ -228,12 +184,13 @@ export const tree = {
         ${isLeaf ? nothing : filterField(words.search, params, 'find')}
         <div class="actions">
           ${stat && data?.value
-            ? html`${button(words.edit, () => edit(path, data.value), { me, right, at: path })}
-                ${button(words.create, () => create(path), { me, right: 'write', at: path })}
+            ? html`${button(words.edit, () => edit(path, data.value), { me, right, at: path, isOff: store })}
+                ${button(words.create, () => create(path), { me, right: 'write', at: path, isOff: store })}
                 ${button(words.delete, () => remove(path, data.value, stat, acl?.value?.acl), { me, right, at: path, isOff: path === '/' || !isLeaf })}`
             : nothing}
         </div>
       </div>
+      ${store ? html`<p>${words.storesKeys(store)} <a href=${hrefOfZnode(store, path)}>${words.toConfiguration}</a></p>` : nothing}
       ${wanted && !isLeaf ? html`<section class="panel"><h2>${words.found}</h2>${show(found, foundView)}</section>` : nothing}
       ${!children?.value
         ? html`<section class="panel">${instead(children)}</section>`

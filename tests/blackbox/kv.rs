@@ -1,0 +1,88 @@
+//! Tests `roost kv`, and the templates of `roost render` that read keys.
+
+use std::fs;
+
+use roost::client::model::{KeyName, KeyStore};
+
+use crate::harness::{Cluster, Process, Shell, create_log, eventually};
+
+/// The output of `consul kv export` for a binary value with flags, and for an empty folder.
+const EXPORT: &str = "[
+\t{
+\t\t\"key\": \"app/binary\",
+\t\t\"flags\": 18446744073709551615,
+\t\t\"value\": \"AP8NCg==\"
+\t},
+\t{
+\t\t\"key\": \"app/folder/\",
+\t\t\"flags\": 0,
+\t\t\"value\": \"\"
+\t}
+]
+";
+
+/// Starts a node, and waits until its feature level includes Consul's keys.
+async fn start() -> (Cluster, Shell) {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client_from(0);
+    let name = KeyName::new(KeyStore::Consul, "", b"app/port").unwrap();
+    eventually("a Consul key is written", async || {
+        client.put_key(&name, b"80".to_vec(), &Default::default()).await.ok()
+    })
+    .await;
+
+    let shell = Shell { endpoints: cluster.endpoints() };
+    (cluster, shell)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_are_written_listed_exported_and_deleted() {
+    let (cluster, shell) = start().await;
+
+    shell.ok("kv put --store etcd /db 'a\r\n1.10'").await;
+    assert_eq!(shell.ok("kv get --store etcd /db").await, "a\r\n1.10");
+    shell.fails(4, "kv get /db", &["--store etcd"]).await;
+    shell.fails(5, "kv put app/port 81 --revision 0", &["already exists"]).await;
+    assert_eq!(shell.json("kv ls --search 1.10").await["keys"][0]["key"], "/db");
+    assert_eq!(shell.ok("kv rm -r app/").await, "Deleted 1 key\n");
+
+    let file = cluster.dir.path().join("keys.json");
+    fs::write(&file, EXPORT).unwrap();
+    assert_eq!(shell.ok(&format!("kv import {}", file.display())).await, "Imported 2 keys\n");
+    assert_eq!(shell.ok("kv export").await, EXPORT);
+
+    let invisible = shell.run("create /etcd/db text").await;
+    assert!(invisible.err.contains("etcd clients cannot read it"), "{invisible:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_template_follows_its_keys() {
+    let (cluster, shell) = start().await;
+    let dir = cluster.dir.path();
+    let [template, output] =
+        ["app.j2", "app.conf"].map(|name| dir.join(name).display().to_string());
+
+    fs::write(&template, "{{ key('app/missing') }}").unwrap();
+    let once = shell.run(&format!("render {template} -o {output} --once --timeout 1m")).await;
+    assert!(once.code == 1 && once.err.contains("does not exist"), "{once:?}");
+
+    let text = "{{ key('app/port')|int + 1 }} {{ key('G/' ~ key('app/port'), store='nacos', default='-') }}\
+        {% for name, value in keys('/flags/', store='etcd')|items %} {{ name }}={{ value }}{% endfor %}";
+    fs::write(&template, text).unwrap();
+    let args = ["render", &template, "-o", &output, "--wait-min", "10ms"];
+    let _render = Process::roost(&args, &shell.endpoints, &create_log(dir, "render"));
+
+    for (command, expected) in [
+        ("kv ls", "81 -"),
+        ("kv put --store nacos G/90 found", "81 -"),
+        ("kv put app/port 90", "91 found"),
+        ("kv put --store etcd /flags/fast on", "91 found fast=on"),
+        ("kv rm --store nacos G/90", "91 - fast=on"),
+    ] {
+        shell.ok(command).await;
+        eventually(expected, async || {
+            fs::read_to_string(&output).ok().filter(|text| text == expected)
+        })
+        .await;
+    }
+}
