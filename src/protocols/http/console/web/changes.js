@@ -83,10 +83,16 @@ const restore = (what, deletion) => ({
 /** Returns a line of the page for each change that a sentence can describe, the latest first. */
 function entries(lines, deletions) {
   // The deletions below say the same, and can be undone.
-  const isDeletion = (line) => deletions.some(({ at_ms, path }) => at_ms === line.at_ms && (path === line.path || line.path.startsWith(`${path}/`)));
+  // A deletion has the time of its last transaction.
+  const isPartOf = (line, at_ms) => at_ms === line.at_ms || (line.op === 'delete' && line.at_ms < at_ms && at_ms - line.at_ms < 60_000);
+  const isDeletion = (line) => deletions.some(({ at_ms, path }) => isPartOf(line, at_ms) && (path === line.path || line.path.startsWith(`${path}/`)));
   const ofAudit = deeds(lines.filter((line) => !isDeletion(line))).map((deed) => {
     const { op, what, policy, lines: own } = deed;
     const later = lines.slice(0, lines.indexOf(own[0]));
+    if (op === 'set' && !deed.path.startsWith('/roost/')) {
+      const isLatest = !later.some((line) => line.path === deed.path && line.op !== 'set_acl');
+      return { ...deed, action: isLatest && (() => restore(what, deed.zxid)), need: { right: 'write', at: deed.path } };
+    }
     const action = op !== 'expire' && own.every((line) => isRevertible(line, later)) && (() => revert(what, own));
     return { ...deed, ends: op !== 'delete' && policy?.expires_at_ms, action, need: action && needOf(own) };
   });

@@ -63,6 +63,16 @@ const services = (value) => count(value, 'service');
 export const concerned = ({ op, path }) =>
   op === 'deregister' ? decoded(path) : /^\/roost\/(?:drains|tombstones)\/(.+)$/.exec(path)?.slice(1).map(decoded)[0].replace(/^path=|^ip=([^@]*)@.*/, '$1');
 
+const MEMBER_CHANGES = {
+  init: () => 'created the cluster',
+  init_from_backup: () => 'created the cluster from a backup',
+  add_member: (node) => `added node ${node} as a learner`,
+  promote_member: (node) => `made node ${node} a voter`,
+  set_addresses: (node) => `changed the addresses of node ${node}`,
+  remove_member: (node) => `removed node ${node} from the cluster`,
+  transfer_leadership: (node) => `made node ${node} the leader`,
+};
+
 /** Names instances by their paths, in a sentence. */
 function several(paths) {
   const all = paths.map((path) => /^\/services\/([^/]+)\/providers\/([^/]+)$/.exec(path) ?? [path, path, '']);
@@ -445,7 +455,10 @@ export const text = {
     const { op, path, policy } = line;
     const target = () => several([line, ...others].map(concerned));
     if (op === 'deregister') return `removed ${target()}`;
+    if (op in MEMBER_CHANGES) return MEMBER_CHANGES[op](path.split('server.')[1]);
+    if (op === 'set_acl') return `changed the ACL of ${own(path)}`;
     const verb = { create: 'created', set: 'updated', delete: 'removed', expire: 'expired' }[op];
+    if (verb && !path.startsWith('/roost/')) return `${verb} ${own(path)}`;
     const [, record, whose] = /^\/roost\/access\/(\w+)(?:\/(.+))?$/.exec(path) ?? [];
     if (verb && record) return policy && changedAccess(op, record, whose, policy);
     const [, place, name] = /^\/roost\/(policies\/[^/]+|drains|tombstones|acknowledged|retired)\/(.+)$/.exec(path) ?? [];

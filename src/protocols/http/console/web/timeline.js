@@ -62,7 +62,7 @@ export const whoDid = ({ op, set_by, who }) =>
 /** Returns what people did, from lines of the audit: `{at_ms, who, what, reason, lines}`. What somebody did to several instances at once is one
  * deed. */
 export function deeds(lines) {
-  const done = lines.filter((line) => line.result === 'ok' && text.did(line)).map((line) => ({ ...line, who: whoDid(line), lines: [line] }));
+  const done = lines.filter((line) => ['ok', 'requested'].includes(line.result) && text.did(line)).map((line) => ({ ...line, who: whoDid(line), lines: [line] }));
   const key = (one) => (concerned(one) ? [one.who, one.op, one.path.split('/')[2], one.reason] : [one.zxid, one.path]).join('\n');
   return joined(done, key, (group, { lines }) => group.lines.push(...lines)).map((one) => ({ ...one, what: text.did(...one.lines) }));
 }
