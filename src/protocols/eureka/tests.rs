@@ -16,6 +16,7 @@ use roost_core::tree::Tree;
 
 use super::{EurekaServer, testing};
 use crate::http;
+use crate::http_server::testing::audited::check_audit_log;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 
@@ -635,4 +636,9 @@ async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
     let operations = source.matches(" EurekaOperation::").count();
     let router = |node: &Node| EurekaServer::new(node.clone()).router();
     check_permissions("eureka", operations, router).await;
+}
+
+#[tokio::test]
+async fn every_operation_that_changes_something_is_audited() {
+    check_audit_log("eureka", |node| EurekaServer::new(node.clone()).router()).await;
 }

@@ -27,6 +27,7 @@ use roost_core::types::{Acl, Op, Perms, SessionId, ZnodePath};
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::{ConsulServer, DATACENTER, router};
+use crate::http_server::testing::audited::check_audit_log;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 use crate::services::discovery::{Selection, ServiceView};
@@ -714,4 +715,9 @@ async fn every_operation_requires_a_permission_and_leaks_nothing() {
     let source: String = include_str!("../mod.rs").split_whitespace().collect();
     let operations = source.matches(".route(\"/v1/").count();
     check_permissions("consul", operations, |node| TestBed::from_node(node.clone()).router).await;
+}
+
+#[tokio::test]
+async fn every_operation_that_changes_something_is_audited() {
+    check_audit_log("consul", |node| TestBed::from_node(node.clone()).router).await;
 }

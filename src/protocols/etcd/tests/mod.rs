@@ -26,6 +26,7 @@ use super::messages::{
     WatchRequest, WatchResponse,
 };
 use super::{EtcdServer, router};
+use crate::http_server::testing::audited::check_audit_log;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Call, TestResponse, send};
 use crate::services::{Caller, admin};
@@ -545,6 +546,11 @@ async fn every_operation_requires_a_permission_and_leaks_nothing() {
     ];
     let operations = source.concat().matches("\"/v3/").count();
     check_permissions("etcd", operations, router_for).await;
+}
+
+#[tokio::test]
+async fn every_operation_that_changes_something_is_audited() {
+    check_audit_log("etcd", router_for).await;
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod access;
 mod api;
+mod audited;
 mod backup;
 mod document;
 mod drain;

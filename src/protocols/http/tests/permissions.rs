@@ -519,3 +519,51 @@ async fn steer_allows_removing_traffic_but_not_deleting() {
         assert_eq!(response.status, status, "{request_line}: {}", response.json());
     }
 }
+
+#[tokio::test]
+async fn a_session_token_allows_draining_no_more_than_it_allows_deregistering() {
+    let api = TestApi::new().await;
+    let [_, token] = super::subscribing::open_session(&api).await;
+    let provider = json!({"id": "a", "host": "10.0.0.9", "port": 80});
+    assert_eq!(api.register(&token, "web", provider).await.status, 201);
+
+    let roles = create_roles(&api).await;
+    let [reader, provider] = [&roles[1], &roles[3]]
+        .map(|role| [("authorization", &*role.authorization), ("roost-session", &*token)]);
+    let drain = r#"{"wait":"none","deadline_ms":600000}"#;
+    let drains = r#"{"instances":["/services/web/providers/a"],"deadline_ms":600000}"#;
+
+    for (request_line, body) in [
+        ("POST /v1/services/web/providers/a/drain?dry_run=true", drain),
+        ("POST /v1/services/web/providers/a/drain", drain),
+        ("POST /v1/drains", drains),
+        ("DELETE /v1/drains?instance=/services/web/providers/a", ""),
+        ("DELETE /v1/services/web/providers/a", ""),
+    ] {
+        let audit_log = || api.node.access().audit_after(0, usize::MAX);
+        let denials = || audit_log().iter().filter(|line| line.result == "denied").count();
+        let denials_before = denials();
+
+        let denied = api.send(request_line, &reader, body).await;
+        assert_eq!(denied.status, 403, "{request_line}");
+        assert_eq!(recommended_grants(denied.text())[0].0, "register", "{request_line}");
+        assert!(denials() > denials_before, "{request_line} is audited");
+
+        let allowed = api.send(request_line, &provider, body).await;
+        assert_eq!(allowed.status, 200, "{request_line}: {}", allowed.text());
+    }
+}
+
+#[tokio::test]
+async fn removing_a_missing_override_says_so_to_those_who_may_steer() {
+    let api = TestApi::new().await;
+    let roles = create_roles(&api).await;
+    let remove = async |role: &Role| {
+        let headers = [("authorization", &*role.authorization)];
+        api.send("DELETE /v1/policies/overrides/typo", &headers, "").await
+    };
+
+    assert_eq!(remove(&roles[5]).await.error(), (404, "no_node".to_owned()));
+    let denied = remove(&roles[1]).await;
+    assert_eq!((denied.status, recommended_grants(denied.text())[0].0), (403, "steer"));
+}

@@ -1,5 +1,6 @@
 //! Test helpers that send requests directly to an API's router, without a socket.
 
+pub(crate) mod audited;
 pub(crate) mod permissions;
 
 use std::convert::Infallible;

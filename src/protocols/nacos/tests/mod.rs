@@ -27,6 +27,7 @@ use roost_core::tree::Tree;
 use super::frame::{ClientMessage, encode_message};
 use super::{NacosServer, http, serve};
 use crate::http as api;
+use crate::http_server::testing::audited::check_audit_log;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 
@@ -546,4 +547,9 @@ async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
     // Version 3 sends heartbeats as registrations, which have their own row in the table.
     check_permissions("nacos", operations + 1, |node| NacosFixture::from_node(node.clone()).router)
         .await;
+}
+
+#[tokio::test]
+async fn every_operation_that_changes_something_is_audited() {
+    check_audit_log("nacos", |node| NacosFixture::from_node(node.clone()).router).await;
 }
