@@ -97,7 +97,7 @@ fn a_distant_leader_is_replaced_and_rejoins() {
 
         world.boot(leader);
         world.until("the old leader has rejoined", |world| {
-            world.node(leader).is_some_and(|node| node.readiness().is_ok())
+            world.node(leader).is_some_and(|node| node.check_ready().is_ok())
         });
         write_and_read(&mut world, "/a", follower, leader);
     }

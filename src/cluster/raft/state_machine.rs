@@ -45,8 +45,8 @@ pub struct UnreadableBatch(#[from] pub BatchError);
 /// that skips transactions diverges from the others.
 pub fn read_batch(encoded: &Bytes) -> Result<(TxnTime, Vec<Txn>), UnreadableBatch> {
     let (time, txns) = batch::decode(encoded)?;
-    let txns = txns.iter().map(|txn| batch::decode_txn(txn)).collect::<Result<_, _>>()?;
-    Ok((time, txns))
+    let txns: Result<Vec<Txn>, _> = txns.iter().map(|txn| batch::decode_txn(txn)).collect();
+    Ok((time, txns.map_err(BatchError::Txn)?))
 }
 
 /// Applies a transaction from a log entry of term `entry_term`. First rewrites `txn.op` in place if

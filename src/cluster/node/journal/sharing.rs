@@ -74,7 +74,7 @@ impl<T: SharedRecord> Ring<T> {
 /// Waits until this node is ready, and then fetches older records from each of the other members in
 /// turn.
 pub(crate) async fn fetch_missed(node: Node) {
-    while node.readiness().is_err() {
+    while node.check_ready().is_err() {
         tokio::time::sleep(READINESS_POLL_INTERVAL).await;
     }
 
