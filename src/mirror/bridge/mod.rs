@@ -214,14 +214,12 @@ impl BridgeSide {
         }
     }
 
-    /// Compares this registry with `source`, and decides which copies to keep. Returns `None`
-    /// unless the latest reads of both have succeeded, which leaves all copies as they are.
+    /// Compares this registry with `source`, and decides which copies to keep. Returns `None` if
+    /// this registry cannot be read, or `source` never could, which leaves all copies as they are.
     fn plan(&self, source: &BridgeSide, now_ms: u64) -> Option<Plan> {
         let source_state = source.state.borrow();
         let state = &mut *self.state.borrow_mut();
-        if source_state.reading.error.is_some() || state.reading.error.is_some() {
-            // An outage does not count as time in which the originals could have come back.
-            state.guard = RemovalGuard::default();
+        if state.reading.error.is_some() {
             return None;
         }
         let originals = &source_state.contents.as_ref()?.instances;
@@ -236,9 +234,12 @@ impl BridgeSide {
         let assumed = state.unlisted.keys().cloned();
         current.extend(assumed.map(|name| (name, MirroredInstance::outdated_copy())));
 
-        // The source says nothing about the instances that it hides, so their copies stay.
+        // Without evidence that an original is gone, its copy stays. If the source is down, its
+        // last known originals are still used to replace copies that get lost.
+        let is_source_down = source_state.reading.error.is_some();
         let is_undecided = |name: &InstanceKey, instance: &MirroredInstance| {
-            instance.mark.is_some() && source.registry.hides(name)
+            let is_unknown = is_source_down && !originals.contains_key(name);
+            instance.mark.is_some() && (is_unknown || source.registry.hides(name))
         };
         let undecided = current.iter().filter(|(name, instance)| is_undecided(name, instance));
         let mut kept: BTreeSet<InstanceKey> = undecided.map(|(name, _)| name.clone()).collect();

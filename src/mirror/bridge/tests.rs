@@ -154,6 +154,11 @@ async fn copies_stay_while_the_other_registry_drops_all_packets() {
         assert_status_contains(bridge, "Failing(\"cannot read Eureka");
         assert_eq!((roost.live_copies(), roost.has_lost_a_copy.get()), (3, false));
 
+        // Even copies that get lost during the outage are replaced.
+        roost.copies.borrow_mut().clear();
+        wait(75).await;
+        assert_eq!(roost.live_copies(), 3);
+
         old.drops_reads.set(false);
         old.drops_writes.set(false);
         wait(45).await;
