@@ -237,6 +237,35 @@ groups:
           summary: "{{ $value }} instances of {{ $labels.service }} expired and have not returned"
           description: "Check the hosts of these instances for the cause. The alert resolves an hour after the last instance expired."
           console: *console
+      - alert: RoostSiteUnreachable
+        expr: max by (job, cluster_id, site_name) (roost_site_reachable * on (job, instance) group_left (cluster_id) roost_cluster_info) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The site {{ $labels.site_name }} is unreachable"
+          description: "Its instances are still listed here, and may be out of date. `roost sites` shows the last error (docs/SITES.md)."
+          console: *console
+      - alert: RoostSiteFailover
+        # Some services only ever run in another site, so this fires when the number grows.
+        expr: |
+          max by (job, cluster_id, site_name) (
+            (roost_site_failover_services - min_over_time(roost_site_failover_services[6h]))
+              * on (job, instance) group_left (cluster_id) roost_cluster_info
+          ) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} more services have failed over to the site {{ $labels.site_name }}"
+          description: "They have too few healthy local instances. `roost sites` lists them. The alert resolves after six hours."
+          console: *console
+      - alert: RoostSiteEvacuated
+        expr: max by (job, cluster_id, site_name) (roost_site_evacuated * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
+        for: 12h
+        labels: {severity: warning}
+        annotations:
+          summary: "The site {{ $labels.site_name }} has been evacuated for 12 hours"
+          description: "If it can take traffic again, run `roost site resume`."
+          console: *console
       - alert: RoostCertificateExpires
         expr: roost_tls_certificate_expires_seconds - time() < 30 * 86400
         for: 5m

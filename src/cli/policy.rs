@@ -22,8 +22,8 @@ pub enum PolicyCommand {
     },
     /// Print a policy as JSON.
     Get {
-        /// Kind of the policy: removal, admission, disconnect, overrides, probe, notify, layout or
-        /// curator.
+        /// Kind of the policy: removal, admission, disconnect, overrides, probe, notify, layout,
+        /// curator, export or failover.
         kind: String,
         /// Name of the policy.
         name: String,

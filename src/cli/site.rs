@@ -266,7 +266,8 @@ fn evacuation_text(evacuation: &SiteEvacuation) -> String {
     text.extend(evacuation.pending.iter().map(|site| format!("{site}: not notified")));
 
     for staying in evacuation.reports.iter().flat_map(|report| &report.staying) {
-        text.push(format!("stays: {} ({})", staying.service, staying.reason));
+        let service = full_name(&staying.namespace, &staying.service);
+        text.push(format!("stays: {service} ({})", staying.reason));
     }
 
     lines(&text)

@@ -50,6 +50,7 @@ mod restore;
 mod run;
 mod sdk;
 mod secrets;
+mod sites;
 mod store;
 mod tls;
 mod undo;

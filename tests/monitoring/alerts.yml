@@ -479,3 +479,36 @@ tests:
               summary: "`roost doctor` found a problem: clocks"
               description: Run `roost doctor` to see the affected nodes, services or clients, and how to fix the problem.
               console: http://a/ui/
+  - name: an unreachable site, a new failover and a forgotten evacuation
+    interval: 1m
+    input_series:
+      - {series: 'roost_cluster_info{job="roost", instance="a", cluster_id="one", role="voter"}', values: '1x800'}
+      - {series: 'roost_site_reachable{job="roost", instance="a", site_name="east"}', values: '1x10 0x790'}
+      - {series: 'roost_site_failover_services{job="roost", instance="a", site_name="east"}', values: '3x10 5x790'}
+      - {series: 'roost_site_evacuated{job="roost", instance="a", site_name="east"}', values: '1x800'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: RoostSiteFailover}
+      - eval_time: 20m
+        alertname: RoostSiteUnreachable
+        exp_alerts:
+          - exp_labels: {severity: warning, job: roost, cluster_id: one, site_name: east}
+            exp_annotations:
+              summary: The site east is unreachable
+              description: "Its instances are still listed here, and may be out of date. `roost sites` shows the last error (docs/SITES.md)."
+              console: http://a/ui/
+      - eval_time: 20m
+        alertname: RoostSiteFailover
+        exp_alerts:
+          - exp_labels: {severity: warning, job: roost, cluster_id: one, site_name: east}
+            exp_annotations:
+              summary: 2 more services have failed over to the site east
+              description: "They have too few healthy local instances. `roost sites` lists them. The alert resolves after six hours."
+              console: http://a/ui/
+      - eval_time: 13h
+        alertname: RoostSiteEvacuated
+        exp_alerts:
+          - exp_labels: {severity: warning, job: roost, cluster_id: one, site_name: east}
+            exp_annotations:
+              summary: The site east has been evacuated for 12 hours
+              description: If it can take traffic again, run `roost site resume`.
+              console: http://a/ui/

@@ -88,6 +88,9 @@ pub struct Instance {
     pub incarnation: u64,
     /// The zxid of the most recent change.
     pub modified: u64,
+    /// The site that the instance runs in. Absent for an instance of this site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 }
 

@@ -61,7 +61,7 @@ pub use sessions::{
 pub use sites::{
     AcceptInvitation, ActiveFailover, EvacuateSite, EvacuationReport, ExportPage, ExportedZnode,
     InviteSite, LinkSite, LinkState, LinkedSite, SiteAddress, SiteChanged, SiteEvacuation,
-    SiteInvited, Sites, StayingService,
+    SiteFreshness, SiteInvited, Sites, StayingService,
 };
 pub use traffic::{Deregistered, Deregistration, DrainMany, DrainedMany, NotDrained, ProviderName};
 pub use undo::{

@@ -237,6 +237,9 @@ pub struct Provider {
     /// The same instance's registrations in other layouts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
+    /// The site that the instance runs in. Absent for an instance of this site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 }
 

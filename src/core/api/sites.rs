@@ -68,9 +68,17 @@ pub struct LinkedSite {
     pub instances: u64,
     /// The local services that currently list instances of the site.
     pub failovers: Vec<ActiveFailover>,
-    /// The number of imported instances that are never used for failover, because a local instance
-    /// of the same service has the same address.
-    pub overlapping: u64,
+}
+
+/// How current the instances from another site are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct SiteFreshness {
+    /// The state of the link. While it is `linked`, the instances are at most 5 s old.
+    pub state: LinkState,
+    /// When the site last responded, in ms since the Unix epoch. Absent while it is `linked`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_contact_ms: Option<u64>,
 }
 
 /// A service that lists instances of another site.
@@ -125,7 +133,9 @@ pub struct EvacuationReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct StayingService {
-    /// The service name, prefixed with its namespace unless that is the default one.
+    /// The service's namespace. Empty for the default namespace.
+    pub namespace: String,
+    /// The service name.
     pub service: String,
     /// Why the traffic stays.
     pub reason: String,

@@ -9,6 +9,7 @@ mod clients;
 mod members;
 mod network;
 mod resources;
+mod sites;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -181,6 +182,7 @@ pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(certificates::examine(cluster));
     findings.extend(clients::examine(cluster));
     findings.extend(state::examine(cluster));
+    findings.extend(sites::examine(cluster));
 
     findings.sort_by_key(|finding| finding.urgency);
     findings

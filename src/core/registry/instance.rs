@@ -96,6 +96,9 @@ pub struct Instance {
     /// The version of the service.
     #[serde(skip)]
     pub release: Option<String>,
+    /// The site that the instance was imported from, or `None` for a local instance.
+    #[serde(skip)]
+    pub site: Option<String>,
 }
 }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::export::{DubboZnode, is_shareable};
 use super::failover::{self, ServiceId, ServiceMemory, Topology};
 use super::records::EVACUATIONS;
-use crate::api::{StayingService, full_name};
+use crate::api::StayingService;
 use crate::policy::{self, Kind};
 use crate::registry::health_record_target;
 use crate::system::{EFFECTS, Effect, LINKS, TOMBSTONES, split_namespace};
@@ -100,7 +100,7 @@ impl FailoverPlanner {
     pub fn staying(&self, site: &str) -> Vec<StayingService> {
         let staying = self.services.iter().filter_map(|((namespace, name), memory)| {
             let reason = (*memory.staying.get(site)?).to_owned();
-            Some(StayingService { service: full_name(namespace, name), reason })
+            Some(StayingService { namespace: namespace.clone(), service: name.clone(), reason })
         });
         staying.collect()
     }

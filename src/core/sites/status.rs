@@ -1,14 +1,14 @@
 //! Summarizes the links and evacuations for operators.
 
-use super::failover::{LocalEntries, failover_instances, remote_instances};
+use super::failover::{LocalEntries, ServiceId, failover_instances, remote_instances};
 use super::records::{
     EVACUATIONS, SiteLink, copy_namespace, copy_roots, evacuation, link, links, own_name, read,
 };
 use crate::api::{ActiveFailover, EvacuationReport, LinkState, LinkedSite, SiteEvacuation, Sites};
-use crate::tree::Tree;
+use crate::tree::{Lists, Tree};
 
 /// Describes this site's links as far as the tree knows them. The age of a reachable site and the
-/// errors are not replicated, so they are left out. Takes O(copies + their services' instances).
+/// errors are not replicated, so they are left out. Takes O(local entries of the imported services).
 pub fn summarize(tree: &Tree, wall_ms: u64) -> Sites {
     let site = own_name(tree).map(str::to_owned);
     let links: Vec<LinkedSite> = links(tree).map(|link| describe(tree, link, wall_ms)).collect();
@@ -53,27 +53,43 @@ fn describe(tree: &Tree, link: SiteLink, wall_ms: u64) -> LinkedSite {
         ..LinkedSite::default()
     };
 
-    for root in copy_roots(tree, name) {
-        let (namespace, _) = root.name().rsplit_once('@').unwrap_or_default();
+    for (id, copies) in copied_services(tree, name) {
+        let lists = copies.iter().filter_map(|list| tree.services().list(list.as_str()));
+        site.instances += lists.map(|list| list.entries as u64).sum::<u64>();
 
-        for (service, _) in tree.services().named(root.name(), "", "") {
-            let id = (namespace.to_owned(), service.to_owned());
-            let local = LocalEntries::read(tree, &id);
-            for remote in remote_instances(tree, &id, name) {
-                site.instances += 1;
-                site.overlapping += u64::from(local.overlaps(&remote.instance));
-            }
-
-            let listed = failover_instances(tree, &id);
-            let instances = listed.values().filter(|site| **site == name).count() as u64;
-            if instances > 0 {
-                let (namespace, service) = id;
-                site.failovers.push(ActiveFailover { namespace, service, instances });
-            }
+        let listed = failover_instances(tree, &id);
+        let instances = listed.values().filter(|site| **site == name).count() as u64;
+        if instances > 0 {
+            let (namespace, service) = id;
+            site.failovers.push(ActiveFailover { namespace, service, instances });
         }
     }
 
     site
+}
+
+/// Returns the services that have an instance at the same address in this site and in `site`. Each
+/// comes as its namespace, its name and one such address. Parses all copies.
+pub fn overlaps(tree: &Tree, site: &str) -> Vec<(String, String, String)> {
+    let overlapping = copied_services(tree, site).filter_map(|(id, _)| {
+        let local = LocalEntries::read(tree, &id);
+        let mut remote = remote_instances(tree, &id, site).into_iter();
+        let address = remote.find(|remote| local.overlaps(&remote.instance))?.instance.addr();
+        Some((id.0, id.1, address))
+    });
+    overlapping.collect()
+}
+
+/// Iterates over the services that have copies from `site`, each with the lists of those copies.
+fn copied_services<'a>(
+    tree: &'a Tree,
+    site: &'a str,
+) -> impl Iterator<Item = (ServiceId, Lists<'a>)> {
+    copy_roots(tree, site).flat_map(move |root| {
+        let (namespace, _) = root.name().rsplit_once('@').unwrap_or_default();
+        let services = tree.services().named(root.name(), "", "");
+        services.map(move |(name, lists)| ((namespace.to_owned(), name.to_owned()), lists))
+    })
 }
 
 /// Returns the namespace in which a client finds the services that `site` has in `namespace`.

@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use super::apply::OpClient;
+use super::folders::FolderOwner;
 use super::overriding::Incarnation;
 use super::{Lifetime, Tree, Znode};
 use crate::identity::is_super;
@@ -157,9 +158,16 @@ impl Tree {
                 None => self.default_acl(&folder),
             };
 
-            // The directories of etcd keys disappear with their last key.
-            let is_directory = is_below_keys(ancestor);
-            let lifetime = if is_directory { Lifetime::Container } else { Lifetime::Persistent };
+            // Ordinary folders are removed when they are no longer used, like a provider's.
+            let is_native = FolderOwner::from_path(&folder).is_some()
+                || split_namespace(ancestor).1.starts_with("/services");
+            let lifetime = if is_below_keys(ancestor) {
+                Lifetime::Container
+            } else if owner.is_none() && is_native && folder.parent_str() != Some("/") {
+                Lifetime::Folder { used_ms: self.time.cluster_ms }
+            } else {
+                Lifetime::Persistent
+            };
             self.create_znode(&folder, None, acl, lifetime);
         }
 

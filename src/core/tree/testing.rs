@@ -38,7 +38,7 @@ pub(super) fn create(path: &str, data: &str, mode: CreateMode) -> Op {
 }
 
 /// Returns a copy of `tree` that was written to a snapshot and loaded again.
-pub(super) fn via_snapshot(tree: &Tree) -> Tree {
+pub(crate) fn via_snapshot(tree: &Tree) -> Tree {
     let mut writer = SnapshotWriter::new(tree.clone());
     let mut loader = Loader::default();
     while let Some(chunk) = writer.next_chunk() {

@@ -51,7 +51,7 @@ pub(super) struct ConsulInstance {
 pub(super) struct CatalogEntry {
     pub(super) instance: ConsulInstance,
     pub(super) checks: Vec<Check>,
-    /// Whether the instance was registered through the Consul API.
+    /// Whether the instance was registered through the Consul API of this site.
     pub(super) is_native: bool,
     pub(super) create_index: u64,
     pub(super) modify_index: u64,
@@ -91,7 +91,7 @@ impl CatalogEntry {
         CatalogEntry {
             instance: listed,
             checks,
-            is_native,
+            is_native: is_native && instance.site.is_none(),
             create_index: registered.stat.czxid.0,
             modify_index: modified,
         }

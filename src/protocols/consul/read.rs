@@ -8,6 +8,7 @@ use axum::response::Response;
 use serde_json::{Value, json};
 
 use roost_core::registry::CheckStatus;
+use roost_core::sites;
 use roost_core::types::{hash, map_of};
 
 use super::definition::WEIGHT_SCALE;
@@ -33,9 +34,15 @@ pub(super) async fn peers(request: ConsulRequest) -> Response {
     answer_json(&json!(members.map(|status| status.member.peer_addr).collect::<Vec<_>>()))
 }
 
-/// Handles `GET /v1/catalog/datacenters`.
+/// Handles `GET /v1/catalog/datacenters`: this cluster and the linked sites.
 pub(super) async fn datacenters(request: ConsulRequest) -> Response {
-    answer_json(&json!([request.server.datacenter]))
+    let local = &request.server.datacenter;
+    let tree = request.server.node.local();
+    let linked = sites::links(&tree).map(|link| link.address.name).filter(|name| name != local);
+
+    // As in Consul, the local datacenter comes first.
+    let names: Vec<String> = std::iter::once(local.clone()).chain(linked).collect();
+    answer_json(&json!(names))
 }
 
 /// Renders an entry, given the datacenter name, as zero or more response elements. The query's
@@ -141,9 +148,8 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
         let mut entries = visible_instances::all(index);
         move || {
-            entries.retain(|entry| {
-                request.options.matches(&entry.catalog_json(&request.server.datacenter))
-            });
+            entries
+                .retain(|entry| request.options.matches(&entry.catalog_json(&request.datacenter)));
 
             let mut body = BTreeMap::<&str, BTreeSet<&String>>::new();
             for CatalogEntry { instance: listed, .. } in entries.iter().map(Arc::as_ref) {
@@ -170,7 +176,7 @@ pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulErro
         let hosts = index.projection.one_per_host();
         move || {
             let mut nodes: Vec<Value> =
-                hosts.iter().map(|entry| entry.node_json(&request.server.datacenter)).collect();
+                hosts.iter().map(|entry| entry.node_json(&request.datacenter)).collect();
             nodes.retain(|node| request.options.matches(node));
             let names: Vec<Option<&str>> = nodes.iter().map(|node| node["Node"].as_str()).collect();
             (Some(hash(&names)), json!(nodes))
@@ -185,7 +191,7 @@ pub(super) async fn node(request: ConsulRequest) -> Result<Response, ConsulError
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
         let entries = index.projection.on_host(&request.path_param);
         move || {
-            let node = entries.first().map(|first| first.node_json(&request.server.datacenter));
+            let node = entries.first().map(|first| first.node_json(&request.datacenter));
             let services =
                 entries.iter().map(|entry| (entry.instance.id.clone(), entry.service_json()));
             let services: BTreeMap<String, Value> = map_of(services);

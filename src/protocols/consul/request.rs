@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, StatusCode, header};
 
 use roost_core::identity::Credentials;
+use roost_core::sites::site_namespace;
 use roost_core::tree::Tree;
 use roost_core::types::{bare_host, hash};
 
@@ -31,6 +32,10 @@ pub(super) struct ConsulRequest {
     /// The Consul node name of the client's host. IDs are unique per node name.
     pub(super) node_name: String,
     pub(super) options: QueryOptions,
+    /// The datacenter that the client asks about, which is this cluster or a linked site.
+    pub(super) datacenter: String,
+    /// The namespace that holds the services of that datacenter.
+    pub(super) namespace: String,
     /// Whether the client accepts gzip-compressed responses.
     pub(super) accepts_gzip: bool,
 
@@ -45,7 +50,7 @@ impl ConsulRequest {
     /// Returns a hash of everything besides the state that the response depends on. Clients with
     /// the same visibility get the same key, so they share cached responses.
     pub(super) fn cache_key(&self, tree: &Tree) -> u64 {
-        self.cache_key_for(&tree.visibility(&self.caller.authority, ""))
+        self.cache_key_for(&tree.visibility(&self.caller.authority, &self.namespace))
     }
 
     /// Like `cache_key`, but for an already computed `visibility`.
@@ -71,10 +76,11 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
         let mut options =
             QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad_request)?;
-        if options.datacenter.as_deref().is_some_and(|name| name != server.datacenter) {
+        let datacenter = options.datacenter.take().unwrap_or_else(|| server.datacenter.clone());
+        let Some(namespace) = find_namespace(server, &datacenter, parts.uri.path()) else {
             let message = "No path to datacenter";
             return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
-        }
+        };
 
         // `X-Consul-Token` takes precedence over `?token`, and that over `Authorization`.
         let credentials = match (parts.headers.get(TOKEN), options.token.take()) {
@@ -107,12 +113,29 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             caller,
             client_ip: client,
             node_name: host,
+            datacenter,
+            namespace,
             options,
             accepts_gzip,
             accepts_text,
             query_hash,
         })
     }
+}
+
+/// Returns the namespace from which a request to `path` in `datacenter` is served, or `None` if
+/// there is none.
+///
+/// Only the services of a linked site are known here. A request for its keys, sessions or agents
+/// must fail, because a lock that is taken locally would not exclude anyone in the other site.
+fn find_namespace(server: &ConsulServer, datacenter: &str, path: &str) -> Option<String> {
+    if datacenter == server.datacenter {
+        return Some(String::new());
+    }
+
+    let is_discovery = path.starts_with("/v1/catalog/") || path.starts_with("/v1/health/");
+    site_namespace(&server.node.local(), "", datacenter)
+        .filter(|namespace| namespace.is_empty() || is_discovery)
 }
 
 /// Returns the IP address and Consul node name of the client's host.

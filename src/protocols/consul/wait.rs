@@ -143,11 +143,12 @@ impl<'a> Query<'a> {
         let is_blocking = self.immediate.is_none();
         if let Some(name) = &name {
             let right = if is_blocking { Right::Follow } else { Right::Read };
-            self.request.caller.authorize_service(&self.request.server.node, ("", name), right)?;
+            let service = (self.request.namespace.as_str(), &**name);
+            self.request.caller.authorize_service(&self.request.server.node, service, right)?;
         }
 
         if is_blocking {
-            self.subscriber.subscribe(name.clone(), "", name.as_deref())?;
+            self.subscriber.subscribe(name.clone(), &self.request.namespace, name.as_deref())?;
         }
         Ok(())
     }
@@ -225,10 +226,11 @@ pub(super) async fn query_service(
     let mut query = Query::new(request, Duration::ZERO).await?;
     loop {
         // Consul service names are case-insensitive.
-        let mut names = request
-            .server
-            .catalogue
-            .find_ignoring_case(&request.caller.authority, &request.path_param);
+        let mut names = request.server.catalogue.find_ignoring_case_in(
+            &request.caller.authority,
+            &request.namespace,
+            &request.path_param,
+        );
         if names.is_empty() {
             names.push(Arc::from(&*request.path_param));
         }
@@ -251,8 +253,13 @@ async fn read_services(
 ) -> Result<IndexedBody, ConsulError> {
     let mut services = Vec::new();
     for name in names {
-        services
-            .extend(request.server.catalogue.service(&request.caller.authority, "", name).await?);
+        services.extend(
+            request
+                .server
+                .catalogue
+                .service(&request.caller.authority, &request.namespace, name)
+                .await?,
+        );
     }
 
     let index = services.iter().map(|service| service.revision.0).max().unwrap_or_default();
@@ -269,7 +276,7 @@ async fn read_services(
     let instances: Vec<Arc<CatalogEntry>> = instances.collect();
     let build = || {
         let (content, body) =
-            render_instances(&request.options, &instances, render, &request.server.datacenter);
+            render_instances(&request.options, &instances, render, &request.datacenter);
         IndexedBody::new(index, Some(content), &body, request.accepts_gzip)
     };
     Ok(request.server.response_cache.build(key, instances.len(), build).await)
@@ -289,7 +296,8 @@ pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
     loop {
         query.subscribe(None)?;
 
-        let view = request.server.catalogue.all(&request.caller.authority, "").await;
+        let view =
+            request.server.catalogue.all(&request.caller.authority, &request.namespace).await;
         let index = view.last_change().0;
         let key = (request.cache_key_for(&view.visibility), digest(&view.projection.digests));
         let cached = request.server.response_cache.get(key);

@@ -13,7 +13,7 @@ use rand::Rng;
 use roost_core::types::Zxid;
 
 use super::limits::{DNS_ANSWERS_MAX, DNS_QUERY_BYTES_MAX, DNS_UDP_BYTES_MAX};
-use super::name::{DnsQuestion, ServiceQuery, encode_address};
+use super::name::{DnsQuestion, ServiceQuery, encode_address, split_datacenter};
 
 /// The maximum UDP response size for a client without EDNS (RFC 1035).
 const PLAIN_UDP_BYTES_MAX: u16 = 512;
@@ -28,7 +28,7 @@ const RETRY_S: i32 = 600;
 const EXPIRE_S: i32 = 86_400;
 
 /// The zone for which this server is authoritative.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Zone {
     pub(super) domain: Name,
     /// The datacenter label that may follow the service in a name, as in Consul.
@@ -87,6 +87,22 @@ impl Zone {
             Some(DnsQuestion::Service(candidates)) => candidates,
             _ => Vec::new(),
         }
+    }
+
+    /// Returns the datacenter that `request` names, in lowercase, unless that is the zone's own.
+    pub(super) fn other_datacenter(&self, request: &Message) -> Option<String> {
+        let name = request.queries.first()?.name();
+        if !self.domain.zone_of(name) {
+            return None;
+        }
+
+        let depth = name.iter().count() - self.domain.iter().count();
+        let labels: Result<Vec<_>, _> = name.iter().take(depth).map(std::str::from_utf8).collect();
+        let labels = labels.ok()?;
+        let (_, datacenter) = split_datacenter(&labels);
+
+        let other = datacenter.filter(|label| !label.eq_ignore_ascii_case(&self.datacenter));
+        other.map(str::to_ascii_lowercase)
     }
 
     /// Parses a query name, which must be within the zone.

@@ -52,11 +52,12 @@ pub(super) async fn find(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
+    namespace: &str,
     candidates: Vec<ServiceQuery>,
 ) -> Lookup {
     for candidate in &candidates {
-        let name = &candidate.service;
-        if let Some(lookup) = find_exact(catalogue, tree, authority, name, candidate).await {
+        let service = (namespace, candidate.service.as_str());
+        if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await {
             return lookup;
         }
     }
@@ -64,19 +65,25 @@ pub(super) async fn find(
     // DNS names are case-insensitive, but registry names are not, so try the other spellings.
     for candidate in &candidates {
         // Lowercase names are the most common but sort last, so iterate in reverse.
-        for name in catalogue.find_ignoring_case(authority, &candidate.service).into_iter().rev() {
-            if let Some(lookup) = find_exact(catalogue, tree, authority, &name, candidate).await {
+        let names = catalogue.find_ignoring_case_in(authority, namespace, &candidate.service);
+        for name in names.into_iter().rev() {
+            let service = (namespace, &*name);
+            if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await {
                 return lookup;
             }
         }
     }
 
     // Resolvers that use QNAME minimization query a name's suffixes first, and stop at NXDOMAIN.
-    if candidates.first().is_some_and(|first| catalogue.is_name_suffix(&first.service)) {
-        Lookup::Parent
-    } else {
-        Lookup::NotFound
-    }
+    let is_suffix = |first: &ServiceQuery| {
+        if namespace.is_empty() {
+            return catalogue.is_name_suffix(&first.service);
+        }
+        let suffix = format!(".{}", first.service.to_lowercase());
+        let mut names = tree.services().named(namespace, "", "");
+        names.any(|(name, _)| name.to_lowercase().ends_with(&suffix))
+    };
+    if candidates.first().is_some_and(is_suffix) { Lookup::Parent } else { Lookup::NotFound }
 }
 
 /// Looks up the service called exactly `name`, and applies the tag of `query`. Returns `None` if
@@ -85,11 +92,11 @@ async fn find_exact(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
-    name: &str,
+    (namespace, name): (&str, &str),
     query: &ServiceQuery,
 ) -> Option<Lookup> {
-    ServiceView::for_subscriber(tree, authority, Selection::new("", name)).ok()?;
-    let service = catalogue.service(authority, "", name).await.ok()??;
+    ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).ok()?;
+    let service = catalogue.service(authority, namespace, name).await.ok()??;
     let targets = service.response(routable_targets).await;
     let Some(tag) = &query.tag else { return Some(Lookup::Service(targets)) };
 

@@ -51,18 +51,23 @@ impl DnsQuestion {
 /// Strips a trailing datacenter, such as `dc1` or `dc1.dc`, from `labels`. Returns `None` if it is
 /// not the `local` datacenter.
 fn strip_datacenter<'a>(labels: &'a [&'a str], local: &str) -> Option<&'a [&'a str]> {
-    let (rest, datacenter) = match labels {
-        [suffix] if label_eq(suffix, "dc") => return Some(&[]),
-        [rest @ .., datacenter, suffix] if label_eq(suffix, "dc") => (rest, datacenter),
+    let (rest, datacenter) = split_datacenter(labels);
+    datacenter.is_none_or(|datacenter| label_eq(datacenter, local)).then_some(rest)
+}
+
+/// Splits `labels` into the leading ones and the datacenter, if they end with one.
+pub(super) fn split_datacenter<'a>(labels: &'a [&'a str]) -> (&'a [&'a str], Option<&'a str>) {
+    match labels {
+        [suffix] if label_eq(suffix, "dc") => (&labels[..0], None),
+        [rest @ .., datacenter, suffix] if label_eq(suffix, "dc") => (rest, Some(*datacenter)),
         [.., kind]
             if label_eq(kind, "service") || label_eq(kind, "addr") || kind.starts_with('_') =>
         {
-            return Some(labels);
+            (labels, None)
         }
-        [rest @ .., datacenter] => (rest, datacenter),
-        [] => return Some(labels),
-    };
-    label_eq(datacenter, local).then_some(rest)
+        [rest @ .., datacenter] => (rest, Some(*datacenter)),
+        [] => (labels, None),
+    }
 }
 
 fn label_eq(label: &str, word: &str) -> bool {

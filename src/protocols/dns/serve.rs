@@ -17,12 +17,13 @@ use tokio_util::task::TaskTracker;
 use roost_cluster::fair_limit::ClientNetwork;
 use roost_cluster::node::{Consistency, View};
 use roost_core::identity::{address_identity, guest};
+use roost_core::sites::site_namespace;
 use roost_core::types::Zxid;
 use roost_net::panics::for_one_client;
 use roost_net::process::ConnectionClass;
 
 use super::DnsServer;
-use super::answer::{Transport, empty_response, encode, format_error_response, is_query};
+use super::answer::{Transport, Zone, empty_response, encode, format_error_response, is_query};
 use super::datagram::DnsSocket;
 use super::directory;
 use super::limits::{DNS_IDLE_MS_MAX, DNS_QUERY_BYTES_MAX};
@@ -168,9 +169,21 @@ impl DnsServer {
         } else if let Ok(View { tree, .. }) = self.node.read(Consistency::Stale, Zxid(0)).await {
             // The client may look up any service that the subscription rules allow for its address.
             let authority = [address_identity(client), guest()];
-            let candidates = self.zone.service_candidates(&request);
-            let lookup = directory::find(&self.catalogue, &tree, &authority, candidates).await;
-            self.zone.respond(&request, tree.zxid(), lookup)
+
+            // The name of a site selects the namespace with the copies of its services.
+            let site = self.zone.other_datacenter(&request).and_then(|datacenter| {
+                let namespace = site_namespace(&tree, "", &datacenter)?;
+                Some((Zone { datacenter, ..self.zone.clone() }, namespace))
+            });
+            let (zone, namespace) = match &site {
+                Some((zone, namespace)) => (zone, namespace.as_str()),
+                None => (&self.zone, ""),
+            };
+
+            let candidates = zone.service_candidates(&request);
+            let lookup =
+                directory::find(&self.catalogue, &tree, &authority, namespace, candidates).await;
+            zone.respond(&request, tree.zxid(), lookup)
         } else {
             self.metrics.failed.fetch_add(1, Relaxed);
             empty_response(&request, ResponseCode::ServFail)

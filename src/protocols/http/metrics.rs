@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, ServiceLoss};
+use roost_core::api::{LinkState, Sites};
 use roost_core::limits::HTTP_REQUESTS_MAX;
 
 use crate::metrics::description;
@@ -66,6 +67,7 @@ impl Meters {
         (losing, outages): (&[ServiceLoss], &Outages),
         problems: &BTreeMap<&'static str, u64>,
         cluster: Option<(&str, bool)>,
+        sites: &Sites,
     ) -> String {
         let mut page = Page::default();
         page.write_header("roost_http_requests_under_way", "gauge");
@@ -106,6 +108,7 @@ impl Meters {
             );
         }
 
+        page.write_sites(sites);
         self.write_requests(&mut page);
         page.0 + "# EOF\n"
     }
@@ -159,6 +162,37 @@ fn load(counter: &AtomicU64) -> u64 {
 struct Page(String);
 
 impl Page {
+    fn write_sites(&mut self, sites: &Sites) {
+        let names = [
+            "roost_site_reachable",
+            "roost_site_age_seconds",
+            "roost_site_instances",
+            "roost_site_failover_services",
+        ];
+
+        for (index, name) in names.into_iter().enumerate() {
+            self.write_header(name, "gauge");
+            for link in sites.links.iter().filter(|link| link.state != LinkState::Unlinking) {
+                let values = [
+                    f64::from(u8::from(link.state == LinkState::Linked)),
+                    link.age_ms.map_or(f64::NAN, |age_ms| age_ms as f64 / 1e3),
+                    link.instances as f64,
+                    link.failovers.len() as f64,
+                ];
+                self.write_sample(name, &[("site_name", link.name.as_str())], values[index]);
+            }
+        }
+
+        self.write_header("roost_site_evacuated", "gauge");
+        for evacuation in &sites.evacuations {
+            self.write_sample(
+                "roost_site_evacuated",
+                &[("site_name", evacuation.site.as_str())],
+                1.0,
+            );
+        }
+    }
+
     fn write_header(&mut self, name: &str, kind: &str) {
         self.0 += &format!("# HELP {name} {}.\n# TYPE {name} {kind}\n", description(name));
     }
@@ -241,7 +275,13 @@ mod tests {
             let losing = [ServiceLoss { service: "a\"b\\\n".to_owned(), lost: 3, left: 1 }];
             let gauges = vec![("roost_zxid", 7.0)];
             let problems = [("clocks", 1)].into();
-            meters.render(gauges, (&losing, &Outages::new()), &problems, Some(("c0ffee", true)))
+            meters.render(
+                gauges,
+                (&losing, &Outages::new()),
+                &problems,
+                Some(("c0ffee", true)),
+                &Sites::default(),
+            )
         };
 
         let labels = r#"route="/v1/znodes/{path}",method="PUT""#;

@@ -4,7 +4,7 @@ use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
 use roost_core::access::Right;
-use roost_core::api::{DigestAnswer, NodeStatus};
+use roost_core::api::{DigestAnswer, NodeStatus, Sites};
 use roost_core::types::{AclId, Error, map_of};
 
 use super::cluster::format_cluster_id;
@@ -92,7 +92,11 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
 
     let services = (&losing[..], &outages);
     let problems = node.monitoring().problems();
-    let page = server.0.meters.render(gauges, services, &problems, cluster);
+    let sites = match node.read_stale() {
+        Ok(view) => super::sites::describe(node, &view).await,
+        Err(_) => Sites::default(),
+    };
+    let page = server.0.meters.render(gauges, services, &problems, cluster, &sites);
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(answer::with_content_type(HeaderValue::from_static(content_type), page))
 }

@@ -52,6 +52,7 @@ impl NacosRequest<'_> {
         let tree = self.server.node().local();
         let authority = &self.caller.authority;
         let children = tree.get(NAMESPACES).into_iter().flat_map(|znode| znode.children());
+        let children = children.filter(|path| !tree.is_copy(path.as_str()));
         let readable =
             children.map(ZnodePath::as_str).filter(|path| tree.readable(path, authority).is_ok());
         let ids: Vec<&str> = readable.filter_map(|path| Some(path.rsplit_once('/')?.1)).collect();

@@ -95,6 +95,7 @@ impl Projection for XdsProjection {
             status: instance.status.clone(),
             health: registered.health.0,
             metadata: instance.metadata.clone(),
+            site: instance.site.clone().unwrap_or_default(),
         }
     }
 

@@ -40,6 +40,8 @@ pub(super) struct EndpointInstance {
     pub(super) status: String,
     pub(super) health: Health,
     pub(super) metadata: BTreeMap<String, String>,
+    /// The site of a failover instance. Empty for a local instance.
+    pub(super) site: String,
 }
 
 /// A service's `ClusterLoadAssignment`, encoded for responses.
@@ -123,7 +125,7 @@ fn build_assignment(
     let sum: u64 = routable.iter().map(|instance| u64::from(instance.weight)).sum();
     let divisor = sum / u64::from(u32::MAX / 2) + 1;
 
-    let mut localities: BTreeMap<(&str, u32), LocalityLbEndpoints> = BTreeMap::new();
+    let mut localities: BTreeMap<(&str, &str, u32), LocalityLbEndpoints> = BTreeMap::new();
     for instance in routable {
         let Ok(ip) = bare_host(&instance.host).parse::<IpAddr>() else {
             omitted.push((addr(&instance.host, instance.port), "clients need an IP address"));
@@ -139,7 +141,8 @@ fn build_assignment(
 
         let weight = u32::try_from(u64::from(instance.weight) / divisor).unwrap_or(u32::MAX).max(1);
         let zone = instance.metadata.get(ZONE).map_or("", String::as_str);
-        let locality = localities.entry((zone, instance.weight)).or_default();
+        let locality =
+            localities.entry((instance.site.as_str(), zone, instance.weight)).or_default();
         *locality.load_balancing_weight.get_or_insert_default() += weight;
         let address = SocketAddress { address: ip.to_string(), port_value: instance.port.into() };
         let address = Address { socket_address: Some(address) };
@@ -151,14 +154,15 @@ fn build_assignment(
         });
     }
 
-    let localities = localities.into_iter().map(|((zone, weight), mut locality)| {
+    let localities = localities.into_iter().map(|((site, zone, weight), mut locality)| {
         // Leave the sub-zone empty for the default weight, because Envoy compares these localities
         // with its own.
         let sub_zone = match weight {
             WEIGHT_DEFAULT => String::new(),
             _ => format!("weight {weight}"),
         };
-        locality.locality = Some(Locality { zone: zone.to_owned(), sub_zone });
+        locality.locality =
+            Some(Locality { region: site.to_owned(), zone: zone.to_owned(), sub_zone });
         locality
     });
 
@@ -205,7 +209,15 @@ mod tests {
         let host = host.to_owned();
         let status = status.to_owned();
         let metadata = BTreeMap::from([(ZONE.to_owned(), zone.to_owned())]);
-        Arc::new(EndpointInstance { host, port: 80, weight, status, health, metadata })
+        Arc::new(EndpointInstance {
+            host,
+            port: 80,
+            weight,
+            status,
+            health,
+            metadata,
+            site: String::new(),
+        })
     }
 
     /// Formats each locality as `ZONE/SUB_ZONE WEIGHT: ADDRESS HEALTH WEIGHT, …`.
@@ -217,7 +229,7 @@ mod tests {
             format!("{address} {} {weight}", entry.health_status)
         };
         let locality = |entry: &LocalityLbEndpoints| {
-            let Locality { zone, sub_zone } = entry.locality.as_ref().unwrap();
+            let Locality { zone, sub_zone, .. } = entry.locality.as_ref().unwrap();
             let weight = entry.load_balancing_weight.unwrap_or(0);
             let endpoints: Vec<String> = entry.lb_endpoints.iter().map(endpoint).collect();
             format!("{zone}/{sub_zone} {weight}: {}", endpoints.join(", "))

@@ -124,6 +124,9 @@ pub(super) struct LocalityLbEndpoints {
 /// `envoy.config.core.v3.Locality`
 #[derive(Clone, PartialEq, Message, Serialize)]
 pub(super) struct Locality {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) region: String,
     #[prost(string, tag = "2")]
     pub(super) zone: String,
     #[prost(string, tag = "3")]

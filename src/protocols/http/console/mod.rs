@@ -23,7 +23,7 @@ macro_rules! files {
 const FILES: &[(&str, &[u8])] = files![
     "actions.js" "api.js" "app.js" "audit.js" "changes.js" "headline.js" "icon.svg" "incidents.js"
     "index.html" "keys.js" "lib/LICENSE" "lib/directive-helpers.js" "lib/directive.js" "lib/directives/repeat.js"
-    "lib/lit-html.js" "load.js" "nodes.js" "overview.js" "parts.js" "policies.js" "rights.js"
+    "lib/lit-html.js" "load.js" "nodes.js" "overview.js" "parts.js" "policies.js" "rights.js" "sites.js"
     "search.js" "service.js" "services.js" "session.js" "shares.js" "span.js" "style.css" "text.js"
     "config-actions.js" "config-key.js" "config-names.js" "configuration.js" "diff.js" "syntax.js"
     "values.js" "lib/js-yaml.js" "lib/js-yaml.LICENSE"

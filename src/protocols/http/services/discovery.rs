@@ -213,6 +213,7 @@ fn target_group(service: &str, (id, health, instance): &NamedInstance) -> Target
             key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
         labels.insert(format!("__meta_roost_metadata_{key}"), value.clone());
     }
+    labels.extend(instance.site.iter().map(|site| label("site", site)));
 
     let mut targets = Vec::new();
     match usable_address(instance) {

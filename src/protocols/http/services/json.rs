@@ -1,12 +1,12 @@
 //! The JSON representation of a service, with its instances and consumers, and of changes to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use roost_cluster::node::RecentChange;
-use roost_core::api::{Consumer, Gone, Opaque, Origin, Provider};
+use roost_core::api::{Consumer, Gone, Opaque, Origin, Provider, SiteFreshness};
 use roost_core::move_optional_fields;
 use roost_core::registry::{Category, Health, Instance};
 use roost_core::types::{Stat, ZnodePath, Zxid, map_of};
@@ -34,6 +34,11 @@ pub(crate) struct ServiceBody<'a> {
     gone: Vec<Gone>,
     /// Registrations that could not be parsed.
     unparsable: Vec<UnparsableBody<'a>>,
+    /// How current the instances of each other site in `providers` are. Absent if all instances are
+    /// local.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    sites: BTreeMap<String, SiteFreshness>,
     /// The zxid of the last change to the service's instances.
     revision: u64,
     /// A checksum of the instance list, as 16 hex digits. Equal lists have equal checksums.
@@ -100,7 +105,7 @@ pub(crate) fn to_provider(
     health: (Health, Zxid),
     instance: Instance,
 ) -> Provider {
-    let Instance { host, port, weight, metadata, status, layout, endpoints, release, .. } =
+    let Instance { host, port, weight, metadata, status, layout, endpoints, release, site, .. } =
         instance;
     let mut provider = Provider {
         id: path.name().to_owned(),
@@ -119,6 +124,7 @@ pub(crate) fn to_provider(
         layout: layout.into_owned(),
         release,
         endpoints,
+        site,
         ..Provider::default()
     };
     move_optional_fields!(instance => provider);
@@ -198,6 +204,10 @@ pub(crate) fn service_body<'a>(
         sign: format_checksum(sign),
         ..ServiceBody::empty(&service.selection, zxid)
     };
+
+    let sites: BTreeSet<String> = body.providers.iter().filter_map(|it| it.site.clone()).collect();
+    let freshness = |site: String| service.freshness(&site).map(|freshness| (site, freshness));
+    body.sites = map_of(sites.into_iter().filter_map(freshness));
 
     let unparsable = found.unparsable.into_iter();
     body.unparsable =

@@ -80,6 +80,9 @@ impl ExportParams {
     responses((status = 200, description = "One page of instances", body = ExportPage)))]
 pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> HttpResult {
     let node = server.node();
+    let params = ExportParams::parse(&uri)?;
+    let after = params.after.as_deref().map(ZnodePath::parse).transpose()?;
+
     let token = match authorization(&headers)? {
         Some(Credentials::Token(token)) => token,
         _ => String::new(),
@@ -93,8 +96,6 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
     let mut tree = server.latest().await?.tree;
     authenticate(&tree, &cluster_id, site, secret)?;
 
-    let params = ExportParams::parse(&uri)?;
-    let after = params.after.as_deref().map(ZnodePath::parse).transpose()?;
     store_report(node, &tree, site, &params).await?;
 
     // Wait until something has changed for this importer.

@@ -18,6 +18,7 @@ use roost_core::types::{Code, Error};
 
 use super::cluster::format_cluster_id;
 use super::{HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, read};
+use crate::services::{Selection, ServiceView};
 
 /// How other sites connect to this node's HTTP port.
 #[derive(Clone, Debug, Default)]
@@ -31,14 +32,29 @@ pub struct SiteTls {
 /// Lists the linked sites, with the state of each link and the age of its data.
 #[utoipa::path(get, path = "/v1/sites", tag = "sites", params(ReadParams),
     responses((status = 200, description = "This site and its links", body = Sites)))]
-pub(crate) async fn get_sites(ReadRequest { server, consistency, .. }: ReadRequest) -> HttpResult {
+pub(crate) async fn get_sites(
+    ReadRequest { server, caller, consistency, .. }: ReadRequest,
+) -> HttpResult {
     let view = consistency.view(&server).await?;
-    let sites = describe(server.node(), &view).await;
+    let mut sites = describe(server.node(), &view).await;
+
+    // Do not reveal the names of services that the caller may not see.
+    let is_visible = |namespace: &str, service: &str| {
+        let selection = Selection::new(namespace, service);
+        ServiceView::for_listing(server.node(), &caller, &view.tree, selection).is_some()
+    };
+    for link in &mut sites.links {
+        link.failovers.retain(|it| is_visible(&it.namespace, &it.service));
+    }
+    for report in sites.evacuations.iter_mut().flat_map(|evacuation| &mut evacuation.reports) {
+        report.staying.retain(|it| is_visible(&it.namespace, &it.service));
+    }
+
     read::respond(&view, &sites)
 }
 
 /// Describes the links, including what only the leader knows about them.
-async fn describe(node: &Node, view: &View) -> Sites {
+pub(crate) async fn describe(node: &Node, view: &View) -> Sites {
     let tree = &view.tree;
     if sites::links(tree).next().is_none() {
         return sites::summarize(tree, node.wall_ms());

@@ -20,6 +20,7 @@ use roost_client::client::encode_path;
 use roost_cluster::backup::{Head, Writer};
 use roost_cluster::node::Node;
 use roost_cluster::peer::MemoryLinks;
+use roost_core::sites::Invitation;
 use roost_core::tree::Tree;
 
 use super::hostile::make_hostile;
@@ -205,9 +206,11 @@ async fn every_operation_of_the_document_responds_as_documented() {
     let mut session = String::new();
     let mut token = String::new();
     let mut token_id = String::new();
+    let mut invitation = String::new();
     for mut call in valid_calls(&api.document) {
         called.insert(format!("{} {}", call.method, call.template));
         call.uri = call.uri.replace("SESSION", &session).replace("TOKEN_ID", &token_id);
+        call.body = String::from_utf8(call.body).unwrap().replace("INVITATION", &invitation).into();
         if !token.is_empty() {
             call = call.with_header("roost-session", &token);
         }
@@ -228,6 +231,9 @@ async fn every_operation_of_the_document_responds_as_documented() {
         assert!(status.is_success(), "{call:?}: {status} {body}");
 
         // Remember the token and session that later calls refer to.
+        if let Some(invited) = body["token"].as_str().and_then(Invitation::from_token) {
+            invitation = invited.secret;
+        }
         if let Some(id) = body["id"].as_str().filter(|_| body["token"].is_string()) {
             token_id = id.to_owned();
         }

@@ -23,7 +23,7 @@ const SERVICE: &str = "/ns/b/services/hidden-service";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
 
 /// Operations that concern the cluster and its nodes, rather than paths in the tree.
-const CLUSTER_OPERATIONS: [&str; 18] = [
+const CLUSTER_OPERATIONS: [&str; 23] = [
     "post /commands/{name}",
     "delete /v1/access/grants/{name}",
     "delete /v1/access/tokens/{id}",
@@ -42,6 +42,11 @@ const CLUSTER_OPERATIONS: [&str; 18] = [
     "post /v1/cluster/remove",
     "post /v1/cluster/restore",
     "post /v1/cluster/transfer",
+    "post /v1/sites/invitations",
+    "post /v1/sites/links",
+    "delete /v1/sites/links/{site}",
+    "put /v1/sites/evacuations/{site}",
+    "delete /v1/sites/evacuations/{site}",
 ];
 
 /// A node with two namespaces, and a session for each owner.

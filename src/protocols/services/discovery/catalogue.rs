@@ -105,6 +105,31 @@ impl<B: Projection> Catalogue<B> {
         names
     }
 
+    /// Like [`Catalogue::find_ignoring_case`], in any namespace. Only the default one has an index,
+    /// so other namespaces are scanned unless they have a service with exactly this name.
+    pub(crate) fn find_ignoring_case_in(
+        &self,
+        authority: &[AclId],
+        namespace: &str,
+        name: &str,
+    ) -> Vec<Arc<str>> {
+        if namespace.is_empty() {
+            return self.find_ignoring_case(authority, name);
+        }
+
+        let tree = self.0.node.local();
+        if is_listed::<B>(&tree, authority, namespace, name) {
+            return vec![Arc::from(name)];
+        }
+
+        let names = tree.services().named(namespace, "", "").map(|(name, _)| name);
+        let names = names.filter(|other| other.eq_ignore_ascii_case(name));
+        names
+            .filter(|name| is_listed::<B>(&tree, authority, namespace, name))
+            .map(Arc::from)
+            .collect()
+    }
+
     /// Returns whether the name of any service in the default namespace ends with a dot followed by
     /// `name`, ignoring case.
     pub(crate) fn is_name_suffix(&self, name: &str) -> bool {

@@ -231,7 +231,14 @@ impl<B: Projection> ServiceIndex<B> {
         let latest = self.by_revision.last().map_or(Zxid(0), |(revision, _)| *revision);
         // A deleted service no longer has a revision, but its deletion changed the children of a
         // layout root.
-        let roots = ROOTS.iter().filter_map(|root| self.tree.get(root));
+        let mut roots = ROOTS.map(str::to_owned).to_vec();
+        if !self.namespace.is_empty() {
+            let namespace = format!("/ns/{}", self.namespace);
+            roots.extend(ROOTS.map(|root| format!("{namespace}{root}")));
+            roots.push(namespace);
+        }
+
+        let roots = roots.iter().filter_map(|root| self.tree.get(root));
         roots.map(|root| root.stat().pzxid).fold(latest, Zxid::max)
     }
 

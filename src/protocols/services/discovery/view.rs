@@ -9,11 +9,13 @@ use serde_json::Value;
 use roost_cluster::blocking::{SMALL_MAX, work_on};
 use roost_cluster::node::Node;
 use roost_core::access::Right;
+use roost_core::api::SiteFreshness;
 use roost_core::policy::{self, Reach};
 use roost_core::registry::{
     self, Category, DubboRules, EffectiveInstance, Health, Instance, LayoutKind, List,
     StatusSource, native_directory,
 };
+use roost_core::sites;
 use roost_core::tree::{Lists, Tree, Znode, permits};
 use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
 
@@ -155,6 +157,12 @@ impl<'a> ServiceView<'a> {
         self.tree.patched(registered.path).before
     }
 
+    /// Returns how current the instances from `site` are.
+    pub(crate) fn freshness(&self, site: &str) -> Option<SiteFreshness> {
+        let link = sites::link(self.tree, site)?;
+        Some(SiteFreshness { state: link.state, last_contact_ms: link.last_contact_ms })
+    }
+
     /// Returns the instance lists that consumers subscribe to. An empty Curator list is skipped,
     /// because only its path suggests that it is one.
     pub(crate) fn subscribed_lists(&self) -> Vec<&'a ZnodePath> {
@@ -266,9 +274,12 @@ impl<'a> ServiceView<'a> {
     }
 
     fn instance_without_rules(&self, entry: &ListEntry<'_>) -> Result<EffectiveInstance, String> {
-        self.tree
+        let mut effective = self
+            .tree
             .effective_instance(&entry.list, entry.path, entry.data()?, entry.health.0)
-            .map_err(|err| err.to_string())
+            .map_err(|err| err.to_string())?;
+        effective.instance.site = entry.znode.site().map(str::to_owned);
+        Ok(effective)
     }
 
     /// Checks that an instance of a Dubbo application provides this service, if the metadata of its

@@ -160,6 +160,10 @@ impl<'a> Fleet<'a> {
         match subset {
             None => {
                 for (namespace, name, service_lists) in tree.services().all_after(None) {
+                    // The copies of another site's services are that site's concern.
+                    if service_lists.iter().next().is_some_and(|list| tree.is_copy(list.as_str())) {
+                        continue;
+                    }
                     fleet.add_service((namespace, name), service_lists, &reader, &mut lists);
                 }
             }

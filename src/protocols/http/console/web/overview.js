@@ -7,6 +7,7 @@ import { acceptsWrites, headline, isRefusal } from './headline.js';
 import { callersOf, incidentList, incidents } from './incidents.js';
 import { atMostEvery } from './load.js';
 import { cluster, facts, nodesTable, samples } from './nodes.js';
+import { sites, sitesPanel } from './sites.js';
 import { bars, frameOf, spanChoices, spanNote, spanQuery, within } from './span.js';
 import { number, text } from './text.js';
 import { timeline } from './timeline.js';
@@ -88,6 +89,10 @@ const PAGE_OF = {
   renewals_waiting: 'LIMITS.md#load-of-one-node',
   sessions: 'HTTP.md#sessions-and-idempotency-keys',
   settings: 'CONFIGURATION.md',
+  site_evacuated: 'SITES.md#evacuate-a-site',
+  site_failover: 'SITES.md#choose-when-to-fail-over',
+  site_overlap: 'SITES.md#limits',
+  site_unreachable: 'SITES.md#when-a-link-is-cut',
   slow_disk: 'MONITORING.md#alerts-and-graphs',
   stalled: 'MONITORING.md#alerts-and-graphs',
   versions: 'OPERATIONS.md#upgrade',
@@ -154,6 +159,7 @@ export const overview = {
     audit: atMostEvery(3_000, () => get('/v1/audit', { latest: true, people: true, done: true, limit: 500 })),
     samples,
     cluster: latestCluster,
+    sites,
     nodes: latestFacts,
     checkup,
   }),
@@ -172,6 +178,7 @@ export const overview = {
           ${show(incidents, (value) => incidentList(value, within(params), { me, wanted: params.incident, callers: callers?.value }))}
         </section>`}
       ${tiles(totals, samples)}
+      ${sitesPanel(data.sites)}
       <div class="columns">
         <section class="panel">
           <h2>${params.from ? words.then : words.hour} <a class="aside" href=${href('changes')}>${words.allChanges}</a></h2>

@@ -146,6 +146,7 @@ function instancesView(data, params, me) {
   };
   const since = ({ row }) => (times.has(row.path) ? moment(times.get(row.path)) : '');
   const session = ({ row }) => {
+    if (row.site) return badge('moving', text.sites.from(row.site));
     if (!row.session) return words.permanent;
     return row.what ? html`<code class="quiet">…${row.session.slice(-6)}</code>` : html`<a href=${href('session', { id: row.session })}><code>…${row.session.slice(-6)}</code></a>`;
   };

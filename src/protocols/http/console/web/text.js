@@ -497,6 +497,20 @@ export const text = {
     allLines: 'View the audit log, including denied requests',
   },
 
+  sites: {
+    title: (own) => `Sites linked with ${own}`,
+    site: 'Site',
+    state: 'Link',
+    states: { linked: 'linked', connecting: 'connecting', unreachable: 'unreachable', unlinking: 'unlinking' },
+    age: 'Age of data',
+    instances: 'Instances',
+    failover: 'Failover',
+    more: (value) => `and ${number(value)} more`,
+    evacuated: 'evacuated',
+    evacuation: (site) => `${site} is evacuated`,
+    from: (site) => `in site ${site}`,
+  },
+
   nodes: {
     title: 'Nodes',
     node: 'Node',

@@ -1,0 +1,75 @@
+//! Two linked sites, operated through the command line.
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, Shell, eventually};
+
+/// Registers an instance of `web` that stays until it is deleted.
+async fn register(site: &Shell, id: &str, host: &str) {
+    let data = format!(r#"{{"host":"{host}","port":80}}"#);
+    site.ok(&format!("create --parents /services/web/providers/{id} '{data}'")).await;
+}
+
+/// Waits until `service get web OPTIONS` lists exactly the `expected` IDs with the status `up`.
+async fn wait_for_instances(site: &Shell, options: &str, expected: &[&str]) {
+    eventually(&format!("web {options} lists {expected:?}"), async || {
+        let output = site.run(&format!("--json service get web {options}")).await;
+        let service: Value = serde_json::from_str(&output.out).ok()?;
+        let up = service["providers"].as_array()?.iter().filter(|it| it["status"] == "up");
+        let ids: Vec<&str> = up.filter_map(|provider| provider["id"].as_str()).collect();
+        (ids == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
+    let mut east_cluster = Cluster::start(1).await;
+    let west_cluster = Cluster::start(1).await;
+    let east = Shell { endpoints: east_cluster.endpoints() };
+    let west = Shell { endpoints: west_cluster.endpoints() };
+
+    // On an overloaded machine, `link` can give up waiting while the link is still coming up.
+    let token = east.ok("site invite west --as east").await;
+    west.run(&format!("site link {}", token.trim())).await;
+    for site in [&east, &west] {
+        site.ok(r#"policy set export all '{"pattern":"/**"}' --reason test"#).await;
+        site.ok(r#"policy set failover all '{"pattern":"/**","back_after_s":0}' --reason test"#)
+            .await;
+    }
+
+    register(&east, "a", "10.0.0.1").await;
+    wait_for_instances(&west, "", &["a@east"]).await;
+    assert_eq!(west.json("service get web").await["providers"][0]["site"], "east");
+
+    register(&west, "b", "10.1.0.1").await;
+    wait_for_instances(&west, "", &["b"]).await;
+    wait_for_instances(&west, "--site east", &["a"]).await;
+
+    // A link credential is good for nothing else, even in an open cluster.
+    west.fails(1, "--auth roost-link.east.secret ls /", &["GET /v1/export"]).await;
+
+    let report = east.ok("site evacuate east --reason test --deadline 5m").await;
+    assert!(report.contains("west: 0 consumers notified"), "{report}");
+    wait_for_instances(&east, "", &["b@west"]).await;
+    east.ok("site resume east --reason test").await;
+    wait_for_instances(&east, "", &["a"]).await;
+
+    // Silence deletes no copy, and west still accepts writes and fails over.
+    east_cluster.nodes[0].kill9();
+    eventually("east is unreachable", async || {
+        (west.json("sites").await["links"][0]["state"] == "unreachable").then_some(())
+    })
+    .await;
+    west.ok("rm /services/web/providers/b").await;
+    wait_for_instances(&west, "", &["a@east"]).await;
+
+    east_cluster.nodes[0].spawn();
+    east_cluster.wait_until_all_ready().await;
+    register(&east, "c", "10.0.0.2").await;
+    wait_for_instances(&west, "", &["a@east", "c@east"]).await;
+
+    west.ok("site unlink east --reason test").await;
+    wait_for_instances(&west, "", &[]).await;
+    west.fails(4, "service get web --site east", &["no link"]).await;
+}
