@@ -65,7 +65,7 @@ use roost_core::registry::CheckStatus;
 use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
-use crate::http_server::{self, ResponseCache, ServerSpec};
+use crate::http_server::{self, BusyStatus, ResponseCache, ServerSpec};
 use crate::services::Catalogue;
 use limits::{
     CONSUL_BODIES_BYTES_MAX, CONSUL_CONNECTIONS_MAX, CONSUL_REPORTS_MAX, CONSUL_WRITES_MAX,
@@ -319,6 +319,7 @@ async fn limit_and_count(
     };
     if is_for_store {
         *response.status_mut() = store::store_status(response.status());
+        response.extensions_mut().insert(BusyStatus(StatusCode::INTERNAL_SERVER_ERROR));
     }
 
     server.requests.fetch_add(1, Ordering::Relaxed);

@@ -54,5 +54,5 @@ pub(crate) use node::{
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use response_cache::{CachedResponse, ResponseCache};
-pub(crate) use serve::{ServerSpec, plain_text_error, serve};
+pub(crate) use serve::{BusyStatus, ServerSpec, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};

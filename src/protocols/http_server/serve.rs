@@ -200,6 +200,11 @@ pub(crate) async fn serve(
     Ok(())
 }
 
+/// An extension of a response. If the node has no memory left for that response, the error that
+/// replaces it has this status instead of the protocol's usual one.
+#[derive(Clone, Copy)]
+pub(crate) struct BusyStatus(pub(crate) StatusCode);
+
 impl PortState {
     /// Builds the rejection of a request when there is no capacity for it or its response.
     fn busy_response(&self, is_grpc: bool) -> Response {
@@ -345,8 +350,15 @@ async fn serve_connection(
         async move {
             let mut response = match handling {
                 Ok((handling, slot)) => {
-                    let counted = reader.track(handling.await?, slot);
-                    counted.unwrap_or_else(|NoCapacity| state.busy_response(is_grpc))
+                    let response = handling.await?;
+                    let busy_status = response.extensions().get::<BusyStatus>().copied();
+                    reader.track(response, slot).unwrap_or_else(|NoCapacity| {
+                        let mut busy = state.busy_response(is_grpc);
+                        if let Some(BusyStatus(status)) = busy_status {
+                            *busy.status_mut() = status;
+                        }
+                        busy
+                    })
                 }
                 Err(rejection) => rejection,
             };
