@@ -372,3 +372,6 @@ fn empty_entry(key: &str) -> ConsulEntry {
         modified: Zxid(0),
     }
 }
+
+#[cfg(test)]
+mod tests;

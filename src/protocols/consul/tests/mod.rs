@@ -2,6 +2,7 @@
 
 mod guards;
 mod statements;
+mod store;
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -82,8 +82,7 @@ const CONSUL_REGISTRATION_ROUTES: [&str; 11] = [
     "/v1/agent/check/update/{*id}",
 ];
 
-/// The Consul routes for keys and sessions, which cannot reveal an instance. The Consul tests check
-/// that subscription rules apply to them.
+/// The Consul routes for keys and sessions, which cannot reveal an instance.
 const CONSUL_STORE_ROUTES: [&str; 9] = [
     "/v1/kv/",
     "/v1/kv/{*key}",
