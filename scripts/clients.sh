@@ -28,7 +28,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript frameworks eureka nacos nacos:fleet nacos:config dns console console:configuration consul etcd etcd:programs etcd:watches go xds xds:other)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript frameworks eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other)
 fi
 
 work=$target/clients
@@ -125,6 +125,10 @@ suite() {
     consul)
         NODE_PATH=$work/node/node_modules "$python" "$here/python/consul_door.py"
         ;;
+    # Keys, sessions and locks, also compared with a real Consul.
+    consul:kv) "$python" "$here/python/consul_kv.py" ;;
+    # Vault, Patroni, OpenTofu and Traefik. This long suite runs only if it is named.
+    consul:applications) "$here/install-applications.sh" "$work" && "$python" "$here/python/consul_applications.py" ;;
     console)
         # Modules are found beside the script.
         cp "$here/node/console.mjs" "$here/node/shop.mjs" "$work/node/" && (cd "$work/node" && node console.mjs)

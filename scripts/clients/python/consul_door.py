@@ -130,8 +130,6 @@ class PyConsul(ConsulTest):
         self.assertEqual(self.passing(3), [service_id])
         self.assertTrue(client(3).agent.service.deregister(service_id))
         self.assertEqual(self.passing(1), [])
-        for method, path in (("GET", "config"), ("GET", "?recurse"), ("PUT", "config"), ("DELETE", "config")):
-            self.assertEqual(ask(1, method, f"/v1/kv/{path}")[0], 501, "no key and no success")
         status, headers, _ = ask(1, "POST", "/v1/agent/service/register")
         self.assertEqual((status, headers["Allow"]), (405, "PUT"))
 
