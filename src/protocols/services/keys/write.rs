@@ -11,7 +11,7 @@ use roost_core::api::{
 use roost_core::limits::{CONSUL_VALUE_BYTES_MAX, KEYS_PER_TXN_MAX, MULTI_OPS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{
-    Code, CompareTarget, ConsulRequest, ConsulVerb, Data, Error, KeyCondition, KeyRange,
+    Code, CompareTarget, ConsulOperation, ConsulVerb, Data, Error, KeyCondition, KeyRange,
     KeyRequest, KeyTxn, Op, Relation, Reply, SessionId, ZnodePath, Zxid,
 };
 
@@ -116,7 +116,7 @@ fn consul_put(key: &str, new: &NewValue, current: Option<&StoredKey<'_>>) -> Op 
             ConsulVerb::Cas { value, flags, index: current.map_or(MISSING, StoredKey::revision) }
         }
     };
-    Op::ConsulKeys(vec![ConsulRequest { key: key.to_owned(), verb }])
+    Op::ConsulKeys(vec![ConsulOperation { key: key.to_owned(), verb }])
 }
 
 fn etcd_put(key: &[u8], new: &NewValue, exists: bool) -> Op {
@@ -182,7 +182,9 @@ pub(crate) async fn delete_key(
             KeyStore::Consul => {
                 let verbs = [ConsulVerb::CheckIndex { index: key.revision() }, ConsulVerb::Delete];
                 let key = name.text()?;
-                Op::ConsulKeys(verbs.map(|verb| ConsulRequest { key: key.to_owned(), verb }).into())
+                Op::ConsulKeys(
+                    verbs.map(|verb| ConsulOperation { key: key.to_owned(), verb }).into(),
+                )
             }
             KeyStore::Etcd => {
                 let range = KeyRange::single(Data::new(&name.key));
@@ -228,7 +230,7 @@ pub(crate) async fn delete_prefix(
         Ok(match prefix.store {
             KeyStore::Consul => {
                 let key = prefix.text()?.to_owned();
-                Op::ConsulKeys(vec![ConsulRequest { key, verb: ConsulVerb::DeleteTree }])
+                Op::ConsulKeys(vec![ConsulOperation { key, verb: ConsulVerb::DeleteTree }])
             }
             KeyStore::Etcd => {
                 let range = KeyRange::prefix(&prefix.key);
