@@ -68,7 +68,9 @@ export function withLineEndings(edited, original) {
     const model = sign === ' ' ? from : replaced.shift();
     if (sign === ' ') replaced = [];
     ending = endingOf(before[model] ?? '') || ending;
-    lines.push(contentOf(after[to]) + (endingOf(after[to]) && ending));
+    const line = contentOf(after[to]) + (endingOf(after[to]) && ending);
+    // After a lone CR, an empty line that ends with LF would vanish into a CRLF.
+    lines.push(line === '\n' && lines.at(-1)?.endsWith('\r') ? '\r' : line);
   }
   return lines.join('');
 }
