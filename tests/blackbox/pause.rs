@@ -84,10 +84,6 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
     for pending in pending {
         pending.await.unwrap().expect("no session may expire");
     }
-    for keeper in keepers {
-        assert!(!keeper.is_finished(), "{}", keeper.await.unwrap());
-        keeper.abort();
-    }
 
     for index in 0..10 {
         let path = format!("/elsewhere-{index}");
@@ -96,6 +92,11 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
     for index in 0..5 {
         let path = format!("/held-{index}");
         elsewhere[0].get(&path, Default::default()).await.expect("no session may expire");
+    }
+
+    for keeper in keepers {
+        assert!(!keeper.is_finished(), "{}", keeper.await.unwrap());
+        keeper.abort();
     }
     cluster.wait_for_agreement().await;
 }
@@ -138,6 +139,13 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
         node.process.as_ref().unwrap().signal(Signal::SIGCONT);
     }
 
+    // A real client keeps renewing. Otherwise the sessions would rightly expire during the checks
+    // below, if those take longer than the timeout.
+    let keepers: Vec<_> = sessions
+        .iter()
+        .map(|(session, client)| keep_alive(client.clone(), session.token.clone()))
+        .collect();
+
     for renewal in renewals {
         renewal.await.unwrap().expect("no session may expire");
     }
@@ -147,4 +155,8 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
         client.get(&format!("/e{index}"), Default::default()).await.expect("no session may expire");
     }
     cluster.wait_for_agreement().await;
+
+    for keeper in keepers {
+        keeper.abort();
+    }
 }
