@@ -20,7 +20,8 @@ use roost_core::limits::{ARRIVAL_MS_MAX, TLS_HANDSHAKES_MAX};
 
 use super::credentials::NodeCredentials;
 use super::{
-    Authority, Files, Greeting, Issued, Port, Stream, Subject, Tls, TlsFiles, TlsMode, reason,
+    Authority, Files, Greeting, Issued, Port, Stream, Subject, Tls, TlsError, TlsFiles, TlsMode,
+    reason,
 };
 use crate::clock::Clock;
 
@@ -141,6 +142,10 @@ fn key_that_does_not_match_the_certificate_is_rejected() {
     let fixture = Fixture::new();
     fs::write(fixture.path("node.key"), &fixture.root.key).unwrap();
     let err = NodeCredentials::load(fixture.files()).err().unwrap();
+    let TlsError::Setting { key: "tls.key", cause } = &err else { panic!("{err}") };
+    assert!(matches!(**cause, TlsError::KeyMismatch { .. }), "{err}");
+
+    let err = err.to_string();
     assert!(
         err.starts_with("tls.key: ") && err.contains("does not match the certificate"),
         "{err}"
