@@ -126,16 +126,8 @@ impl ConsumerCount {
     async fn run(self) {
         let node = &self.leader.node;
 
-        // Dubbo consumers learn about an evacuation from rules, which the override task writes.
-        while self.evacuation.site == self.own_name {
-            let tree = node.local();
-            let planning = blocking::run(move || {
-                overrides::plan(&tree).is_empty() && overrides::plan_config_center(&tree).is_empty()
-            });
-            if planning.await.unwrap_or(true) {
-                break;
-            }
-            sleep(COUNT_INTERVAL).await;
+        if self.evacuation.site == self.own_name {
+            self.wait_for_dubbo_rules().await;
         }
 
         // Later changes to the lists are not part of the evacuation.
@@ -172,6 +164,21 @@ impl ConsumerCount {
             }
             sleep(pause).await;
             pause = (pause * 2).min(COUNT_INTERVAL_MAX);
+        }
+    }
+
+    /// Waits until the override task has written the rules from which Dubbo consumers learn about
+    /// the evacuation.
+    async fn wait_for_dubbo_rules(&self) {
+        loop {
+            let tree = self.leader.node.local();
+            let planning = blocking::run(move || {
+                overrides::plan(&tree).is_empty() && overrides::plan_config_center(&tree).is_empty()
+            });
+            if planning.await.unwrap_or(true) {
+                return;
+            }
+            sleep(COUNT_INTERVAL).await;
         }
     }
 
