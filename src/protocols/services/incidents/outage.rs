@@ -88,7 +88,7 @@ mod tests {
         apply(&mut tree, SessionId::NONE, Op::SetDead { instances, dead: true, term: 1 });
 
         let node = Node::with_tree(tree.clone()).await;
-        let outages = find_outages(&node, &tree, &[], &OverviewCache::default());
+        let outages = find_outages(&node, &tree, &[], &OverviewCache::new(node.clone()));
         assert_eq!(outages.get(&("web".to_owned(), String::new())), Some(&1), "{outages:?}");
         node.stop().await;
     }
