@@ -163,7 +163,10 @@ pub async fn run(
         origins: config.http.origins.clone(),
         addresses: config.addresses(),
         manual: Some(manual.with_console_link("../ui/")),
-        site_tls: SiteTls { is_enabled: config.http.tls != TlsMode::Off, ca: ca_file(&config) },
+        site_tls: SiteTls {
+            is_enabled: tls.is_some() && config.http.tls != TlsMode::Off,
+            ca: ca_file(&config),
+        },
         ..HttpExtras::default()
     };
     if let Some(tls) = tls.clone() {
