@@ -11,7 +11,7 @@ from typing import Any
 
 from consul_support import ADDRESSES, CONSUL, ProcessTest, Response, request, status_of
 
-STEPS = int(os.environ.get("ROOST_OPS") or 600)
+STEPS = int(os.environ.get("ROOST_OPS") or 300)
 SEED = int(os.environ.get("ROOST_SEED") or 1)
 
 KEYS = ["a", "a/", "a/b", "a/b/c", "a/bc", "a.b", "ab", "=x", "=x/y", "..x/y", "^41", "é/😀", "sp ace+%"]

@@ -1,13 +1,13 @@
 """Consul's keys, sessions and locks with unmodified clients: the `consul` command and py-consul."""
 
 import json
-import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import consul
 from consul_compared import Compared  # noqa: F401
 from consul_support import ADDRESSES, CONSUL, ProcessTest, request
+from dev_cluster import DevCluster
 from suite import kill, leader, main
 
 
@@ -99,21 +99,23 @@ class PyConsul(ProcessTest):
 
 class Dns(ProcessTest):
     def test_an_instance_with_a_warning_has_its_warning_weight(self) -> None:
+        cluster = DevCluster(1)
+        self.addCleanup(cluster.stop)
+        address = cluster.ready["consul"].removeprefix("http://")
+        host, dns_port = cluster.ready["dns"].split(":")
+
         for port, status in ((8001, "passing"), (8002, "warning")):
             check = {"CheckID": f"{self.prefix}-{port}", "TTL": "10m", "Status": status}
             service = {"Name": self.prefix, "ID": f"{self.prefix}-{port}", "Address": "192.0.2.7", "Port": port}
             service |= {"Weights": {"Passing": 15, "Warning": 3}, "Check": check}
-            self.assertEqual(request(ADDRESSES[0], "PUT", "/v1/agent/service/register", service).status, 200)
-            self.addCleanup(request, ADDRESSES[0], "PUT", f"/v1/agent/service/deregister/{service['ID']}")
-
-        host, dns_port = os.environ["ROOST_DNS"].split(",")[0].split(":")
+            self.assertEqual(request(address, "PUT", "/v1/agent/service/register", service).status, 200)
 
         def weights() -> dict[str, str]:
             records = self.output_of("dig", "+short", f"@{host}", "-p", dns_port, f"{self.prefix}.service.consul", "SRV")
             return {fields[2]: fields[1] for fields in map(str.split, records.splitlines())}
 
         self.wait_until(lambda: weights() == {"8001": "65535", "8002": "13107"}, "a fifth of the weight")
-        request(ADDRESSES[0], "PUT", f"/v1/agent/check/pass/{self.prefix}-8002")
+        request(address, "PUT", f"/v1/agent/check/pass/{self.prefix}-8002")
         self.wait_until(lambda: weights() == {"8001": "65535", "8002": "65535"}, "equal weights")
 
 
