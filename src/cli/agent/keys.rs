@@ -29,9 +29,9 @@ pub(super) struct KeyRead {
 }
 
 /// The values that a [`KeyRead`] has found, by key, or the reason why it has failed.
-type ReadResult = Result<BTreeMap<String, String>, String>;
+type KeyReadResult = Result<BTreeMap<String, String>, String>;
 /// The results of all reads that have been loaded.
-pub(super) type LoadedKeys = Arc<BTreeMap<KeyRead, ReadResult>>;
+pub(super) type LoadedKeys = Arc<BTreeMap<KeyRead, KeyReadResult>>;
 
 /// The keys that a template reads.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl TemplateKeys {
 async fn load_all(
     client: &Client,
     reads: &BTreeSet<KeyRead>,
-) -> Result<(BTreeMap<KeyRead, ReadResult>, u64), Error> {
+) -> Result<(BTreeMap<KeyRead, KeyReadResult>, u64), Error> {
     let mut results = BTreeMap::new();
     if reads.is_empty() {
         return Ok((results, 0));

@@ -17,6 +17,9 @@ use roost_client::client::{DeleteKey, Error, KeyFilter, PutKey};
 use super::output::{CliError, counted, escape_controls, format_time, local, table_with_heading};
 use super::{Context, confirm};
 
+/// The ID of the argument that names a key. `key` is taken by the global TLS option.
+const KEY_ID: &str = "key_name";
+
 #[derive(Debug, Subcommand)]
 pub enum KvCommand {
     /// Print the value of a key.
@@ -73,6 +76,7 @@ pub struct KvGetArgs {
     #[arg(long)]
     detailed: bool,
     /// Name of the key.
+    #[arg(id = KEY_ID, value_name = "KEY")]
     key: OsString,
 }
 
@@ -82,6 +86,7 @@ pub struct KvPutArgs {
     #[command(flatten)]
     store: StoreArgs,
     /// Name of the key.
+    #[arg(id = KEY_ID, value_name = "KEY")]
     key: OsString,
     /// New value.
     #[arg(allow_negative_numbers = true)]
@@ -133,6 +138,7 @@ pub struct KvRmArgs {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Name of the key.
+    #[arg(id = KEY_ID, value_name = "KEY")]
     key: OsString,
 }
 
