@@ -297,6 +297,13 @@ for (const [name, test] of Object.entries(tests).filter(([name]) => new RegExp(p
   }
 }
 await browser.close();
+
+// Later suites may use the same cluster.
+for (const keys of ['consul&prefix=page/', 'etcd&prefix=/page/', 'nacos&prefix=PAGE/', 'nacos&namespace=staging&prefix=PAGE/']) {
+  await call('DELETE', `${HTTP}/v1/keys?store=${keys}&force=true`);
+}
+await call('DELETE', `${HTTP}/v1/znodes/page-exact`);
+
 console.log(`${passed} passed, ${failed} failed`);
 // A failed test may have left a watch open.
 process.exit(failed ? 1 : 0);

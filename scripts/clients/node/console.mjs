@@ -119,6 +119,7 @@ const PAGES = {
   service: 'service?name=shop',
   subscribers: 'service?name=shop&tab=subscribers',
   history: 'service?name=shop&tab=history',
+  configuration: 'configuration',
   changes: 'changes',
   nodes: 'nodes',
   tree: 'tree?path=/services/shop',

@@ -101,6 +101,7 @@ function versionsView({ versions, sinceMs }, name, key, mayWrite) {
     </li>`;
   };
 
+  if (!versions.length && key?.store === 'etcd' && key.session) return html`<p class="quiet">${words.leasedVersions}</p>`;
   if (!versions.length) return html`<p class="quiet">${words.noVersions} ${sinceMs ? moment(sinceMs) : nothing}</p>`;
   return html`<ol class="key-versions">${repeat(versions, (version) => version.zxid, item)}</ol>`;
 }

@@ -616,6 +616,7 @@ export const text = {
 
     versions: 'Recent versions',
     noVersions: 'No changes are on record. The record starts',
+    leasedVersions: 'Changes to a key with a lease are not recorded.',
     edits: { create: 'Created by', set: 'Changed by', delete: 'Deleted by' },
     earlier: 'Earlier version',
     current: 'current',
