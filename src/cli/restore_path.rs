@@ -110,7 +110,9 @@ pub(super) async fn execute(
     }
 
     let present = fetch_live_znodes(&context.client, &tree, &root).await?;
-    let restorable = || tree.subtree(path).filter(|(path, _)| is_restorable(path));
+    // The instances of other sites come back through their links.
+    let restorable =
+        || tree.subtree(path).filter(|(path, znode)| is_restorable(path) && znode.site().is_none());
 
     // Only the backup knows how its etcd keys were created, which tells a lock from an instance.
     let mut missing = Vec::new();

@@ -162,8 +162,15 @@ pub(super) fn plan(
         return Vec::new();
     }
 
+    let lists = tree.services().lists(&service.0, &service.1).iter();
+    let policy = failover_policy(tree, instance_lists(tree, lists.chain(&copied_lists)));
+
+    // A large, healthy service changes often, so do not parse all of its instances each time.
+    let is_healthy = |policy: &FailoverPolicy| has_healthy(tree, service, policy.min);
+    if listed.is_empty() && !is_evacuating && policy.as_ref().is_none_or(is_healthy) {
+        return Vec::new();
+    }
     let local = LocalEntries::read(tree, service);
-    let policy = failover_policy(tree, local.lists.iter().copied().chain(&copied_lists));
 
     // Parse the copies only if the service uses other sites or may have to.
     let is_short = policy.as_ref().is_some_and(|policy| local.healthy.len() < policy.min);
@@ -226,6 +233,36 @@ pub(super) fn plan(
     }
 
     changes
+}
+
+/// Returns whether `service` has at least `min` healthy local instances. Stops at that number.
+fn has_healthy(tree: &Tree, (namespace, name): &ServiceId, min: usize) -> bool {
+    let mut healthy = BTreeSet::new();
+
+    for list_path in tree.services().lists(namespace, name).iter() {
+        let Some(list) = LocalList::new(tree, list_path.as_str()) else { continue };
+        let serving =
+            children(tree, list_path).filter_map(|(path, znode)| list.serving(path, znode));
+
+        for serving in serving.filter(|serving| !serving.is_suspect) {
+            healthy.insert(host_port(&serving.instance));
+            if healthy.len() >= min {
+                return true;
+            }
+        }
+    }
+
+    false
+}
+
+/// Filters `lists` down to those that hold instances.
+fn instance_lists<'a>(
+    tree: &'a Tree,
+    lists: impl Iterator<Item = &'a ZnodePath>,
+) -> impl Iterator<Item = &'a ZnodePath> {
+    lists.filter(move |path| {
+        tree.layouts().list_at(path.as_str()).is_some_and(|list| list.category.is_instances())
+    })
 }
 
 /// Adds the sites to `choice` that are no longer needed but must stay for `back_after_s`, so that

@@ -45,4 +45,4 @@ pub use records::{
     is_same_secret, link, link_path, link_secrets, links, own_name, own_name_ops, parse_credential,
     put_record_ops, report_ops, secrets_path,
 };
-pub use status::{overlaps, site_namespace, summarize};
+pub use status::{imported_message, overlaps, site_namespace, summarize};

@@ -6,6 +6,7 @@ use super::records::{
 };
 use crate::api::{ActiveFailover, EvacuationReport, LinkState, LinkedSite, SiteEvacuation, Sites};
 use crate::tree::{Lists, Tree};
+use crate::types::ZnodePath;
 
 /// Describes this site's links as far as the tree knows them. The age of a reachable site and the
 /// errors are not replicated, so they are left out. Takes O(local entries of the imported services).
@@ -100,4 +101,12 @@ pub fn site_namespace(tree: &Tree, namespace: &str, site: &str) -> Option<String
     }
 
     link(tree, site).map(|_| copy_namespace(namespace, site))
+}
+
+/// Explains to a client why it cannot change the znode at `path`, which is imported from `site`.
+pub fn imported_message(path: &ZnodePath, site: &str) -> String {
+    format!(
+        "{path} is imported from the site {site}, and can only be changed there. To stop using it \
+         here, set an override"
+    )
 }

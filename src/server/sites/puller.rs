@@ -12,7 +12,7 @@ use roost_cluster::blocking::work_on;
 use roost_cluster::file_access;
 use roost_core::api::{ExportPage, LinkState};
 use roost_core::sites::{self, Importer, LinkSecrets, SiteLink};
-use roost_core::types::truncate_message;
+use roost_core::types::{Op, truncate_message};
 
 use super::Importing;
 use super::reports::SharedReports;
@@ -94,7 +94,7 @@ impl Puller {
         }
 
         let site = &self.link.address.name;
-        let mut importer = Importer::new(site);
+        let mut importer = self.start_over().await;
         let mut synced_at = Instant::now();
         loop {
             if importer.is_current() && synced_at.elapsed() > RESYNC_INTERVAL {
@@ -112,8 +112,8 @@ impl Puller {
 
             let received_at = Instant::now();
             if let Err(reason) = self.apply(&mut importer, &page).await {
-                importer = Importer::new(site);
                 self.fail(reason, RETRY_PAUSE).await;
+                importer = self.start_over().await;
                 continue;
             }
 
@@ -122,6 +122,17 @@ impl Puller {
             }
             self.status.lock().record_response(received_at, importer.is_current(), page.evacuation);
         }
+    }
+
+    /// Returns a new importer once all earlier writes of this node have been applied. A write that
+    /// has timed out, or that an earlier puller submitted, could otherwise land after the copies
+    /// were compared.
+    async fn start_over(&self) -> Importer {
+        while let Err(error) = self.leader.submit(Op::NOOP).await {
+            self.fail(format!("cannot store its instances: {error}"), RETRY_PAUSE).await;
+        }
+
+        Importer::new(&self.link.address.name)
     }
 
     /// Returns a client for the other site, and the link's secrets. Fails with a message for

@@ -93,7 +93,11 @@ impl Reporter {
 
             let is_own = evacuation.site == own_name;
             let lists = if is_own {
-                self.leader.node.local().withdrawn_lists().collect()
+                // Every service also has an empty Curator list, which has the same subscribers.
+                let tree = self.leader.node.local();
+                let entries =
+                    |list: &ZnodePath| tree.services().list(list.as_str()).map(|it| it.entries);
+                tree.withdrawn_lists().filter(|list| entries(list) > Some(0)).collect()
             } else {
                 planner.vacated_lists(&evacuation.site)
             };

@@ -150,6 +150,14 @@ fn find_denial(
     op: &Op,
     multi_index: Option<u32>,
 ) -> Result<Option<(String, Denial)>, Error> {
+    // The tree would reject these writes too, but could not say why.
+    if let Op::SetData { path, .. } | Op::Delete { path, .. } = op
+        && let Some(site) = root.get(path.as_str()).and_then(|znode| znode.site())
+        && !is_super(authority)
+    {
+        return Err(Error::NotPermitted { why: sites::imported_message(path, site), multi_index });
+    }
+
     let (path, data, is_ephemeral, is_ttl) = match op {
         Op::Create { parent, name, data, mode, .. } => {
             let parent = if parent.is_root() { "" } else { parent.as_str() };

@@ -32,7 +32,8 @@ impl TxnAccesses {
                 KeyRequest::Put { key, value, lease, wants_former } => {
                     // The tree will reject a key that is too long.
                     let Ok(path) = ZnodePath::from_key(key) else { continue };
-                    let existing = root.get(path.as_str());
+                    // A put replaces a failover instance, as if the key did not exist.
+                    let existing = root.get(path.as_str()).filter(|znode| znode.site().is_none());
                     let data = value.clone().or_else(|| existing?.data().cloned());
                     let is_persistent = existing
                         .is_some_and(|znode| !matches!(znode.lifetime(), Lifetime::Ephemeral(_)));

@@ -182,6 +182,14 @@ pub(crate) async fn unlink_site(
         let mut ops = sites::put_record_ops(tree, &sites::link_path(&site)?, &link);
         ops.extend(end_evacuation_ops(tree, &site));
 
+        // Without any link, this site's own evacuation has no effect, and would be forgotten until
+        // the next link revives it.
+        let is_last = sites::links(tree)
+            .all(|link| link.address.name == site || link.state == LinkState::Unlinking);
+        if let Some(own_name) = sites::own_name(tree).filter(|_| is_last) {
+            ops.extend(end_evacuation_ops(tree, own_name));
+        }
+
         let path = sites::secrets_path(&site)?;
         if tree.get(path.as_str()).is_some() {
             ops.push(Op::Delete { path, version: None });

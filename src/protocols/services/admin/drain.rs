@@ -16,6 +16,7 @@ use roost_core::access::Right;
 use roost_core::api::{Deregistration, Drain, DrainMany, DrainedMany, NotDrained};
 use roost_core::identity::client_display_name;
 use roost_core::limits::{DRAIN_MS_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, REASON_BYTES_MAX};
+use roost_core::sites::imported_message;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, ZnodePath, Zxid};
 
@@ -82,7 +83,12 @@ pub(super) async fn start_drain(
     let result = node.instances().drain(&leaving).await?;
     result.map_err(|code| match code {
         Code::NoAuth => deny_drain(node, caller, &leaving.path),
-        code => ServiceError::with_message(code, describe_failure(code, &leaving.path)),
+        code => match node.local().get(leaving.path.as_str()).and_then(|znode| znode.site()) {
+            Some(site) => {
+                ServiceError::with_message(Code::NoAuth, imported_message(&leaving.path, site))
+            }
+            None => ServiceError::with_message(code, describe_failure(code, &leaving.path)),
+        },
     })
 }
 

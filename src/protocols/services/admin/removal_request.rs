@@ -224,6 +224,12 @@ impl RemovalRequest {
             return false;
         }
 
+        // Only its own site can remove or drain an imported instance. Selecting one would make a
+        // request for a whole service fail.
+        if znode.site().is_some() && !matches!(self.filter, RegistrationFilter::Path(_)) {
+            return false;
+        }
+
         let claim = || match pattern {
             Some(pattern) => tree.selected_claim(path, znode, pattern),
             None => tree.instance_claim(path, znode),

@@ -249,7 +249,8 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
     if !may_drain_in_session(tree, leaving.session, &leaving.authority, path) {
         return Err(Code::NoAuth);
     }
-    if tree.named_claim(path, znode).is_none() {
+    // An imported instance would come back right after the deadline.
+    if tree.named_claim(path, znode).is_none() || znode.site().is_some() {
         return Err(Code::BadArguments);
     }
 
