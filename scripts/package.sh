@@ -89,7 +89,7 @@ install_files() { # install_files DIRECTORY
 }
 
 make_deb() {
-    local root=$scratch/deb maintainer="the authors of roost <roost@localhost>" architecture glibc needs=passwd
+    local root=$scratch/deb maintainer="the authors of roost <roost@localhost>" architecture glibc needs="ca-certificates, passwd"
     architecture=$(dpkg --print-architecture)
     install_files "$root/usr"
     install -D --mode=644 packaging/systemd/roost.service "$root/usr/lib/systemd/system/roost.service"

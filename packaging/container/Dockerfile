@@ -9,6 +9,8 @@ COPY . .
 RUN cargo build --locked --profile dist --bin roost && strip --strip-debug target/dist/roost
 
 FROM debian:trixie-slim
+# The CA certificates, for HTTPS webhooks and health checks.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN groupadd --gid 10001 roost \
     && useradd --uid 10001 --gid roost --home-dir /var/lib/roost --no-create-home --shell /usr/sbin/nologin roost \
     && install --directory --owner=roost --group=roost --mode=700 /var/lib/roost

@@ -98,7 +98,7 @@ pub async fn run(
     if let Err(error) = process::raise_descriptors_max() {
         tracing::warn!(%error, "cannot raise the soft limit on open files");
     }
-    let messenger = webhook::messenger(&config.incidents.webhook).map_err(StartError::permanent)?;
+    let send_webhook = webhook::sender(&config.incidents.webhook).map_err(StartError::permanent)?;
 
     // Bind all client ports before starting the node.
     let tls = tls_files(&config).map(Tls::from_files).transpose().map_err(|err| err.to_string())?;
@@ -179,7 +179,7 @@ pub async fn run(
     let listener = Listener { socket: http_listener, port, hosts };
     let server = http::HttpServer::new(node.clone(), Arc::new(extras), closing.clone());
     let _ = http_server.set(server.clone());
-    node.spawn(server.clone().report_incidents(messenger));
+    node.spawn(server.clone().run_incident_reporter(send_webhook));
     let mut serving = tokio::spawn(server.serve(listener));
 
     // Report readiness even if the node has no cluster yet, because it must be running in order to

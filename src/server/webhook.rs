@@ -1,33 +1,24 @@
 //! Posts incident notifications to the configured webhook.
 
-use std::time::Duration;
-
-use roost_client::client::{Servers, TlsFiles};
-use roost_protocols::http::WebhookSender;
-
-/// The timeout for one webhook request. Until it completes, only notifications that were started
-/// together with it are sent.
-const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(5);
+use roost_client::client::Webhook;
+use roost_protocols::http::{DeliveryError, WebhookSender};
 
 /// Returns the function that posts notifications to `url`, or discards them if `url` is empty.
 /// Fails if `url` is invalid.
-pub(super) fn messenger(url: &str) -> Result<WebhookSender, String> {
-    let hook = match url {
+pub(super) fn sender(url: &str) -> Result<WebhookSender, String> {
+    let webhook = match url {
         "" => None,
-        url => Some(
-            Servers::new(&[url.to_owned()], None, TlsFiles::default())
-                .map_err(|err| format!("incidents.webhook: {err}"))?,
-        ),
+        url => Some(Webhook::new(url).map_err(|err| format!("incidents.webhook: {err}"))?),
     };
 
     Ok(Box::new(move |message| {
-        let hook = hook.clone();
+        let webhook = webhook.clone();
         Box::pin(async move {
-            let Some(hook) = hook else { return Ok(()) };
-            match tokio::time::timeout(WEBHOOK_TIMEOUT, hook.post(message)).await {
-                Ok(result) => result.map_err(|err| err.to_string()),
-                Err(_) => Err("the request timed out".to_owned()),
-            }
+            let Some(webhook) = webhook else { return Ok(()) };
+            webhook.post(&message).await.map_err(|err| DeliveryError {
+                reason: err.message().to_owned(),
+                retry_after_ms: err.retry_after_ms(),
+            })
         })
     }))
 }

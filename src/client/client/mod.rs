@@ -42,6 +42,7 @@ mod sse;
 mod stream;
 mod transport;
 mod watch;
+mod webhook;
 mod znodes;
 
 #[cfg(test)]
@@ -62,4 +63,5 @@ pub use servers::{ConsulClient, EurekaClient, RegistryResponse, Servers};
 pub use sse::{SseMessage, SseOverflow, SseParser};
 pub use stream::Stream;
 pub use watch::{ServiceWatch, Watch, WatchFilter};
+pub use webhook::Webhook;
 pub use znodes::ReadOptions;

@@ -128,21 +128,21 @@ impl RegistryResponse {
 }
 
 #[derive(Clone, Debug)]
-struct Server {
+pub(super) struct Server {
     /// The URL, with credentials removed.
-    url: Url,
-    credentials: Option<Credentials>,
+    pub(super) url: Url,
+    pub(super) credentials: Option<Credentials>,
 }
 
 impl Server {
-    fn address(&self) -> String {
+    pub(super) fn address(&self) -> String {
         let port = self.url.port_or_known_default().unwrap_or_default();
         format!("{}:{port}", self.url.host_str().unwrap_or_default())
     }
 
     /// Parses `url`. `credentials` are used if the URL contains none.
-    fn parse(url: &str, credentials: Option<&str>) -> Option<Server> {
-        let mut url = Url::parse(url.trim_end_matches('/')).ok()?;
+    pub(super) fn parse(url: &str, credentials: Option<&str>) -> Option<Server> {
+        let mut url = Url::parse(url).ok()?;
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
 
         let credentials = match (url.username(), url.password()) {
@@ -172,7 +172,7 @@ impl Servers {
         tls: TlsFiles,
     ) -> Result<Servers, Error> {
         let all: Option<Arc<[Server]>> =
-            urls.iter().map(|url| Server::parse(url, credentials)).collect();
+            urls.iter().map(|url| Server::parse(url.trim_end_matches('/'), credentials)).collect();
         let Some(all) = all.filter(|all| !all.is_empty()) else {
             let reason = "the URL of a server is missing or not valid: expected http://HOST:PORT";
             return Err(Error::Invalid(reason.to_owned()));
@@ -221,6 +221,8 @@ impl Servers {
     }
 
     /// Posts `body` to the server's base URL. Fails unless the response has a success status.
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `Webhook::post`")]
     pub async fn post(&self, body: Value) -> Result<(), Error> {
         match self.send("POST", &[], &[], Some(body)).await?.status {
             status if status.is_success() => Ok(()),

@@ -18,6 +18,7 @@ pub const COUNTED: &[&str] = &[
     "site_overlap",
     "slow_network",
     "tokens",
+    "webhook",
 ];
 
 #[cfg(test)]

@@ -53,6 +53,8 @@ pub struct Facts {
     pub failure: Option<String>,
     /// A description of the error that caused the last snapshot to fail, if any.
     pub snapshot_failure: Option<String>,
+    /// Why the last call to the incident webhook failed, if it did. Only the leader calls it.
+    pub webhook_failure: Option<String>,
     /// For each member, the last process that was rejected for running on a copy of that member's
     /// data directory.
     pub copies: BTreeMap<NodeId, RejectedClient>,

@@ -113,6 +113,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
     findings.extend(check_disk_headroom(cluster));
     findings.extend(check_snapshots(cluster));
+    findings.extend(check_webhook(cluster));
     findings.extend(check_stalls(cluster));
     findings.extend(check_overload(cluster));
     findings.extend(check_disk_latency(cluster));
@@ -172,6 +173,19 @@ fn check_snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
         Some(Finding::new(Urgency::Critical, "snapshot", message, remedy).of_nodes(vec![node]))
     });
     findings.collect()
+}
+
+/// Reports that incident notifications do not reach their receiver.
+fn check_webhook(cluster: &Cluster<'_>) -> Option<Finding> {
+    let failures = cluster.reported_facts().filter_map(|(node, facts)| {
+        let reason = facts.webhook_failure.as_ref()?;
+        Some((node, format!("node {node}: {reason}")))
+    });
+
+    let what = "the last incident notification was not delivered to the webhook";
+    let remedy = "check incidents.webhook, and that the node can reach it: \
+         docs/MONITORING.md#send-incidents-to-a-webhook";
+    about_nodes(Urgency::Warning, "webhook", what, failures, remedy)
 }
 
 /// Reports nodes whose process was paused for much of the last minute.

@@ -106,7 +106,7 @@ use read::{PageParams, ReadParams, ReadRequest, in_range};
 pub use dto::acl_out;
 pub use error::codes as error_codes;
 pub use origin::WebOrigin;
-pub use report::WebhookSender;
+pub use report::{DeliveryError, WebhookSender};
 pub use routes::{document, router};
 pub use sites::SiteTls;
 
@@ -232,4 +232,4 @@ impl HttpServer {
 // Deprecated names from version 0.5 and earlier.
 
 #[doc(hidden)]
-pub use self::WebhookSender as Messenger;
+pub use report::Messenger;

@@ -1,9 +1,9 @@
 //! The leader's task that records incidents and reports them to a webhook.
 //!
 //! Each incident has a record under `/roost/incidents/`, so that it keeps its ID while instances
-//! join it and recover. The webhook is called when an incident starts and when it is resolved. The
-//! records are replicated, so a new leader continues where the previous one stopped, and does not
-//! report an incident again.
+//! join it and recover. The webhook is called when an incident starts, when it turns critical, and
+//! when it is resolved. The records are replicated, so a new leader continues where the previous
+//! one stopped, and does not report an incident again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -26,7 +26,17 @@ use crate::services::incidents::{INCIDENT_GAP_MS_MAX, recorded_incidents};
 use crate::services::{Caller, ServiceError, write};
 
 /// Sends a message to the webhook. Fails if the message was not accepted.
-pub type WebhookSender = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub type WebhookSender =
+    Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), DeliveryError>> + Send + Sync>;
+
+/// The reason that the webhook did not accept a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeliveryError {
+    /// A description for operators. It must not include the URL's path, which is a secret.
+    pub reason: String,
+    /// The pause that the receiver asked for, in ms, or 0 if it did not ask for one.
+    pub retry_after_ms: u64,
+}
 
 /// The pause between scans, as a multiple of the last scan's duration. This keeps the cost low in a
 /// large fleet.
@@ -40,6 +50,8 @@ const SETTLE_MS: u64 = 10_000;
 /// The base of the exponential backoff for webhook calls, in ms. It is doubled for every failure,
 /// including the first.
 const RETRY_MS: u64 = 2_000;
+/// The longest pause that a receiver can ask for, in ms.
+const RETRY_AFTER_MS_MAX: u64 = 15 * 60_000;
 
 /// A pending webhook call.
 struct Notification {
@@ -63,6 +75,9 @@ pub(super) struct Reporter {
     resolved_at_ms: BTreeMap<String, u64>,
     /// The failed webhook calls, by incident ID.
     retries: HashMap<String, Retry>,
+    /// When the pause that the receiver asked for ends, in ms since the Unix epoch. A rate limit
+    /// applies to the whole webhook, so no incident is reported before then.
+    paused_until_ms: u64,
     /// The zxid of the last scan, if it found nothing to do. Scans are skipped until the tree
     /// changes.
     idle_at: Option<Zxid>,
@@ -72,12 +87,13 @@ pub(super) struct Reporter {
 
 impl HttpServer {
     /// Records and reports incidents whenever this node is the leader. Never returns.
-    pub async fn report_incidents(self, send: WebhookSender) {
+    pub async fn run_incident_reporter(self, send: WebhookSender) {
         let mut reporter = Reporter::default();
         loop {
             tokio::time::sleep(reporter.pause.max(PAUSE_MIN)).await;
             if !self.node().is_leading() {
                 reporter = Reporter::default();
+                self.node().monitoring().set_webhook_failure(None);
             } else if let Err(error) = reporter.scan(&self, &send).await {
                 tracing::debug!(?error, "cannot record incidents: retrying");
                 // A write that has timed out can still take effect. Scanning before it does would
@@ -141,7 +157,7 @@ impl Reporter {
         let is_idle = ongoing.is_empty() && records.is_empty();
         self.idle_at = if is_idle { Some(tree.zxid()) } else { None };
 
-        // Record new incidents, and report those that have settled.
+        // Record new incidents, and report those that have settled or turned critical.
         let mut free_slots = INCIDENTS_NOTED_MAX.saturating_sub(records.len());
         let mut notifications = Vec::new();
         for (id, mut current) in ongoing {
@@ -156,7 +172,9 @@ impl Reporter {
 
             current.to_ms = current.to_ms.max(stored.to_ms);
             let is_settled = IncidentRecord::start_ms(&id).saturating_add(SETTLE_MS) <= now_ms;
-            if stored.told.is_none() && is_settled && self.is_attempt_due(now_ms, &id) {
+            let is_unreported = stored.told.is_none() && is_settled;
+            let has_escalated = stored.told.is_some() && current.is_critical && !stored.is_critical;
+            if (is_unreported || has_escalated) && self.is_attempt_due(now_ms, &id) {
                 let message = webhook_message(server, &id, &current, None);
                 notifications.push(Notification { id, message, record: Some(current) });
             } else if current.to_ms > stored.to_ms {
@@ -187,6 +205,13 @@ impl Reporter {
         notifications.truncate(CONCURRENT_MESSAGES_MAX);
         let calls = notifications.iter().map(|notification| send(notification.message.clone()));
         let results = join_all(calls).await;
+        if !results.is_empty() {
+            let failure = results.iter().find_map(|result| result.as_ref().err());
+            server.node().monitoring().set_webhook_failure(failure.map(|err| err.reason.clone()));
+        }
+
+        // The calls can take seconds, and a pause counts from the response.
+        let now_ms = server.node().wall_ms();
         for (result, Notification { id, record, .. }) in results.into_iter().zip(notifications) {
             if self.record_attempt(now_ms, &id, result) {
                 write_record(server, &id, record).await?;
@@ -195,19 +220,31 @@ impl Reporter {
         Ok(())
     }
 
-    /// Returns whether the webhook may be called for incident `id`, or its backoff is still
-    /// running.
+    /// Returns whether the webhook may be called for incident `id`, or a backoff or a pause is
+    /// still running.
     fn is_attempt_due(&self, now_ms: u64, id: &str) -> bool {
-        self.retries.get(id).is_none_or(|retry| retry.not_before_ms <= now_ms)
+        self.paused_until_ms <= now_ms
+            && self.retries.get(id).is_none_or(|retry| retry.not_before_ms <= now_ms)
     }
 
     /// Records the result of a webhook call. Returns `true` if no retry is needed, because the call
     /// succeeded or has failed too often.
-    fn record_attempt(&mut self, now_ms: u64, id: &str, result: Result<(), String>) -> bool {
-        let failures = 1 + self.retries.remove(id).map_or(0, |retry| retry.failures);
-        let Err(error) = result else { return true };
+    fn record_attempt(&mut self, now_ms: u64, id: &str, result: Result<(), DeliveryError>) -> bool {
+        let Err(DeliveryError { reason, retry_after_ms }) = result else {
+            self.retries.remove(id);
+            return true;
+        };
+        tracing::warn!(id, reason, retry_after_ms, "the webhook rejected an incident notification");
 
-        tracing::warn!(id, error, failures, "the webhook rejected an incident notification");
+        // A receiver that names a time will accept the message later, so this does not count as a
+        // failure. Otherwise a burst of incidents would use up their attempts on a rate limit.
+        if retry_after_ms > 0 {
+            let until_ms = now_ms + retry_after_ms.min(RETRY_AFTER_MS_MAX);
+            self.paused_until_ms = self.paused_until_ms.max(until_ms);
+            return false;
+        }
+
+        let failures = 1 + self.retries.remove(id).map_or(0, |retry| retry.failures);
         if failures >= REPORT_ATTEMPTS_MAX {
             return true;
         }
@@ -278,6 +315,25 @@ fn chat_text(headline: &str, summary: &str, url: &str) -> String {
 fn rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
     time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+// Deprecated names from version 0.5 and earlier.
+
+#[doc(hidden)]
+pub type Messenger = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+impl HttpServer {
+    #[doc(hidden)]
+    #[deprecated(since = "0.6.0", note = "use `run_incident_reporter`")]
+    pub async fn report_incidents(self, send: Messenger) {
+        let send: WebhookSender = Box::new(move |message| {
+            let sending = send(message);
+            Box::pin(async {
+                sending.await.map_err(|reason| DeliveryError { reason, retry_after_ms: 0 })
+            })
+        });
+        self.run_incident_reporter(send).await
+    }
 }
 
 #[cfg(test)]

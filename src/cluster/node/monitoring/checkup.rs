@@ -77,6 +77,11 @@ impl NodeMonitoring<'_> {
         }
     }
 
+    /// Records why the last call to the incident webhook failed, or `None` if it succeeded.
+    pub fn set_webhook_failure(self, reason: Option<String>) {
+        *self.node.inner.monitoring.webhook_failure.lock() = reason;
+    }
+
     /// Collects the facts that each member reports about itself.
     pub async fn members(self) -> Vec<CheckedMember> {
         self.collect_facts(&self.node.cluster().local_status().members).await
@@ -174,6 +179,7 @@ impl NodeMonitoring<'_> {
             lost: self.lost_providers(),
             failure: self.node.fatal(),
             snapshot_failure: self.node.inner.snapshots.stats().failure,
+            webhook_failure: self.node.inner.monitoring.webhook_failure.lock().clone(),
             copies,
             round_trips_ms: BTreeMap::new(),
         }

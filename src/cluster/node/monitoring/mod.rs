@@ -30,6 +30,8 @@ pub(super) struct MonitoringState {
     /// The number of problems of each kind that the leader's last checkup found, excluding those
     /// that have their own metric.
     problems: Mutex<BTreeMap<&'static str, u64>>,
+    /// Why the last call to the incident webhook failed, if it did.
+    webhook_failure: Mutex<Option<String>>,
     samples: Mutex<VecDeque<samples::Sample>>,
     /// The lists of services that still have subscribers although their last instance has
     /// deregistered.

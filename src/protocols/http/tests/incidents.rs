@@ -11,8 +11,8 @@ use roost_core::identity::superuser;
 use roost_core::types::NodeId;
 
 use super::{TestApi, advance_until};
-use crate::http::WebhookSender;
 use crate::http::report::Reporter;
+use crate::http::{DeliveryError, WebhookSender};
 use crate::services::Caller;
 use crate::services::incidents::{Fleet, recorded_incidents};
 
@@ -369,6 +369,68 @@ async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
     let [_, resolved] = &messages[..] else { panic!("{messages:?}") };
     assert_eq!((&resolved["status"], &resolved["groupKey"]), (&json!("resolved"), &id));
     assert_eq!(api.node.local().get("/roost/incidents").unwrap().num_children(), 0);
+}
+
+/// A webhook receiver that records its messages, and rejects them while `rejection` is set.
+#[derive(Default)]
+struct Receiver {
+    messages: Mutex<Vec<Value>>,
+    rejection: Mutex<Option<DeliveryError>>,
+}
+
+impl Receiver {
+    /// Lets `leader` scan every 10 s, and returns the severities of all messages so far.
+    async fn scan(self: &Arc<Self>, api: &TestApi, leader: &mut Reporter, times: u32) -> Value {
+        let receiver = self.clone();
+        let send: WebhookSender = Box::new(move |message| {
+            receiver.messages.lock().push(message);
+            let result = receiver.rejection.lock().clone().map_or(Ok(()), Err);
+            Box::pin(async { result })
+        });
+
+        for _ in 0..times {
+            leader.scan(&api.server, &send).await.unwrap();
+            api.node.advance_time(10_000).await;
+        }
+
+        let messages = self.messages.lock();
+        messages.iter().map(|message| message["commonLabels"]["severity"].clone()).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_warning_that_grows_into_an_outage_is_sent_again_as_critical() {
+    let api = TestApi::new().await;
+    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
+    register(&api, 30_000, &[("db", "10.0.3.2")]).await;
+    let receiver = Arc::new(Receiver::default());
+
+    let severities = receiver.scan(&api, &mut Reporter::default(), 7).await;
+    assert_eq!(severities, json!(["warning", "critical"]));
+    let messages = receiver.messages.lock();
+    assert_eq!(messages[0]["groupKey"], messages[1]["groupKey"]);
+}
+
+#[tokio::test]
+async fn a_rate_limited_message_waits_for_retry_after_and_the_doctor_reports_it() {
+    let api = TestApi::new().await;
+    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
+    let receiver = Arc::new(Receiver::default());
+    let mut leader = Reporter::default();
+    let finding = async || {
+        let checkup = api.get("/v1/cluster/checkup").await.json();
+        let mut findings = checkup["findings"].as_array().unwrap().iter();
+        findings.find(|finding| finding["code"] == "webhook").map(Value::to_string)
+    };
+
+    let rejection = DeliveryError { reason: "rate_limited".to_owned(), retry_after_ms: 45_000 };
+    *receiver.rejection.lock() = Some(rejection);
+    assert_eq!(receiver.scan(&api, &mut leader, 5).await, json!(["critical"]));
+    assert!(finding().await.unwrap().contains("node 1: rate_limited"));
+
+    *receiver.rejection.lock() = None;
+    assert_eq!(receiver.scan(&api, &mut leader, 4).await, json!(["critical", "critical"]));
+    assert_eq!(finding().await, None);
 }
 
 #[tokio::test]

@@ -96,6 +96,7 @@ const PAGE_OF = {
   slow_disk: 'MONITORING.md#alerts-and-graphs',
   stalled: 'MONITORING.md#alerts-and-graphs',
   versions: 'OPERATIONS.md#upgrade',
+  webhook: 'MONITORING.md#send-incidents-to-a-webhook',
   watched_paths: 'LIMITS.md#watches-and-streams',
   writes_waiting: 'LIMITS.md#load-of-one-node',
 };
