@@ -39,7 +39,16 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
     ("clap", &["src/cli/"]),
     ("rustyline", &["src/cli/"]),
     ("toml", &["src/protocols/config/", "src/cli/dev/"]),
-    ("imbl", &["src/core/access/", "src/core/tree/", "src/core/policy/"]),
+    (
+        "imbl",
+        &[
+            "src/core/access/",
+            "src/core/tree/",
+            "src/core/policy/",
+            "src/core/overrides/",
+            "src/protocols/services/",
+        ],
+    ),
     ("hmac", &["src/cluster/node/access/", "src/cluster/peer/"]),
     ("rustls", &["src/net/tls/"]),
     ("tokio_rustls", &["src/net/tls/"]),
