@@ -112,7 +112,10 @@ pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Op, SessionId};
+
     use super::*;
+    use crate::node::testing::{create, path};
 
     /// Writes `per_second` small changes for `seconds` to a state of `records`. Returns the number
     /// of snapshots, and the most changes that a restart would have replayed.
@@ -141,6 +144,25 @@ mod tests {
 
         assert_eq!(simulate(100, 1, WEEK_S), (60, CHANGES_MIN));
         assert_eq!(simulate(200_000, 1, WEEK_S), (3, 200_000));
+    }
+
+    #[tokio::test]
+    async fn many_small_changes_trigger_a_snapshot() {
+        let node = Node::in_memory().await;
+        node.submit_ok(SessionId::NONE, create("/a", "")).await;
+
+        let write = Op::SetData { path: path("/a"), data: None, version: None };
+        for _ in 0..24 {
+            node.submit_ok(SessionId::NONE, Op::Multi(vec![write.clone(); 500])).await;
+        }
+
+        let snapshot = async {
+            while node.inner.snapshots.stats().count == 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), snapshot).await.expect("a snapshot is taken");
+        node.stop().await;
     }
 
     #[test]
