@@ -182,6 +182,14 @@ impl Tree {
         self.start_watch_history();
     }
 
+    /// Returns the same state with empty tables, so that a test can measure everything else.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn without_watch_history(&self) -> Tree {
+        let mut tree = self.clone();
+        tree.reset_watch_history();
+        tree
+    }
+
     /// Returns the revision after which the list of deleted keys is complete.
     pub(super) fn deleted_keys_start(&self) -> Option<Zxid> {
         self.keys.deleted(Bound::Unbounded).next().map(|(zxid, _)| *zxid)

@@ -30,6 +30,9 @@ const PODS_PER_SERVICE: u64 = 3;
 const PREVIEWS_PER_DAY: u64 = 4;
 
 /// Everything that could grow with history.
+///
+/// This leaves out the audit log and the tree's history for etcd watches. They do not evict by age,
+/// but grow until they reach their limits, which their own tests cover.
 #[derive(Debug, PartialEq, Eq)]
 struct Footprint {
     znodes: usize,
@@ -145,7 +148,7 @@ impl SoakedCluster {
         let series = metrics.text().lines().filter(|line| !line.starts_with('#'));
 
         let tree = self.api.node.local();
-        let mut snapshot = SnapshotWriter::new(Tree::clone(&tree));
+        let mut snapshot = SnapshotWriter::new(tree.without_watch_history());
         let chunks = std::iter::from_fn(|| snapshot.next_chunk());
 
         Footprint {
