@@ -8,8 +8,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("dev", "Start a single node, and delete its data on exit", "roost dev --nodes 1 --ephemeral"),
     ("dev", "Start two linked sites", "roost dev --sites 2"),
     ("sites", "Show the state of each link", "roost sites"),
-    ("site invite", "In east, invite the site west", "roost site invite west --as east >token"),
-    ("site link", "In west, link both sites", "roost site link token"),
+    ("site invite", "In east, invite the site west", "roost site invite west --as east"),
+    ("site link", "In west, link both sites with the saved token", "roost site link token"),
     ("site unlink", "Remove the link to east", "roost site unlink east --reason 'closed'"),
     (
         "site evacuate",

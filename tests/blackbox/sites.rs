@@ -43,7 +43,8 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     assert_eq!(west.json("service get web").await["providers"][0]["site"], "east");
 
     west.fails(1, "rm /services/web/providers/a@east", &["imported from the site east"]).await;
-    west.fails(1, "drain --force --service web a@east", &["imported from the site east"]).await;
+    let drain = west.run("drain --force --service web a@east").await;
+    assert!(drain.code == 1 && drain.err.contains("imported from the site east"), "{drain:?}");
 
     register(&west, "b", "10.1.0.1").await;
     wait_for_instances(&west, "", &["b"]).await;

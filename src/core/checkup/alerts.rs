@@ -28,13 +28,14 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 7] = [
+    const SOURCES: [&str; 8] = [
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("certificates.rs"),
         include_str!("clients.rs"),
         include_str!("members.rs"),
         include_str!("network.rs"),
         include_str!("resources.rs"),
+        include_str!("sites.rs"),
         include_str!("state.rs"),
     ];
 
@@ -59,6 +60,10 @@ mod tests {
         ("quota", Ok("RoostQuotaExceeded")),
         ("renewals_waiting", Ok("RoostNearLimit")),
         ("sessions", Ok("RoostNearLimit")),
+        ("site_evacuated", Ok("RoostSiteEvacuated")),
+        ("site_exports", Err("it is a decision, and nothing has changed")),
+        ("site_failover", Ok("RoostSiteFailover")),
+        ("site_unreachable", Ok("RoostSiteUnreachable")),
         ("slow_disk", Ok("RoostSlowDisk")),
         ("snapshot", Ok("RoostSnapshotFails")),
         ("stalled", Ok("RoostNodeStalls")),

@@ -1,9 +1,9 @@
 //! Several sites: what a cluster exports, what it imports, and when it fails over.
 //!
 //! Each site is a cluster of its own. The leader of the importing site pulls the exported instances
-//! and stores them as *copies* in a read-only namespace, such as `/ns/@east`. When a service has too
-//! few local instances, the leader also writes *failover instances* into the service's own lists,
-//! where the clients of every protocol find them.
+//! and stores them as *copies* in a read-only namespace, such as `/ns/@east`. When a service has
+//! too few local instances, the leader also writes *failover instances* into the service's own
+//! lists, where the clients of every protocol find them.
 //!
 //! | file | task |
 //! |---|---|

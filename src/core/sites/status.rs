@@ -9,7 +9,8 @@ use crate::tree::{Lists, Tree};
 use crate::types::ZnodePath;
 
 /// Describes this site's links as far as the tree knows them. The age of a reachable site and the
-/// errors are not replicated, so they are left out. Takes O(local entries of the imported services).
+/// errors are not replicated, so they are left out. Takes O(local entries of the imported
+/// services).
 pub fn summarize(tree: &Tree, wall_ms: u64) -> Sites {
     let site = own_name(tree).map(str::to_owned);
     let links: Vec<LinkedSite> = links(tree).map(|link| describe(tree, link, wall_ms)).collect();

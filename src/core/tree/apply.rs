@@ -342,7 +342,7 @@ impl Tree {
         let znode = self.require_znode(path)?;
         check_permitted(znode, client, Perms::ADMIN)?;
         if znode.site().is_some() {
-            // The list is what marks the znode as imported, so not even the superuser may change it.
+            // The list marks the znode as imported, so not even the superuser may change it.
             return Err(Code::NoAuth);
         }
         check_version(aversion, znode.aversion)?;
