@@ -135,8 +135,8 @@ def random_request(rng: random.Random, server: Server) -> tuple[str, Response]:
 class Compared(ProcessTest):
     def start_consul(self) -> str:
         base = self.ports.base
-        ports = f"ports {{ http = {base}, server = {base + 1}, serf_lan = {base + 2}, serf_wan = -1, dns = -1, grpc = -1 }}"
-        settings = ["-hcl", "disable_update_check = true", "-hcl", ports]
+        ports = f"http = {base}, server = {base + 1}, serf_lan = {base + 2}, serf_wan = -1, dns = -1, grpc = -1"
+        settings = ["-hcl", "disable_update_check = true", "-hcl", f"ports {{ {ports} }}"]
         self.spawn("consul", CONSUL, "agent", "-dev", "-bind", "127.0.0.1", "-log-level", "warn", *settings)
 
         # A session needs the check that the agent registers once it has a leader.

@@ -26,8 +26,8 @@ class Command(ProcessTest):
         self.assertEqual(self.consul(3, "kv", "get", port), "8080\n")
         self.assertEqual(self.consul(1, "kv", "get", "-keys", f"{self.prefix}/").split(), [f"{self.prefix}/app/", name])
 
-        stale = self.run_command(CONSUL, "kv", "put", "-cas", "-modify-index=1", port, "1", CONSUL_HTTP_ADDR=ADDRESSES[0])
-        self.assertIn("CAS failed", stale.stderr)
+        stale = [CONSUL, "kv", "put", "-cas", "-modify-index=1", port, "1"]
+        self.assertIn("CAS failed", self.run_command(*stale, CONSUL_HTTP_ADDR=ADDRESSES[0]).stderr)
 
         exported = self.consul(2, "kv", "export", self.prefix)
         self.assertEqual([entry["flags"] for entry in json.loads(exported)], [42, 0])
@@ -38,7 +38,8 @@ class Command(ProcessTest):
 
     def test_consul_watch_reports_changes_to_a_key_and_to_a_prefix(self) -> None:
         key = f"{self.prefix}/color"
-        for name, options in (("key", ["-type=key", f"-key={key}"]), ("prefix", ["-type=keyprefix", f"-prefix={self.prefix}/"])):
+        watches = {"key": ["-type=key", f"-key={key}"], "prefix": ["-type=keyprefix", f"-prefix={self.prefix}/"]}
+        for name, options in watches.items():
             self.spawn(name, CONSUL, "watch", *options, f"cat >>{name}.out", CONSUL_HTTP_ADDR=ADDRESSES[1])
 
         for value, encoded in (("red", "cmVk"), ("blue", "Ymx1ZQ==")):
@@ -51,7 +52,8 @@ class Command(ProcessTest):
         survivors = [address for server, address in enumerate(ADDRESSES, 1) if server != doomed]
 
         def contend(name: str, address: str) -> subprocess.Popen[bytes]:
-            script = f"echo {name} starts >>order; until [ -e {name}.stop ]; do sleep 0.1; done; echo {name} ends >>order"
+            wait = f"until [ -e {name}.stop ]; do sleep 0.1; done"
+            script = f"echo {name} starts >>order; {wait}; echo {name} ends >>order"
             # The retries outlast an election on a busy machine.
             options = ["-monitor-retry=60", self.prefix, script]
             return self.spawn(name, CONSUL, "lock", *options, CONSUL_HTTP_ADDR=address)
@@ -111,7 +113,8 @@ class Dns(ProcessTest):
             self.assertEqual(request(address, "PUT", "/v1/agent/service/register", service).status, 200)
 
         def weights() -> dict[str, str]:
-            records = self.output_of("dig", "+short", f"@{host}", "-p", dns_port, f"{self.prefix}.service.consul", "SRV")
+            name = f"{self.prefix}.service.consul"
+            records = self.output_of("dig", "+short", f"@{host}", "-p", dns_port, name, "SRV")
             return {fields[2]: fields[1] for fields in map(str.split, records.splitlines())}
 
         self.wait_until(lambda: weights() == {"8001": "65535", "8002": "13107"}, "a fifth of the weight")

@@ -18,10 +18,10 @@ from typing import Any, TypeVar
 from suite import PATIENCE_S, start, wait_for
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent))
-from ports import HOST, Ports  # noqa: E402
+from ports import HOST, Ports
 
 ADDRESSES = os.environ["ROOST_CONSUL"].split(",")
-WORK = pathlib.Path(os.environ["work"])  # noqa: SIM112
+WORK = pathlib.Path(os.environ["work"])
 CONSUL = WORK / "go" / "bin" / "consul"
 
 T = TypeVar("T")

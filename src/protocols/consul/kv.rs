@@ -7,13 +7,14 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
 use roost_cluster::blocking::{SMALL_MAX, in_place};
+use roost_cluster::node::reach_of;
 use roost_core::limits::{CONSUL_VALUE_BYTES_MAX, KEY_RANGE_BYTES_MAX};
-use roost_core::policy::Reach;
 use roost_core::tree::Tree;
 use roost_core::types::{
     ConsulConflict, ConsulEntry, ConsulOperation, ConsulVerb, Data, Error, PathError, SessionId,
     ZnodePath, Zxid, hash,
 };
+use roost_core::watch::WatchKind;
 
 use super::query_options::QueryOptions;
 use super::request::ConsulRequest;
@@ -47,7 +48,12 @@ async fn get_key(request: &ConsulRequest, is_raw: bool) -> Result<Response, Cons
     let node = &request.server.node;
     let right = store::query_right(request);
     node.access().permit_at(SessionId::NONE, authority, path.as_str(), right)?;
-    node.access().admit_subscription(SessionId::NONE, authority, path.as_str(), Reach::Znode)?;
+    node.access().admit_subscription(
+        SessionId::NONE,
+        authority,
+        path.as_str(),
+        reach_of(WatchKind::Data),
+    )?;
 
     let read = |tree: &Tree| -> Result<QueryResult<Option<ConsulEntry>>, ConsulError> {
         let entry = tree
