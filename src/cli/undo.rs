@@ -88,12 +88,18 @@ async fn fetch_edits(
 /// of the change that overwrote the value at `path`.
 async fn latest_change_at(context: &Context, path: &str) -> Result<u64, CliError> {
     let found: Deletions = context.client.ask("/v1/deletions", &[("path", Some(path))]).await?;
-    if let Some(missing) = found.deletions.iter().find(|deletion| deletion.missing > 0) {
+    let latest_edit = fetch_edits(context, ("path", path), "1").await?.pop();
+    let overwrite = latest_edit.filter(|edit| edit.op == "set");
+
+    // Publishing a Nacos entry can delete its attributes. That belongs to an earlier version.
+    let attributes = format!("{path}/details");
+    let is_pending = |deletion: &&Deletion| {
+        deletion.missing > 0 && (overwrite.is_none() || deletion.path != attributes)
+    };
+    if let Some(missing) = found.deletions.iter().find(is_pending) {
         return Ok(missing.deletion);
     }
-
-    let latest_edit = fetch_edits(context, ("path", path), "1").await?.pop();
-    if let Some(overwrite) = latest_edit.filter(|edit| edit.op == "set") {
+    if let Some(overwrite) = overwrite {
         return Ok(overwrite.zxid);
     }
 

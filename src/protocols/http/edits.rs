@@ -1,5 +1,8 @@
 //! Lists the recent versions of values, with their authors.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -49,10 +52,22 @@ pub(crate) async fn get_edits(
         Some(path) => *path == edit.path,
         None => true,
     };
+
+    // Edits arrive newest first. Once one is hidden, so are the older ones of its znode. Otherwise
+    // deleting a znode would reveal the values from before its ACL was restricted.
+    let hidden = RefCell::new(BTreeSet::new());
+    let is_visible = |edit: &node::Edit| {
+        let mut hidden = hidden.borrow_mut();
+        if !may_read_edit(&tree, &caller.authority, edit) {
+            hidden.insert(edit.path.clone());
+        }
+        !hidden.contains(&edit.path)
+    };
+
     let is_wanted = |edit: &node::Edit| {
         is_at_path(edit)
+            && is_visible(edit)
             && (!params.overwrites || edit.kind == EventKind::DataChanged)
-            && may_read_edit(&tree, &caller.authority, edit)
     };
     let (found, since_ms) = server.node().monitoring().find_edits(is_wanted, limit);
 

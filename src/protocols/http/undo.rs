@@ -132,14 +132,21 @@ async fn undo_change(
         (deletion, _) => deletion?,
     };
 
+    // Revert first: if a value has changed again, the rest of the transaction must stay too.
+    let mut reverted = None;
+    if let Some(overwrites) = overwrites.filter(|overwrites| !overwrites.are_all_new()) {
+        let outcome = overwrites.revert(node, caller, dry_run).await?;
+        if outcome.refused.iter().any(|znode| znode.failed) {
+            return Ok(outcome);
+        }
+        reverted = Some(outcome);
+    }
+
     let mut undone = admin::restore(node, caller, RestoreRequest { dry_run, ..request }).await?;
     undone.refused.extend(omissions);
-
-    if let Some(overwrites) = overwrites.filter(|overwrites| !overwrites.are_all_new()) {
-        let reverted = overwrites.revert(node, caller, dry_run).await?;
+    if let Some(reverted) = reverted {
         undone.restored.extend(reverted.restored);
         undone.refused.extend(reverted.refused);
-        undone.zxid = reverted.zxid;
     }
     Ok(undone)
 }

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use roost_core::identity::{client_address, client_display_name, request_reason};
 use roost_core::limits::{POLICY_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::policy;
-use roost_core::registry::{is_health_path, sequence_number};
+use roost_core::registry::{CheckedService, is_health_path, sequence_number};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
 
@@ -95,6 +95,7 @@ impl<'a> AppliedChange<'a> {
                     && self.is_from_client
                     && !self.is_on_behalf()
                     && !self.is_owner(event)
+                    && !self.is_own_check_update(event)
             }
             EventKind::Deleted if self.is_replaced(event) => false,
             EventKind::Deleted if self.deregisters => true,
@@ -215,6 +216,23 @@ impl<'a> AppliedChange<'a> {
             && self.deregisters
             && policy::parse_path(event.path.as_str()).is_some();
         is_orphan || matches!(self.txn.op, Op::Reap { .. })
+    }
+
+    /// Returns whether a Consul client is changing the checks of an instance that it registered.
+    /// It does not know the instance's session, so it is recognized by its address.
+    fn is_own_check_update(&self, event: &Event) -> bool {
+        let session = self.tree.session(event.stat.ephemeral_owner);
+        let source = session.and_then(|session| session.source());
+
+        self.txn.session.is_none()
+            && source.is_some_and(|ip| client_address(&self.txn.authority).parse() == Ok(ip))
+            && event.data.as_deref().and_then(CheckedService::parse_data).is_some()
+    }
+
+    /// Returns whether the znode of `event` did not exist before the transaction. A Nacos entry,
+    /// for example, is created empty and then given its content.
+    pub(super) fn is_new_znode(&self, event: &Event) -> bool {
+        event.stat.czxid == self.applied.zxid
     }
 
     /// Returns whether a sessionless client is closing the session of an instance at its own

@@ -35,15 +35,13 @@ pub(super) fn plan_lines<'a>(
     let mut lines = Vec::new();
     for &event in edits {
         let op = match event.kind {
-            EventKind::Created => "create",
-            EventKind::DataChanged => "set",
             // A quota cannot be restored, so `plan_deletion` leaves it out.
             EventKind::Deleted if event.path.as_str().starts_with("/zookeeper/") => "delete",
             EventKind::Deleted => continue,
+            _ if change.is_new_znode(event) => "create",
+            _ => "set",
         };
-
-        let is_parent = |other: &&Event| Some(other.path.as_str()) == event.path.parent_str();
-        if event.path.name() != DETAILS || !edits.iter().any(is_parent) {
+        if !is_attribute_of_edit(event, edits) {
             lines.push(edit_line(op, &event.path));
         }
     }
@@ -57,25 +55,39 @@ pub(super) fn plan_lines<'a>(
         }
     }
 
-    lines.extend(plan_deletion(change));
+    lines.extend(plan_deletion(change, edits));
     lines
+}
+
+/// Returns whether `event` changes the attributes of a value among `edits`, whose line covers it.
+fn is_attribute_of_edit(event: &Event, edits: &[&Event]) -> bool {
+    let is_parent = |edit: &&Event| Some(edit.path.as_str()) == event.path.parent_str();
+    event.path.name() == DETAILS && edits.iter().any(is_parent)
 }
 
 /// Returns one line for all the persistent znodes that a transaction deleted, except for those that
 /// have lines of their own.
-fn plan_deletion<'a>(change: &AppliedChange<'a>) -> Option<PlannedLine<'a>> {
+fn plan_deletion<'a>(change: &AppliedChange<'a>, edits: &[&Event]) -> Option<PlannedLine<'a>> {
     let applied = change.applied;
+    if applied.events.iter().all(|event| event.kind != EventKind::Deleted) {
+        return None;
+    }
+
+    let mut written = edits.to_vec();
+    written.retain(|edit| edit.kind != EventKind::Deleted);
+
     let is_loss = |event: &&Event| {
         event.stat.ephemeral_owner.is_none()
             && change.is_restorable_deletion(event)
             && !event.path.as_str().starts_with("/roost/")
             && !change.is_intervention(event)
+            && !is_attribute_of_edit(event, &written)
     };
     let mut paths: Vec<&ZnodePath> =
         applied.events.iter().filter(is_loss).map(|event| &event.path).collect();
 
     // A client that deletes keys does not know about the folders that disappear with them.
-    if change.writes_keys() {
+    if change.writes_keys() || matches!(change.txn.op, Op::CloseSession { .. }) {
         paths.retain(|path| is_key(path));
     }
 

@@ -201,8 +201,8 @@ impl Records {
                 EventKind::Deleted if change.is_replaced(event) => continue,
                 EventKind::Deleted => (EventKind::Deleted, Some(event.data.clone())),
                 _ if earlier.is_some() => (EventKind::DataChanged, earlier),
-                EventKind::Created => (EventKind::Created, None),
-                EventKind::DataChanged => (event.kind, self.previous_value(before, event)),
+                _ if change.is_new_znode(event) => (EventKind::Created, None),
+                _ => (EventKind::DataChanged, self.previous_value(before, event)),
             };
             edits.push(Edit {
                 zxid: at.zxid,

@@ -9,6 +9,7 @@ use axum::response::Response;
 use serde_json::Value;
 
 use roost_cluster::node::{AuditLine, Node};
+use roost_core::sites::Invitation;
 use roost_core::types::{Feature, Op, SessionId, Txn};
 
 use crate::http_server::testing::{TestResponse, send};
@@ -57,7 +58,8 @@ pub(crate) async fn check_audit_log(api: &str, router: impl Fn(&Node) -> Router)
 
 /// Sends the requests of `api`, and checks the audit lines of each.
 pub(crate) async fn run_rows(api: &str, node: &Node, router: &Router) {
-    let mut client = TableClient { router, fields: BTreeMap::new(), streams: Vec::new() };
+    let mut client =
+        TableClient { router, fields: BTreeMap::new(), session_token: None, streams: Vec::new() };
     let mut log = AuditReader::new(node, CLIENT);
     let mut failures = Vec::new();
 
@@ -85,6 +87,7 @@ struct TableClient<'a> {
     router: &'a Router,
     /// The latest value of each field that a response has had.
     fields: BTreeMap<String, String>,
+    session_token: Option<String>,
     /// The responses that are streams. Dropping one could end a registration.
     streams: Vec<Response>,
 }
@@ -100,7 +103,7 @@ impl TableClient<'_> {
         let (uri, body) = rest.split_once(' ').unwrap_or((rest, ""));
 
         let mut headers = Vec::new();
-        headers.extend(self.fields.get("token").map(|token| ("roost-session", token.as_str())));
+        headers.extend(self.session_token.as_deref().map(|token| ("roost-session", token)));
         if uri == "/v1/cluster/backup" {
             headers.push(("authorization", SUPERUSER));
         }
@@ -131,9 +134,16 @@ impl TableClient<'_> {
                 self.fields.insert(name, text);
             }
         }
+
         // Only the token of an open session is sent with later requests.
-        if uri == "/v1/access/tokens" || request_line.starts_with("DELETE /v1/sessions/") {
-            self.fields.remove("token");
+        match request_line.as_str() {
+            "POST /v1/sessions" => self.session_token = self.fields.get("token").cloned(),
+            "POST /v1/sites/invitations" => {
+                let invitation = Invitation::from_token(&self.fields["token"]).unwrap();
+                self.fields.insert("secret".to_owned(), invitation.secret);
+            }
+            line if line.starts_with("DELETE /v1/sessions/") => self.session_token = None,
+            _ => {}
         }
         Ok(())
     }

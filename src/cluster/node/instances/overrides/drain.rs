@@ -170,13 +170,15 @@ impl NodeInstances<'_> {
 /// Returns whether a client may drain another client's instance at `path`. If authentication is not
 /// required, the parent's ACL decides, as it would for a deletion.
 pub fn may_drain(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
+    let parent = path.parent_str().and_then(|parent| tree.get(parent));
+    let may_delete = || parent.is_some_and(|znode| permits(znode.acl(), authority, Perms::DELETE));
     tree.may(authority, path.as_str(), Right::Steer)
-        && (tree.access().are_logins_required() || acl_allows_deletion(tree, authority, path))
+        && (tree.access().are_logins_required() || may_delete())
 }
 
 /// Like [`may_drain`], for a client that sends the token of `session`.
 ///
-/// Draining one's own instance needs the same permissions as deregistering it. The token alone is
+/// Draining one's own instance needs the same permission as deregistering it. The token alone is
 /// not enough, because it can be copied, and it outlives the grants of its owner.
 pub fn may_drain_in_session(
     tree: &Tree,
@@ -185,15 +187,8 @@ pub fn may_drain_in_session(
     path: &ZnodePath,
 ) -> bool {
     let owner = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner());
-    let may_deregister = owner == Some(session)
-        && tree.may(authority, path.as_str(), Right::Register)
-        && acl_allows_deletion(tree, authority, path);
-    may_deregister || may_drain(tree, authority, path)
-}
-
-fn acl_allows_deletion(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
-    let parent = path.parent_str().and_then(|parent| tree.get(parent));
-    parent.is_some_and(|znode| permits(znode.acl(), authority, Perms::DELETE))
+    let is_provider = owner == Some(session) && tree.may(authority, path.as_str(), Right::Register);
+    is_provider || may_drain(tree, authority, path)
 }
 
 /// Returns the drain of the instance at `path`, along with the path of its record.

@@ -17,6 +17,9 @@ use roost_core::types::{AclId, Code, EventKind, Op, Perms, ZnodePath, Zxid};
 use crate::services::discovery::view::may_subscribe_to_list;
 use crate::services::{Caller, ServiceError, write};
 
+/// The name of the child in which a Nacos entry or a Consul key stores its attributes.
+const DETAILS: &str = "details";
+
 /// Returns whether a client may see an edit and its values.
 ///
 /// Both the znode's ACL at the time and its current one must allow that, so that restricting an ACL
@@ -43,7 +46,9 @@ impl Overwrites {
     /// Looks up the transaction `zxid`. Returns `None` if this node remembers no value that it
     /// wrote and that the caller may read.
     pub(crate) fn find(node: &Node, caller: &Caller, zxid: u64) -> Option<Overwrites> {
-        let is_wanted = |edit: &Edit| edit.zxid == zxid && edit.kind != EventKind::Deleted;
+        let is_wanted = |edit: &Edit| {
+            edit.zxid == zxid && edit.kind != EventKind::Deleted && !is_consul_details(&edit.path)
+        };
         let (newest_first, _) = node.monitoring().find_edits(is_wanted, usize::MAX);
 
         let tree = node.local();
@@ -106,9 +111,11 @@ impl Overwrites {
         Ok(response)
     }
 
-    /// Reports the znodes that the transaction created. Undo never deletes data, so they stay.
+    /// Reports the znodes that the transaction created. Undo never deletes values, so they stay.
     fn created_znodes(&self) -> Vec<NotRestored> {
-        let is_creation = |(first, _): &&(Edit, Edit)| first.kind == EventKind::Created;
+        let is_creation = |(first, _): &&(Edit, Edit)| {
+            first.kind == EventKind::Created && first.path.name() != DETAILS
+        };
         let only_created = self.are_all_new();
 
         let report = |(first, _): &(Edit, Edit)| NotRestored {
@@ -125,6 +132,7 @@ impl Overwrites {
         let mut ops = Vec::new();
         for (path, (first, last)) in &self.edits {
             if first.kind == EventKind::Created {
+                ops.extend(self.remove_new_attributes(tree, last));
                 continue;
             }
 
@@ -156,6 +164,23 @@ impl Overwrites {
         }
         Ok(ops)
     }
+
+    /// If the transaction gave an existing Nacos entry its first attributes, returns the op that
+    /// deletes them. A format or an encryption key would not match the previous content.
+    fn remove_new_attributes(&self, tree: &Tree, created: &Edit) -> Option<Op> {
+        let (entry, _) = self.edits.get(&created.path.parent()?)?;
+        let znode = tree.get(created.path.as_str())?;
+
+        let is_attributes = created.path.name() == DETAILS && entry.kind != EventKind::Created;
+        let delete = Op::Delete { path: created.path.clone(), version: Some(znode.stat().version) };
+        (is_attributes && znode.data() == created.data.as_ref()).then_some(delete)
+    }
+}
+
+/// Returns whether `path` holds the flags and the lock index of a Consul key. They are never
+/// reverted, because clients rely on the lock index to only ever increase.
+fn is_consul_details(path: &ZnodePath) -> bool {
+    path.name() == DETAILS && path.parent().is_some_and(|key| key.consul_key().is_some())
 }
 
 /// Returns whether `path` is a Consul key that a session has acquired. Its value usually names the
