@@ -659,8 +659,8 @@ pub(super) mod tests {
         }
     }
 
-    #[test]
-    fn two_snapshots_are_compared_only_where_they_differ() {
+    #[tokio::test]
+    async fn two_snapshots_are_compared_only_where_they_differ() {
         let (mut tree, session) = with_session();
         let register = |tree: &mut Tree, port: u16| {
             let data = format!(r#"{{"host":"10.0.0.7","port":{port}}}"#);
