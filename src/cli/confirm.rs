@@ -125,8 +125,8 @@ pub(super) async fn confirm_impact(
     }
 }
 
-/// Enforces `--require-force` for a command with which an owner removes its own instances. That is
-/// routine, so there is neither a prompt nor a warning otherwise.
+/// Enforces `--require-force` for a routine command, such as writing a znode or removing one's own
+/// instances. Otherwise, such a command neither prompts nor warns.
 pub(super) async fn refuse_impact(
     context: &Context,
     preview: impl Future<Output = Result<Value, Error>>,

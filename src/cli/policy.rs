@@ -49,6 +49,9 @@ pub enum PolicyCommand {
         /// Reason for the removal, recorded in the audit log.
         #[arg(long)]
         reason: Option<String>,
+        /// With --require-force, remove it even if a service would lose live instances.
+        #[arg(long)]
+        force: bool,
     },
     /// Validate a policy and show its effect, without applying it.
     ///
@@ -132,7 +135,10 @@ pub(super) async fn execute(context: &Context, command: &PolicyCommand) -> Resul
         PolicyCommand::Set { kind, name, policy, force } => {
             set(context, (kind, name), &policy.policy()?, *force).await
         }
-        PolicyCommand::Rm { kind, name, reason } => {
+        PolicyCommand::Rm { kind, name, reason, force } => {
+            let write = json!({ "remove_policy": format!("{kind}/{name}") });
+            confirm::refuse_impact(context, context.client.preview(&write), *force).await?;
+
             let removed = context.client.remove_policy(kind, name, reason.as_deref()).await;
             let removed = removed.map_err(|error| policy_error(error, kind, name))?;
             context.output.result(&removed, String::new)

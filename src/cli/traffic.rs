@@ -135,6 +135,9 @@ pub enum OverrideCommand {
         /// Reason for the removal, recorded in the audit log.
         #[arg(long)]
         reason: Option<String>,
+        /// With --require-force, remove it even if a service would lose live instances.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -233,9 +236,9 @@ pub(super) async fn overrides(context: &Context, command: OverrideCommand) -> Re
             policy::execute(context, &PolicyCommand::Ls { kind: Some(OVERRIDES.to_owned()) }).await
         }
         OverrideCommand::Effects { path } => fleet::effects(context, path.as_deref()).await,
-        OverrideCommand::Rm { name, reason } => {
+        OverrideCommand::Rm { name, reason, force } => {
             let kind = OVERRIDES.to_owned();
-            policy::execute(context, &PolicyCommand::Rm { kind, name, reason }).await
+            policy::execute(context, &PolicyCommand::Rm { kind, name, reason, force }).await
         }
     }
 }

@@ -1,9 +1,11 @@
 //! `roost undo`: lists recent deletions and overwritten values, and reverts one of those changes.
 
+use serde_json::json;
+
 use roost_client::client::model::{Deletion, Deletions, Edit, Edits, NotRestored, Undo, Undone};
 
 use super::output::{CliError, escape_controls, format_time, local, table_with_heading};
-use super::{Context, explain};
+use super::{Context, confirm, explain};
 
 /// The number of overwritten values that `roost undo` lists.
 const OVERWRITES_LISTED: &str = "20";
@@ -20,10 +22,13 @@ pub struct UndoArgs {
     /// Reason for the undo, recorded in the audit log.
     #[arg(long, requires = "deletion")]
     pub reason: Option<String>,
+    /// With --require-force, undo the change even if a service would lose live instances.
+    #[arg(long)]
+    pub force: bool,
 }
 
 pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), CliError> {
-    let UndoArgs { deletion, dry_run, reason } = args;
+    let UndoArgs { deletion, dry_run, reason, force } = args;
     let deletion = match deletion {
         None => return list(context).await,
         Some(path) if path.starts_with('/') => latest_change_at(context, &path).await?,
@@ -32,6 +37,11 @@ pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), Cli
             CliError::Usage(format!("{problem}: list the deletions with `roost undo`"))
         })?,
     };
+
+    if !dry_run {
+        let write = json!({ "undo": deletion });
+        confirm::refuse_impact(context, context.client.preview(&write), force).await?;
+    }
 
     let request = Undo { deletion: Some(deletion), dry_run, reason, ..Undo::default() };
     let response = context.client.undo(&request).await.map_err(|error| {

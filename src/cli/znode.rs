@@ -50,8 +50,19 @@ pub struct SetArgs {
     #[arg(value_parser = parse::path)]
     pub path: String,
     /// New data for the znode.
-    #[arg(allow_hyphen_values = true)]
-    pub data: String,
+    #[arg(allow_hyphen_values = true, required_unless_present = "force")]
+    pub data: Option<String>,
+    /// With --require-force, write even if a service would lose live instances.
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl SetArgs {
+    /// Returns the data, and whether to force the write. Before the flag existed, `roost set PATH
+    /// --force` stored the text `--force`, so it still does.
+    fn data_and_force(&self) -> (&str, bool) {
+        self.data.as_deref().map_or(("--force", false), |data| (data, self.force))
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -65,6 +76,9 @@ pub struct SetAclArgs {
     /// Comma-separated rules, e.g. world:anyone:r,digest:ann:HASH:cdrwa.
     #[arg(required = true, value_name = "SCHEME:ID:PERMS", value_parser = parse::acl)]
     pub acl: Vec<parse::AclRules>,
+    /// With --require-force, write even if a service would lose live instances.
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -210,16 +224,23 @@ pub(super) async fn get_acl(context: &Context, args: &GetArgs) -> Result<(), Cli
 }
 
 pub(super) async fn set_acl(context: &Context, args: &SetAclArgs) -> Result<(), CliError> {
-    let changed = context.client.set_acl(&args.path, &args.acl.concat(), args.aversion).await;
+    let acl = args.acl.concat();
+    let write = json!({ "path": args.path, "acl": acl });
+    confirm::refuse_impact(context, context.client.preview(&write), args.force).await?;
+
+    let changed = context.client.set_acl(&args.path, &acl, args.aversion).await;
     let changed = changed.map_err(|error| explain::znode(error, &args.path))?;
     context.output.result(&changed, String::new)
 }
 
 pub(super) async fn set(context: &Context, args: &SetArgs) -> Result<(), CliError> {
-    let data = args.data.clone().into_bytes();
-    let changed = context.client.set(&args.path, data, args.data_version).await;
+    let (data, force) = args.data_and_force();
+    let write = json!({ "path": args.path, "data": data });
+    confirm::refuse_impact(context, context.client.preview(&write), force).await?;
+
+    let changed = context.client.set(&args.path, data.as_bytes().to_vec(), args.data_version).await;
     let changed = changed.map_err(|error| explain::znode(error, &args.path))?;
-    kv::warn_if_not_a_key(&args.path, &args.data);
+    kv::warn_if_not_a_key(&args.path, data);
     context.output.result(&changed, String::new)
 }
 

@@ -239,3 +239,41 @@ async fn a_terminal_gets_a_prompt() {
         wait_for_traffic(&shell, code != 0).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn require_force_covers_writes_that_harm_instances_indirectly() {
+    let (cluster, shell, _) = start_with_instance().await;
+    let instance = "/services/web/providers/1";
+    let set_weight = |weight: u32| {
+        let port = cluster.nodes[0].http;
+        format!(r#"set {instance} '{{"host":"127.0.0.1","port":{port},"weight":{weight}}}'"#)
+    };
+    let assert_refused = async |line: &str| {
+        let expected = ["web would lose 1", "nothing was changed"];
+        shell.fails(1, &format!("--require-force {line}"), &expected).await;
+    };
+
+    assert_refused(&set_weight(0)).await;
+    assert_refused(&format!("set {instance} garbage")).await;
+    assert_refused(&format!("setacl {instance} world:anyone:wa")).await;
+    assert_refused("setacl /services/web/providers ip:10.0.0.1:cdrwa").await;
+    shell.ok(&format!("--require-force {}", set_weight(5))).await;
+    shell.ok(&format!("--require-force setacl {instance} world:anyone:rwa")).await;
+
+    // An undo can bring back an override that stops traffic.
+    shell.ok("override set out --service web --weight 0 --reason r --force").await;
+    shell.ok("--require-force override rm out").await;
+    assert_refused("undo /roost/policies/overrides/out").await;
+
+    // An instance can depend on an override for its traffic.
+    shell.ok(&format!("--require-force {} --force", set_weight(0))).await;
+    shell.ok("override set in --service web --weight 5 --reason r").await;
+    assert_refused("policy rm overrides in").await;
+    assert_refused("override rm in").await;
+    shell.ok("--require-force override rm in --force").await;
+
+    // Without other data, `--force` is the data, as it was before `set` had this flag.
+    shell.ok("create /flags").await;
+    shell.ok("set /flags --force").await;
+    assert_eq!(shell.ok("get /flags").await, "--force\n");
+}

@@ -3,7 +3,7 @@
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::call::Call;
+use super::call::{Call, RetryPolicy};
 use super::error::Error;
 use super::model::{
     Checkup, Deregistered, Deregistration, Done, DrainMany, DrainedMany, Prune, Pruned, Undo,
@@ -148,6 +148,12 @@ impl Client {
     /// Fails with `no_auth`, or with `no_node` if the node no longer remembers the deletion.
     pub async fn undo(&self, request: &Undo) -> Result<Undone, Error> {
         self.send(&Call::write(Method::POST, "/v1/undo").json(request)).await
+    }
+
+    /// Returns the services that would lose live instances because of a write, without making it.
+    /// See `POST /v1/preview` for the fields of `write`.
+    pub async fn preview(&self, write: &Value) -> Result<Value, Error> {
+        self.send(&Call::new(Method::POST, "/v1/preview", RetryPolicy::Read).json(write)).await
     }
 
     /// Removes the folders of services and namespaces that are empty.

@@ -53,6 +53,7 @@ mod overrides;
 mod overview;
 mod policies;
 mod policy_trial;
+mod preview;
 mod protection;
 mod prune;
 mod read;

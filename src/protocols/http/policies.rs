@@ -260,7 +260,7 @@ fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
 
 /// Returns the instances that a new admission policy would prevent from registering again. The
 /// providers' credentials are not known, so they are judged by their IP addresses.
-fn instances_rejected_by(
+pub(super) fn instances_rejected_by(
     readable: &ReadableTree<'_>,
     name: &str,
     policy: &Policy,

@@ -14,8 +14,8 @@ use super::services::{
 use super::sites::{self, evacuations, export, links};
 use super::{
     HttpServer, access, audit, backup, cluster, edits, history, incidents, keys, multi, openapi,
-    operation, overrides, overview, policies, policy_trial, protection, prune, remark, search,
-    sessions, undo, watch, znodes,
+    operation, overrides, overview, policies, policy_trial, preview, protection, prune, remark,
+    search, sessions, undo, watch, znodes,
 };
 
 const READERS: Gate = Gate::Cluster(Right::Read);
@@ -63,6 +63,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .limited(routes!(undo::get_deletions))
         .limited(routes!(edits::get_edits))
         .limited(routes!(undo::get_emptied))
+        .limited(routes!(preview::preview_write))
         .limited(routes!(undo::undo))
         .limited(routes!(sessions::open_session, sessions::list_sessions))
         .limited(routes!(sessions::renew_session, sessions::close_session, sessions::get_session))

@@ -151,6 +151,19 @@ async fn undo_change(
     Ok(undone)
 }
 
+/// Returns the ops that undoing the transaction `zxid` would apply to `tree`, except for those that
+/// return znodes to their sessions.
+pub(super) fn undo_ops(node: &Node, caller: &Caller, tree: &Tree, zxid: u64) -> Vec<Op> {
+    let mut ops = Vec::new();
+    if let Ok((request, _)) = from_deletion(node, caller, zxid) {
+        ops.extend(request.into_persistent_ops(tree));
+    }
+    if let Some(overwrites) = Overwrites::find(node, caller, zxid) {
+        ops.extend(overwrites.plan(tree).unwrap_or_default());
+    }
+    ops
+}
+
 /// Builds the request that undoes the deletion `zxid`. Also returns the parts of the deletion that
 /// cannot be restored.
 fn from_deletion(

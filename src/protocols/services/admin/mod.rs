@@ -21,6 +21,7 @@ mod listed;
 mod overrides;
 mod removal_request;
 pub(crate) mod restart;
+mod simulation;
 mod undo;
 
 pub(crate) use deregister::deregister_many;
@@ -34,6 +35,7 @@ pub(crate) use harm::{
 };
 pub(crate) use listed::{find_instance, list_patterns};
 pub(crate) use overrides::{instance_overrides, set_status, set_values};
+pub(crate) use simulation::Simulation;
 pub(crate) use undo::{
     Overwrites, RestoreRequest, count_restorable, deleted_znode_role, may_read_edit, restore,
 };

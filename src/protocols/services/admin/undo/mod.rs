@@ -40,6 +40,16 @@ pub(crate) struct RestoreRequest {
     pub(crate) dry_run: bool,
 }
 
+impl RestoreRequest {
+    /// Returns the ops that restore the znodes that belong to no session, for a simulation.
+    pub(crate) fn into_persistent_ops(self, tree: &Tree) -> Vec<Op> {
+        let mut znodes = self.znodes;
+        znodes.retain(|znode| znode.session.is_none());
+        znodes.sort_by(|a, b| a.path.cmp(&b.path));
+        create_ops(tree, &znodes, &Counters::new(self.counters, &znodes, &[]))
+    }
+}
+
 /// Returns whether `znode` needs to be restored: for a policy, whether its data differs, and for
 /// any other znode, whether it does not exist.
 fn is_missing(tree: &Tree, znode: &DeletedZnode) -> bool {

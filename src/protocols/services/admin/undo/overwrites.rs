@@ -128,7 +128,7 @@ impl Overwrites {
     }
 
     /// Returns the ops that revert the values, or the first znode that prevents it.
-    fn plan(&self, tree: &Tree) -> Result<Vec<Op>, NotRestored> {
+    pub(crate) fn plan(&self, tree: &Tree) -> Result<Vec<Op>, NotRestored> {
         let mut ops = Vec::new();
         for (path, (first, last)) in &self.edits {
             if first.kind == EventKind::Created {

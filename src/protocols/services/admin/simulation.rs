@@ -1,0 +1,127 @@
+//! Finds the instances that a write would take away from consumers, by making it on a copy of the
+//! tree.
+//!
+//! A write can do that indirectly, for example by changing a Dubbo rule or by bringing back an
+//! override, so comparing the outcome is more reliable than inspecting the write.
+
+use std::collections::BTreeSet;
+
+use roost_cluster::node::on_behalf;
+use roost_core::identity::{permits, superuser};
+use roost_core::overrides;
+use roost_core::tree::Tree;
+use roost_core::types::{Acl, AclId, Op, Perms, SessionId, Txn, ZnodePath};
+
+use super::harm::instances_below;
+use crate::services::discovery::{Selection, ServiceView};
+
+/// The maximum number of times that the overrides are planned. One plan has a limited size, so the
+/// effects of a broad override can take several.
+const PLANS_MAX: usize = 16;
+
+/// The states before and after some writes, each with all overrides applied.
+pub(crate) struct Simulation {
+    pub(crate) before: Tree,
+    pub(crate) after: Tree,
+}
+
+impl Simulation {
+    /// Applies `ops` to a copy of `tree`, as a client with `authority`. An op that fails has no
+    /// effect.
+    pub(crate) fn run(tree: &Tree, authority: &[AclId], ops: Vec<Op>) -> Simulation {
+        // Effects that the leader has yet to write are not caused by `ops`.
+        let mut before = tree.clone();
+        apply_overrides(&mut before);
+
+        let mut after = before.clone();
+        apply_all(&mut after, authority, ops);
+        apply_overrides(&mut after);
+        Simulation { before, after }
+    }
+
+    /// Returns the registrations that would stop receiving traffic, or that some of their readers
+    /// could no longer read.
+    pub(crate) fn lost_instances(&self) -> Vec<ZnodePath> {
+        let Simulation { before, after } = self;
+        let mut changed: Vec<ZnodePath> =
+            after.changed_since(before).into_iter().flatten().cloned().collect();
+
+        let mut lost = Vec::new();
+        for path in changed.iter().filter(|path| self.loses_readers(path)) {
+            // An ACL is not inherited, so it only matters on an instance or on its list.
+            let is_affected = |instance: &ZnodePath| {
+                instance == path || instance.parent_str() == Some(path.as_str())
+            };
+            lost.extend(instances_below(before, path).into_iter().filter(is_affected));
+        }
+
+        // Layouts determine what is an instance, so changing them can affect any service.
+        if before.layouts() != after.layouts() {
+            changed = instances_below(before, &ZnodePath::root());
+        }
+
+        let mut services = BTreeSet::new();
+        for parent in changed.iter().filter_map(|path| path.parent_str()) {
+            if let Some(list) = before.layouts().list_at(parent) {
+                services.insert((list.namespace.to_owned(), list.service.to_string()));
+            }
+        }
+
+        for (namespace, service) in &services {
+            let still_serving = serving_registrations(after, namespace, service);
+            let serving = serving_registrations(before, namespace, service);
+            lost.extend(serving.difference(&still_serving).cloned());
+        }
+        lost
+    }
+
+    /// Returns whether the new ACL of `path` denies reading to someone whom the old one allowed it.
+    fn loses_readers(&self, path: &ZnodePath) -> bool {
+        let old = self.before.get(path.as_str());
+        let Some((old, new)) = old.zip(self.after.get(path.as_str())) else { return false };
+
+        let readers = |acl: &[Acl]| -> Vec<AclId> {
+            let rules = acl.iter().filter(|rule| rule.perms.allows(Perms::READ));
+            rules.map(|rule| rule.id.clone()).collect()
+        };
+        let is_public = |acl: &[Acl]| permits(acl, &[], Perms::READ);
+
+        let remaining = readers(new.acl());
+        let drops_reader = readers(old.acl()).iter().any(|id| !remaining.contains(id));
+        !is_public(new.acl()) && (is_public(old.acl()) || drops_reader)
+    }
+}
+
+fn apply_all(tree: &mut Tree, authority: &[AclId], ops: Vec<Op>) {
+    for op in ops {
+        tree.apply(tree.time(), &Txn::new(SessionId::NONE, authority.to_vec(), op));
+    }
+}
+
+/// Makes the writes with which the leader would bring `tree` in line with its overrides.
+fn apply_overrides(tree: &mut Tree) {
+    for _ in 0..PLANS_MAX {
+        let ops = overrides::plan(tree);
+        if ops.is_empty() {
+            return;
+        }
+        apply_all(tree, &[superuser()], ops);
+    }
+}
+
+/// Returns the registrations of the instances of a service that receive traffic.
+fn serving_registrations(tree: &Tree, namespace: &str, service: &str) -> BTreeSet<ZnodePath> {
+    let authority = [on_behalf()];
+    let mut paths = BTreeSet::new();
+    let Ok(view) = ServiceView::new(tree, &authority, Selection::new(namespace, service)) else {
+        return paths;
+    };
+
+    for (main, others) in view.instances().all {
+        if main.instance.wants_traffic() {
+            paths.insert(main.path.clone());
+            paths.extend(others.iter().map(|other| other.path.clone()));
+        }
+    }
+    paths
+}
