@@ -277,3 +277,15 @@ async fn require_force_covers_writes_that_harm_instances_indirectly() {
     shell.ok("set /flags --force").await;
     assert_eq!(shell.ok("get /flags").await, "--force\n");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_named_like_a_wildcard_does_not_stand_for_the_others() {
+    let (_cluster, shell, token) = start_with_instance().await;
+    let line = "override set all --service '*' --weight 5 --reason r";
+
+    // Scripts for earlier versions can use the wildcard, as long as it is not ambiguous.
+    shell.ok(line).await;
+
+    shell.ok(&format!("service register '*' --id 1 --addr 127.0.0.1:1 --session {token}")).await;
+    shell.fails(1, line, &["* is a wildcard"]).await;
+}

@@ -120,6 +120,10 @@ pub(crate) fn list_patterns(
         }
     }
 
+    for directory in directories.iter().chain(&empty_curator_directories) {
+        check_no_wildcard(directory.as_str())?;
+    }
+
     // Without any instance, the layout is unknown.
     if directories.is_empty() {
         directories.push(native_directory(namespace, service, "providers")?);
@@ -127,6 +131,18 @@ pub(crate) fn list_patterns(
     }
 
     directories.iter().map(match_children).collect()
+}
+
+/// Fails if the path of an existing `directory` contains `*`. A pattern cannot escape that
+/// character, so it would select the instances of other services as well.
+pub(super) fn check_no_wildcard(directory: &str) -> Result<(), ServiceError> {
+    if !directory.contains('*') {
+        return Ok(());
+    }
+    Err(ServiceError::bad_arguments(format!(
+        "cannot select only the instances in {directory}, because * is a wildcard in patterns: \
+         drain or deregister each instance by its path, or rename the service"
+    )))
 }
 
 /// Returns the pattern that matches the children of `directory`.

@@ -32,6 +32,7 @@ use roost_core::types::{
     normalize_host,
 };
 
+use super::listed::check_no_wildcard;
 use crate::services::registration::declared_registration;
 use crate::services::{Caller, ServiceError, registration, write};
 
@@ -140,6 +141,7 @@ pub(crate) async fn set_status(
 
     let scope = Scope::for_instance(node, &node.local(), path);
     check_permission(node, caller, path, &scope.name)?;
+    check_no_wildcard(path.parent_str().unwrap_or_default())?;
 
     let set_by = client_display_name(&caller.authority);
     let fields = json!({ "status": status, "reason": reason, "set_by": set_by });
@@ -227,6 +229,7 @@ pub(crate) async fn set_values(
         expected.insert("/weight".to_owned(), json!(weight));
     }
 
+    check_no_wildcard(path.parent_str().unwrap_or_default())?;
     write_override(node, &registry, &scope, fields).await?;
     wait_for_patch(node, path, |patched| is_applied(patched, name, &expected)).await;
     Ok(())
