@@ -11,7 +11,7 @@ use roost_client::client::Error;
 use roost_client::client::model::HarmedService;
 
 use super::Context;
-use super::output::{CliError, local};
+use super::output::{CliError, escape_controls, local};
 
 /// What is left to tell the user once a change has been made. A script's warning waits until then,
 /// so that a command that fails still prints nothing but its error.
@@ -29,6 +29,7 @@ pub(super) enum Reminder {
 impl Reminder {
     /// Prints the reminder on stderr. `undo` says how to revert the change.
     pub(super) fn print(self, undo: &str) {
+        let undo = escape_controls(undo);
         match self {
             Reminder::Nothing => {}
             Reminder::Undo => eprintln!("roost: {undo}"),
@@ -61,8 +62,11 @@ pub(super) fn confirm(
     if must_refuse(context, force) {
         return Err(refusal(warning));
     }
+
+    // The warning names services, instances and users, whose names other people chose.
+    let warning = escape_controls(warning);
     if !force && !stdin().is_terminal() {
-        return Ok(Reminder::WarningAndUndo(warning.to_owned()));
+        return Ok(Reminder::WarningAndUndo(warning));
     }
 
     eprintln!("roost: warning: {warning}");
@@ -76,6 +80,7 @@ pub(super) fn confirm(
 }
 
 fn refusal(warning: &str) -> CliError {
+    let warning = escape_controls(warning);
     local(format!("{warning}; nothing was changed. Rerun with --force to proceed"))
 }
 
@@ -170,7 +175,13 @@ fn format_warning(harmed: &[HarmedService]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{HarmedService, format_warning};
+    use super::{HarmedService, format_warning, refusal};
+
+    #[test]
+    fn a_refusal_escapes_the_names_in_its_warning() {
+        let message = refusal("web\n\u{1b}[2J would lose a").to_string();
+        assert!(message.starts_with(r"web\n\u{1b}[2J would lose a;"), "{message}");
+    }
 
     #[test]
     fn the_warning_lists_some_services_and_counts_the_rest() {

@@ -11,7 +11,7 @@ use roost_client::client::model::{Drain, DrainMany, Drained};
 use roost_client::client::{Client, Error};
 use roost_core::limits::POLL_WAIT_MS_MAX;
 
-use super::output::{CliError, local};
+use super::output::{CliError, counted, escape_controls, local};
 use super::{Context, confirm, explain, parse};
 
 /// The number of instances whose drain progress is polled concurrently.
@@ -132,7 +132,8 @@ async fn drain_one(context: &Context, args: &DrainArgs, instance: &str) -> Resul
         Some(service) => client.drain(service, instance, &drain).await,
         None => client.drain_instance(instance, &drain).await,
     };
-    let response = response.map_err(|error| instance_error(error, service, instance))?;
+    let response =
+        response.map_err(|error| instance_error(error, client.namespace(), service, instance))?;
     context
         .output
         .result(&response, || format_progress(&response) + "\n" + &format_unknown_nodes(&response))
@@ -145,9 +146,19 @@ fn long_poll_client(client: &Client, wait: Duration) -> Client {
 }
 
 /// Explains the failure of a command on one instance.
-fn instance_error(error: Error, service: Option<&str>, instance: &str) -> CliError {
+fn instance_error(
+    error: Error,
+    namespace: &str,
+    service: Option<&str>,
+    instance: &str,
+) -> CliError {
     let hint = match service {
-        Some(service) => format!("list the instances with `roost service get {service}`"),
+        Some(service) => {
+            format!(
+                "list the instances with `{}`",
+                explain::service_get_command(service, namespace)
+            )
+        }
         None if instance.starts_with('/') => {
             "list the instances with `roost ls -R /services`".to_owned()
         }
@@ -161,7 +172,8 @@ fn not_a_path_error(instance: &str) -> CliError {
 }
 
 fn format_progress(progress: &Drained) -> String {
-    format!("{} consumers notified, {} not yet", progress.notified, progress.lagging)
+    let notified = counted(progress.notified as usize, "consumer");
+    format!("{notified} notified, {} not yet", progress.lagging)
 }
 
 fn format_unknown_nodes(progress: &Drained) -> String {
@@ -223,7 +235,7 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     if refused.is_empty() {
         Ok(())
     } else {
-        Err(local(format!("failed to drain {}", refused.join("; "))))
+        Err(local(format!("failed to drain {}", escape_controls(&refused.join("; ")))))
     }
 }
 
@@ -233,7 +245,9 @@ async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliErr
     let paths = match (&args.instance, &args.service) {
         (Some(instance), Some(service)) => {
             let listed = client.service(service).await;
-            let listed = listed.map_err(|error| instance_error(error, Some(service), instance))?;
+            let listed = listed.map_err(|error| {
+                instance_error(error, client.namespace(), Some(service), instance)
+            })?;
             let found = listed.providers.into_iter().find(|provider| {
                 // The znode of an etcd key has a name that starts with `=`, which the user may
                 // omit.

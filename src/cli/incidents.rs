@@ -9,7 +9,7 @@ use roost_client::client::encode_element;
 
 use super::Context;
 use super::fleet::number;
-use super::output::{CliError, cell, escape_controls, items, qualified_name};
+use super::output::{CliError, cell, counted, escape_controls, items, qualified_name};
 use super::service::NamespaceArgs;
 
 /// The number of incidents for which callers are looked up.
@@ -83,7 +83,8 @@ async fn list(context: &Context) -> Result<(), CliError> {
             ["services", "troubled", "down"].map(|name| number(&response["totals"], name));
         let degraded = troubled.saturating_sub(down);
         let incidents: String = items(&response["incidents"]).map(format_incident).collect();
-        format!("{down} of {services} services down, {degraded} degraded\n{incidents}")
+        let services = counted(services as usize, "service");
+        format!("{down} of {services} down, {degraded} degraded\n{incidents}")
     })
 }
 

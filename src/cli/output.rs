@@ -97,7 +97,7 @@ pub(super) fn local(reason: impl ToString) -> CliError {
 /// and `\u{1b}`.
 ///
 /// Metadata and reasons come from other users, who could otherwise forge output. [`table`] escapes
-/// its cells itself. JSON and the data of znodes are never escaped, because programs read them.
+/// its cells itself. JSON and piped znode data are never escaped, because programs read them.
 pub(super) fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -319,7 +319,7 @@ pub(super) fn service_table(service: &Service) -> String {
     }
 
     let mut out = table(&rows);
-    out.push_str(&format!("{} consumers\n", service.consumers.len()));
+    out.push_str(&format!("{}\n", counted(service.consumers.len(), "consumer")));
     for provider in &service.gone {
         out.push_str(&escape_controls(&format!("gone: {}: {}", provider.id, provider.reason)));
         out.push('\n');

@@ -11,7 +11,7 @@ use roost_client::client::model::Deregistration;
 use roost_client::client::{Client, jittered};
 use roost_net::threads::spawn;
 
-use super::output::{CliError, table_with_heading};
+use super::output::{CliError, counted, table_with_heading};
 use super::{Context, confirm, explain, parse};
 
 #[derive(Debug, Subcommand)]
@@ -140,7 +140,7 @@ pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Resu
             let closed = client.close_session(token).await;
             let closed = closed.map_err(|error| explain::session(error, token))?;
             output.result(&closed, || {
-                format!("closed, {} ephemeral znodes deleted\n", closed.removed)
+                format!("closed, {} deleted\n", counted(closed.removed as usize, "ephemeral znode"))
             })
         }
         SessionCommand::Ls => {

@@ -63,7 +63,7 @@ pub(super) fn check_complete(refused: &[NotRestored]) -> Result<(), CliError> {
         0 => String::new(),
         count => format!(" (and {count} more)"),
     };
-    Err(local(format!("not everything was restored: {path}: {message}{more}")))
+    Err(local(escape_controls(&format!("not everything was restored: {path}: {message}{more}"))))
 }
 
 pub(super) fn format_undone(response: &Undone) -> String {
@@ -127,7 +127,7 @@ async fn latest_change_at(context: &Context, path: &str) -> Result<u64, CliError
     let refused = context.client.undo(&request).await?.refused;
     Err(local(refused.first().map_or_else(
         || format!("nothing to restore: everything from the last deletion at {path} exists again"),
-        |znode| format!("cannot restore {}: {}", znode.path, znode.message),
+        |znode| escape_controls(&format!("cannot restore {}: {}", znode.path, znode.message)),
     )))
 }
 

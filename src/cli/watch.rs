@@ -1,6 +1,7 @@
 //! `roost watch`: prints one line per change.
 
 use std::collections::BTreeMap;
+use std::io::{IsTerminal, stdout};
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
@@ -8,7 +9,7 @@ use roost_client::client::model::{ChangeKind, Payload, Snapshot, WatchEvent};
 use roost_client::client::{Error, WatchFilter, WatchKind};
 
 use super::Context;
-use super::output::{CliError, change_line};
+use super::output::{CliError, change_line, escape_controls};
 use super::parse;
 use super::signal::interrupted;
 
@@ -98,12 +99,30 @@ impl PrintedState {
     }
 }
 
+/// Makes `lines` safe for a terminal, which other clients could otherwise control through the data
+/// that they write.
+fn escape_lines(lines: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(lines);
+    text.split('\n').map(escape_controls).collect::<Vec<_>>().join("\n").into_bytes()
+}
+
+/// Returns the message for a connection that resumes with `event`.
+fn reconnected_message(event: &WatchEvent) -> &'static str {
+    match event {
+        WatchEvent::Reset(_) | WatchEvent::Snapshot(_) => "reconnected",
+        WatchEvent::Change(_) | WatchEvent::Progress { .. } => {
+            "reconnected, no changes were missed"
+        }
+    }
+}
+
 /// Prints events until interrupted. If the cluster becomes unreachable, reports that once and keeps
 /// retrying.
 pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), CliError> {
     let filter = WatchFilter { kind: args.kind, path: args.path.clone() };
     let mut watch = context.client.watch(&[filter], args.since);
     let mut shown = PrintedState::default();
+    let is_terminal = stdout().is_terminal();
     let stop = interrupted();
     tokio::pin!(stop);
 
@@ -131,7 +150,7 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
         has_connected = true;
         if is_disconnected {
             is_disconnected = false;
-            eprintln!("roost: reconnected, no changes were missed");
+            eprintln!("roost: {}", reconnected_message(&event));
         }
 
         if let WatchEvent::Reset(reset) = &event
@@ -142,7 +161,11 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
                 reset.reason
             );
         }
-        context.output.result(&event, || shown.lines(&event))?;
+        context.output.result(&event, || {
+            // Scripts get the data unchanged.
+            let lines = shown.lines(&event);
+            if is_terminal { escape_lines(&lines) } else { lines }
+        })?;
     }
 }
 
@@ -150,7 +173,7 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
 mod tests {
     use roost_client::client::model::WatchEvent;
 
-    use super::PrintedState;
+    use super::{PrintedState, escape_lines, reconnected_message};
 
     fn event(kind: &str, json: &str) -> WatchEvent {
         match kind {
@@ -178,6 +201,20 @@ mod tests {
             znodes.join(",")
         );
         event("snapshot", &format!(r#"{{"zxid":9,"watches":[{watch}]}}"#))
+    }
+
+    #[test]
+    fn a_terminal_gets_no_control_characters_except_line_ends() {
+        let escaped = escape_lines(b"+ /a \x1b[2J\n~ /a \x9b\n");
+        assert_eq!(String::from_utf8(escaped).unwrap(), "+ /a \\u{1b}[2J\n~ /a \u{fffd}\n");
+    }
+
+    #[test]
+    fn only_a_resumed_stream_claims_that_nothing_was_missed() {
+        let reset = serde_json::from_str(r#"{"reason":"compacted","zxid":9}"#).unwrap();
+        assert_eq!(reconnected_message(&WatchEvent::Reset(reset)), "reconnected");
+        assert_eq!(reconnected_message(&snapshot(&[])), "reconnected");
+        assert!(reconnected_message(&WatchEvent::Progress { zxid: 9 }).contains("no changes"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use roost_client::client::model::{Child, Create, Mode, MultiOp, Stat, Znode};
 use roost_client::client::{Client, Error, ReadOptions};
 
 use super::explain;
-use super::output::{CliError, data_line, local, stat_lines};
+use super::output::{CliError, counted, data_line, local, stat_lines};
 use super::parse;
 use super::{Context, confirm, kv};
 
@@ -181,7 +181,8 @@ async fn ls_recursive(context: &Context, root: &str) -> Result<(), CliError> {
     match forbidden {
         0 => Ok(()),
         _ => Err(local(format!(
-            "the list is incomplete: permission denied for the children of {forbidden} znodes"
+            "the list is incomplete: permission denied for the children of {}",
+            counted(forbidden, "znode")
         ))),
     }
 }

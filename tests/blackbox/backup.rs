@@ -59,7 +59,7 @@ async fn a_backup_is_complete_and_private_or_not_written_at_all() {
         async |name: &str| roost(&endpoint, &["--auth=super:test", "backup", &path_of(name)]).await;
 
     let result = save("one").await;
-    assert!(result.code == 0 && result.out.contains("1 sessions at zxid"), "{result:?}");
+    assert!(result.code == 0 && result.out.contains("1 session at zxid"), "{result:?}");
     let (head, tree) = read_backup(&dir.join("one"));
     assert_eq!((head.zxid, tree.digest().to_string()), (state.zxid, state.digest.clone()));
     assert_eq!(fs::metadata(path_of("one")).unwrap().permissions().mode() & 0o777, 0o600);

@@ -143,7 +143,7 @@ async fn check_sessions(shell: &Shell) {
 
     assert_eq!(
         shell.ok(&format!("session close {token}")).await,
-        "closed, 1 ephemeral znodes deleted\n"
+        "closed, 1 ephemeral znode deleted\n"
     );
     shell.fails(4, "get /mine", &["no_node"]).await;
     shell.fails(1, &format!("session renew {token}"), &["session_expired"]).await;

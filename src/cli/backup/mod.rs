@@ -20,7 +20,7 @@ use roost_cluster::raft::{Content, apply_txn, read_batch};
 use roost_core::tree::Tree;
 
 use super::args::GlobalArgs;
-use super::output::{CliError, Output, format_time, local};
+use super::output::{CliError, Output, counted, format_time, local};
 use super::signal::interrupted;
 use super::stopped::{EntryPosition, StoppedNode};
 
@@ -274,13 +274,15 @@ struct BackupReport<'a> {
 /// Formats a human-readable summary of a backup.
 pub(super) fn describe_backup(head: &Head) -> String {
     let Head { znodes, sessions, zxid, version, .. } = head;
+    let znodes = counted(*znodes as usize, "znode");
+    let sessions = counted(*sessions as usize, "session");
     let written = match head.last_write_ms {
         0 => "none".to_owned(),
         timestamp_ms => format_time(timestamp_ms),
     };
     let cluster = head.cluster_id.as_deref().unwrap_or("none");
     let mut text = format!(
-        "{znodes} znodes and {sessions} sessions at zxid {zxid}\nlast write {written}, cluster {cluster}, roost {version}\n"
+        "{znodes} and {sessions} at zxid {zxid}\nlast write {written}, cluster {cluster}, roost {version}\n"
     );
 
     if !head.voters.is_empty() {
@@ -297,7 +299,10 @@ pub(super) fn describe_backup(head: &Head) -> String {
     if let Some(LogEnd { term, index, uncommitted }) = head.log {
         text += &format!("last log entry: term {term}, index {index}");
         if uncommitted > 0 {
-            text += &format!("; the last {uncommitted} entries may not be committed");
+            text += &match uncommitted {
+                1 => "; the last entry may not be committed".to_owned(),
+                count => format!("; the last {count} entries may not be committed"),
+            };
         }
         text.push('\n');
     }
