@@ -19,6 +19,9 @@ const UNITS: [(&str, f64); 8] = [
 /// it is invalid or negative.
 pub(super) fn parse(text: &str) -> Option<u64> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest.is_empty() {
+        return None;
+    }
     if rest == "0" {
         return Some(0);
     }
@@ -32,7 +35,7 @@ pub(super) fn parse(text: &str) -> Option<u64> {
         rest = &rest[digits + unit.len()..];
     }
 
-    (!text.is_empty()).then_some((total_ns / 1e6).round() as u64)
+    Some((total_ns / 1e6).round() as u64)
 }
 
 /// Parses a JSON duration, either a string or a number of nanoseconds, into milliseconds.
@@ -66,7 +69,7 @@ mod tests {
             assert_eq!(parse(text), Some(ms), "{text}");
         }
 
-        for bad in ["", "10", "s", "-1s", "1d", "1 s", "1s1", ".s", "1..2s", "ten"] {
+        for bad in ["", "+", "10", "s", "-1s", "1d", "1 s", "1s1", ".s", "1..2s", "ten"] {
             assert_eq!(parse(bad), None, "{bad}");
         }
 
