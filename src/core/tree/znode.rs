@@ -106,6 +106,9 @@ impl From<Recorded> for Znode {
 impl PartialEq for Znode {
     /// Compares two states of the same znode in O(1). They differ if a transaction has changed the
     /// znode or its list of children in between.
+    ///
+    /// Raising the sequence counter does not count as a change. This comparison only serves
+    /// `Tree::changed_since`, whose callers index instances and never read counters.
     fn eq(&self, other: &Znode) -> bool {
         let revisions = |znode: &Znode| {
             (znode.czxid, znode.mzxid, znode.version, znode.aversion, znode.pzxid())
