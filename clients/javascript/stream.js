@@ -119,6 +119,8 @@ class Registry {
       text = read("ROOST_AUTH_FILE", this.authFile).replace(/^\uFEFF|[\r\n]+$/g, "");
     }
     if (text.includes(":")) return { Authorization: `Basic ${Buffer.from(text).toString("base64")}` };
+    // Unlike a password, a token cannot contain whitespace.
+    text = text.trim();
     if (/^[ -~]+$/.test(text)) return { Authorization: `Bearer ${text}` };
     // The text itself may be a secret.
     throw new RoostError("bad_credentials", `${this.auth ? "ROOST_AUTH" : this.authFile}: expected NAME:PASSWORD or a token`);

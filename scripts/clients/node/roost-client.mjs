@@ -170,6 +170,23 @@ const rareAnswers = {
     rmSync(dir, { recursive: true });
   },
 
+  async 'whitespace around a token is ignored'() {
+    const logins = new Set();
+    const answer = (request) => {
+      logins.add(request.headers.authorization);
+      request.response.write(registered(request));
+    };
+    const dir = mkdtempSync(`${tmpdir()}/token-`);
+    writeFileSync(`${dir}/token`, ' secret \n  \n');
+    const program = async () => {
+      const registration = await roost.register('js-token', { port: 9001 });
+      assert.deepEqual([...logins], ['Bearer secret']);
+      await registration.close();
+    };
+    await withNodes(answer, program, { count: 1, ROOST_AUTH: '', ROOST_AUTH_FILE: `${dir}/token` });
+    rmSync(dir, { recursive: true });
+  },
+
   async 'a registration comes back when the new authority is known'() {
     const dir = mkdtempSync(`${tmpdir()}/authority-`);
     // Both certificates have the same tickets, as at a proxy that keeps its keys.

@@ -527,6 +527,18 @@ class RareAnswers(unittest.TestCase):
                 print("ann:two", file=file, flush=True)
                 wait_for(lambda: not registration.ended, "the registration")
 
+    def test_whitespace_around_a_token_is_ignored(self):
+        logins = set()
+
+        def answer(request):
+            logins.add(request.headers["Authorization"])
+            request.register()
+
+        with tempfile.NamedTemporaryFile("w") as file, nodes(answer, 1, ROOST_AUTH="", ROOST_AUTH_FILE=file.name):
+            print(" secret \n  ", file=file, flush=True)
+            with roost.register("py-token", port=9001):
+                self.assertEqual(logins, {"Bearer secret"})
+
     def test_a_registration_comes_back_when_the_new_authority_is_known(self):
         with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
             for name in "old", "new":

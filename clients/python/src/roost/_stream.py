@@ -86,6 +86,8 @@ class Registry:
                 raise RoostError("bad_credentials", f"cannot read {place}: {error}") from None
         if ":" in text:
             return {"Authorization": f"Basic {base64.b64encode(text.encode()).decode()}"}
+        # Unlike a password, a token cannot contain whitespace.
+        text = text.strip()
         if not text or not text.isascii() or not text.isprintable():
             # The text itself may be a secret.
             raise RoostError("bad_credentials", f"{place}: expected NAME:PASSWORD or a token")
