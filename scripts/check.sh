@@ -42,6 +42,7 @@ if [ "$long" ]; then
     export ROOST_SIM_SEEDS="${ROOST_SIM_SEEDS:-1000}" ROOST_CASES="${ROOST_CASES:-5000}" PROPTEST_CASES="${PROPTEST_CASES:-2000}"
     export ROOST_FAILOVERS="${ROOST_FAILOVERS:-200}" ROOST_CRASH_ROUNDS="${ROOST_CRASH_ROUNDS:-50}" ROOST_DRILLS="${ROOST_DRILLS:-20}"
     export ROOST_POWER_STORES="${ROOST_POWER_STORES:-40}" ROOST_EVENTS="${ROOST_EVENTS:-1000000}"
+    export ROOST_SOAK_DAYS="${ROOST_SOAK_DAYS:-365}"
 fi
 
 # The compiler wrapper reports Clippy's lints while it compiles, which saves a pass over the whole source. Warnings are errors.
@@ -166,9 +167,9 @@ chaos() {
     for workload in set lock session watch multi monotonic; do
         jepsen 180 "$out/$workload" run --target roost --workload $workload --seed "$seed" --duration 10s
     done
-    # The same through etcd's protocol, and in the long run also with a real etcd, which grants fewer locks in the same time.
-    local targets=roost-etcd length=10s
-    [ -z "$long" ] || targets=roost-etcd,etcd length=30s
+    # The same through the protocols of etcd and Consul, and in the long run also with a real etcd, which grants fewer locks in the same time.
+    local targets=roost-etcd,roost-consul length=10s
+    [ -z "$long" ] || targets=$targets,etcd length=30s
     for workload in register lock watch; do
         jepsen 180 "$out/etcd-$workload" run --target $targets --workload $workload --seed "$seed" --duration $length
     done
@@ -199,10 +200,11 @@ clients() {
     # These share the installed clients of this project.
     beside scripts/clients.sh roost-python roost-javascript manual frameworks
     # ROOST_OPS is the number of requests that are compared with a real etcd.
-    ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh console consul etcd go
+    ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh console:configuration console consul etcd go
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs nacos:fleet
     beside scripts/clients.sh guarantees
+    beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 }
 
