@@ -18,6 +18,7 @@ use crate::history::registry::TimedEvent;
 use crate::report::{self, Comparison, SystemInfo};
 use crate::run::{RunResult, run};
 use crate::schedule::{Family, Schedule, parse_ms};
+use crate::sites::{self, SitesOptions, SitesResult};
 use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
 
@@ -37,6 +38,8 @@ const PUBLISH_ATTEMPTS: usize = 3;
 
 /// The metadata file in the directory of a published comparison.
 const COMPARISON_FILE: &str = "comparison.json";
+/// The results of the runs with two sites. A comparison in the same directory includes them.
+const SITES_FILE: &str = "sites.json";
 
 /// Chaos tests for service registries: runs CP and AP systems under the same faults, checks their
 /// histories and writes a report.
@@ -65,6 +68,9 @@ enum Verb {
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
         seeds: u64,
     },
+    /// Run two linked roost clusters with faults within and between them, and write `sites.html`.
+    /// A published comparison in the same directory gets the results as a section.
+    Sites(SitesArgs),
     /// Print the fault schedule that a seed generates.
     Schedule {
         #[arg(long, default_value_t = 1)]
@@ -148,6 +154,32 @@ struct RunArgs {
     rnacos: Option<PathBuf>,
 }
 
+#[derive(Args)]
+struct SitesArgs {
+    /// Comma-separated workloads to run within each site, in sequence. Any except registry and
+    /// mixed.
+    #[arg(long, value_enum, default_value = "register,lock,session", value_delimiter = ',')]
+    workload: Vec<Workload>,
+    /// The random seed for the faults and the workload.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Duration of each workload. Before it, only the link is cut for about 10 s.
+    #[arg(long, default_value = "60s", value_parser = parse_ms)]
+    duration: u64,
+    /// Session timeout.
+    #[arg(long, default_value = "3s", value_parser = parse_ms)]
+    timeout: u64,
+    /// Comma-separated families of the faults within each site, as for `run`.
+    #[arg(long, default_value = DEFAULT_FAMILIES)]
+    faults: String,
+    /// Output directory for the histories, the summary and the report. Created if missing.
+    #[arg(long, default_value = "target/jepsen")]
+    out: PathBuf,
+    /// Path to the roost binary. Defaults to the one next to this binary.
+    #[arg(long)]
+    roost: Option<PathBuf>,
+}
+
 /// Runs the command line. Exits with status 0 if all guarantees held, 1 if one was violated or
 /// could not be checked, and 2 if the suite could not run.
 pub fn main() -> ExitCode {
@@ -185,6 +217,7 @@ async fn execute(command: Command) -> Result<bool, String> {
         Verb::Run(args) => run_all(&args, &args.workload).await,
         Verb::Compare { run, publish: true, seeds } => publish(&run, seeds).await,
         Verb::Compare { run, .. } => run_all(&run, &[Workload::Registry, Workload::Register]).await,
+        Verb::Sites(args) => run_sites(&args).await,
         Verb::Schedule { seed, nodes, duration, faults, net } => {
             let families = select_families(&faults, seed, net)?;
             print!("{}", Schedule::generate(seed, nodes, duration, &families));
@@ -242,10 +275,29 @@ fn load_schedule(args: &RunArgs) -> Result<Schedule, String> {
     text.parse().map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
+fn current_exe() -> Result<PathBuf, String> {
+    std::env::current_exe().map_err(|err| format!("cannot find the path of this binary: {err}"))
+}
+
+/// Returns the roost binary: the `given` one, or else the one next to this binary.
+fn find_roost(given: Option<&Path>) -> Result<PathBuf, String> {
+    let program = match given {
+        Some(path) => path.to_owned(),
+        None => current_exe()?.with_file_name("roost"),
+    };
+
+    if !program.is_file() {
+        let path = program.display();
+        return Err(format!(
+            "{path} does not exist: build it with `cargo build`, or specify it with --roost"
+        ));
+    }
+    Ok(program)
+}
+
 /// Returns the target called `name`. Fails if it is unknown or not installed.
 fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
-    let current_exe = std::env::current_exe()
-        .map_err(|err| format!("cannot find the path of this binary: {err}"))?;
+    let current_exe = current_exe()?;
     let ap =
         |form| Ok(Arc::new(ApRegistry { program: current_exe.clone(), form }) as Arc<dyn System>);
 
@@ -253,15 +305,7 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
         "ap-described" => ap(Form::Described),
         "ap-careful" => ap(Form::Careful),
         "roost" | "roost-zk" | "roost-tuned" | "roost-etcd" | "roost-consul" => {
-            let program = args.roost.clone().unwrap_or_else(|| current_exe.with_file_name("roost"));
-            if !program.is_file() {
-                let path = program.display();
-                return Err(format!(
-                    "{path} does not exist: build it with `cargo build`, or specify it with \
-                         --roost"
-                ));
-            }
-
+            let program = find_roost(args.roost.as_deref())?;
             let variant = match name {
                 "roost" => AccessMode::Http,
                 "roost-zk" => AccessMode::Zk,
@@ -337,6 +381,37 @@ async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String>
     Ok(results.iter().all(RunResult::is_success))
 }
 
+/// Runs each workload in two linked sites and writes their page. Returns whether all guarantees
+/// held.
+async fn run_sites(args: &SitesArgs) -> Result<bool, String> {
+    let mut results = Vec::new();
+    for workload in &args.workload {
+        let options = SitesOptions {
+            program: find_roost(args.roost.as_deref())?,
+            workload: *workload,
+            seed: args.seed,
+            duration_ms: args.duration,
+            timeout_ms: args.timeout,
+            families: select_families(&args.faults, args.seed, Net::Proxies)?,
+        };
+
+        println!("two sites with the workload {} …", workload.name());
+        let result = sites::run(&options, &args.out).await?;
+        print_sites_result(&result);
+        results.push(result);
+    }
+
+    write_file(&args.out.join(SITES_FILE), &to_json(&results)?)?;
+    let page = args.out.join("sites.html");
+    write_file(&page, &report::sites_page(&results))?;
+    println!("report: {}", page.display());
+
+    if args.out.join(COMPARISON_FILE).is_file() {
+        write_comparison(&args.out)?;
+    }
+    Ok(results.iter().all(SitesResult::is_success))
+}
+
 /// Runs the registry workload with `seeds` consecutive seeds and writes the comparison page.
 async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
     if !(1..=9).contains(&args.nodes) {
@@ -408,8 +483,9 @@ fn write_comparison(dir: &Path) -> Result<bool, String> {
     let path = dir.join(COMPARISON_FILE);
     let with_path = |reason: String| format!("{}: {reason}", path.display());
     let text = std::fs::read_to_string(&path).map_err(|err| with_path(err.to_string()))?;
-    let about: Comparison =
+    let mut about: Comparison =
         serde_json::from_str(&text).map_err(|err| with_path(err.to_string()))?;
+    about.sites = load_sites_results(dir)?;
 
     let mut results = Vec::new();
     for schedule in &about.schedules {
@@ -473,6 +549,33 @@ fn print_result(result: &RunResult) {
         let remark = if result.unpromised.contains(name) { " (not guaranteed)" } else { "" };
         println!("  {name}{remark}: {verdict:?}");
     }
+}
+
+fn print_sites_result(result: &SitesResult) {
+    for site in &result.within {
+        println!("within {}:", site.target);
+        print_result(site);
+    }
+
+    println!("across the sites:");
+    for (name, verdict) in &result.verdicts {
+        println!("  {name}: {verdict:?}");
+    }
+    for sentence in report::describe_sites(result) {
+        println!("  {sentence}");
+    }
+}
+
+/// Returns the results of the runs with two sites in `dir`, if there were any.
+fn load_sites_results(dir: &Path) -> Result<Vec<SitesResult>, String> {
+    let path = dir.join(SITES_FILE);
+    if !path.is_file() {
+        return Ok(Vec::new());
+    }
+
+    let text =
+        std::fs::read_to_string(&path).map_err(|err| format!("{}: {err}", path.display()))?;
+    serde_json::from_str(&text).map_err(|err| format!("{}: {err}", path.display()))
 }
 
 fn load_results(dir: &Path) -> Result<Vec<RunResult>, String> {

@@ -11,6 +11,7 @@
 //! - `check` contains the checkers, which see nothing but the history. `judge` selects the checkers
 //!   for each workload.
 //! - `run` ties these together, and `report` renders the results.
+//! - `sites` runs two linked roost clusters, with faults within and between them.
 //! - `ap` is an AP registry to compare roost with.
 //!
 //! See also this crate's README.
@@ -27,5 +28,6 @@ pub mod net;
 pub mod report;
 pub mod run;
 pub mod schedule;
+pub mod sites;
 pub mod target;
 pub mod workload;

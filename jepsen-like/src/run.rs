@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::check::Verdict;
@@ -94,65 +95,113 @@ pub async fn run(
     net: Net,
     dir: &Path,
 ) -> Result<RunResult, String> {
-    if !system.runs(workload) {
-        return Err(format!("{} lacks features that {} requires", system.name(), workload.name()));
-    }
-
-    let system = system.configure_for(workload).unwrap_or(system);
-    let nodes_dir = tempfile::tempdir()
-        .map_err(|err| format!("cannot create a directory for the nodes: {err}"))?;
-    let links = Links::seeded(schedule.seed);
-    let mut rig = Rig::build(schedule, system.as_ref(), nodes_dir.path(), net, &links)?;
-    let mut cluster = Cluster::start(
-        Arc::clone(&system),
-        schedule.nodes,
-        nodes_dir.path(),
-        rig.surroundings(),
-        links,
-    )
-    .await?;
-
-    let clock = Clock::start();
-    let world = World::new(&cluster, clock, schedule.seed, schedule.duration_ms, timeout_ms);
-    let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
-    let mut result = RunResult {
-        target: system.name(),
-        workload,
-        seed: schedule.seed,
-        frame: RunInfo {
-            start_us: 0,
-            // Filled in once the nemesis has finished.
-            healed_us: 0,
-            end_us: schedule.duration_ms * 1_000,
-            timeout_us: timeout_ms * 1_000,
-            consumers: registry::consumer_count(schedule.nodes),
-            nodes: schedule.nodes,
-        },
-        bands: Vec::new(),
-        measures: None,
-        requests: (0, 0, 0),
-        verdicts: BTreeMap::new(),
-        unpromised: system.unpromised().iter().map(|name| (*name).to_owned()).collect(),
-        figures: BTreeMap::new(),
-        timer_lag_ms: Distribution::default(),
-    };
-
-    let lag = tokio::spawn(measure_timer_lag(clock, schedule.duration_ms));
-    let observers = cluster.observers()?;
-    let endpoints = mixed::Endpoints::new(&cluster);
-    let nemesis = run_nemesis(&mut cluster, &mut rig, schedule, clock);
-    run_workload(&world, observers, endpoints, nemesis, &history, &mut result).await?;
-    result.timer_lag_ms = lag.await.map_err(|err| format!("a task failed: {err}"))?;
-
-    let exited = cluster.exited_nodes();
-    let exited =
-        exited.iter().map(|(node, reason)| format!("node {node} exited unexpectedly: {reason}"));
-    result.verdicts.insert("nodes keep running".into(), Verdict::from_violations(exited.collect()));
-
-    if let Some(verdict) = check_convergence(&cluster).await {
-        result.verdicts.insert("nodes agree".into(), verdict);
-    }
+    let mut testbed = Testbed::start(system, schedule, workload, net).await?;
+    let mut result = testbed.run(timeout_ms, dir).await?;
+    testbed.check_nodes(&mut result).await;
     Ok(result)
+}
+
+/// A running cluster, with everything that its faults need.
+pub(crate) struct Testbed {
+    // The fields are dropped in this order, so the nodes stop before their files disappear.
+    cluster: Cluster,
+    rig: Rig,
+    _nodes_dir: TempDir,
+    schedule: Schedule,
+    workload: Workload,
+}
+
+impl Testbed {
+    /// Starts a fresh cluster of `system` that is ready for `schedule` and `workload`.
+    pub(crate) async fn start(
+        system: Arc<dyn System>,
+        schedule: &Schedule,
+        workload: Workload,
+        net: Net,
+    ) -> Result<Testbed, String> {
+        if !system.runs(workload) {
+            return Err(format!(
+                "{} lacks features that {} requires",
+                system.name(),
+                workload.name()
+            ));
+        }
+
+        let system = system.configure_for(workload).unwrap_or(system);
+        let nodes_dir = tempfile::tempdir()
+            .map_err(|err| format!("cannot create a directory for the nodes: {err}"))?;
+        let links = Links::seeded(schedule.seed);
+        let rig = Rig::build(schedule, system.as_ref(), nodes_dir.path(), net, &links)?;
+        let cluster = Cluster::start(
+            Arc::clone(&system),
+            schedule.nodes,
+            nodes_dir.path(),
+            rig.surroundings(),
+            links,
+        )
+        .await?;
+
+        Ok(Testbed { cluster, rig, _nodes_dir: nodes_dir, schedule: schedule.clone(), workload })
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Runs the workload while injecting the faults, saves the history in `dir`, and checks it.
+    pub(crate) async fn run(&mut self, timeout_ms: u64, dir: &Path) -> Result<RunResult, String> {
+        let Testbed { cluster, rig, schedule, workload, .. } = self;
+        let workload = *workload;
+        let system = Arc::clone(cluster.system());
+
+        let clock = Clock::start();
+        let world = World::new(cluster, clock, schedule.seed, schedule.duration_ms, timeout_ms);
+        let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
+        let mut result = RunResult {
+            target: system.name(),
+            workload,
+            seed: schedule.seed,
+            frame: RunInfo {
+                start_us: 0,
+                // Filled in once the nemesis has finished.
+                healed_us: 0,
+                end_us: schedule.duration_ms * 1_000,
+                timeout_us: timeout_ms * 1_000,
+                consumers: registry::consumer_count(schedule.nodes),
+                nodes: schedule.nodes,
+            },
+            bands: Vec::new(),
+            measures: None,
+            requests: (0, 0, 0),
+            verdicts: BTreeMap::new(),
+            unpromised: system.unpromised().iter().map(|name| (*name).to_owned()).collect(),
+            figures: BTreeMap::new(),
+            timer_lag_ms: Distribution::default(),
+        };
+
+        let lag = tokio::spawn(measure_timer_lag(clock, schedule.duration_ms));
+        let observers = cluster.observers()?;
+        let endpoints = mixed::Endpoints::new(cluster);
+        let nemesis = run_nemesis(cluster, rig, schedule, clock);
+        run_workload(&world, observers, endpoints, nemesis, &history, &mut result).await?;
+        result.timer_lag_ms = lag.await.map_err(|err| format!("a task failed: {err}"))?;
+        Ok(result)
+    }
+
+    /// Adds the verdicts on whether the nodes are still running and have the same state.
+    pub(crate) async fn check_nodes(&mut self, result: &mut RunResult) {
+        let exited = self.cluster.exited_nodes();
+        let exited = exited
+            .iter()
+            .map(|(node, reason)| format!("node {node} exited unexpectedly: {reason}"));
+        result
+            .verdicts
+            .insert("nodes keep running".into(), Verdict::from_violations(exited.collect()));
+
+        if let Some(verdict) = check_convergence(&self.cluster).await {
+            result.verdicts.insert("nodes agree".into(), verdict);
+        }
+    }
 }
 
 /// Measures how late this process's timers fire, until `end_ms`.

@@ -168,7 +168,7 @@ pub fn check_activity(requests: &[Request], requirement: &ActivityRequirement) -
 }
 
 /// Formats a time in microseconds for a violation message.
-fn format_time(us: u64) -> String {
+pub(crate) fn format_time(us: u64) -> String {
     match us {
         u64::MAX => "the end".into(),
         _ => format!("{}.{:03} s", us / 1_000_000, us / 1_000 % 1_000),

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::spread::{METRICS, Rank, Spreads};
 use super::svg::{Figure, LEFT};
-use super::{STYLE, escape, prose};
+use super::{STYLE, escape, prose, sites};
 use crate::run::RunResult;
+use crate::sites::SitesResult;
 
 /// The metadata of a comparison: everything other than the results.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,6 +27,9 @@ pub struct Comparison {
     pub schedules: Vec<String>,
     /// The runs that failed, with the reasons.
     pub failed: Vec<String>,
+    /// The runs with two linked sites, which are stored in a file of their own.
+    #[serde(skip)]
+    pub sites: Vec<SitesResult>,
 }
 
 /// The description of a system in a comparison.
@@ -99,6 +103,8 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     for metric in 0..METRICS.len() {
         page += &plot_metric(&about.systems, &spreads, metric);
     }
+
+    page += &sites::section(&about.sites);
 
     page += "<h2>Systems</h2>\n<table class=\"text\"><tr><th>system</th><th>version</th><th>writes need</th><th>configuration</th></tr>";
     for SystemInfo { name, version, settings, needs_majority } in &about.systems {

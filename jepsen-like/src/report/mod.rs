@@ -17,12 +17,14 @@
 mod comparison;
 mod prose;
 mod sides;
+mod sites;
 mod spread;
 mod svg;
 mod table;
 mod timeline;
 
 pub use comparison::{Comparison, SystemInfo, comparison};
+pub use sites::{describe_sites, sites_page};
 
 use std::fmt::Write;
 
@@ -99,6 +101,15 @@ pub fn html(results: &[RunResult]) -> String {
     page
 }
 
+/// Returns the CSS class and the text that show `verdict`.
+fn verdict_cell(verdict: &Verdict) -> (&'static str, String) {
+    match verdict {
+        Verdict::Ok => ("ok", "kept".to_owned()),
+        Verdict::Violated(lines) => ("bad", format!("broken: {}", lines.join("; "))),
+        Verdict::Unknown(reason) => ("open", format!("unknown: {reason}")),
+    }
+}
+
 fn verdict_table(results: &[RunResult]) -> String {
     let mut out = String::from(
         "<table><tr><th>run</th><th>promise</th><th>verdict</th><th>requests answered / failed / unknown</th></tr>",
@@ -107,11 +118,7 @@ fn verdict_table(results: &[RunResult]) -> String {
     for result in results {
         let (answered, failed, unknown) = result.requests;
         for (name, verdict) in &result.verdicts {
-            let (class, text) = match verdict {
-                Verdict::Ok => ("ok", "kept".to_owned()),
-                Verdict::Violated(lines) => ("bad", format!("broken: {}", lines.join("; "))),
-                Verdict::Unknown(reason) => ("open", format!("unknown: {reason}")),
-            };
+            let (class, text) = verdict_cell(verdict);
             let is_promised = !result.unpromised.contains(name);
             let (class, promise) = if is_promised {
                 (class, name.clone())
