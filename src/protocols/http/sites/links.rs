@@ -7,12 +7,14 @@
 
 use std::collections::BTreeSet;
 
+use axum::Extension;
 use serde_json::{Map, Value};
 
 use roost_cluster::node::new_secret;
 use roost_core::api::{
     AcceptInvitation, InviteSite, LinkSite, LinkState, SiteAddress, SiteChanged, SiteInvited,
 };
+use roost_core::identity::Peer;
 use roost_core::limits::{INVITATION_TTL_MS, SITE_LINKS_MAX};
 use roost_core::policy::check_site_name;
 use roost_core::sites::{self, Invitation, LinkSecrets, SiteLink};
@@ -122,8 +124,14 @@ pub(crate) async fn link_site(
 #[utoipa::path(post, path = "/v1/sites/acceptances", tag = "sites", request_body = AcceptInvitation,
     responses((status = 200, description = "The link was stored", body = SiteChanged)))]
 pub(crate) async fn accept_invitation(
-    BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
+    peer: Option<Extension<Peer>>,
+    BodyRequest { server, mut caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
+    // This route authenticates nobody, but the audit log should say where the request came from.
+    if let Some(Extension(peer)) = peer {
+        caller.authority.extend(peer.identities());
+    }
+
     // The other site may run a newer version, so unknown fields are ignored.
     let request: AcceptInvitation = serde_json::from_value(Value::Object(body))
         .map_err(|err| ServiceError::bad_request(format!("invalid body: {err}")))?;
