@@ -51,13 +51,20 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     wait_for_instances(&west, "--site east", &["a"]).await;
 
     // A link credential is good for nothing else, even in an open cluster.
-    west.fails(1, "--auth roost-link.east.secret ls /", &["GET /v1/export"]).await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let request = http.get(west_cluster.nodes[0].url("/v1/znodes/"));
+    let response = request.bearer_auth("roost-link.east.secret").send().await.unwrap();
+    assert_eq!(response.status(), reqwest::StatusCode::FORBIDDEN);
 
     let report = east.ok("site evacuate east --reason test --deadline 5m").await;
     assert!(report.contains("west: 0 consumers notified"), "{report}");
     wait_for_instances(&east, "", &["b@west"]).await;
     east.ok("site resume east --reason test").await;
     wait_for_instances(&east, "", &["a"]).await;
+    eventually("west knows that east has resumed", async || {
+        (west.json("sites").await["links"][0]["evacuated"] == false).then_some(())
+    })
+    .await;
 
     // Silence deletes no copy, and west still accepts writes and fails over.
     east_cluster.nodes[0].kill9();
@@ -65,7 +72,7 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
         (west.json("sites").await["links"][0]["state"] == "unreachable").then_some(())
     })
     .await;
-    west.ok("rm /services/web/providers/b").await;
+    assert_eq!(west.run("rm /services/web/providers/b").await.code, 0);
     wait_for_instances(&west, "", &["a@east"]).await;
 
     east_cluster.nodes[0].spawn();
