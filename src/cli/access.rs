@@ -268,7 +268,7 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             let reminder =
                 confirm_clients_at_risk(context, &[], force, &advice_for_anonymous_clients).await?;
             set_logins(context, true, why).await?;
-            reminder.print(&confirm::undo_with(&["access", "open"]));
+            reminder.print(&confirm::undo_with("access open", &[], &[]));
             Ok(())
         }
         AccessCommand::Open { why } => set_logins(context, false, why).await,
@@ -329,18 +329,18 @@ async fn check_dependents(
 fn undo_user(before: Option<&Access>, name: &str, lost_password: bool) -> String {
     let Some(user) = before.and_then(|access| access.users.iter().find(|user| user.name == name))
     else {
-        return confirm::undo_with(&["access", "remove-user", name]);
+        return confirm::undo_with("access remove-user", &[name], &[]);
     };
 
-    let mut words = vec!["access", "user", name];
-    words.extend(user.groups.iter().flat_map(|group| ["--group", group.as_str()]));
+    let mut options: Vec<_> = user.groups.iter().map(|group| ("group", group.as_str())).collect();
     if !lost_password {
-        return confirm::undo_with(&words);
+        return confirm::undo_with("access user", &[name], &options);
     }
 
-    words.extend(user.sasl.then_some("--sasl"));
-    words.extend(["--password-file", "-"]);
-    format!("{} with the old password on standard input", confirm::undo_with(&words))
+    options.push(("password-file", "-"));
+    let command = if user.sasl { "access user --sasl" } else { "access user" };
+    let advice = confirm::undo_with(command, &[name], &options);
+    format!("{advice} with the old password on standard input")
 }
 
 /// Returns the advice on how to make the grant `name` what it was `before`.
@@ -348,13 +348,12 @@ fn undo_grant(before: Option<&Access>, name: &str) -> String {
     let Some(grant) =
         before.and_then(|access| access.grants.iter().find(|grant| grant.name == name))
     else {
-        return confirm::undo_with(&["access", "revoke", name]);
+        return confirm::undo_with("access revoke", &[name], &[]);
     };
 
-    let mut words =
-        vec!["access", "grant", grant.may.as_str(), grant.pattern.as_str(), "--name", name];
-    words.extend(grant.to.iter().flat_map(|grantee| ["--to", grantee.as_str()]));
-    confirm::undo_with(&words)
+    let mut options = vec![("name", name)];
+    options.extend(grant.to.iter().map(|grantee| ("to", grantee.as_str())));
+    confirm::undo_with("access grant", &[grant.may.as_str(), grant.pattern.as_str()], &options)
 }
 
 /// Returns advice on how to keep unauthenticated clients working once authentication is required.

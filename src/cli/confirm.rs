@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use roost_client::client::Error;
 use roost_client::client::model::HarmedService;
+use roost_core::checkup::{format_command, format_option, shell_word};
 
 use super::Context;
 use super::output::{CliError, escape_controls, local};
@@ -40,10 +41,13 @@ impl Reminder {
     }
 }
 
-/// Formats the advice to run `roost` with `args`, quoted for a shell.
-pub(super) fn undo_with(args: &[&str]) -> String {
-    let command = shlex::try_join(args.iter().copied()).unwrap_or_else(|_| args.join(" "));
-    format!("to undo this, run `roost {command}`")
+/// Formats the advice to run `roost command`, quoted for a shell. `options` holds the name and the
+/// value of each option.
+pub(super) fn undo_with(command: &str, operands: &[&str], options: &[(&str, &str)]) -> String {
+    let operands: Vec<String> = operands.iter().copied().map(shell_word).collect();
+    let options: String =
+        options.iter().map(|(name, value)| format_option(name, &shell_word(value))).collect();
+    format!("to undo this, run `{}`", format_command(command, &operands, &options))
 }
 
 /// Returns whether a harmful change has to be refused.
@@ -175,7 +179,15 @@ fn format_warning(harmed: &[HarmedService]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{HarmedService, format_warning, refusal};
+    use super::{HarmedService, format_warning, refusal, undo_with};
+
+    #[test]
+    fn an_undo_command_works_for_names_that_begin_with_a_dash() {
+        assert_eq!(
+            undo_with("drain --end", &["-1"], &[("service", "-web"), ("selector", "a=b c")]),
+            "to undo this, run `roost drain --end --service=-web --selector 'a=b c' -- -1`"
+        );
+    }
 
     #[test]
     fn a_refusal_escapes_the_names_in_its_warning() {

@@ -61,21 +61,20 @@ impl DrainArgs {
 
     /// Returns the advice on how to cancel this drain.
     fn undo(&self) -> String {
-        let mut words = vec!["drain".to_owned(), "--end".to_owned()];
-        for (flag, value) in
-            [("--service", &self.service), ("--namespace", &self.namespace), ("--ip", &self.ip)]
-        {
-            if let Some(value) = value {
-                words.extend([flag.to_owned(), value.clone()]);
-            }
-        }
-        for (key, value) in &self.selector {
-            words.extend(["--selector".to_owned(), format!("{key}={value}")]);
-        }
-        words.extend(self.instance.clone());
+        let labels: Vec<String> =
+            self.selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
 
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        format!("{} before the deadline", confirm::undo_with(&words))
+        let mut options = Vec::new();
+        for (name, value) in
+            [("service", &self.service), ("namespace", &self.namespace), ("ip", &self.ip)]
+        {
+            options.extend(value.as_deref().map(|value| (name, value)));
+        }
+        options.extend(labels.iter().map(|label| ("selector", label.as_str())));
+
+        let instance = self.instance.as_deref();
+        let advice = confirm::undo_with("drain --end", instance.as_slice(), &options);
+        format!("{advice} before the deadline")
     }
 
     fn to_request(&self) -> Drain {

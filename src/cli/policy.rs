@@ -170,7 +170,7 @@ pub(super) async fn set(
 
     let response = context.client.set_policy(kind, name, policy).await;
     let response = response.map_err(|error| explain_missing_ttl(error, policy))?;
-    reminder.print(&confirm::undo_with(&["undo", &format!("/roost/policies/{kind}/{name}")]));
+    reminder.print(&confirm::undo_with("undo", &[&format!("/roost/policies/{kind}/{name}")], &[]));
     context.output.result(&response, || response.text())
 }
 

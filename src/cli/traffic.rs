@@ -95,7 +95,7 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
         reminder.print("this cannot be undone: the session's providers must register again");
     } else if let Some(path) = response.removed.first() {
         // The path of any one instance identifies the whole deletion.
-        reminder.print(&confirm::undo_with(&["undo", path.as_str()]));
+        reminder.print(&confirm::undo_with("undo", &[path.as_str()], &[]));
     }
 
     if response.removed.is_empty() && request.session.is_none() {

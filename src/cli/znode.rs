@@ -257,7 +257,7 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
         args.force,
     )
     .await?;
-    let undo = confirm::undo_with(&["undo", path]);
+    let undo = confirm::undo_with("undo", &[path], &[]);
 
     if args.recursive {
         let removed = remove_subtree(&context.client, path).await?;

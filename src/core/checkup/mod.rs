@@ -271,7 +271,9 @@ pub fn shell_word(text: &str) -> String {
 /// go last, after `--`.
 pub fn format_command(command: &str, operands: &[String], options: &str) -> String {
     let words = operands.join(" ");
-    if operands.iter().any(|word| starts_with_dash(word)) {
+    if operands.is_empty() {
+        format!("roost {command}{options}")
+    } else if operands.iter().any(|word| starts_with_dash(word)) {
         format!("roost {command}{options} -- {words}")
     } else {
         format!("roost {command} {words}{options}")
