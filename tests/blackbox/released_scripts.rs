@@ -287,5 +287,11 @@ async fn a_service_named_like_a_wildcard_does_not_stand_for_the_others() {
     shell.ok(line).await;
 
     shell.ok(&format!("service register '*' --id 1 --addr 127.0.0.1:1 --session {token}")).await;
-    shell.fails(1, line, &["* is a wildcard"]).await;
+    for line in [
+        line,
+        "drain --service '*' --ip 127.0.0.1 --no-wait",
+        "deregister --service '*' --ip 127.0.0.1",
+    ] {
+        shell.fails(1, line, &["* is a wildcard"]).await;
+    }
 }

@@ -183,6 +183,7 @@ pub(super) async fn select_registrations(
 ) -> Result<Vec<ZnodePath>, ServiceError> {
     let request = RemovalRequest::new(namespace, body)?;
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+    request.check_wildcards(&tree)?;
 
     let candidates = request.candidates(&tree)?.into_iter().map(|(path, _)| path);
     let may_read = |path: &ZnodePath| tree.may(&caller.authority, path.as_str(), Right::Read);

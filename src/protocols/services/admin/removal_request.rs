@@ -163,6 +163,16 @@ impl RemovalRequest {
         Ok(())
     }
 
+    /// Fails if the request names an existing service that its patterns would read as a wildcard.
+    pub(super) fn check_wildcards(&self, tree: &Tree) -> Result<(), ServiceError> {
+        for service in &self.services {
+            if service.contains('*') || self.namespace.contains('*') {
+                list_patterns(tree, &self.namespace, service)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the selected registrations, sorted by path. Runs in O(ephemerals), unless the
     /// request selects a path or a session.
     pub(super) fn candidates(&self, tree: &Tree) -> Result<Vec<(ZnodePath, Zxid)>, ServiceError> {
