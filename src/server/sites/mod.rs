@@ -5,12 +5,14 @@
 //! |---|---|
 //! | `puller` | one task per link, which pulls the other site's instances and writes the copies |
 //! | `failover` | one task that writes the failover instances and finishes unlinking |
+//! | `confirmations` | carries the age of the copies over to the next leader |
 //! | `reports` | counts the consumers that were notified of an evacuation |
 //!
 //! This file starts and stops those tasks, and records the state of each link. Every import carries
 //! the leader's term, so the writes of a deposed leader have no effect. A cluster without links
 //! runs none of the tasks.
 
+mod confirmations;
 mod failover;
 mod puller;
 mod reports;
@@ -33,6 +35,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{Error, ImportChange, Op, SessionId, Txn, Zxid};
 use roost_net::threads::boxed;
 
+use confirmations::Confirmations;
 use puller::{PullStatus, Puller};
 use reports::SharedReports;
 
@@ -42,29 +45,24 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the leader checks the state of its links.
 const LINK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A follower whose state is no older than this assumes that its leader is importing, in ms.
-const FRESH_STATE_MS: u64 = 1_000;
-
 /// Imports from the linked sites whenever this node is the leader. `data_dir` receives their
 /// certificate authorities.
 pub(super) async fn run(node: Node, data_dir: PathBuf) {
-    // The last time at which some leader is known to have been watching the links, in ms since the
-    // Unix epoch. A link that is recorded as `linked` was in order then.
-    let mut watched_at_ms = None;
+    let mut confirmations = None;
 
     loop {
         let is_linked = sites::links(&node.local()).next().is_some();
         if is_linked {
             let last_write_ms = node.local().wall_ms();
-            let since_ms = *watched_at_ms.get_or_insert(last_write_ms);
-            let age_ms = node.read_stale().ok().and_then(|view| view.age_ms);
+            let known = confirmations.get_or_insert_with(|| Confirmations::new(last_write_ms));
 
             if let Some(term) = node.instances().importing_term() {
-                Importing { node: node.clone(), term }.supervise(&data_dir, since_ms).await;
+                Importing { node: node.clone(), term }.supervise(&data_dir, known).await;
                 node.instances().set_site_contacts(BTreeMap::new());
-                watched_at_ms = Some(node.wall_ms());
-            } else if !node.is_leading() && age_ms.is_some_and(|age_ms| age_ms <= FRESH_STATE_MS) {
-                watched_at_ms = Some(node.wall_ms());
+            } else {
+                let asked_at_ms = node.wall_ms();
+                let contacts = node.instances().site_contacts().await;
+                known.record(&contacts, asked_at_ms);
             }
         }
 
@@ -89,7 +87,7 @@ struct RunningLink {
 
 impl Importing {
     /// Runs the tasks for all links until the term ends or no link is left.
-    async fn supervise(self, data_dir: &Path, watched_at_ms: u64) {
+    async fn supervise(self, data_dir: &Path, confirmations: &mut Confirmations) {
         let reports = SharedReports::default();
         let failover = failover::run(self.clone(), reports.clone());
         let _failover = AbortOnDropHandle::new(tokio::spawn(boxed(failover)));
@@ -113,7 +111,8 @@ impl Importing {
             for link in links {
                 let site = link.address.name.clone();
                 let running = running.entry(site.clone()).or_insert_with(|| {
-                    self.start_puller(&tree, &link, data_dir, watched_at_ms, &reports)
+                    let confirmed_at_ms = confirmations.confirmed_at_ms(&site);
+                    self.start_puller(&tree, &link, data_dir, confirmed_at_ms, &reports)
                 });
 
                 let status = running.status.lock().clone();
@@ -121,6 +120,7 @@ impl Importing {
                 contacts.insert(site, contact);
                 ops.extend(self.state_change_ops(&tree, &link, &status));
             }
+            confirmations.record(&contacts, self.node.wall_ms());
             self.node.instances().set_site_contacts(contacts);
 
             // If this write fails, the next round repeats it.
@@ -137,12 +137,12 @@ impl Importing {
         tree: &Tree,
         link: &SiteLink,
         data_dir: &Path,
-        watched_at_ms: u64,
+        confirmed_at_ms: u64,
         reports: &SharedReports,
     ) -> RunningLink {
         // Until the site responds, its copies are as old as the last leader left them.
         let contact_ms = match link.state {
-            LinkState::Linked => Some(watched_at_ms),
+            LinkState::Linked => Some(confirmed_at_ms),
             _ => link.last_contact_ms,
         };
         let age_ms = contact_ms.map(|contact_ms| self.node.wall_ms().saturating_sub(contact_ms));
