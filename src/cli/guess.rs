@@ -8,7 +8,10 @@ use clap::Command;
 /// The commands, grouped by task.
 const GROUPS: [(&str, &str); 7] = [
     ("Getting started", "dev run services service manual"),
-    ("Services", "search watch render drain override deregister undo history departures incidents"),
+    (
+        "Services",
+        "search watch render drain override deregister prune undo history departures incidents",
+    ),
     ("Configuration", "kv"),
     ("Znodes, as in zkCli", "ls get set create rm stat getacl setacl session shell"),
     (

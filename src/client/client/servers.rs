@@ -526,7 +526,8 @@ mod tests {
             ("http://ann:p%2541@a:1/eureka", Some("token"), Some("Basic YW5uOnAlNDE=")),
             ("http://token@a:1/eureka", None, Some("Bearer token")),
         ] {
-            let server = Server::parse(url, credentials).unwrap();
+            let servers = Servers::new(&[url.to_owned()], credentials, TlsFiles::default());
+            let server = servers.unwrap().current_server().clone();
             assert_eq!(server.url.as_str(), "http://a:1/eureka");
             let credentials = server.credentials.map(|credentials| credentials.authorization());
             assert_eq!(credentials.as_deref(), expected, "{url} {credentials:?}");
