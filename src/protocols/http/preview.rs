@@ -79,7 +79,8 @@ fn policy_removal_ops(tree: &Tree, kind_and_name: &str) -> Result<Vec<Op>, Servi
 /// Previews which live instances consumers would lose if a znode were changed, a change undone or a
 /// policy removed.
 ///
-/// This needs the same permissions as the write itself. A write that would fail harms nothing.
+/// This needs the same grants as the write itself. A write that would fail, for example because of
+/// an ACL, harms nothing.
 #[utoipa::path(post, path = "/v1/preview", tag = "znodes", request_body = PreviewBody,
     responses((status = 200, description = "The services", body = Emptied)))]
 pub(crate) async fn preview_write(
