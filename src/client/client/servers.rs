@@ -515,7 +515,7 @@ impl ConsulClient {
 
 #[cfg(test)]
 mod tests {
-    use super::Server;
+    use super::{Server, Servers, TlsFiles};
 
     #[test]
     fn url_credentials_override_the_default_and_are_removed_from_the_url() {

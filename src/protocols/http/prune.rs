@@ -33,7 +33,11 @@ pub(crate) async fn prune(BodyRequest { server, caller, body }: BodyRequest<Prun
     let mut removed = Vec::new();
     for _ in 0..PASSES {
         let selected_at = tree.zxid();
-        for roots in find_unused(node, tree.clone()).await?.chunks(FOLDERS_PER_TXN_MAX) {
+        let mut unused = find_unused(node, tree.clone()).await?;
+        // In an open cluster, everybody may call this route, but ACLs still hide namespaces.
+        unused.retain(|root| tree.is_discoverable(root, &caller.authority));
+
+        for roots in unused.chunks(FOLDERS_PER_TXN_MAX) {
             let op = Op::RemoveFolders { roots: roots.to_vec(), selected_at };
             let reply = if body.dry_run {
                 // Keep other requests on this thread from waiting for all of the chunks.

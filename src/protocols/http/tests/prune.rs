@@ -30,3 +30,19 @@ async fn pruning_removes_the_empty_folders_of_earlier_versions_and_can_be_undone
     assert_eq!(api.post("/v1/undo", undo.to_string()).await.status, 200);
     assert!(api.node.local().get("/services/old/providers").is_some());
 }
+
+#[tokio::test]
+async fn pruning_leaves_out_the_services_that_an_acl_hides() {
+    let api = TestApi::new().await;
+    let list = ZnodePath::parse("/ns/red/services/old/providers").unwrap();
+    let ops = api.node.local().create_missing_ops(&[list]);
+    api.node.submit_ok(SessionId::NONE, Op::Multi(ops)).await;
+
+    let owner = ("authorization", "Basic YTph");
+    let owner_only = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
+    assert_eq!(api.send("PUT /v1/acl/ns/red", &[owner], owner_only).await.status, 200);
+
+    assert_eq!(api.post("/v1/prune", "{}").await.json()["removed"], json!([]));
+    let as_owner = api.send("POST /v1/prune", &[owner], "{}").await;
+    assert_eq!(as_owner.json()["removed"], json!(["/ns/red/services/old"]));
+}
