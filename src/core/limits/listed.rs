@@ -48,12 +48,18 @@ limits! { ZNODES
     /// executes it. Larger transactions are rejected with `request is too large`. Range requests
     /// outside of transactions are not limited by this.
     pub const KEYS_PER_TXN_MAX: usize = 100_000;
+    /// Maximum number of directories that the puts of one etcd transaction can create. Transactions
+    /// that need more are rejected with `InvalidArgument`.
+    pub const KEY_NEW_DIRECTORIES_MAX: usize = 10_000;
     /// Maximum size of the response to a range request outside of a transaction, in bytes. Clients
     /// that request more are told to paginate with a limit.
     pub const KEY_RANGE_BYTES_MAX: usize = 128 << 20;
     /// Maximum number of operations in a Consul transaction, as in Consul. Larger transactions are
     /// rejected with 413.
     pub const CONSUL_OPERATIONS_MAX: usize = 128;
+    /// Maximum number of slash-separated segments in a Consul key. Keys with more are rejected with
+    /// 400.
+    pub const CONSUL_KEY_SEGMENTS_MAX: usize = 64;
     /// Maximum size of the value of a Consul key, in bytes, as in Consul. Larger values are
     /// rejected with 413.
     pub const CONSUL_VALUE_BYTES_MAX: usize = 512 << 10;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::key::{directory_end, directory_path, escape};
 use super::{Data, PathError, ZnodePath, Zxid};
-use crate::limits::PARENT_PATH_BYTES_MAX;
+use crate::limits::{CONSUL_KEY_SEGMENTS_MAX, PARENT_PATH_BYTES_MAX};
 
 /// The znode under which all Consul keys are stored.
 pub const CONSUL_KEYS: &str = "/consul/kv";
@@ -26,9 +26,17 @@ pub fn is_consul_path(path: &str) -> bool {
 }
 
 impl ZnodePath {
-    /// Returns the path of the znode that stores a Consul key. Fails if the key is empty or too
-    /// long.
+    /// Returns the path of the znode that stores a Consul key. Fails if the key is empty, too
+    /// long or too deeply nested.
     pub fn from_consul_key(key: &str) -> Result<ZnodePath, PathError> {
+        // Every segment costs a znode.
+        let segments = key.split('/').count();
+        if segments > CONSUL_KEY_SEGMENTS_MAX {
+            let reason =
+                format!("the key has {segments} segments, the limit is {CONSUL_KEY_SEGMENTS_MAX}");
+            return Err(PathError { reason });
+        }
+
         let path = ZnodePath::from_key_below(CONSUL_KEYS, key.as_bytes())?;
 
         // The key's znode must be able to have children.
@@ -46,7 +54,9 @@ impl ZnodePath {
     pub fn consul_key(&self) -> Option<String> {
         let key = self.key_below(CONSUL_KEYS)?;
         let key = String::from_utf8(key.to_vec()).ok()?;
-        (self.as_str().len() <= PARENT_PATH_BYTES_MAX).then_some(key)
+        let is_within_limits = self.as_str().len() <= PARENT_PATH_BYTES_MAX
+            && key.split('/').count() <= CONSUL_KEY_SEGMENTS_MAX;
+        is_within_limits.then_some(key)
     }
 
     /// Returns the root of the smallest subtree that contains all Consul keys that start with

@@ -16,7 +16,7 @@ use roost_core::types::{AclId, Error, Op, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
 
 use super::consul::consul_writes;
-use super::keys::TxnAccesses;
+use super::keys::{TxnAccesses, check_new_directories};
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
 use crate::node::journal::audit::identity_names;
@@ -48,6 +48,10 @@ impl NodeAccess<'_> {
         self.permit(session, authority, op)?;
 
         let root = self.node.local();
+        if let Op::Keys(txn) = op {
+            check_new_directories(&root, txn)?;
+        }
+
         check_each(&root, op, |op, multi_index| {
             let Some((path, denial)) = find_denial(&root, authority, op, multi_index)? else {
                 return Ok(());

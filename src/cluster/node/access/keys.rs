@@ -1,6 +1,11 @@
+use std::collections::HashSet;
+
 use roost_core::access::Right;
+use roost_core::limits::KEY_NEW_DIRECTORIES_MAX;
 use roost_core::tree::{Lifetime, Tree};
-use roost_core::types::{CreateMode, KEYS, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
+use roost_core::types::{
+    CreateMode, Error, KEYS, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath,
+};
 
 /// Everything that an etcd transaction may access, including both branches and any nested
 /// transactions.
@@ -75,6 +80,30 @@ impl TxnAccesses {
     }
 }
 
+/// Fails if the puts in `txn` would create so many directories that applying it stalls every node.
+///
+/// This is checked before submission, because released versions apply such a transaction.
+pub(super) fn check_new_directories(root: &Tree, txn: &KeyTxn) -> Result<(), Error> {
+    let mut directories = HashSet::new();
+    for op in TxnAccesses::from_txn(root, txn).ops {
+        let Op::Create { parent, .. } = op else { continue };
+        for directory in parent.self_and_ancestors() {
+            if root.get(directory).is_some() || !directories.insert(directory.to_owned()) {
+                break;
+            }
+        }
+
+        if directories.len() > KEY_NEW_DIRECTORIES_MAX {
+            let why = format!(
+                "the keys would create more than {KEY_NEW_DIRECTORIES_MAX} directories: split the \
+                 transaction, or use keys with fewer slashes"
+            );
+            return Err(Error::Invalid { why, multi_index: None });
+        }
+    }
+    Ok(())
+}
+
 /// Returns the path of the key if `range` selects exactly one key.
 fn single_key_path(range: &KeyRange) -> Option<ZnodePath> {
     range.subtree_root().ok().filter(|_| range.end.is_empty())
@@ -91,7 +120,30 @@ mod tests {
     use roost_core::types::{Data, KeyQuery};
 
     use super::*;
+    use crate::node::Node;
     use crate::node::testing::{apply, put};
+
+    #[tokio::test]
+    async fn transaction_that_creates_too_many_directories_is_not_admitted() {
+        let node = Node::in_memory().await;
+        let admit = |key_at: fn(usize) -> String| {
+            let puts = (0..128).map(|number| KeyRequest::Put {
+                key: Data::new(key_at(number).as_bytes()),
+                value: Some(Data::new(b"")),
+                lease: Some(SessionId::NONE),
+                wants_former: false,
+            });
+            let op = Op::Keys(KeyTxn { then: puts.collect(), ..KeyTxn::default() });
+            node.access().admit((SessionId::NONE, &[]), &op)
+        };
+
+        let err = admit(|number| format!("{number}/{}k", "a/".repeat(100))).unwrap_err();
+        assert!(err.to_string().contains("directories"), "{err}");
+
+        // Directories that the keys share count only once.
+        admit(|number| format!("{}{number}", "a/".repeat(100))).unwrap();
+        node.stop().await;
+    }
 
     #[test]
     fn transaction_maps_to_equivalent_znode_ops() {

@@ -70,11 +70,18 @@ async fn errors_have_the_status_and_wording_that_clients_expect() {
     let bed = TestBed::new().await;
     let too_large = "x".repeat(CONSUL_VALUE_BYTES_MAX + 1);
     let too_many = json!(vec![json!({"KV": {"Verb": "get", "Key": "a"}}); 129]).to_string();
+    let deepest_key = format!("PUT /v1/kv/{}k", "d/".repeat(63));
+    let too_deep = "d/".repeat(64) + "k";
+    let too_deep_key = format!("PUT /v1/kv/{too_deep}");
+    let too_deep_txn = json!([{"KV": {"Verb": "set", "Key": too_deep}}]).to_string();
     let long_key = format!("PUT /v1/kv/{}", "x".repeat(5_000));
 
     for (request_line, body, status, expected) in [
         ("PUT /v1/kv/", "", 400, "Missing key name"),
         (long_key.as_str(), "", 400, "the limit is 4096"),
+        (deepest_key.as_str(), "", 200, "true"),
+        (too_deep_key.as_str(), "", 400, "65 segments, the limit is 64"),
+        ("PUT /v1/txn", too_deep_txn.as_str(), 400, "65 segments, the limit is 64"),
         ("PUT /v1/kv/a?cas=0&acquire=s", "", 400, "Conflicting flags"),
         ("PUT /v1/kv/a?flags=-1", "", 400, "flags"),
         ("PUT /v1/kv/a?cas=7", "", 200, "false"),
