@@ -91,7 +91,11 @@ impl Tree {
                     budget.spend(self.consul_znodes(key).count(), 0)?;
                     self.consul_entries(key, client.authority)
                 }
-                ConsulVerb::DeleteTree => {
+                ConsulVerb::DeleteUnheldTree if self.has_held_consul_key(key) => {
+                    failures.push(ConsulFailure { operation, reason: ConsulConflict::Held });
+                    continue;
+                }
+                ConsulVerb::DeleteTree | ConsulVerb::DeleteUnheldTree => {
                     self.delete_consul_prefix(client, key, &mut budget)?;
                     Vec::new()
                 }
@@ -173,7 +177,9 @@ impl Tree {
                 self.delete_consul_key(client, &path)?;
                 return Ok(None);
             }
-            ConsulVerb::GetTree | ConsulVerb::DeleteTree => return Err(Code::BadArguments.into()),
+            ConsulVerb::GetTree | ConsulVerb::DeleteTree | ConsulVerb::DeleteUnheldTree => {
+                return Err(Code::BadArguments.into());
+            }
         };
 
         self.write_consul_key(client, &path, current.as_ref(), (value, flags), lock)?;
@@ -294,6 +300,14 @@ impl Tree {
 
         self.unlink(&child);
         Ok(())
+    }
+
+    /// Returns whether a session holds any key with `prefix`.
+    fn has_held_consul_key(&self, prefix: &str) -> bool {
+        // A folder can have the same name as the child of a key.
+        self.consul_znodes(prefix).any(|(path, _)| {
+            path.name() == HELD && path.parent().is_some_and(|key| key.consul_key().is_some())
+        })
     }
 
     /// Deletes all keys with `prefix`. Fails with `NoAuth` unless the client may write all of them.

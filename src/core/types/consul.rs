@@ -154,6 +154,8 @@ pub enum ConsulVerb {
     DeleteCas { index: Zxid },
     /// Deletes the keys with a prefix.
     DeleteTree,
+    /// Like `DeleteTree`, but fails if a session holds one of the keys. Consul has no such verb.
+    DeleteUnheldTree,
 }
 
 impl ConsulVerb {
@@ -173,13 +175,16 @@ impl ConsulVerb {
         self.value().is_some()
             || matches!(
                 self,
-                ConsulVerb::Delete | ConsulVerb::DeleteCas { .. } | ConsulVerb::DeleteTree
+                ConsulVerb::Delete
+                    | ConsulVerb::DeleteCas { .. }
+                    | ConsulVerb::DeleteTree
+                    | ConsulVerb::DeleteUnheldTree
             )
     }
 
     /// Returns whether the verb applies to all keys with a prefix, which may be empty.
     pub fn takes_prefix(&self) -> bool {
-        matches!(self, ConsulVerb::GetTree | ConsulVerb::DeleteTree)
+        matches!(self, ConsulVerb::GetTree | ConsulVerb::DeleteTree | ConsulVerb::DeleteUnheldTree)
     }
 }
 

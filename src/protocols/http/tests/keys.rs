@@ -2,11 +2,23 @@
 
 use serde_json::{Value, json};
 
-use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
+use roost_core::types::{ConsulOperation, ConsulVerb, Data, KeyRequest, KeyTxn, Op, SessionId};
 
 use super::{TestApi, TestResponse};
 
 const STORES: [&str; 3] = ["consul", "etcd", "nacos"];
+
+/// Returns the op that opens the Consul session `s`.
+fn open_consul_session() -> Op {
+    let settings = Box::default();
+    Op::OpenConsulSession { id: "s".to_owned(), settings, timeout_ms: 600_000, password: [1; 16] }
+}
+
+/// Returns the op with which the Consul session `s` acquires `app/lock`.
+fn acquire_consul_lock() -> Op {
+    let verb = ConsulVerb::Lock { value: Data::new(b"v"), flags: 0, session: "s".to_owned() };
+    Op::ConsulKeys(vec![ConsulOperation { key: "app/lock".to_owned(), verb }])
+}
 
 impl TestApi {
     async fn put_key(&self, query: &str, value: &str) -> TestResponse {
@@ -168,4 +180,21 @@ async fn keys_that_clients_could_not_read_are_rejected() {
         assert!(response.text().contains(cause), "{query}: {}", response.text());
     }
     assert_eq!(api.delete_at("/v1/keys?store=etcd&prefix=").await.status, 400);
+}
+
+#[tokio::test]
+async fn deleting_a_prefix_spares_a_consul_lock_that_is_acquired_concurrently() {
+    let api = TestApi::new().await;
+    assert_eq!(api.put_key("store=consul&key=app/held/a", "1").await.status, 200);
+    api.node.submit_ok(SessionId::NONE, open_consul_session()).await;
+
+    api.node.submit_before_next_write(SessionId::NONE, acquire_consul_lock());
+    let refused = api.delete_at("/v1/keys?store=consul&prefix=app/").await;
+    assert!(refused.text().contains("hold 1 of these keys"), "{}", refused.text());
+    assert_eq!(api.key_names("store=consul").await.len(), 2);
+
+    // A folder named `held` is not a lock.
+    assert_eq!(api.delete_at("/v1/keys?store=consul&prefix=app/h").await.status, 200);
+    assert_eq!(api.delete_at("/v1/keys?store=consul&prefix=app/&force=true").await.status, 200);
+    assert!(api.key_names("store=consul").await.is_empty());
 }

@@ -228,10 +228,11 @@ pub(crate) async fn delete_prefix(
     let plan = |tree: &Tree| -> Result<Op, ServiceError> {
         check(tree)?;
         Ok(match prefix.store {
-            // Consul has no condition on a prefix, so this misses a lock acquired since the check.
             KeyStore::Consul => {
                 let key = prefix.text()?.to_owned();
-                Op::ConsulKeys(vec![ConsulOperation { key, verb: ConsulVerb::DeleteTree }])
+                let verb =
+                    if force { ConsulVerb::DeleteTree } else { ConsulVerb::DeleteUnheldTree };
+                Op::ConsulKeys(vec![ConsulOperation { key, verb }])
             }
             KeyStore::Etcd => {
                 let range = KeyRange::prefix(&prefix.key);
