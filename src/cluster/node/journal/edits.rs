@@ -187,36 +187,43 @@ impl Records {
         let at = change.position();
         let authority = &change.txn.authority;
 
-        // The values that earlier events of this transaction have written or deleted.
-        let mut written: HashMap<&str, Option<Data>> = HashMap::new();
+        let new_edit = |event: &Event, kind: EventKind, previous: Option<Option<Data>>| Edit {
+            zxid: at.zxid,
+            at_ms: at.at_ms,
+            by: client_display_name(authority),
+            reason: request_reason(authority).map(str::to_owned),
+            path: event.path.clone(),
+            kind,
+            data: event.data.clone().filter(|_| kind != EventKind::Deleted),
+            has_previous: previous.is_some(),
+            previous: previous.flatten(),
+            acl: event.acl.clone(),
+            version: event.stat.version,
+        };
+
+        // The latest event so far for each path that this transaction has written or deleted.
+        let mut latest: HashMap<&str, &Event> = HashMap::new();
         let mut edits = Vec::with_capacity(events.len());
-        for event in events {
+        for &event in events {
             let earlier = match events.len() {
                 1 => None,
-                _ => written.insert(event.path.as_str(), event.data.clone()),
+                _ => latest.insert(event.path.as_str(), event),
             };
 
-            let (kind, previous) = match event.kind {
+            let (kind, previous) = match (event.kind, earlier) {
                 // Deleting a znode and creating it again counts as overwriting it.
-                EventKind::Deleted if change.is_replaced(event) => continue,
-                EventKind::Deleted => (EventKind::Deleted, Some(event.data.clone())),
-                _ if earlier.is_some() => (EventKind::DataChanged, earlier),
+                (EventKind::Deleted, _) if change.is_replaced(event) => continue,
+                (EventKind::Deleted, _) => (EventKind::Deleted, Some(event.data.clone())),
+                // An edit has only one ACL, and the old value must stay behind the old one.
+                (_, Some(old)) if old.kind == EventKind::Deleted && old.acl != event.acl => {
+                    edits.push(new_edit(old, EventKind::Deleted, Some(old.data.clone())));
+                    (EventKind::Created, None)
+                }
+                (_, Some(earlier)) => (EventKind::DataChanged, Some(earlier.data.clone())),
                 _ if change.is_new_znode(event) => (EventKind::Created, None),
                 _ => (EventKind::DataChanged, self.previous_value(before, event)),
             };
-            edits.push(Edit {
-                zxid: at.zxid,
-                at_ms: at.at_ms,
-                by: client_display_name(authority),
-                reason: request_reason(authority).map(str::to_owned),
-                path: event.path.clone(),
-                kind,
-                data: event.data.clone().filter(|_| kind != EventKind::Deleted),
-                has_previous: previous.is_some(),
-                previous: previous.flatten(),
-                acl: event.acl.clone(),
-                version: event.stat.version,
-            });
+            edits.push(new_edit(event, kind, previous));
         }
 
         let record = TxnEdits { at, edits };

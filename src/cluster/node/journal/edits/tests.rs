@@ -3,7 +3,7 @@ use std::sync::Arc;
 use roost_core::limits::{AUDIT_EDITS_BURST_MAX, EDITS_TXNS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{
-    AclId, CreateMode, Data, EventKind, Op, Outcome, SessionId, Txn, TxnTime, ZnodePath,
+    Acl, AclId, CreateMode, Data, EventKind, Op, Outcome, Perms, SessionId, Txn, TxnTime, ZnodePath,
 };
 
 use super::Edit;
@@ -152,4 +152,25 @@ fn high_volume_writer_neither_floods_the_log_nor_evicts_versions() {
     assert_eq!(after_burst, ["bulk /registry", "set /config/db", "create /registry/other"]);
     assert_eq!(fixture.versions("/config"), ["admin: 1 -> 2", "admin: 2 -> 3"]);
     assert_eq!(fixture.versions("/registry/lease").last().unwrap(), "admin: renewed -> none");
+}
+
+#[test]
+fn replaced_value_stays_behind_its_own_acl() {
+    let mut fixture = Fixture::new();
+    let private = vec![Acl { perms: Perms::READ, id: AclId::new("ip", "10.0.0.7") }];
+    let create_private = Op::Create {
+        parent: path("/"),
+        name: "db".to_owned(),
+        data: Some(Data::new(b"secret")),
+        acl: private.clone(),
+        mode: CreateMode::Persistent,
+    };
+    fixture.apply("ann", create_private);
+    fixture.apply("ben", Op::Multi(vec![delete("/db"), create("/db", "open")]));
+
+    let expected = ["ann: none -> secret", "ben: secret -> none", "ben: none -> open"];
+    assert_eq!(fixture.versions("/db"), expected);
+    let (edits, _) = fixture.journal.edits(|_| true, usize::MAX, NOW_MS);
+    assert_eq!((edits[0].kind, edits[0].has_previous), (EventKind::Created, false));
+    assert_eq!((edits[1].kind, edits[1].acl.to_vec()), (EventKind::Deleted, private));
 }
