@@ -5,7 +5,7 @@ use super::user::{InvalidName, check_name};
 use crate::identity::{InvalidSubject, check_subject};
 use crate::limits::{ACL_ID_BYTES_MAX, GRANT_WHO_MAX};
 use crate::policy::{FieldError, Fields, Pattern};
-use crate::types::table;
+use crate::types::{is_consul_path, table};
 
 /// Why a part of a grant is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -150,6 +150,14 @@ table! {
 }
 
 impl Right {
+    /// Returns the right that is needed to create, change or delete an ephemeral znode at `path`.
+    ///
+    /// The znodes of Consul's locks and sessions need `Write`, because changing them takes a key
+    /// away from its holder.
+    pub fn for_ephemeral(path: &str) -> Right {
+        if is_consul_path(path) { Right::Write } else { Right::Register }
+    }
+
     /// Returns whether this right allows everything that `other` allows.
     pub fn includes(self, other: Right) -> bool {
         match (self, other) {

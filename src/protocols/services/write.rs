@@ -159,10 +159,13 @@ pub(crate) fn check_deletable<'a>(
     caller: &Caller,
     paths: impl Iterator<Item = &'a ZnodePath>,
 ) -> Result<(), ServiceError> {
+    let has_grant = |path: &ZnodePath| {
+        tree.may(&caller.authority, path.as_str(), Right::for_ephemeral(path.as_str()))
+    };
     let may_delete = |path: &ZnodePath| {
         let parent = path.parent_str().and_then(|parent| tree.get(parent));
         parent.is_some_and(|parent| permits(parent.acl(), &caller.authority, Perms::DELETE))
-            && tree.may(&caller.authority, path.as_str(), Right::Register)
+            && has_grant(path)
     };
 
     // Group the denied paths by their list.
@@ -170,9 +173,7 @@ pub(crate) fn check_deletable<'a>(
     for path in paths.filter(|path| !may_delete(path)) {
         let authority = &caller.authority;
         // A grant cannot override an ACL, and the message must not reveal paths that an ACL hides.
-        if !tree.is_discoverable(path, authority)
-            || tree.may(authority, path.as_str(), Right::Register)
-        {
+        if !tree.is_discoverable(path, authority) || has_grant(path) {
             return Err(ServiceError::from_code(Code::NoAuth).with_zxid(tree.zxid()));
         }
         denied.entry(path.parent_str().unwrap_or_default()).or_default().push(path);
@@ -183,9 +184,12 @@ pub(crate) fn check_deletable<'a>(
         denied = [("", denied.into_values().flatten().collect())].into();
     }
     let messages = denied.into_values().map(|group| {
+        let needs_write =
+            group.iter().any(|path| Right::for_ephemeral(path.as_str()) == Right::Write);
+        let right = if needs_write { Right::Write } else { Right::Register };
+
         let ancestor = ZnodePath::common_ancestor(group.into_iter());
-        ServiceError::not_permitted(tree, &caller.authority, ancestor, Right::Register)
-            .into_message()
+        ServiceError::not_permitted(tree, &caller.authority, ancestor, right).into_message()
     });
     match messages.reduce(|joined, next| format!("{joined}; {next}")) {
         None => Ok(()),

@@ -9,7 +9,7 @@ use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
 use roost_core::registry::Category;
 use roost_core::system::{Drain, Effect, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree};
-use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
+use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath, is_consul_path};
 
 use super::admit::check_each;
 use super::consul::missing_consul_permission;
@@ -242,6 +242,7 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
         right,
         is_met: access.may(authority, path, right),
     };
+    let ephemeral_need = |path: &str| need(path, Right::for_ephemeral(path));
     let is_registration = |path: &ZnodePath| {
         let lifetime = root.get(path.as_str()).map(|znode| znode.lifetime());
         matches!(lifetime, Some(Lifetime::Ephemeral(_)))
@@ -251,7 +252,7 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
     // `Write`, so it does not reveal whether the znode exists.
     let or_write = |path: &ZnodePath, is_register_enough: bool| {
         let path = path.as_str();
-        let is_met = is_register_enough && access.may(authority, path, Right::Register);
+        let is_met = is_register_enough && ephemeral_need(path).is_met;
         let write = need(path, Right::Write);
         RequiredPermission { is_met: is_met || write.is_met, ..write }
     };
@@ -266,13 +267,15 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
             match system_need(&path, data.as_deref(), true) {
                 Some(need) => need,
                 None if is_dubbo_rule(root, &path) => need(&path, Right::Operate),
-                None if mode.is_ephemeral() => need(&path, Right::Register),
+                None if mode.is_ephemeral() => ephemeral_need(&path),
+                // Even an empty znode is data if it is a Consul key or the child of one.
+                None if is_consul_path(&path) && path.contains("/=") => need(&path, Right::Write),
                 // A client that may register may also create the parents of its registrations.
-                None if is_folder(data.as_deref()) => RequiredPermission {
-                    is_met: access.may_traverse(authority, &path, Right::Register),
-                    path,
-                    right: Right::Register,
-                },
+                None if is_folder(data.as_deref()) => {
+                    let right = Right::for_ephemeral(&path);
+                    let is_met = access.may_traverse(authority, &path, right);
+                    RequiredPermission { path, right, is_met }
+                }
                 None if is_provider_metadata(&path) => need(&path, Right::Register),
                 None => need(&path, Right::Write),
             }
@@ -286,10 +289,10 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
         }),
         Op::SetAcl { path, .. } => system_need(path.as_str(), None, false)
             .unwrap_or_else(|| need(path.as_str(), Right::Write)),
-        Op::SetOwn { path, .. } | Op::DeleteOwn { path } => need(path.as_str(), Right::Register),
+        Op::SetOwn { path, .. } | Op::DeleteOwn { path } => ephemeral_need(path.as_str()),
         Op::Check { path, .. } => need(path.as_str(), Right::Read),
         Op::Deregister { candidates } => {
-            let mut needs = candidates.iter().map(|(path, _)| need(path.as_str(), Right::Register));
+            let mut needs = candidates.iter().map(|(path, _)| ephemeral_need(path.as_str()));
             needs.find(|need| !need.is_met)?
         }
         _ => return None,

@@ -2,9 +2,15 @@
 
 use serde_json::{Value, json};
 
-use roost_core::types::{ConsulOperation, ConsulVerb, Data, KeyRequest, KeyTxn, Op, SessionId};
+use roost_cluster::node::testing::{create, path};
+use roost_core::identity::superuser;
+use roost_core::types::{
+    AclId, ConsulOperation, ConsulVerb, Data, KeyRequest, KeyTxn, Op, SessionId, Txn, Zxid,
+};
 
 use super::{TestApi, TestResponse};
+use crate::http_server::testing::permissions::start_node_with_users;
+use crate::services::{Caller, check_may_close};
 
 const STORES: [&str; 3] = ["consul", "etcd", "nacos"];
 
@@ -197,4 +203,34 @@ async fn deleting_a_prefix_spares_a_consul_lock_that_is_acquired_concurrently() 
     assert_eq!(api.delete_at("/v1/keys?store=consul&prefix=app/h").await.status, 200);
     assert_eq!(api.delete_at("/v1/keys?store=consul&prefix=app/&force=true").await.status, 200);
     assert!(api.key_names("store=consul").await.is_empty());
+}
+
+#[tokio::test]
+async fn changing_a_consul_lock_as_a_znode_requires_write() {
+    let (node, _) = start_node_with_users().await;
+    let api = TestApi::with_node(node);
+    for op in [open_consul_session(), acquire_consul_lock()] {
+        let request = Txn::new(SessionId::NONE, vec![superuser()], op);
+        api.node.submit(request).await.unwrap().result.unwrap();
+    }
+    let (lease, _) = api.node.local().consul_session("s").unwrap();
+
+    let held = path("/consul/kv/app/=lock/held");
+    let ops = [
+        Op::Delete { path: held.clone(), version: None },
+        Op::SetData { path: held.clone(), data: None, version: None },
+        Op::Deregister { candidates: vec![(held.clone(), Zxid(1))] },
+        Op::Delete { path: path("/consul/sessions/s"), version: None },
+        create("/consul/kv/app/=other/held", ""),
+    ];
+    for (name, is_allowed) in [("register", false), ("write", true)] {
+        let caller = Caller::new(vec![AclId::new("sasl", name)]);
+
+        for op in &ops {
+            let permitted = api.node.access().permit(SessionId::NONE, &caller.authority, op);
+            assert_eq!(permitted.is_ok(), is_allowed, "{name}: {op:?}");
+        }
+        let permitted = check_may_close(&api.node.local(), &caller, lease);
+        assert_eq!(permitted.is_ok(), is_allowed, "{name}");
+    }
 }
