@@ -234,3 +234,21 @@ async fn changing_a_consul_lock_as_a_znode_requires_write() {
         assert_eq!(permitted.is_ok(), is_allowed, "{name}");
     }
 }
+
+#[tokio::test]
+async fn undo_restores_a_consul_key_without_its_lock() {
+    let api = TestApi::new().await;
+    for op in [open_consul_session(), acquire_consul_lock()] {
+        api.node.submit_ok(SessionId::NONE, op).await;
+    }
+    let deleted = api.delete_at("/v1/znodes/consul/kv/app?recursive=true").await;
+    assert!(api.node.local().get("/consul/kv/app").is_none(), "{}", deleted.text());
+
+    let deletions = api.get("/v1/deletions?path=/consul/kv/app").await.json();
+    let undo = json!({"deletion": deletions["deletions"][0]["deletion"]});
+    let undone = api.post("/v1/undo", undo.to_string()).await;
+    assert!(undone.text().contains("Consul lock"), "{}", undone.text());
+
+    let entry = api.node.local().consul_entry("app/lock", &[]).unwrap().unwrap();
+    assert_eq!(entry.session, None);
+}

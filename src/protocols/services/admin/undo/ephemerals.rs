@@ -16,7 +16,9 @@ use roost_core::registry::{
 };
 use roost_core::system::{Tombstone, tombstone_scope};
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{Code, Failure, Feature, Op, Perms, SessionId, Txn, ZnodePath, Zxid};
+use roost_core::types::{
+    Code, Failure, Feature, Op, Perms, SessionId, Txn, ZnodePath, Zxid, is_consul_path,
+};
 
 use super::{Restorer, create_ops};
 use crate::services::{Caller, ServiceError};
@@ -29,6 +31,7 @@ const NOT_FROM_BACKUP: &str =
     "it is ephemeral and not an instance, so it may be a lock that has been released";
 const LEASED_KEY: &str =
     "it has a lease and is not an instance, so it may be a lock that has been released";
+const CONSUL_LOCK: &str = "it is a Consul lock or session, which its client may have released";
 const CONTENDED: &str = "it may be a lock, and another client may hold that lock now";
 const WAITER: &str = "it was waiting for a lock, so its client must rejoin the queue";
 const RELEASED: &str = "it may be a lock, and its owner has released it or noticed the deletion";
@@ -105,6 +108,11 @@ impl<'a> EphemeralRules<'a> {
         znode: &DeletedZnode,
         deletion: &Deletion,
     ) -> Option<&'static str> {
+        // A Consul client's attempt to release a missing lock leaves no trace in the journal.
+        if is_consul_path(znode.path.as_str()) {
+            return Some(CONSUL_LOCK);
+        }
+
         // The holder of an etcd lock identifies it by its create revision, which cannot be
         // restored. A key from a plain put excludes nobody, so it is just data with a TTL. Keys
         // from before feature level 5 do not record how they were created, but lock candidates are
