@@ -164,6 +164,7 @@ chaos() {
     # Locks, instances and an operator together, with roost's default settings.
     jepsen 420 "$out/mixed" run --target roost --workload mixed --schedule scripts/schedules/mixed.txt
     jepsen 600 "$out" compare --target roost,ap-described,ap-careful --seed "$seed" --duration 12s
+    jepsen 420 "$out/sites" sites --workload register --seed "$seed" --duration 20s
     for workload in set lock session watch multi monotonic; do
         jepsen 180 "$out/$workload" run --target roost --workload $workload --seed "$seed" --duration 10s
     done
@@ -203,7 +204,7 @@ clients() {
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh console:configuration console consul etcd go
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs nacos:fleet
-    beside scripts/clients.sh guarantees
+    beside scripts/clients.sh guarantees sites
     beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 }
