@@ -161,6 +161,11 @@ picture() {
 # namespaces, on a bridge and on a switch of the suite. What this machine cannot do is left out with a line.
 chaos() {
     local workload family schedule
+
+    # A run is inconclusive if its clients get too few responses, so each needs about a core.
+    await_all
+    local BESIDE_MAX=2
+
     # Locks, instances and an operator together, with roost's default settings.
     jepsen 420 "$out/mixed" run --target roost --workload mixed --schedule scripts/schedules/mixed.txt
     jepsen 600 "$out" compare --target roost,ap-described,ap-careful --seed "$seed" --duration 12s
@@ -168,11 +173,11 @@ chaos() {
     for workload in set lock session watch multi monotonic; do
         jepsen 180 "$out/$workload" run --target roost --workload $workload --seed "$seed" --duration 10s
     done
-    # The same through the protocols of etcd and Consul, and in the long run also with a real etcd, which grants fewer locks in the same time.
+    # The same through the protocols of etcd and Consul. The long run adds a real etcd, which grants fewer locks in the same time.
     local targets=roost-etcd,roost-consul length=10s
     [ -z "$long" ] || targets=$targets,etcd length=30s
     for workload in register lock watch; do
-        jepsen 180 "$out/etcd-$workload" run --target $targets --workload $workload --seed "$seed" --duration $length
+        jepsen 180 "$out/protocols-$workload" run --target $targets --workload $workload --seed "$seed" --duration $length
     done
     for family in clock rate fsync full power damage member copy; do
         # While all nodes are without power what clients write has no known outcome; those of registers also read.
