@@ -241,7 +241,11 @@ async fn undo_restores_a_consul_key_without_its_lock() {
     for op in [open_consul_session(), acquire_consul_lock()] {
         api.node.submit_ok(SessionId::NONE, op).await;
     }
-    let deleted = api.delete_at("/v1/znodes/consul/kv/app?recursive=true").await;
+
+    // Delete the znodes as `roost rm -r` does.
+    let ops = ["/=lock/held", "/=lock/details", "/=lock", ""]
+        .map(|rest| json!({"op": "delete", "path": format!("/consul/kv/app{rest}")}));
+    let deleted = api.post("/v1/multi", json!({"ops": ops}).to_string()).await;
     assert!(api.node.local().get("/consul/kv/app").is_none(), "{}", deleted.text());
 
     let deletions = api.get("/v1/deletions?path=/consul/kv/app").await.json();
