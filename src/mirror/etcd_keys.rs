@@ -50,7 +50,7 @@ impl Readable {
     }
 }
 
-/// Reads the keys of one cluster again and again.
+/// Reads the keys of one cluster periodically.
 pub(super) struct KeyScanner {
     servers: Servers,
     /// The keys whose values have been read, in the gateway's format, by their base64 encoding.

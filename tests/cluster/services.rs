@@ -92,7 +92,7 @@ async fn every_node_knows_whether_a_connection_on_another_node_owns_an_instance(
         !owned.is_empty()
     };
 
-    // Two processes own the instance, and leave one after the other.
+    // Two processes own the instance, and leave in turn.
     let now_ms = cluster.node(1).now_micros() / 1_000;
     let processes = [(); 2].map(|()| OwningConnection::new(now_ms));
     for process in &processes {

@@ -74,7 +74,7 @@ fn plan_providers(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan>
     let quiet_from_ms = end_ms - (end_ms - begin_ms) / 5;
     let mut plans = Vec::new();
 
-    // Each slot runs a series of providers, one after the other.
+    // Each slot runs a series of providers, one at a time.
     for slot in 0..u32::from(nodes) * SLOTS {
         // Give each slot its own random sequence.
         let mut random = StdRng::seed_from_u64(seed ^ ((u64::from(slot) + 1) << 32));

@@ -8,7 +8,7 @@ use roost_cluster::node::Node;
 use super::{CLIENT, base64, post_ok, router_for};
 use crate::http_server::Presence;
 
-/// Stops the heartbeats of a service's two instances, one after the other. Returns whether removal
+/// Stops the heartbeats of a service's two instances in sequence. Returns whether removal
 /// protection holds the second one.
 async fn is_last_instance_protected(closes_connection: bool) -> bool {
     let node = Node::in_memory().await;

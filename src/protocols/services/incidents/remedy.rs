@@ -118,7 +118,7 @@ impl Fleet<'_> {
         let first: Vec<String> =
             incident.instances.first().map(ToString::to_string).into_iter().collect();
 
-        // An application also falls silent if its credentials are rejected, or if its only node is
+        // An application also stops renewing if its credentials are rejected, or its only node is
         // down.
         let may_be_running = node.access().has_recent_rejections() || lost.is_some();
         if *cause == Cause::Silent && *registered > 0 && !may_be_running {
