@@ -1,4 +1,4 @@
-//! Tests a cluster with the default timing on a network with a round trip of 300 ms.
+//! Tests clusters on slow networks, mostly with the default timing and a round trip of 300 ms.
 
 use std::time::Duration;
 
@@ -101,4 +101,30 @@ fn a_distant_leader_is_replaced_and_rejoins() {
         });
         write_and_read(&mut world, "/a", follower, leader);
     }
+}
+
+#[test]
+fn heartbeats_count_while_the_leader_waits_for_a_stalled_quorum() {
+    // The stall is longer than the session timeout, but shorter than the leader's lease.
+    let raft =
+        raft::Options { election_ms_min: 4_000, election_ms_max: 8_000, ..Default::default() };
+    let mut world = World::start(4, Setup { raft, work_us: 0, ..Setup::default() });
+    world.until("there is a leader", |world| world.leader().is_some());
+    let leader = world.leader().unwrap();
+    let session = open_session(&mut world, leader);
+
+    for (is_cut, heartbeats) in [(false, 2), (true, 10), (false, 4)] {
+        for follower in world.ids().into_iter().filter(|id| *id != leader) {
+            world.links.set_cut(leader, follower, is_cut);
+            world.links.set_cut(follower, leader, is_cut);
+        }
+        for _ in 0..heartbeats {
+            world.node(leader).unwrap().sessions().touch(session);
+            world.pass(500);
+        }
+    }
+
+    // This write follows any expiry that the leader proposed during the stall.
+    write_and_read(&mut world, "/after", leader, leader);
+    assert!(world.node(leader).unwrap().local().session(session).is_some());
 }

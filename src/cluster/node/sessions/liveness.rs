@@ -14,6 +14,7 @@
 //! for the real one.
 
 use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, MissedTickBehavior};
 
 use roost_core::codec;
 use roost_core::limits::{
@@ -36,7 +38,8 @@ use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::{Inner, Node};
 use crate::peer::CallKind;
 
-/// The timeout for a report that the leader handles without its quorum.
+/// The timeout for a report that the leader handles without its quorum, and the interval at which
+/// heartbeats are repeated while a quorum has not confirmed them.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
@@ -115,6 +118,13 @@ impl Reports {
         } else {
             PendingHeartbeats::default()
         }
+    }
+
+    /// Returns the sessions whose heartbeats are waiting for the next report.
+    fn pending_sessions(&self) -> BTreeSet<SessionId> {
+        let pending = self.pending.lock();
+        let renewed = pending.renewals.iter().map(|(session, _)| session);
+        pending.touched.iter().chain(renewed).copied().collect()
     }
 
     /// Records that a client closed its connection. Beyond the limit this is dropped, and the
@@ -256,7 +266,12 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
     sessions.extend(renewals.iter().map(|(session, _)| *session));
     let sessions: Vec<SessionId> = sessions.into_iter().collect();
     if !sessions.is_empty() {
-        let Some(unknown) = send_heartbeats(node, &sessions).await else {
+        let response = tokio::select! {
+            biased;
+            response = send_heartbeats(node, &sessions) => response,
+            never = repeat_heartbeats(node, &sessions) => match never {},
+        };
+        let Some(unknown) = response else {
             let has_waiters = reports.requeue(touched, renewals);
             if has_waiters {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -275,6 +290,26 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
         // This must follow the heartbeats, which would reset the grace period. If it fails, the
         // sessions keep their full timeout.
         send_to_leader(node, leader, CallKind::Lost, handle_disconnects, &disconnects).await;
+    }
+}
+
+/// Keeps sending the `unconfirmed` heartbeats to the leader, together with those that have arrived
+/// since, and ignores the responses.
+///
+/// A report can wait for a stalled quorum for as long as the leader's lease. The leader keeps
+/// expiring sessions during that time, so it must keep hearing from the live ones.
+async fn repeat_heartbeats(node: &Node, unconfirmed: &[SessionId]) -> Infallible {
+    let mut repeats = tokio::time::interval_at(Instant::now() + REPORT_TIMEOUT, REPORT_TIMEOUT);
+    repeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+    loop {
+        repeats.tick().await;
+        let mut sessions = node.inner.sessions.reports.pending_sessions();
+        sessions.extend(unconfirmed);
+        let sessions: Vec<SessionId> = sessions.into_iter().collect();
+
+        // The leader records heartbeats before it asks its quorum, so a timeout loses nothing.
+        let _ = tokio::time::timeout(REPORT_TIMEOUT, send_heartbeats(node, &sessions)).await;
     }
 }
 
