@@ -21,6 +21,9 @@ pub struct InstanceIndex {
     roots: OrdMap<String, u64>,
     /// The hash of each name, with the path of the registration that has it.
     entries: OrdSet<(u64, ZnodePath)>,
+    /// Whether the scan of a subtree has stopped at its limit. A root then no longer stands for the
+    /// subtrees below it.
+    is_truncated: bool,
 }
 
 impl InstanceIndex {
@@ -35,10 +38,17 @@ impl InstanceIndex {
         self.advance(tree);
         let Ok(root) = ZnodePath::parse(root) else { return Vec::new() };
 
-        if !self.covers(&root) {
-            for (path, _) in tree.subtree(root.as_str()).take(OVERRIDDEN_SEEN_MAX) {
+        let is_indexed = if self.is_truncated {
+            self.roots.contains_key(root.as_str())
+        } else {
+            self.covers(&root)
+        };
+        if !is_indexed {
+            let mut znodes = tree.subtree(root.as_str());
+            for (path, _) in znodes.by_ref().take(OVERRIDDEN_SEEN_MAX) {
                 self.entries.extend(entries_of(tree, path));
             }
+            self.is_truncated |= znodes.next().is_some();
         }
         self.roots.insert(root.to_string(), tree.cluster_ms());
 
