@@ -42,7 +42,8 @@ at 5s for 1500ms pause leader
 /// The maximum number of runs with ZooKeeper.
 const ATTEMPTS: usize = 3;
 
-fn run(schedule: &str, arguments: &[&str]) -> RunResult {
+/// Runs the suite, and returns `None` if the servers never formed a cluster, so nothing was tested.
+fn run(schedule: &str, arguments: &[&str]) -> Option<RunResult> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("schedule");
     fs::write(&file, schedule).unwrap();
@@ -52,12 +53,18 @@ fn run(schedule: &str, arguments: &[&str]) -> RunResult {
     command.arg(path_option("--schedule=", &file)).arg(path_option("--out=", dir.path()));
     let output = command.output().unwrap();
 
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.code() == Some(2) && stderr.trim_end().ends_with("is serving") {
+        eprintln!("{stderr}");
+        return None;
+    }
+
     let summary = fs::read_to_string(dir.path().join("summary.json"));
     let summary = summary.unwrap_or_else(|err| panic!("{err}: {output:?}"));
     let mut results: Vec<RunResult> = serde_json::from_str(&summary).unwrap();
     let result = results.remove(0);
     assert_eq!(output.status.success(), result.is_success(), "{output:?}");
-    result
+    Some(result)
 }
 
 fn path_option(option: &str, path: &Path) -> String {
@@ -69,7 +76,7 @@ fn path_option(option: &str, path: &Path) -> String {
 fn the_suite_is_not_too_strict_for_etcd() {
     assert_eq!(Etcd::missing(), None);
 
-    let result = run(HARD, &["--target=etcd"]);
+    let result = run(HARD, &["--target=etcd"]).expect("etcd starts");
     for name in [ENOUGH, WITNESS, LINEARIZABLE, ATOMIC, MONOTONIC] {
         assert_eq!(result.verdicts[name], Verdict::Ok, "{name}");
     }
@@ -81,8 +88,10 @@ fn the_suite_is_not_too_weak_for_the_sync_of_zookeeper() {
     assert_eq!(ZooKeeper::missing(), None);
 
     // Whether a client reads at the right moment is a matter of chance, so allow several runs.
+    // ZooKeeper also occasionally fails to finish its first election on a busy machine.
     let is_stale = |result: &RunResult| result.verdicts[LINEARIZABLE].is_violated();
-    let mut runs = (0..ATTEMPTS).map(|_| run(DEPOSED, &["--target=zookeeper", "--zk-tick=4s"]));
+    let mut runs =
+        (0..ATTEMPTS).filter_map(|_| run(DEPOSED, &["--target=zookeeper", "--zk-tick=4s"]));
     let result = runs.find(is_stale).expect("a stale read in one of the runs");
     assert_eq!(result.verdicts[ENOUGH], Verdict::Ok);
     // The linearizability checker found the stale read from values alone. The server's own zxids
