@@ -260,14 +260,18 @@ async fn require_force_covers_writes_that_harm_instances_indirectly() {
     shell.ok(&format!("--require-force {}", set_weight(5))).await;
     shell.ok(&format!("--require-force setacl {instance} world:anyone:rwa")).await;
 
-    // An undo can bring back an override that stops traffic.
+    // An undo can bring back an override that stops traffic. The leader applies a changed override
+    // to existing instances in the background.
     shell.ok("override set out --service web --weight 0 --reason r --force").await;
+    wait_for_traffic(&shell, false).await;
     shell.ok("--require-force override rm out").await;
+    wait_for_traffic(&shell, true).await;
     assert_refused("undo /roost/policies/overrides/out").await;
 
     // An instance can depend on an override for its traffic.
     shell.ok(&format!("--require-force {} --force", set_weight(0))).await;
     shell.ok("override set in --service web --weight 5 --reason r").await;
+    wait_for_traffic(&shell, true).await;
     assert_refused("policy rm overrides in").await;
     assert_refused("override rm in").await;
     shell.ok("--require-force override rm in --force").await;
