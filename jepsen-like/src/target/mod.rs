@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::client::TargetClient;
@@ -285,6 +286,15 @@ impl Cluster {
         };
         for node in 1..=nodes {
             cluster.start_node(node)?;
+
+            // A ZooKeeper server that starts late asks those with higher ids to call back, and
+            // closes that connection before a proxy can find its owner. No call back is needed if
+            // each server listens before the next one starts.
+            if let Some(&(_, _, election)) = named.iter().find(|(id, ..)| *id == node) {
+                let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, election));
+                let is_listening = || async move { TcpStream::connect(addr).await.is_ok() };
+                eventually(&format!("server {node} is listening"), is_listening).await?;
+            }
         }
         cluster.system.begin(&cluster.places).await?;
         Ok(cluster)

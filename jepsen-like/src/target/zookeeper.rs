@@ -26,6 +26,9 @@ const CLASSES: &str = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simpl
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 /// The number of ticks after which the leader and a follower consider each other dead.
 const SYNC_LIMIT: u64 = 4;
+/// How long a new leader waits for followers before it rejoins the election. It serves nothing in
+/// that time, so this must be well within the startup timeout.
+const INIT_LIMIT_MS: u64 = 20_000;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs ZooKeeper servers with Java.
@@ -115,8 +118,10 @@ impl System for ZooKeeper {
         let hosts = place.dir.join("hosts");
         write_file(&hosts, &names)?;
 
+        let init_limit = INIT_LIMIT_MS.div_ceil(self.tick_ms.max(1));
         let config = format!(
-            "tickTime={}\ninitLimit=40\nsyncLimit={SYNC_LIMIT}\nminSessionTimeout=1000\nmaxClientCnxns=0\n\
+            "tickTime={}\ninitLimit={init_limit}\nsyncLimit={SYNC_LIMIT}\n\
+             minSessionTimeout=1000\nmaxClientCnxns=0\n\
              admin.enableServer=false\n4lw.commands.whitelist=srvr\ndataDir={}\nclientPort={}\n\
              clientPortAddress=127.0.0.1\n{members}",
             self.tick_ms,
