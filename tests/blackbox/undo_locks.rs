@@ -95,8 +95,7 @@ async fn a_restarted_node_restores_a_queue_with_its_counter() {
     shell.ok("rm /queue/n-0000000002").await;
     shell.ok("rm -r /queue").await;
 
-    // A node takes a snapshot when it stops, so after the restart it has to learn about the
-    // deletion from the others.
+    // The deletion can still be undone through a node that has restarted since.
     cluster.nodes[0].stop().await;
     cluster.nodes[0].spawn();
     cluster.nodes[0].wait_until_ready().await;

@@ -43,6 +43,8 @@ pub(crate) struct Setup {
     /// Wraps the network that each node uses.
     pub(crate) wrap: Option<Wrap>,
     pub(crate) prober: Option<ProberFactory>,
+    /// Disables health tracking, for tests that write the health records themselves.
+    pub(crate) ignores_health: bool,
     /// The minimum interval between two notifications to a client, regardless of load.
     pub(crate) window_ms: Option<u64>,
 }
@@ -64,6 +66,7 @@ impl Default for Setup {
             seed: 1,
             wrap: None,
             prober: None,
+            ignores_health: false,
             window_ms: None,
         }
     }
@@ -222,7 +225,7 @@ impl Cluster {
             audit: None,
             surroundings: Default::default(),
             tree: Default::default(),
-            ignores_health: false,
+            ignores_health: setup.ignores_health,
             window_ms: setup.window_ms,
         };
 

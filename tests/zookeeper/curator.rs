@@ -5,9 +5,10 @@ use roost::node::Request as NodeRequest;
 use roost::types::{Feature, Op, SessionId, ZnodePath};
 
 use crate::client::{
-    Client, add_watch, children, cluster, create, data as read, delete, exists, get, set, stat,
+    Client, add_watch, children, cluster, cluster_with, create, data as read, delete, exists, get,
+    set, stat,
 };
-use crate::harness::until;
+use crate::harness::{Setup, until};
 
 const PROVIDER: &str = r#"{"host":"10.0.0.5","port":80}"#;
 /// Allows only subscribers from 10.0.0.0/8, which excludes the test's client.
@@ -114,7 +115,9 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
     use EventType::{NodeCreated, NodeDataChanged, NodeDeleted};
     const PATH: &str = "/services/web/providers/a";
 
-    let (cluster, servers) = cluster(1).await;
+    // The leader would revive the instance, because its owner keeps sending requests.
+    let setup = Setup { ignores_health: true, ..Setup::default() };
+    let (cluster, servers) = cluster_with(1, setup).await;
     let node = cluster.node(1);
     until("the feature is enabled", || node.local().has(Feature::HiddenKeys).then_some(())).await;
 

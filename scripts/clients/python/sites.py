@@ -46,6 +46,10 @@ def roost(site, *arguments):
     return run("roost", "--endpoint", site["endpoints"][0], "--timeout", f"{PATIENCE_S}s", *arguments)
 
 
+def link_states(site):
+    return [link["state"] for link in json.loads(roost(site, "--json", "sites"))["links"]]
+
+
 def json_instance(port):
     return json.dumps({"host": "127.0.0.1", "port": port})
 
@@ -95,7 +99,12 @@ class SitesTest(unittest.TestCase):
             cls.addClassCleanup(clusters[-1].stop)
         cls.east, cls.west = (cluster.ready for cluster in clusters)
 
-        roost(cls.west, "site", "link", roost(cls.east, "site", "invite", "west", "--as", "east").strip())
+        # On an overloaded machine, `link` can give up waiting while the link is still coming up.
+        token = roost(cls.east, "site", "invite", "west", "--as", "east").strip()
+        with contextlib.suppress(AssertionError):
+            roost(cls.west, "site", "link", token)
+        wait_for(lambda: link_states(cls.west) == ["linked"], "the link")
+
         roost(cls.east, "policy", "set", "export", "all", '{"pattern":"/**"}', "--reason", "test")
         roost(cls.west, "policy", "set", "failover", "all", '{"pattern":"/**","back_after_s":0}', "--reason", "test")
 
