@@ -15,7 +15,7 @@ mod orphans;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use roost_core::limits::OVERRIDDEN_SEEN_MAX;
+use roost_core::limits::{EFFECTS_PER_LOOK_MAX, OVERRIDDEN_SEEN_MAX};
 use roost_core::overrides;
 use roost_core::policy::{Policy, PolicySpec};
 use roost_core::tree::Tree;
@@ -29,7 +29,7 @@ use orphans::Orphans;
 /// The minimum interval between two runs.
 const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a run, as a multiple of the run's duration. This limits planning to a tenth of a
-/// core, even in the largest cluster.
+/// core, even in the largest cluster, unless there is a backlog of changes to write.
 const PAUSE_FACTOR: u32 = 10;
 
 /// Chooses the pause between two runs from the time that planning takes.
@@ -39,15 +39,18 @@ struct PlanningPace {
 }
 
 impl PlanningPace {
-    /// Returns the pause after a run that lasted `took`.
+    /// Returns the pause after a run that lasted `took` and planned `op_count` changes.
     ///
     /// A single slow run is usually a stall of the whole process, and must not delay the next
     /// override by ten times that stall. Planning is slow only if two runs in a row are.
-    fn pause_after(&mut self, took: Duration) -> Duration {
+    fn pause_after(&mut self, took: Duration, op_count: usize) -> Duration {
         let typical = took.min(self.previous);
         self.previous = took;
 
-        EFFECTS_INTERVAL.max(typical * PAUSE_FACTOR)
+        // A plan that has reached the limit is incomplete. An operator may be waiting for the rest,
+        // as in an evacuation, so planning may then use half a core.
+        let factor = if op_count >= EFFECTS_PER_LOOK_MAX { 1 } else { PAUSE_FACTOR };
+        EFFECTS_INTERVAL.max(typical * factor)
     }
 }
 
@@ -90,7 +93,7 @@ pub(crate) async fn run(node: Node) {
         });
         let Ok((now_observed, now_orphaned, mut ops)) = planning.await else { return };
         let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
-        pause = pace.pause_after(took);
+        pause = pace.pause_after(took, ops.len());
 
         if leading_term(&node) != term {
             // The new leader does its own planning. If that is this node again, the next iteration
@@ -160,10 +163,20 @@ mod tests {
     #[test]
     fn one_stall_does_not_delay_the_next_override() {
         let mut pace = PlanningPace::default();
-        let mut pause_ms = |took_ms| pace.pause_after(Duration::from_millis(took_ms)).as_millis();
+        let mut pause_ms =
+            |took_ms| pace.pause_after(Duration::from_millis(took_ms), 0).as_millis();
 
         assert_eq!([1, 2_000, 1].map(&mut pause_ms), [500; 3]);
         assert_eq!([300, 300].map(&mut pause_ms), [500, 3_000]);
+    }
+
+    #[test]
+    fn an_incomplete_plan_is_continued_sooner() {
+        let took = Duration::from_secs(1);
+        let mut pace = PlanningPace { previous: took };
+
+        assert_eq!(pace.pause_after(took, EFFECTS_PER_LOOK_MAX), took);
+        assert_eq!(pace.pause_after(took, EFFECTS_PER_LOOK_MAX - 1), took * PAUSE_FACTOR);
     }
 
     #[tokio::test(flavor = "multi_thread")]
