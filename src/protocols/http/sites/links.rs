@@ -15,7 +15,7 @@ use roost_core::api::{
     AcceptInvitation, InviteSite, LinkSite, LinkState, SiteAddress, SiteChanged, SiteInvited,
 };
 use roost_core::identity::Peer;
-use roost_core::limits::{INVITATION_TTL_MS, SITE_LINKS_MAX};
+use roost_core::limits::{INVITATION_TTL_MS, SITE_LINKS_MAX, SITE_SILENCE_MS_MAX};
 use roost_core::policy::check_site_name;
 use roost_core::sites::{self, Invitation, LinkSecrets, SiteLink};
 use roost_core::system::copy_site;
@@ -223,12 +223,25 @@ fn link_ops(
         return Err(ServiceError::bad_arguments(format!("the site {site} has no addresses")));
     }
 
-    // The copies of a replaced link stay, and so does their age.
+    // The leader would go on deleting copies that the new link takes to be current.
+    let replaced = sites::link(tree, site).unwrap_or_default();
+    if replaced.state == LinkState::Unlinking {
+        let message = format!("the copies from {site} are still being deleted: try again shortly");
+        return Err(ServiceError::not_ready(message));
+    }
+
+    // The copies of a replaced link stay, and so does their age. A working link does not record its
+    // last contact, so assume the longest silence that it tolerates.
+    let last_contact_ms = match replaced.state {
+        LinkState::Linked => Some(server.node().wall_ms().saturating_sub(SITE_SILENCE_MS_MAX)),
+        _ => replaced.last_contact_ms,
+    };
     let link = SiteLink {
         address: address.clone(),
         state: LinkState::Connecting,
         since_cluster_ms: server.node().cluster_ms(),
-        ..sites::link(tree, site).unwrap_or_default()
+        last_contact_ms,
+        ..replaced
     };
 
     Ok(merge([
