@@ -75,6 +75,16 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     assert_eq!(west.run("rm /services/web/providers/b").await.code, 0);
     wait_for_instances(&west, "", &["a@east"]).await;
 
+    // Operators and consumers can see the outage.
+    assert!(west.ok("sites").await.contains("unreachable"));
+    let service = west.json("service get web").await;
+    assert_eq!(service["sites"]["east"]["state"], "unreachable", "{service}");
+    let doctor = west.run("--json doctor").await.out;
+    assert!(doctor.contains("site_unreachable") && doctor.contains("site_failover"), "{doctor}");
+    let metrics = http.get(west_cluster.nodes[0].url("/metrics")).send().await.unwrap();
+    let metrics = metrics.text().await.unwrap();
+    assert!(metrics.contains(r#"roost_site_reachable{site_name="east"} 0"#), "{metrics}");
+
     east_cluster.nodes[0].spawn();
     east_cluster.wait_until_all_ready().await;
     register(&east, "c", "10.0.0.2").await;

@@ -49,7 +49,7 @@ impl ExportPolicy {
 pub struct FailoverPolicy {
     /// The number of healthy instances below which other sites are added.
     pub min: usize,
-    /// How long failover instances stay after they are no longer needed, in ms.
+    /// The period over which failover instances leave once they are no longer needed, in ms.
     pub back_after_ms: u64,
     /// The sites to add, one at a time in this order, or `None` to add all sites at once.
     pub sites: Option<Vec<String>>,

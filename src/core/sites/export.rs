@@ -109,10 +109,18 @@ impl<'a> Exporter<'a> {
     /// needs a complete export instead.
     pub fn changes<'e>(self, events: impl Iterator<Item = &'e Event>) -> Option<ExportPage> {
         let mut changed = BTreeSet::new();
+        let mut rule_lists = BTreeSet::new();
         for event in events {
             let policy = policy::parse_path(event.path.as_str());
             if matches!(policy, Some((Kind::Export | Kind::Layout, _))) {
                 return None;
+            }
+
+            // All Dubbo rules in a list affect the same providers, so examine those only once.
+            let list = self.tree.layouts().list_for_event(event);
+            let is_rule = list.is_some_and(|list| list.category == Category::Configurator);
+            if is_rule && !rule_lists.insert(event.path.parent_str()) {
+                continue;
             }
 
             changed.extend(self.affected_by(event));
@@ -193,10 +201,11 @@ impl<'a> Exporter<'a> {
             && !has_sequence_number(path.name());
         let is_instance = tree.role(&StoredEntry::from_event(event)) == EntryRole::Instance;
 
-        if (is_instance || may_have_been_instance)
-            && permits(&event.acl, &[], Perms::READ)
-            && self.exports_list(folder)
-        {
+        // A Dubbo provider's path is its whole URL, so even the path of a restricted one is secret.
+        let is_public =
+            [&event.acl, &event.parent_acl].iter().all(|acl| permits(acl, &[], Perms::READ));
+
+        if (is_instance || may_have_been_instance) && is_public && self.exports_list(folder) {
             return vec![path.clone()];
         }
         Vec::new()

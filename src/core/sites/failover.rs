@@ -8,7 +8,7 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::{LocalSupply, RemoteSupply, SiteChoice, UNREACHABLE_HOLD_MS, choose};
-use super::export::DubboZnode;
+use super::dubbo::MissingDubboZnodes;
 use super::planner::SiteChange;
 use super::records::{copy_namespace, evacuation, links, original_path, own_name};
 use super::serving::LocalList;
@@ -26,6 +26,10 @@ pub(super) type ServiceId = (String, String);
 
 /// A normalized host and a port.
 type HostPort = (String, u16);
+
+/// The number of steps in which a site's instances leave a service that no longer needs them. Each
+/// step notifies all consumers, so there are only a few.
+const RETURN_STEPS: u64 = 5;
 
 const NO_ALTERNATIVE: &str = "no other site has it";
 const FAILOVER_OFF: &str = "its failover policy is off";
@@ -146,6 +150,7 @@ pub(super) fn plan(
     topology: &Topology,
     service: &ServiceId,
     memory: &mut ServiceMemory,
+    dubbo: &mut MissingDubboZnodes<'_>,
     now_ms: u64,
 ) -> Vec<SiteChange> {
     let earlier = std::mem::take(memory);
@@ -178,7 +183,12 @@ pub(super) fn plan(
     if is_short || topology.is_evacuated || !listed.is_empty() {
         for site in &topology.remote {
             let mut offer = remote_instances(tree, service, &site.name);
-            offer.retain(|it| !local.overlaps(&it.instance) && is_admitted(tree, &site.name, it));
+            offer.retain(|it| {
+                // Some frameworks derive meaning from an instance's name, so a remote instance
+                // keeps its name, and cannot be listed if a local znode already has it.
+                let is_taken = tree.get(it.path.as_str()).is_some_and(|own| own.site().is_none());
+                !is_taken && !local.overlaps(&it.instance) && is_admitted(tree, &site.name, it)
+            });
             offers.insert(&site.name, offer);
         }
     }
@@ -204,7 +214,11 @@ pub(super) fn plan(
     let mut choice = SiteChoice::default();
     if let Some(policy) = &policy {
         choice = choose(policy, supply, &remote);
-        keep_surplus_sites(&mut choice, policy, &remote, &earlier, memory, now_ms);
+
+        for (site, count) in surplus_sites(&choice, policy, &remote, &earlier, memory, now_ms) {
+            choice.sites.insert(site);
+            offers.entry(site).and_modify(|offer| keep_first_addresses(offer, count));
+        }
     }
 
     // Note which traffic an evacuation cannot move.
@@ -221,7 +235,7 @@ pub(super) fn plan(
     }
 
     offers.retain(|site, _| choice.sites.contains(site));
-    let mut changes = instance_changes(tree, service, &offers, &listed);
+    let mut changes = instance_changes(tree, service, &offers, &listed, dubbo);
     for list in local.lists {
         let list = list.clone();
         let change = match (tree.is_withdrawn(list.as_str()), choice.withdraws_local) {
@@ -265,16 +279,19 @@ fn instance_lists<'a>(
     })
 }
 
-/// Adds the sites to `choice` that are no longer needed but must stay for `back_after_s`, so that
-/// the first local instance to return does not receive all traffic. Also sets the service's timer.
-fn keep_surplus_sites<'a>(
-    choice: &mut SiteChoice<'a>,
+/// Returns the listed sites that are no longer needed, each with the number of its instances that
+/// stay for now. They leave in steps over `back_after_s`, so that the first local instance to
+/// return does not receive all traffic at once. Also sets the service's timer.
+fn surplus_sites<'a>(
+    choice: &SiteChoice<'a>,
     policy: &FailoverPolicy,
     remote: &[RemoteSupply<'a>],
     earlier: &ServiceMemory,
     memory: &mut ServiceMemory,
     now_ms: u64,
-) {
+) -> Vec<(&'a str, usize)> {
+    let mut surplus = Vec::new();
+
     for supply in remote.iter().filter(|supply| supply.is_listed) {
         if let Some(unreachable_ms) = supply.unreachable_ms.filter(|ms| *ms < UNREACHABLE_HOLD_MS) {
             memory.wake_at(now_ms + UNREACHABLE_HOLD_MS - unreachable_ms);
@@ -287,11 +304,28 @@ fn keep_surplus_sites<'a>(
         let since_ms = earlier.surplus_since_ms.get(supply.site).copied().unwrap_or(now_ms);
         memory.surplus_since_ms.insert(supply.site.to_owned(), since_ms);
 
-        let until_ms = since_ms + policy.back_after_ms;
-        if now_ms < until_ms {
-            choice.sites.insert(supply.site);
-            memory.wake_at(until_ms);
-        }
+        let step_ms = |step: u64| since_ms + policy.back_after_ms * step / RETURN_STEPS;
+        let Some(next_step) = (1..=RETURN_STEPS).find(|step| now_ms < step_ms(*step)) else {
+            continue;
+        };
+        memory.wake_at(step_ms(next_step));
+
+        // Round up, so that the last instance stays until the last step.
+        let steps_left = RETURN_STEPS + 1 - next_step;
+        let count = (supply.instances as u64 * steps_left).div_ceil(RETURN_STEPS);
+        surplus.push((supply.site, count as usize));
+    }
+
+    surplus
+}
+
+/// Keeps the instances at the lowest `count` addresses. An application can be in several lists of a
+/// service, and must leave all of them in the same step.
+fn keep_first_addresses(offer: &mut Vec<RemoteInstance>, count: usize) {
+    let addresses: BTreeSet<HostPort> = offer.iter().map(|it| host_port(&it.instance)).collect();
+
+    if let Some(first_removed) = addresses.into_iter().nth(count) {
+        offer.retain(|it| host_port(&it.instance) < first_removed);
     }
 }
 
@@ -301,6 +335,7 @@ fn instance_changes(
     service: &ServiceId,
     wanted: &BTreeMap<&str, Vec<RemoteInstance>>,
     listed: &BTreeMap<&ZnodePath, &str>,
+    dubbo: &mut MissingDubboZnodes<'_>,
 ) -> Vec<SiteChange> {
     let mut changes = Vec::new();
     let mut owners: BTreeMap<&ZnodePath, &str> = BTreeMap::new();
@@ -308,7 +343,7 @@ fn instance_changes(
     for (site, instances) in wanted {
         let mut push = |change| changes.push(SiteChange { site: (*site).to_owned(), change });
         if instances.iter().any(|remote| remote.instance.layout == DUBBO_APPLICATION) {
-            for change in dubbo_znodes(tree, service, site) {
+            for change in dubbo.changes_for(service, site) {
                 push(change);
             }
         }
@@ -331,30 +366,6 @@ fn instance_changes(
         if owners.get(path) != Some(site) {
             let change = ImportChange::Remove { path: (*path).clone() };
             changes.push(SiteChange { site: (*site).to_owned(), change });
-        }
-    }
-
-    changes
-}
-
-/// Returns the changes that create the mappings and revisions of a Dubbo application, if this site
-/// lacks them. They become ordinary znodes, because local providers update them too.
-fn dubbo_znodes(
-    tree: &Tree,
-    (namespace, application): &ServiceId,
-    site: &str,
-) -> Vec<ImportChange> {
-    let root = format!("/ns/{}/dubbo", copy_namespace(namespace, site));
-    let folders = [format!("{root}/metadata/{application}"), format!("{root}/mapping")];
-    let mut changes = Vec::new();
-
-    for (copy, znode) in folders.iter().flat_map(|folder| tree.descendants(folder)) {
-        if let Some(dubbo) = DubboZnode::at(copy.as_str())
-            && dubbo.applications(znode.bytes()).contains(application)
-            && let Some(path) = original_path(copy.as_str())
-            && tree.get(path.as_str()).is_none()
-        {
-            changes.push(ImportChange::Provide { path, data: znode.data().cloned() });
         }
     }
 

@@ -13,6 +13,7 @@
 //! | `import` | turns that response into changes to the copies |
 //! | `choice` | chooses the sites whose instances a service lists |
 //! | `failover` | plans the failover instances of one service |
+//! | `dubbo` | the metadata that Dubbo consumers need for failover instances |
 //! | `planner` | plans again for the services that have changed |
 //! | `status` | summarizes the links for operators |
 //!
@@ -26,6 +27,7 @@
 //! Everything here is a function of the tree. `src/server/sites/` does the I/O.
 
 mod choice;
+mod dubbo;
 mod export;
 mod failover;
 mod import;

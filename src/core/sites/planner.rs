@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::dubbo::MissingDubboZnodes;
 use super::export::{DubboZnode, is_shareable};
 use super::failover::{self, ServiceId, ServiceMemory, Topology};
 use super::records::EVACUATIONS;
@@ -50,9 +51,12 @@ impl FailoverPlanner {
         let remembered = self.services.iter().filter(|(_, memory)| is_complete || is_due(memory));
         services.extend(remembered.map(|(service, _)| service.clone()));
 
+        let mut dubbo = MissingDubboZnodes::new(tree);
         for service in services {
             let mut memory = self.services.remove(&service).unwrap_or_default();
-            changes.extend(failover::plan(tree, &topology, &service, &mut memory, now_ms));
+            let planned =
+                failover::plan(tree, &topology, &service, &mut memory, &mut dubbo, now_ms);
+            changes.extend(planned);
             if memory != ServiceMemory::default() {
                 self.services.insert(service, memory);
             }

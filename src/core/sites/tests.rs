@@ -190,6 +190,41 @@ fn a_service_fails_over_only_while_it_has_too_few_local_instances() {
 }
 
 #[test]
+fn traffic_returns_in_steps() {
+    let (mut east, mut west) = east_and_west();
+    for number in 2..=10 {
+        east.register(&format!("a{number}"), &format!("10.0.0.{number}"));
+    }
+    west.pull(&east);
+    west.register("b", "10.1.0.1");
+
+    let mut remote_counts = Vec::new();
+    for _ in 0..=5 {
+        west.plan();
+        remote_counts.push(west.children(WEB).len() - 1);
+        west.now_ms += 6_000;
+    }
+    assert_eq!(remote_counts, [10, 8, 6, 4, 2, 0]);
+}
+
+#[test]
+fn a_failure_while_traffic_returns_restores_all_remote_instances() {
+    let (mut east, mut west) = east_and_west();
+    east.register("c", "10.0.0.2");
+    west.pull(&east);
+    west.register("b", "10.1.0.1");
+    west.plan();
+
+    west.now_ms += 24_000;
+    west.plan();
+    assert_eq!(west.children(WEB), ["a@east", "b"]);
+
+    west.delete(&format!("{WEB}/b"));
+    west.plan();
+    assert_eq!(west.children(WEB), ["a@east", "c@east"]);
+}
+
+#[test]
 fn locks_configuration_and_unexported_services_never_leave_their_site() {
     let (mut east, mut west) = east_and_west();
     east.set_policy("export", "home", json!({"pattern": "/services/secret/**", "mode": "off"}));
@@ -375,6 +410,42 @@ fn an_evacuation_takes_instances_out_only_if_another_site_can_take_over() {
     east.plan();
     assert_eq!(east.children(WEB), ["a", "late"]);
     assert!(!east.is_out_of_service("a"));
+}
+
+#[test]
+fn an_instance_whose_path_is_taken_cannot_take_over() {
+    let (mut east, mut west) = east_and_west();
+    east.create("/etcd/user.rpc/=7", "10.0.0.1:80", CreateMode::Ephemeral);
+    west.create("/etcd/user.rpc/=7", "10.1.0.1:80", CreateMode::Ephemeral);
+
+    east.evacuate();
+    east.pull(&west);
+    assert_eq!(east.children("/ns/@west/etcd/user.rpc"), ["=7"]);
+    assert!(!east.tree.is_withdrawn("/etcd/user.rpc"));
+}
+
+#[test]
+fn the_paths_in_a_restricted_list_are_not_exported() {
+    let (mut east, mut west) = east_and_west();
+    let acl = vec![Acl { perms: Perms::ALL, id: superuser() }];
+    east.apply(Op::SetAcl { path: path(WEB), acl, aversion: None });
+    west.pull(&east);
+
+    east.register("secret", "10.0.0.2");
+    let pages = west.pull(&east);
+    assert!(pages.iter().all(|page| page.upsert.is_empty() && page.remove.is_empty()), "{pages:?}");
+}
+
+#[test]
+fn a_policy_exports_only_to_the_sites_that_it_names() {
+    let (mut east, mut west) = east_and_west();
+    east.set_policy("export", "all", json!({"pattern": "/**", "to": ["north"]}));
+    west.pull(&east);
+    assert!(west.children(WEB).is_empty());
+
+    east.set_policy("export", "all", json!({"pattern": "/**", "to": ["north", "west"]}));
+    west.pull(&east);
+    assert_eq!(west.children(WEB), ["a@east"]);
 }
 
 #[test]
