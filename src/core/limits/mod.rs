@@ -149,8 +149,8 @@ pub const EXPORT_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a response from another site, in bytes. A larger one counts as a failed request.
 pub const EXPORT_RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The number of znodes after which a transaction that imports from another site ends. The rest go
-/// into the next one.
-pub const IMPORT_CHANGES_MAX: usize = 250;
+/// into the next one. A local write may have to wait for one such transaction.
+pub const IMPORT_CHANGES_MAX: usize = 64;
 /// The size in bytes after which a transaction that imports from another site ends. The rest goes
 /// into the next one.
 pub const IMPORT_BYTES_MAX: usize = 128 << 10;
