@@ -31,7 +31,7 @@ use super::messages::{EtcdMessage, TxnRequest};
 use super::tokens::TokenUse;
 use super::{EtcdServer, gateway, size};
 use crate::http_server::grpc::{self, Code, Messages, Status};
-use crate::http_server::{self, Presence, build_response, check_client, read_body};
+use crate::http_server::{self, PollOnWake, Presence, build_response, check_client, read_body};
 use crate::services::{Caller, Login};
 
 /// The metadata with which a client requires a leader, in gRPC and in JSON requests.
@@ -383,17 +383,16 @@ fn response_stream<T: StreamingCall>(client: EtcdClient, requests: EncodedStream
     let login = Login::new(client.node(), &client.authority, client.credentials.as_ref());
     let stream_guard = client.node().access().track_stream(&client.authority);
     let server = client.server.clone();
-    let requires_leader = client.requires_leader;
+    let stopping = PollOnWake::new(Box::pin(wait_for_stop(server.clone(), client.requires_leader)));
 
     // The state becomes `None` after an error, which closes the stream.
-    let initial = Some(Box::new((T::new(client, requests), server, login, stream_guard)));
+    let initial = Some(Box::new((T::new(client, requests), server, login, stopping, stream_guard)));
     let responses = stream::unfold(initial, move |state| async move {
         let mut state = state?;
-        let (call, server, login, _) = &mut *state;
+        let (call, server, login, stopping, _) = &mut *state;
         let result = tokio::select! {
             biased;
-            () = server.0.node.cluster().wait_until_isolated(), if requires_leader => Err(EtcdError::NoLeader.into()),
-            () = http_server::wait_for_failover(&server.0.node, &server.0.stop) => Err(EtcdError::Stopped.into()),
+            error = stopping => Err(error.into()),
             result = call.next() => result,
         };
 
@@ -407,6 +406,16 @@ fn response_stream<T: StreamingCall>(client: EtcdClient, requests: EncodedStream
         Some((encoded, is_open.then_some(state)))
     });
     responses.boxed()
+}
+
+/// Waits until a stream's client should move to another node, and returns the error that tells it.
+async fn wait_for_stop(server: EtcdServer, requires_leader: bool) -> EtcdError {
+    let node = &server.0.node;
+    tokio::select! {
+        biased;
+        () = node.cluster().wait_until_isolated(), if requires_leader => EtcdError::NoLeader,
+        () = http_server::wait_for_failover(node, &server.0.stop) => EtcdError::Stopped,
+    }
 }
 
 /// Renders an error as the gRPC gateway does.

@@ -239,12 +239,14 @@ async fn renew(node: &Node, id: i64, is_routine: bool) -> Result<LeaseResponse, 
         return Ok(expired);
     }
 
-    let timeout_ms =
-        |session: SessionId| node.local().session(session).map(|record| record.timeout_ms());
-    if timeout_ms(session).is_none() {
-        // Another node has just granted the lease, and this node has not applied that yet.
-        node.read(Consistency::Linearizable, Zxid(0)).await?;
+    let local_timeout_ms = || node.local().session(session).map(|record| record.timeout_ms());
+    let mut timeout_ms = local_timeout_ms();
+    if timeout_ms.is_none() {
+        // Another node has just granted the lease, and this node has not applied that yet. This is
+        // rare, so box the future to keep that of every keep-alive small.
+        Box::pin(node.read(Consistency::Linearizable, Zxid(0))).await?;
+        timeout_ms = local_timeout_ms();
     }
-    Ok(timeout_ms(session)
-        .map_or(expired.clone(), |ms| LeaseResponse { TTL: to_seconds(ms), ..expired }))
+
+    Ok(LeaseResponse { TTL: timeout_ms.map_or(0, to_seconds), ..expired })
 }

@@ -3,18 +3,16 @@
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{BufMut, Bytes};
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::task::AtomicWaker;
+use futures::{FutureExt, StreamExt};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::server::conn::http2;
@@ -35,6 +33,7 @@ use roost_core::limits::{
 use super::pacing::{FrameBatch, PacedSocket};
 use super::read_ahead::BodyReaders;
 use super::unread::{ReadTracker, wait_until_held};
+use super::wake::{PollOnWake, WakeFlag};
 
 /// Enables HTTP/2 alongside HTTP/1.1 for a protocol. Without TLS, clients must use prior knowledge.
 #[derive(Clone, Copy, Debug)]
@@ -190,11 +189,19 @@ where
     let connection = http.serve_connection(TokioIo::new(socket), service);
     tokio::pin!(connection);
 
-    tokio::select! {
+    let closing = pin!(async {
+        tokio::select! {
+            () = reader.wait_stalled() => Close::Immediately,
+            () = requests.wait_idle(idle_timeout) => Close::Gracefully,
+            () = shutdown => Close::Gracefully,
+        }
+    });
+    let close = tokio::select! {
         result = requests.serve(connection.as_mut()) => return Some(result),
-        () = reader.wait_stalled() => return None,
-        () = requests.wait_idle(idle_timeout) => {}
-        () = shutdown => {}
+        close = PollOnWake::new(closing) => close,
+    };
+    if close == Close::Immediately {
+        return None;
     }
 
     // Let the requests in progress finish, for as long as the client keeps reading.
@@ -204,6 +211,13 @@ where
         () = reader.wait_stalled() => {}
     }
     None
+}
+
+/// How the node closes a connection.
+#[derive(PartialEq, Eq)]
+enum Close {
+    Immediately,
+    Gracefully,
 }
 
 /// The in-flight requests of one connection. They run in the connection's task, so responses that
@@ -223,16 +237,19 @@ struct Requests {
 impl Requests {
     /// Drives the connection and its requests until the connection ends. If this future is dropped,
     /// a new call continues where it left off.
-    async fn serve<C: Future>(&self, mut connection: Pin<&mut C>) -> C::Output {
-        let wake_flag = Arc::new(WakeFlag { is_set: true.into(), task: AtomicWaker::new() });
+    async fn serve<C: Future>(&self, connection: Pin<&mut C>) -> C::Output {
+        // While the task is running, a wakeup only sets this flag, which makes it loop again. A
+        // real wakeup would queue it behind other tasks, and wake another thread to run those.
+        let wake_flag = WakeFlag::new();
         let waker = Waker::from(wake_flag.clone());
+        let mut connection = PollOnWake::new(connection);
 
         poll_fn(|task| {
             let mut running = self.running.lock();
             let mut rounds = 0..ROUNDS_MAX;
-            while rounds.next().is_some() && wake_flag.is_set.swap(false, Ordering::SeqCst) {
+            while rounds.next().is_some() && wake_flag.take() {
                 let context = &mut Context::from_waker(&waker);
-                if let Poll::Ready(result) = connection.as_mut().poll(context) {
+                if let Poll::Ready(result) = connection.poll_unpin(context) {
                     return Poll::Ready(result);
                 }
 
@@ -245,8 +262,8 @@ impl Requests {
 
             // Register the task's waker only now, then check for a wakeup that was missed
             // meanwhile.
-            wake_flag.task.register(task.waker());
-            if wake_flag.is_set.load(Ordering::SeqCst) {
+            wake_flag.register(task.waker());
+            if wake_flag.is_set() {
                 task.waker().wake_by_ref();
             }
 
@@ -264,21 +281,6 @@ impl Requests {
     /// Waits until no request has been running for `timeout`.
     async fn wait_idle(&self, timeout: Duration) {
         wait_until_held(timeout, || *self.idle_since.lock()).await;
-    }
-}
-
-/// The waker for everything that runs in a connection's task. While the task is running, a wakeup
-/// only sets a flag that makes it loop again. A real wakeup would queue it behind other tasks, and
-/// wake another thread to run those.
-struct WakeFlag {
-    is_set: AtomicBool,
-    task: AtomicWaker,
-}
-
-impl Wake for WakeFlag {
-    fn wake(self: Arc<WakeFlag>) {
-        self.is_set.store(true, Ordering::SeqCst);
-        self.task.wake();
     }
 }
 
@@ -301,8 +303,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestExecutor {
 mod tests {
     use std::convert::Infallible;
     use std::future::pending;
-    use std::pin::pin;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use axum::response::Response;
     use http_body_util::BodyExt;

@@ -20,7 +20,7 @@
 //!
 //! A protocol that enables HTTP/2 ([`Http2`]) can serve [`grpc`] methods, whose requests also have
 //! the [`Connection`] extension. `pacing` and `read_ahead` keep bursts of small messages within
-//! h2's limits.
+//! h2's limits. [`PollOnWake`] keeps a stream from polling its timers and signals for each message.
 
 mod authorization;
 mod body;
@@ -42,6 +42,7 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod unread;
+mod wake;
 
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
@@ -56,3 +57,4 @@ pub(crate) use presence::Presence;
 pub(crate) use response_cache::{CachedResponse, ResponseCache};
 pub(crate) use serve::{BusyStatus, ServerSpec, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
+pub(crate) use wake::PollOnWake;
