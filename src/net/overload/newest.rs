@@ -16,6 +16,9 @@ use crate::process::ConnectionClass;
 /// The maximum number of queued connections. The oldest is closed when the queue is full or file
 /// descriptors run low.
 const WAITING_MAX: usize = 16_384;
+/// How long a backlog must have lasted before the queue is searched for abandoned connections, in
+/// ms. Clients do not give up sooner, and each check costs a system call.
+const ABANDONED_AFTER_MS: u64 = 1_000;
 
 /// Accepts connections from one listener and returns them in LIFO order.
 pub struct NewestFirst {
@@ -71,6 +74,15 @@ impl NewestFirst {
     }
 
     fn enqueue(&mut self, accepted: (TcpStream, SocketAddr)) {
+        // A client that has timed out reconnects, and its old connection would stay at the bottom
+        // of the queue until the backlog is over. Close those, or they would use up the
+        // descriptors that the other clients need.
+        while self.behind_ms() >= ABANDONED_AFTER_MS
+            && self.waiting.front().is_some_and(|(stream, _)| has_left(stream))
+        {
+            self.waiting.pop_front();
+        }
+
         if self.waiting.len() >= WAITING_MAX || !ConnectionClass::Client.may_keep(&accepted.0) {
             self.waiting.pop_front();
         }
@@ -104,6 +116,7 @@ mod tests {
     use std::net::TcpStream as Client;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::time::Duration;
 
     use super::*;
 
@@ -137,6 +150,28 @@ mod tests {
         assert_eq!(acceptor.next("test").await.1, address_of(&clients[1]));
         assert_eq!(acceptor.next("test").await.1, address_of(&clients[0]));
         assert_eq!(acceptor.behind_ms(), 0);
+    }
+
+    #[tokio::test]
+    async fn abandoned_connections_are_closed_during_a_long_backlog() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut acceptor = NewestFirst::new(Clock::simulated(0), listener, None, 4_096);
+
+        let mut clients: Vec<_> = (0..4).map(|_| Client::connect(address).unwrap()).collect();
+        acceptor.next("test").await;
+        assert_eq!(acceptor.waiting.len(), 3);
+
+        // The two oldest clients give up, and another one arrives.
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_millis(ABANDONED_AFTER_MS)).await;
+        clients.drain(..2);
+        let newest = Client::connect(address).unwrap();
+        let accepted = acceptor.acceptor.next("test").await;
+        acceptor.enqueue(accepted);
+
+        let waiting: Vec<_> = acceptor.waiting.iter().map(|(_, peer)| *peer).collect();
+        assert_eq!(waiting, [clients[0].local_addr().unwrap(), newest.local_addr().unwrap()]);
     }
 
     #[tokio::test]

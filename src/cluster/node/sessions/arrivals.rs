@@ -1,7 +1,11 @@
 //! Admission control for new sessions and connections, which keeps a reconnect storm from
 //! overloading the node.
 
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
 use tokio::net::TcpListener;
+use tokio::time::sleep;
 
 use roost_core::identity::client_address;
 use roost_core::limits::BACKLOG_MAX;
@@ -13,6 +17,11 @@ use crate::node::{Gauge, NodeSessions};
 /// How long a client should wait before retrying if its address has too many sessions, in
 /// milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;
+/// A port that has had a backlog of connections for this long is in a reconnect storm, in
+/// milliseconds. The storm counts as over after the same time without such a backlog.
+const STORM_MS: u64 = 500;
+/// During a storm, requests for sessions are submitted together at this interval, in milliseconds.
+const STORM_BATCH_MS: u64 = 100;
 
 impl NodeSessions<'_> {
     /// Waits until this node has capacity to open or resume the session of a ZooKeeper client.
@@ -32,6 +41,13 @@ impl NodeSessions<'_> {
         if self.node.local().has_share_of_sessions(client_address(&request.authority)) {
             let what = "the per-address session allowance";
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
+        }
+
+        // Connections are accepted one at a time, which spaces out their requests. Each session
+        // would get a log entry of its own, at several times the cost of the session itself.
+        if self.is_in_storm() {
+            let wait_ms = STORM_BATCH_MS - self.node.now_ms() % STORM_BATCH_MS;
+            sleep(Duration::from_millis(wait_ms)).await;
         }
 
         let turn = self.node.inner.sessions.request_gate.turn_with_timeout().await;
@@ -62,7 +78,17 @@ impl NodeSessions<'_> {
     /// Reports that connections were kept waiting for `behind_ms`, so that this time does not count
     /// against their sessions.
     pub fn record_backlog(self, behind_ms: u64) {
-        self.node.inner.sessions.reports.record_client_stall(behind_ms);
+        let state = &self.node.inner.sessions;
+        state.reports.record_client_stall(behind_ms);
+        if behind_ms >= STORM_MS {
+            state.storm_until_ms.fetch_max(self.node.now_ms() + STORM_MS, Relaxed);
+        }
+    }
+
+    /// Returns whether clients are connecting faster than this node can serve them. Saving CPU time
+    /// then matters more than the latency of a single request.
+    pub(super) fn is_in_storm(self) -> bool {
+        self.node.now_ms() < self.node.inner.sessions.storm_until_ms.load(Relaxed)
     }
 
     pub(crate) fn arrival_gauges(self) -> [Gauge; 5] {
@@ -93,6 +119,8 @@ impl NodeSessions<'_> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use roost_core::identity::address_identity;
     use roost_core::limits::SESSIONS_OPENING_MAX;
     use roost_core::types::{Op, SessionId};
@@ -123,6 +151,28 @@ mod tests {
 
         drop(turns);
         assert!(submit(open()).await.unwrap().result.is_ok());
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn new_sessions_wait_for_each_other_only_during_a_storm() {
+        let node = Node::in_memory().await;
+        let op = Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
+        let request = Txn::new(SessionId::NONE, Vec::new(), op);
+        let has_to_wait = || node.sessions().turn_for(&request).now_or_never().is_none();
+        tokio::time::pause();
+
+        node.sessions().record_backlog(STORM_MS - 1);
+        assert!(!has_to_wait());
+
+        node.sessions().record_backlog(STORM_MS);
+        assert!(has_to_wait());
+        assert!(node.sessions().turn_for(&request).await.unwrap().is_some());
+
+        sleep(Duration::from_millis(STORM_MS)).await;
+        assert!(!has_to_wait());
+
+        tokio::time::resume();
         node.stop().await;
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod liveness;
 pub(crate) mod protection;
 pub(crate) mod shares;
 
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use roost_core::identity::superuser;
@@ -38,6 +39,8 @@ pub(super) struct SessionsState {
     zk_gate: Gate,
     /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
+    /// Until when the node counts as being in a reconnect storm, in ms.
+    storm_until_ms: AtomicU64,
     shares: shares::ClientShares,
 }
 
@@ -47,6 +50,7 @@ impl SessionsState {
         SessionsState {
             zk_gate: new_gate(),
             request_gate: new_gate(),
+            storm_until_ms: AtomicU64::new(0),
             reports: liveness::Reports::default(),
             shares: shares::ClientShares::default(),
             timeouts_ms,
@@ -98,7 +102,9 @@ impl NodeSessions<'_> {
     /// counted from this call. Returns `false` if the session has ended, in which case its
     /// ephemeral znodes are already gone from this node's state.
     pub async fn renew(self, session: SessionId) -> Result<bool, Error> {
-        self.renew_with(session, true).await
+        // In a reconnect storm, every new client's first renewal would otherwise cost a round of
+        // consensus messages.
+        self.renew_with(session, !self.is_in_storm()).await
     }
 
     /// Like [`Self::renew`], for a periodic heartbeat whose response the client does not need
@@ -119,8 +125,8 @@ impl NodeSessions<'_> {
                     return Ok(true);
                 }
                 // The leader may simply not have applied a new session yet, so check against a
-                // linearizable read.
-                let view = self.node.read(Consistency::Linearizable, Zxid(0)).await?;
+                // linearizable read. Boxing this rare step keeps the future of a renewal small.
+                let view = Box::pin(self.node.read(Consistency::Linearizable, Zxid(0))).await?;
                 if view.tree.session(session).is_none() {
                     return Ok(false);
                 }
@@ -159,8 +165,8 @@ impl NodeSessions<'_> {
         };
         let request = Txn::new(SessionId::NONE, vec![superuser()], op);
         // `SessionMoved` means that the client has returned through another connection in the
-        // meantime.
-        let response = self.node.submit(request).await?;
+        // meantime. The future is boxed, because every heartbeat would have to carry it.
+        let response = Box::pin(self.node.submit(request)).await?;
         Ok(!matches!(response.result, Err(failure) if failure.code == Code::SessionMoved))
     }
 
