@@ -112,7 +112,9 @@ def storm(kind, clients, args, protocol="zookeeper", uses_tls=False, is_secure=F
         # Servers that have just started are slower, above all those in Java. Without a line on stdin, the clients leave.
         first = [*words, "--clients", str(FIRST_CLIENTS), "--patience", f"{args.seconds}s"]
         subprocess.run(first, env=servers.env, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
-        words += ["--patience", f"{args.patience_ms}ms"]
+        # etcd clients have separate timeouts for connecting and for calls, and --patience would replace both.
+        if protocol != "etcd" or args.ratio:
+            words += ["--patience", f"{args.patience_ms}ms"]
         # Each process may open only so many connections.
         count = -(-clients // (resource.getrlimit(resource.RLIMIT_NOFILE)[1] - OTHER_FILES))
         began = servers.cpu_s()

@@ -139,7 +139,8 @@ pub struct ReconnectArgs {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1_000..=600_000))]
     pub timeout_ms: u32,
     /// How long a client waits for a server before trying the next one. Defaults to the session
-    /// timeout divided by the number of servers.
+    /// timeout divided by the number of servers. By default, etcd clients also wait up to 20 s for
+    /// the server to accept their connection, as the Go client does.
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     pub patience: Option<Duration>,
     /// Maximum time to wait for all clients to connect.

@@ -1,3 +1,4 @@
+use std::error::Error;
 use std::fmt;
 use std::io;
 
@@ -7,6 +8,9 @@ use tokio::net::TcpStream;
 
 use roost_client::client::Refusal;
 use roost_net::tls::{Connector, Duplex};
+
+/// The error code for a connection that failed or was closed.
+pub(super) const CONNECTION_LOST: &str = "connection_lost";
 
 /// An endpoint, with its TLS connector and request headers.
 #[derive(Clone, Debug)]
@@ -65,6 +69,11 @@ pub(super) async fn upgrade_to_tls(
     stream.set_nodelay(true)?;
     let Some(tls) = &host.tls else { return Ok(Box::new(stream)) };
     tls.connect_with_alpn(protocols, stream, &host.address).await.map_err(io::Error::other)
+}
+
+/// Returns the error code for any failure of a connection.
+pub(super) fn connection_lost(_: impl Error) -> String {
+    CONNECTION_LOST.to_owned()
 }
 
 /// Returns the error code of a failed response, or `http_STATUS` if the body has none.

@@ -18,6 +18,7 @@ pub(super) mod args;
 mod connection;
 mod fanout;
 mod field;
+mod grpc;
 mod load;
 mod reconnect;
 mod report;

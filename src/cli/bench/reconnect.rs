@@ -6,18 +6,17 @@
 //! server asked. ZooKeeper and etcd clients resume their sessions, except Curator clients, which
 //! are treated as restarted. All clients resume their TLS sessions.
 
-use std::error::Error;
-use std::future::{pending, ready};
+use std::future::pending;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, StreamExt};
-use http_body_util::{BodyExt, StreamBody};
+use futures::stream::{self, StreamExt};
+use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame, Incoming};
-use hyper::header::{CONTENT_TYPE, RETRY_AFTER, TE};
+use hyper::header::{CONTENT_TYPE, RETRY_AFTER};
 use hyper::{Method, Request};
 use parking_lot::Mutex;
 use prost::Message;
@@ -36,7 +35,8 @@ use roost_net::threads::spawn;
 use roost_net::tls::Duplex;
 
 use super::args::{Protocol, ReconnectArgs};
-use super::connection::{self, BenchHost};
+use super::connection::{self, BenchHost, CONNECTION_LOST, connection_lost};
+use super::grpc::{Grpc, grpc_frame, next_message};
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, local};
 
@@ -50,10 +50,10 @@ const SERVICES: u32 = 100;
 const ADDRESSES: u32 = 16;
 /// The ZooKeeper create mode of an ephemeral znode.
 const EPHEMERAL: i32 = 1;
-/// The size of the header before each gRPC message: a compression flag and the length.
-const GRPC_HEAD_BYTES: usize = 5;
+/// How long etcd's Go client waits for a server to accept a connection. This is gRPC's minimum
+/// connect timeout, which does not depend on the timeouts of calls.
+const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-const CONNECTION_LOST: &str = "connection_lost";
 const EXPIRED: &str = "expired";
 
 /// A future that completes when a client loses its connection.
@@ -162,12 +162,11 @@ impl BenchClient {
     /// Connects, and reconnects after every failure or new phase, forever.
     async fn run(mut self, mut phases: watch::Receiver<Arc<ReconnectPhase>>) {
         let servers = self.hosts.len();
-        let connect_timeout = self.args.patience.unwrap_or(self.timeout() / servers as u32);
 
         loop {
             let phase = phases.borrow_and_update().clone();
-            let code = match timeout(connect_timeout, self.connect()).await {
-                Ok(Ok(connection_loss)) => {
+            let code = match self.connect().await {
+                Ok(connection_loss) => {
                     let elapsed = phase.start.elapsed();
                     phase.tally.lock().record_success(elapsed, elapsed);
                     phase.connected.send_modify(|count| *count += 1);
@@ -179,8 +178,7 @@ impl BenchClient {
                     }
                     CONNECTION_LOST.to_owned()
                 }
-                Ok(Err(code)) => code,
-                Err(_) => "client_timeout".to_owned(),
+                Err(code) => code,
             };
 
             // Try the next server after a jittered delay.
@@ -193,8 +191,24 @@ impl BenchClient {
     }
 
     /// Connects to the current server and performs the protocol's initial requests. Fails with an
-    /// error code.
+    /// error code, also if the server takes too long.
     async fn connect(&mut self) -> Result<ConnectionLoss, String> {
+        let patience = self.args.patience.unwrap_or(self.timeout() / self.hosts.len() as u32);
+        if self.args.protocol != Protocol::Etcd || self.args.patience.is_some() {
+            return within(patience, self.connect_without_timeout()).await;
+        }
+
+        // etcd's Go client sends no call until the server has accepted the connection.
+        let dialing = async {
+            let grpc = self.dial_grpc().await?;
+            grpc.wait_until_ready().await;
+            Ok(grpc)
+        };
+        let grpc = within(ETCD_CONNECT_TIMEOUT, dialing).await?;
+        within(patience, self.take_lease(grpc)).await
+    }
+
+    async fn connect_without_timeout(&mut self) -> Result<ConnectionLoss, String> {
         let service = format!("bench-{}", self.number % SERVICES);
         let host = self.instance.ip().to_string();
         let port = self.instance.port();
@@ -225,7 +239,10 @@ impl BenchClient {
                 self.register(Method::PUT, "/v1/agent/service/register", instance).await
             }
             Protocol::Xds => self.subscribe_xds(service).await,
-            Protocol::Etcd => self.take_lease().await,
+            Protocol::Etcd => {
+                let grpc = self.dial_grpc().await?;
+                self.take_lease(grpc).await
+            }
         }
     }
 
@@ -368,8 +385,7 @@ impl BenchClient {
 
     /// Grants an etcd lease unless the client has one, and keeps it alive. Like etcd's Go client,
     /// it sends all keep-alives on one stream.
-    async fn take_lease(&mut self) -> Result<ConnectionLoss, String> {
-        let mut grpc = self.dial_grpc().await?;
+    async fn take_lease(&mut self, mut grpc: Grpc) -> Result<ConnectionLoss, String> {
         let id = match self.lease {
             Some(id) => id,
             None => self.grant_lease(&mut grpc).await?,
@@ -409,55 +425,8 @@ impl BenchClient {
 
     async fn dial_grpc(&self) -> Result<Grpc, String> {
         let socket = self.dial(&["h2"]).await.map_err(connection_lost)?;
-        let connection = HttpConnection::open(socket, true).await.map_err(connection_lost)?;
-        Ok(Grpc { host: self.hosts[self.host_index].to_string(), connection })
+        Grpc::open(self.hosts[self.host_index].to_string(), socket).await
     }
-}
-
-/// The frames that a client sends.
-type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
-
-/// A gRPC connection, which is closed on drop.
-struct Grpc {
-    host: String,
-    connection: HttpConnection,
-}
-
-impl Grpc {
-    /// Calls `method` with `message`, followed by the frames in `rest`. Returns the first response
-    /// message and the remaining body.
-    async fn call(
-        &mut self,
-        method: &str,
-        message: Vec<u8>,
-        rest: Frames,
-    ) -> Result<(Bytes, Incoming), String> {
-        let frames = stream::once(ready(Ok(Frame::data(grpc_frame(&message))))).chain(rest).boxed();
-        let request = Request::post(format!("http://{}/{method}", self.host))
-            .header(CONTENT_TYPE, "application/grpc")
-            .header(TE, "trailers")
-            .body(StreamBody::new(frames).boxed_unsync())
-            .expect("a host and a method are a URL");
-
-        let mut response =
-            self.connection.send(request).await.map_err(connection_lost)?.into_body();
-        let first = next_message(&mut response).await.ok_or("refused")?;
-        Ok((first, response))
-    }
-}
-
-fn grpc_frame(message: &[u8]) -> Bytes {
-    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat().into()
-}
-
-/// Returns the start of the next message, or `None` at the end of the call. Servers begin each
-/// message in a new frame, unless several are ready at the same time.
-async fn next_message(response: &mut Incoming) -> Option<Bytes> {
-    let mut frame = response.frame().await?.ok()?.into_data().ok()?;
-    let header = frame.get(1..GRPC_HEAD_BYTES)?;
-    let length = u32::from_be_bytes(header.try_into().ok()?) as usize;
-    frame.truncate(GRPC_HEAD_BYTES + length);
-    Some(frame.slice(GRPC_HEAD_BYTES..))
 }
 
 fn is_alive(keep_alive_response: Bytes) -> bool {
@@ -468,8 +437,12 @@ async fn read_to_end(mut response: Incoming) {
     while let Some(Ok(_)) = response.frame().await {}
 }
 
-fn connection_lost(_: impl Error) -> String {
-    CONNECTION_LOST.to_owned()
+/// Runs one step of a connection attempt, and fails with an error code if it takes too long.
+async fn within<T>(
+    limit: Duration,
+    step: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    timeout(limit, step).await.unwrap_or_else(|_| Err("client_timeout".to_owned()))
 }
 
 /// `envoy.service.discovery.v3.DiscoveryRequest`
