@@ -29,9 +29,14 @@ if [ ! -x "$program" ]; then
     # Under another name, since the target directory may hold the program of today.
     sed -i -e '/^\[\[bin\]\]/,/^$/s/^name = "roost"$/name = "roost-released"/' -e '/^default-run = /d' "$source/Cargo.toml"
     target="$(realpath -m "${CARGO_TARGET_DIR:-$home/target}")"
-    # To optimise it, also its dependencies, takes longer than it saves in the tests.
-    (cd "$source" && env -u RUSTC_BOOTSTRAP cargo build --quiet --workspace --bin roost-released --target-dir "$target" --config 'profile.dev.opt-level=0' \
-        --config 'profile.dev.package.roost.opt-level=0' --config 'profile.dev.package.roost.debug=false') >&2
+    # Optimization, debug information and incremental compilation all cost more time than they save in the tests.
+    # Cargo ignores the packages that a release does not have.
+    options=(--config 'profile.dev.opt-level=0' --config 'profile.dev.package.roost.opt-level=0')
+    for package in roost roost-core roost-net roost-cluster roost-protocols roost-doors; do
+        options+=(--config "profile.dev.package.$package.debug=false")
+    done
+    (cd "$source" && env -u RUSTC_BOOTSTRAP CARGO_INCREMENTAL=0 \
+        cargo build --quiet --workspace --bin roost-released --target-dir "$target" "${options[@]}") >&2
     # Whole or not at all.
     mv "$target/debug/roost-released" "$home/unfinished"
     mv "$home/unfinished" "$program"
