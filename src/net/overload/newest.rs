@@ -21,13 +21,15 @@ const WAITING_MAX: usize = 16_384;
 const ABANDONED_AFTER_MS: u64 = 1_000;
 
 /// Accepts connections from one listener and returns them in LIFO order.
-pub struct NewestFirst {
+///
+/// `P` is a permit that each connection holds from the moment at which it is accepted.
+pub struct NewestFirst<P = ()> {
     clock: Clock,
     acceptor: Acceptor,
     /// The gate that clients pass through before their first request.
     gate: Option<Gate>,
     /// The accepted connections, oldest first.
-    waiting: VecDeque<(TcpStream, SocketAddr)>,
+    waiting: VecDeque<(TcpStream, SocketAddr, P)>,
     /// When the current backlog started.
     since_ms: Option<u64>,
 }
@@ -46,25 +48,45 @@ impl NewestFirst {
         NewestFirst { clock, acceptor, gate, waiting, since_ms }
     }
 
+    /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
+    pub fn with_permits<P>(self) -> NewestFirst<P> {
+        let NewestFirst { clock, acceptor, gate, .. } = self;
+        NewestFirst { clock, acceptor, gate, waiting: VecDeque::new(), since_ms: None }
+    }
+
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
     /// retried. Cancel safe.
     pub async fn next(&mut self, protocol: &str) -> (TcpStream, SocketAddr) {
+        let (stream, peer, ()) = self.next_admitted(protocol, |_, _| Some(())).await;
+        (stream, peer)
+    }
+}
+
+impl<P> NewestFirst<P> {
+    /// Like [`NewestFirst::next`], but calls `admit` for each connection before it is queued, and
+    /// closes those that get no permit. A queued connection already uses a file descriptor, so it
+    /// has to count against its client's limits.
+    pub async fn next_admitted(
+        &mut self,
+        protocol: &str,
+        admit: impl Fn(&TcpStream, SocketAddr) -> Option<P>,
+    ) -> (TcpStream, SocketAddr, P) {
         loop {
             if self.waiting.is_empty() {
                 let first = self.acceptor.next(protocol).await;
-                self.enqueue(first);
+                self.enqueue(first, &admit);
             }
 
             // Let the tasks of earlier clients run first. This paces new clients to the rate at
             // which they are served, so each one finds a short queue.
             yield_now().await;
             while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
-                self.enqueue(accepted);
+                self.enqueue(accepted, &admit);
             }
 
             if let Some(gate) = self.gate.as_ref().filter(|gate| gate.spare_capacity() == 0) {
                 tokio::select! {
-                    accepted = self.acceptor.next(protocol) => self.enqueue(accepted),
+                    accepted = self.acceptor.next(protocol) => self.enqueue(accepted, &admit),
                     () = gate.wait_for_capacity() => {}
                 }
             } else if let Some(newest) = self.pop_newest() {
@@ -73,25 +95,34 @@ impl NewestFirst {
         }
     }
 
-    fn enqueue(&mut self, accepted: (TcpStream, SocketAddr)) {
+    fn enqueue(
+        &mut self,
+        (stream, peer): (TcpStream, SocketAddr),
+        admit: impl Fn(&TcpStream, SocketAddr) -> Option<P>,
+    ) {
         // A client that has timed out reconnects, and its old connection would stay at the bottom
         // of the queue until the backlog is over. Close those, or they would use up the
         // descriptors that the other clients need.
         while self.behind_ms() >= ABANDONED_AFTER_MS
-            && self.waiting.front().is_some_and(|(stream, _)| has_left(stream))
+            && self.waiting.front().is_some_and(|(oldest, ..)| has_left(oldest))
         {
             self.waiting.pop_front();
         }
 
-        if self.waiting.len() >= WAITING_MAX || !ConnectionClass::Client.may_keep(&accepted.0) {
+        if self.waiting.len() >= WAITING_MAX || !ConnectionClass::Client.may_keep(&stream) {
             self.waiting.pop_front();
         }
-        self.waiting.push_back(accepted);
+
+        if let Some(permit) = admit(&stream, peer) {
+            self.waiting.push_back((stream, peer, permit));
+        } else if self.waiting.is_empty() {
+            self.since_ms = None;
+        }
     }
 
     /// Removes the newest connection from the queue. Returns `None` if the queue is empty or that
     /// client has left.
-    fn pop_newest(&mut self) -> Option<(TcpStream, SocketAddr)> {
+    fn pop_newest(&mut self) -> Option<(TcpStream, SocketAddr, P)> {
         let newest = self.waiting.pop_back()?;
         let was_behind = self.since_ms.is_some();
         self.since_ms = if self.waiting.is_empty() {
@@ -99,7 +130,7 @@ impl NewestFirst {
         } else {
             self.since_ms.or_else(|| Some(self.clock.now_ms()))
         };
-        Some(newest).filter(|(stream, _)| !was_behind || !has_left(stream))
+        Some(newest).filter(|(stream, ..)| !was_behind || !has_left(stream))
     }
 
     /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
@@ -117,6 +148,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
     use std::time::Duration;
+
+    use tokio::sync::Semaphore;
 
     use super::*;
 
@@ -168,10 +201,25 @@ mod tests {
         clients.drain(..2);
         let newest = Client::connect(address).unwrap();
         let accepted = acceptor.acceptor.next("test").await;
-        acceptor.enqueue(accepted);
+        acceptor.enqueue(accepted, |_, _| Some(()));
 
-        let waiting: Vec<_> = acceptor.waiting.iter().map(|(_, peer)| *peer).collect();
+        let waiting: Vec<_> = acceptor.waiting.iter().map(|(_, peer, ())| *peer).collect();
         assert_eq!(waiting, [clients[0].local_addr().unwrap(), newest.local_addr().unwrap()]);
+    }
+
+    #[tokio::test]
+    async fn queued_connections_hold_their_permits() {
+        let (acceptor, address) = acceptor(None).await;
+        let mut acceptor = acceptor.with_permits();
+        let permits = Arc::new(Semaphore::new(3));
+        let admit = |_: &TcpStream, _| permits.clone().try_acquire_owned().ok();
+
+        // The last two clients are rejected, although none of the others has been served yet.
+        let clients = [0; 5].map(|_| Client::connect(address).unwrap());
+        let (_, peer, _permit) = acceptor.next_admitted("test", admit).await;
+
+        assert_eq!(peer, clients[2].local_addr().unwrap());
+        assert_eq!((acceptor.waiting.len(), permits.available_permits()), (2, 0));
     }
 
     #[tokio::test]

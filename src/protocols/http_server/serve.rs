@@ -116,7 +116,7 @@ pub(crate) async fn serve(
     let descriptor_limit_log = LogThrottle::default();
     let force_close = CancellationToken::new();
     let connections = TaskTracker::new();
-    let mut acceptor = node.sessions().http_acceptor(listener, port.gate());
+    let mut acceptor = node.sessions().http_acceptor(listener, port.gate()).with_permits();
 
     let shared = Arc::new(PortState {
         port: match served.http2 {
@@ -132,18 +132,30 @@ pub(crate) async fn serve(
         shutdown: shutdown.clone(),
     });
 
+    let log_rejection = |throttle: &LogThrottle, limit: u64, reason: &str| {
+        if let Some(clients) = throttle.record(node.now_micros() / 1_000) {
+            tracing::warn!(clients, limit, "rejecting {name} clients: {reason}");
+        }
+    };
+
+    // When descriptors run short, a connection may be admitted for an operator only. It cannot
+    // serve ordinary clients, so that is logged as a rejection too.
+    let admit = |stream: &TcpStream, peer: SocketAddr| {
+        let admitted = node.sessions().admit(peer.ip(), stream);
+        if !matches!(admitted, Some((ConnectionClass::Client, _))) {
+            let reason = "too few file descriptors are left for their address: raise the hard \
+                          limit on open files";
+            log_rejection(&descriptor_limit_log, descriptors_max().unwrap_or(0), reason);
+        }
+        admitted
+    };
+
     for id in 0.. {
-        let (stream, peer) = tokio::select! {
-            accepted = acceptor.next(name) => accepted,
+        let (stream, peer, (holder, descriptor)) = tokio::select! {
+            accepted = acceptor.next_admitted(name, admit) => accepted,
             () = shutdown.cancelled() => break,
         };
         node.sessions().record_backlog(acceptor.behind_ms());
-
-        let log_rejection = |throttle: &LogThrottle, limit: u64, reason: &str| {
-            if let Some(clients) = throttle.record(node.now_micros() / 1_000) {
-                tracing::warn!(clients, limit, "rejecting {name} clients: {reason}");
-            }
-        };
 
         // If there are too many connections, drop this one, which closes it.
         let Some(permit) = connection_limit.take(ClientNetwork::from_ip(peer.ip()), 1) else {
@@ -151,16 +163,6 @@ pub(crate) async fn serve(
             log_rejection(&connection_limit_log, connection_limit.max() as u64, reason);
             continue;
         };
-
-        // When descriptors run short, the connection may be admitted for an operator only. It
-        // cannot serve ordinary clients, so that is logged as a rejection too.
-        let admitted = node.sessions().admit(peer.ip(), &stream);
-        if !matches!(admitted, Some((ConnectionClass::Client, _))) {
-            let reason = "too few file descriptors are left for their address: raise the hard \
-                          limit on open files";
-            log_rejection(&descriptor_limit_log, descriptors_max().unwrap_or(0), reason);
-        }
-        let Some((holder, descriptor)) = admitted else { continue };
 
         // Box the future. Otherwise each future that wraps it would reserve space for two copies.
         let span = tracing::debug_span!("connection", protocol = name, %peer);
