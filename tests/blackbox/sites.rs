@@ -77,7 +77,8 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
 
     // Operators and consumers can see the outage.
     assert!(west.ok("sites").await.contains("unreachable"));
-    let service = west.json("service get web").await;
+    let service = http.get(west_cluster.nodes[0].url("/v1/services/web")).send().await.unwrap();
+    let service: Value = service.json().await.unwrap();
     assert_eq!(service["sites"]["east"]["state"], "unreachable", "{service}");
     let doctor = west.run("--json doctor").await.out;
     assert!(doctor.contains("site_unreachable") && doctor.contains("site_failover"), "{doctor}");

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::choice::{LocalSupply, RemoteSupply, UNREACHABLE_HOLD_MS, choose};
 use super::*;
 use crate::api::{ExportPage, ExportedZnode, LinkState, SiteAddress};
-use crate::identity::superuser;
+use crate::identity::{address_identity, superuser};
 use crate::limits::EXPORT_PAGE_ZNODES_MAX;
 use crate::policy::FailoverPolicy;
 use crate::tree::Tree;
@@ -427,7 +427,7 @@ fn an_instance_whose_path_is_taken_cannot_take_over() {
 #[test]
 fn the_paths_in_a_restricted_list_are_not_exported() {
     let (mut east, mut west) = east_and_west();
-    let acl = vec![Acl { perms: Perms::ALL, id: superuser() }];
+    let acl = vec![Acl { perms: Perms::ALL, id: address_identity([10, 0, 0, 9].into()) }];
     east.apply(Op::SetAcl { path: path(WEB), acl, aversion: None });
     west.pull(&east);
 
