@@ -33,11 +33,14 @@ impl Workspace {
 
     /// Returns a client that starts with endpoint number `index`, which spreads the clients over
     /// the nodes.
+    ///
+    /// Each client has its own connections. In a shared pool, a request takes whichever connection
+    /// becomes idle first, so clients would steal each other's connections and dial again.
     pub(super) fn client_at(&self, index: usize) -> Result<Client, CliError> {
         let mut endpoints = self.client.endpoints().to_vec();
         let first = index % endpoints.len();
         endpoints.rotate_left(first);
-        Ok(self.client.with_endpoints(endpoints)?)
+        Ok(self.client.with_endpoints(endpoints)?.with_own_connections())
     }
 
     pub(super) fn key(&self, index: u32) -> String {
@@ -87,6 +90,10 @@ impl Workspace {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
+    use axum::Router;
+    use axum::extract::ConnectInfo;
     use serde_json::{Value, json};
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
@@ -111,5 +118,26 @@ mod tests {
             assert_eq!(client.ask::<Value>("/", &[]).await.unwrap(), json!({}));
         }
         server.abort();
+    }
+
+    #[tokio::test]
+    async fn each_client_keeps_its_own_connection() {
+        let port = async |ConnectInfo(peer): ConnectInfo<SocketAddr>| peer.port().to_string();
+        let service =
+            Router::new().fallback(port).into_make_service_with_connect_info::<SocketAddr>();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new(vec![listener.local_addr().unwrap().to_string()]).unwrap();
+        let server = tokio::spawn(async move { axum::serve(listener, service).await });
+
+        let workspace = Workspace { client, path: "/bench/x".to_owned() };
+        let clients = [0, 1].map(|index| workspace.client_at(index).unwrap());
+        let mut ports = Vec::new();
+        for client in clients.iter().cycle().take(4) {
+            ports.push(client.ask::<u16>("/", &[]).await.unwrap());
+        }
+        server.abort();
+
+        assert_ne!(ports[0], ports[1]);
+        assert_eq!(ports[..2], ports[2..]);
     }
 }

@@ -131,6 +131,12 @@ impl Client {
         Client { http: self.http.with_files(files), ..self.clone() }
     }
 
+    /// Returns a client with a connection pool of its own. Use it to simulate many independent
+    /// clients in one process.
+    pub fn with_own_connections(&self) -> Client {
+        Client { http: self.http.with_own_connections(), ..self.clone() }
+    }
+
     /// Returns a client that authenticates with `name` and `password`, like
     /// `addauth digest name:password` in ZooKeeper clients. They are sent in cleartext unless the
     /// endpoints use `https`.

@@ -62,29 +62,39 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Str
 }
 
 type Sockets<R = GaiResolver> = HttpConnector<Timeout<R>>;
-/// One pool type serves both plaintext and TLS, because hyper is monomorphized for each connector
-/// type.
-type Connections = Pool<HttpsConnector<Sockets>, Body>;
+/// One connector type serves both plaintext and TLS, because hyper is monomorphized for each type.
+type Connector = HttpsConnector<Sockets>;
+type Connections = Pool<Connector, Body>;
 
 /// Sends requests over plaintext or TLS. Clones share their connections.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
+    plain_connector: Arc<Connector>,
     plain: Connections,
-    secure: Arc<TlsTransport>,
+    secure: Arc<TlsPool>,
 }
 
-/// The TLS connection pool. It is created on first use, and recreated when the TLS files change.
-#[derive(Debug)]
-struct TlsTransport {
-    files: TlsFiles,
-    state: Mutex<Option<TlsPool>>,
-}
-
+/// The TLS connections. The pool is created on first use, and recreated when the TLS files change.
 #[derive(Debug)]
 struct TlsPool {
-    pool: Connections,
+    loader: Arc<TlsLoader>,
 
-    /// The modification times of the TLS files from which `pool` was built.
+    /// The pool, and the connector from which it was built.
+    current: Mutex<Option<(Arc<Connector>, Connections)>>,
+}
+
+/// Builds a connector from the TLS files, and rebuilds it when they change.
+#[derive(Debug)]
+struct TlsLoader {
+    files: TlsFiles,
+    state: Mutex<Option<Loaded>>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    connector: Arc<Connector>,
+
+    /// The modification times of the TLS files from which `connector` was built.
     mtimes: Vec<Option<SystemTime>>,
 
     /// When to check the files for changes again.
@@ -93,10 +103,21 @@ struct TlsPool {
 
 impl Transport {
     pub(super) fn new(files: TlsFiles) -> Transport {
-        let secure = Arc::new(TlsTransport { files, state: Mutex::default() });
         let no_tls = TlsFiles::default().configure(None).expect("it reads no files");
-        let plain = pool(HttpsConnector::from((tcp_connector(GaiResolver::new()), no_tls)));
-        Transport { plain, secure }
+        let plain_connector = Connector::from((tcp_connector(GaiResolver::new()), no_tls));
+        let loader = TlsLoader { files, state: Mutex::default() };
+        Transport::from_parts(Arc::new(plain_connector), Arc::new(loader))
+    }
+
+    fn from_parts(plain_connector: Arc<Connector>, loader: Arc<TlsLoader>) -> Transport {
+        let plain = pool(Connector::clone(&plain_connector));
+        let secure = Arc::new(TlsPool { loader, current: Mutex::default() });
+        Transport { plain_connector, plain, secure }
+    }
+
+    /// Returns a transport that has no connections yet, and shares only the TLS configuration.
+    pub(super) fn with_own_connections(&self) -> Transport {
+        Transport::from_parts(self.plain_connector.clone(), self.secure.loader.clone())
     }
 
     /// Returns a transport that uses `files` for TLS, and shares this transport's plaintext
@@ -153,7 +174,7 @@ impl Transport {
             };
             response.map_err(|err| {
                 // The CA may have been rotated.
-                self.secure.force_check();
+                self.secure.loader.force_check();
                 classify_error(err.is_connect(), &err)
             })
         })
@@ -197,27 +218,39 @@ fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {
     pool.pool_idle_timeout(POOL_IDLE_TIMEOUT).pool_timer(TokioTimer::new()).build(connector)
 }
 
-impl TlsTransport {
-    /// Returns the pool, first rebuilding it if a check is due and the TLS files have changed.
+impl TlsPool {
+    /// Returns the pool, first replacing it if the TLS files have changed.
     fn pool(&self) -> Result<Connections, String> {
+        let connector = self.loader.connector()?;
+
+        let mut current = self.current.lock();
+        current.take_if(|(built_from, _)| !Arc::ptr_eq(built_from, &connector));
+        let build = || (connector.clone(), pool(Connector::clone(&connector)));
+        Ok(current.get_or_insert_with(build).1.clone())
+    }
+}
+
+impl TlsLoader {
+    /// Returns the connector, first rebuilding it if a check is due and the files have changed.
+    fn connector(&self) -> Result<Arc<Connector>, String> {
         let mut state = self.state.lock();
         let now = Instant::now();
         if let Some(cached) = state.as_ref().filter(|cached| now < cached.next_check) {
-            return Ok(cached.pool.clone());
+            return Ok(cached.connector.clone());
         }
 
-        let changed = self.read_mtimes();
-        let look_at = now + TLS_RELOAD_INTERVAL;
+        let mtimes = self.read_mtimes();
+        let next_check = now + TLS_RELOAD_INTERVAL;
         let next = match state.take() {
-            Some(cached) if cached.mtimes == changed => TlsPool { next_check: look_at, ..cached },
-            cached => match (self.build_pool(), cached) {
-                (Ok(pool), _) => TlsPool { pool, mtimes: changed, next_check: look_at },
-                // The files are probably in the middle of being replaced. Keep the old pool.
-                (Err(_), Some(cached)) => TlsPool { next_check: look_at, ..cached },
+            Some(cached) if cached.mtimes == mtimes => Loaded { next_check, ..cached },
+            cached => match (self.build_connector(), cached) {
+                (Ok(connector), _) => Loaded { connector, mtimes, next_check },
+                // The files are probably in the middle of being replaced. Keep the old connector.
+                (Err(_), Some(cached)) => Loaded { next_check, ..cached },
                 (Err(reason), None) => return Err(reason),
             },
         };
-        Ok(state.insert(next).pool.clone())
+        Ok(state.insert(next).connector.clone())
     }
 
     /// Makes the next request check the TLS files for changes.
@@ -232,9 +265,9 @@ impl TlsTransport {
         self.files.paths().map(mtime).collect()
     }
 
-    fn build_pool(&self) -> Result<Connections, String> {
+    fn build_connector(&self) -> Result<Arc<Connector>, String> {
         let config = self.files.load_for_cluster().map_err(|err| err.to_string())?;
-        Ok(pool(HttpsConnector::from((tcp_connector(GaiResolver::new()), config))))
+        Ok(Arc::new(Connector::from((tcp_connector(GaiResolver::new()), config))))
     }
 }
 
