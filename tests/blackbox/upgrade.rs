@@ -279,8 +279,10 @@ async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
             replace(&mut cluster, index, Path::new(ROOST), &load, &workers).await;
         }
 
-        let _paused = load.gate.write().await;
         use_registry(&cluster, round, leader).await;
+
+        // Paused workers send no heartbeats, so pause them only while the nodes are compared.
+        let _paused = load.gate.write().await;
         cluster.wait_for_agreement().await;
         assert_eq!(client.cluster().await.unwrap().feature_level, 4);
     }
