@@ -133,10 +133,10 @@ suite() {
     consul:applications) "$here/install-applications.sh" "$work" && "$python" "$here/python/consul_applications.py" ;;
     console)
         # Modules are found beside the script.
-        cp "$here/node/console.mjs" "$here/node/shop.mjs" "$work/node/" && (cd "$work/node" && node console.mjs)
+        cp "$here"/node/{browser,console,shop}.mjs "$work/node/" && (cd "$work/node" && node console.mjs)
         ;;
     console:configuration)
-        cp "$here/node/configuration.mjs" "$work/node/" && (cd "$work/node" && node configuration.mjs)
+        cp "$here"/node/{browser,configuration}.mjs "$work/node/" && (cd "$work/node" && node configuration.mjs)
         ;;
     c)
         mkdir -p "$work/c" &&

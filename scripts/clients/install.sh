@@ -20,7 +20,7 @@ have() {
 }
 have javac || packages+=(default-jdk-headless)
 have node || packages+=(nodejs)
-have chromium || packages+=(chromium)
+[ -n "${CHROMIUM:-}" ] || packages+=(chromium-headless-shell)
 have npm || packages+=(npm)
 have python3 || packages+=(python3)
 install_missing() {

@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 
-import { chromium } from 'playwright-core';
+import { launchBrowser } from './browser.mjs';
 
 const [HTTP, ETCD, CONSUL, NACOS] = ['HTTP', 'ETCD', 'CONSUL', 'NACOS'].map((name) => `http://${process.env[`ROOST_${name}`].split(',')[0]}`);
 const PATIENCE_MS = 30_000;
@@ -39,11 +39,7 @@ const consul = {
 
 const nacosUrl = (fields) => `${NACOS}/nacos/v1/cs/configs?${new URLSearchParams({ group: 'PAGE', ...fields })}`;
 
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
-  // Containers often do not allow the sandbox. The tests open only pages of this project.
-  args: ['--no-sandbox', '--disable-dev-shm-usage'],
-});
+const browser = await launchBrowser();
 
 /** Opens a page of the console for a test. Fails on any message in the browser's console that is not `expected`. */
 async function visit(name, params, test, expected = []) {

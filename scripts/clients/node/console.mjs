@@ -6,8 +6,7 @@
 import assert from 'node:assert/strict';
 import { mkdirSync } from 'node:fs';
 
-import { chromium } from 'playwright-core';
-
+import { launchBrowser } from './browser.mjs';
 import { openShop } from './shop.mjs';
 
 const NODES = process.env.ROOST_HTTP.split(',').map((address) => `http://${address}`);
@@ -58,11 +57,7 @@ async function register(service, host, metadata = {}) {
   await ask('POST', `/v1/services/${encodeURIComponent(service)}/providers`, { host, port: 8080, metadata }, headers);
 }
 
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
-  // Containers often do not allow the sandbox. The tests open only pages of this project.
-  args: ['--no-sandbox', '--disable-dev-shm-usage'],
-});
+const browser = await launchBrowser();
 
 /** Opens a page of the console for a test. `expected` are the messages that the test causes. */
 async function visit(path, test, { node = 0, expected = [], init, ...options } = {}) {
