@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
+use tokio::task::coop::cooperative;
 use tokio_rustls::server::TlsStream;
 
 use super::subject::subjects;
@@ -36,11 +37,15 @@ impl<S> Stream<S> {
 impl Stream<TcpStream> {
     /// Waits until the connection is ready for `interest`, and flushes buffered TLS data in the
     /// meantime. As with a socket, the readiness may be spurious.
+    ///
+    /// Unlike [`TcpStream::ready`], this yields if the task has used up its cooperative budget.
+    /// Without budget, reads and flushes fail with `WouldBlock` while the socket stays ready, so a
+    /// loop that never yielded would spin forever.
     pub async fn ready(&mut self, interest: Option<Interest>) -> io::Result<Ready> {
         let stream = match self {
             Stream::Plain(stream) => {
                 return match interest {
-                    Some(interest) => stream.ready(interest).await,
+                    Some(interest) => cooperative(stream.ready(interest)).await,
                     None => pending().await,
                 };
             }
@@ -65,7 +70,7 @@ impl Stream<TcpStream> {
                 None => return pending().await,
             };
 
-            let ready = socket.ready(wanted).await?;
+            let ready = cooperative(socket.ready(wanted)).await?;
             if has_unsent && ready.is_writable() {
                 // Flush only what the socket accepts right now, without waiting.
                 stream.flush().now_or_never().transpose()?;

@@ -13,6 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, HandshakeKind, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -399,6 +400,24 @@ async fn old_tls_version_gets_a_protocol_version_alert() {
     let mut alert = [0; 7];
     client.read_exact(&mut alert).await.unwrap();
     assert_eq!((alert[0], alert[6]), (0x15, 70), "protocol_version: {alert:?}");
+}
+
+#[tokio::test]
+async fn a_task_without_cooperative_budget_can_still_read() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let mut server_end = Stream::Plain(listener.accept().await.unwrap().0);
+    client.write_all(b"hello").await.unwrap();
+    server_end.readable().await.unwrap();
+
+    // A new task can start like this, because it inherits the budget of the task that spawned it.
+    while has_budget_remaining() {
+        consume_budget().await;
+    }
+
+    let mut received = BytesMut::with_capacity(5);
+    server_end.readable().await.unwrap();
+    assert_eq!(server_end.try_read_buf(&mut received).unwrap(), 5);
 }
 
 #[tokio::test]
