@@ -1,4 +1,4 @@
-//! etcd as a target, using the Debian package with its default settings.
+//! etcd as a target, using the first `etcd` on the `PATH` with its default settings.
 
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::{Placement, System, eventually, package_version};
+use super::{Placement, System, eventually, printed_version};
 use crate::client::{EtcdClient, TargetClient};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
@@ -47,7 +47,7 @@ impl System for Etcd {
     }
 
     fn version(&self) -> String {
-        package_version("etcd-server")
+        printed_version(PROGRAM, &["--version"])
     }
 
     fn settings(&self) -> String {

@@ -486,9 +486,12 @@ fn first_line(program: impl AsRef<OsStr>, arguments: &[&str]) -> String {
     if line.is_empty() { "unknown".to_owned() } else { line }
 }
 
-/// Returns the version of an installed Debian package.
-fn package_version(name: &str) -> String {
-    first_line("dpkg-query", &["--show", "--showformat=${Version}", name])
+/// Runs a command and returns the first version number that it prints, or `unknown`.
+fn printed_version(program: &str, arguments: &[&str]) -> String {
+    let line = first_line(program, arguments);
+    let mut words = line.split_whitespace();
+    let version = words.find(|word| word.starts_with(|first: char| first.is_ascii_digit()));
+    version.unwrap_or("unknown").to_owned()
 }
 
 /// Polls `probe` until it returns `true`. Fails with a message about `what` after the startup

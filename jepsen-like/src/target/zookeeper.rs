@@ -16,14 +16,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{NAMED_PROXIES, Placement, System, eventually, package_version};
+use super::{NAMED_PROXIES, Placement, System, eventually, printed_version};
 use crate::client::{TargetClient, ZkClient};
 use crate::judge;
 use crate::workload::REQUEST_TIMEOUT;
 
 const JAVA: &str = "/usr/bin/java";
-const CLASSES: &str = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar";
-const JAR: &str = "/usr/share/java/zookeeper.jar";
+/// Where Debian installs Java libraries. The `ZOOKEEPER_JARS` environment variable overrides it.
+const DEBIAN_JARS: &str = "/usr/share/java";
+/// The libraries on the class path. `zookeeper.jar` refers to the installed `zookeeper-jute.jar` by
+/// its absolute path, so the one that belongs to another version has to come first.
+const LIBRARIES: [&str; 3] = ["zookeeper-jute", "zookeeper", "slf4j-simple"];
 /// The number of ticks after which the leader and a follower consider each other dead.
 const SYNC_LIMIT: u64 = 4;
 /// How long a new leader waits for followers before it rejoins the election. It serves nothing in
@@ -42,9 +45,19 @@ pub struct ZooKeeper {
 impl ZooKeeper {
     /// Returns a message if Java or ZooKeeper is not installed.
     pub fn missing() -> Option<String> {
-        let missing = [JAVA, JAR].into_iter().find(|file| !Path::new(file).exists())?;
+        let files = [JAVA.to_owned(), jar_path("zookeeper")];
+        let missing = files.into_iter().find(|file| !Path::new(file).exists())?;
         Some(format!("{missing} does not exist: run scripts/install-zookeeper.sh"))
     }
+}
+
+fn jar_path(library: &str) -> String {
+    let directory = std::env::var("ZOOKEEPER_JARS").unwrap_or_else(|_| DEBIAN_JARS.to_owned());
+    format!("{directory}/{library}.jar")
+}
+
+fn class_path() -> String {
+    LIBRARIES.map(jar_path).join(":")
 }
 
 /// Returns a server's response to the `srvr` command, or `None` if it is not serving.
@@ -76,7 +89,10 @@ impl System for ZooKeeper {
     }
 
     fn version(&self) -> String {
-        package_version("zookeeper")
+        printed_version(
+            JAVA,
+            &["-cp", &class_path(), "org.apache.zookeeper.version.VersionInfoMain"],
+        )
     }
 
     fn settings(&self) -> String {
@@ -138,7 +154,7 @@ impl System for ZooKeeper {
             .arg("-Djava.net.preferIPv4Stack=true")
             .arg(format!("-Djdk.net.hosts.file={}", hosts.display()))
             .arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
-            .args(["-cp", CLASSES, "org.apache.zookeeper.server.quorum.QuorumPeerMain"])
+            .args(["-cp", &class_path(), "org.apache.zookeeper.server.quorum.QuorumPeerMain"])
             .arg(&file);
         Ok(command)
     }
