@@ -39,7 +39,8 @@ pub enum BenchLoad {
     },
     /// Open many sessions simultaneously, as after a restart of all clients.
     ///
-    /// Each session creates one ephemeral znode.
+    /// Each session creates one ephemeral znode. Unless you set `--timeout`, a request may take two
+    /// minutes.
     Storm(StormArgs),
     /// Measure how quickly clients recover from a reconnect storm.
     ///

@@ -58,6 +58,10 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
         return reconnect::run(args, &hosts, login, print_report).await;
     }
 
+    let client = match args.load {
+        BenchLoad::Storm(_) => client.with_timeout(global.timeout.unwrap_or(storm::TIMEOUT)),
+        _ => client,
+    };
     let workspace = Workspace::new(client).await?;
     let measured = tokio::select! {
         measured = measure(&args.load, &workspace, global.json) => measured,

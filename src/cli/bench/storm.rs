@@ -1,6 +1,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
@@ -16,6 +17,10 @@ use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::CliError;
 
+/// The default timeout of a request. This benchmark measures how long the cluster needs to work off
+/// a storm, so its clients wait in line. `roost bench reconnect` simulates clients that give up and
+/// connect again.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of attempts for one request before its session is abandoned.
 const ATTEMPTS_MAX: u32 = 60;
 /// The error codes after which a retry may succeed.
