@@ -1,5 +1,4 @@
-//! Measures the CPU cost of a TLS handshake on an otherwise idle server, for the table in
-//! `docs/PERFORMANCE.md`.
+//! Measures the CPU cost of a TLS handshake on an otherwise idle server.
 //!
 //! ```sh
 //! cargo run --profile dist -p roost-net --features server --example handshakes
