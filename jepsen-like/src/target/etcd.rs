@@ -36,6 +36,19 @@ async fn call_maintenance(place: &Placement, method: &str) -> Option<Value> {
     http.post(url).json(&json!({})).send().await.ok()?.json().await.ok()
 }
 
+/// Returns a server's revision, and the hash of its keys at that revision.
+async fn hash_of_keys(place: &Placement) -> Option<(u64, String)> {
+    // etcd 3.4 serves this call as `hash`. In newer versions, `hash` covers the whole database,
+    // parts of which differ between healthy members.
+    for method in ["hashkv", "hash"] {
+        let Some(response) = call_maintenance(place, method).await else { continue };
+        if let Some(hash) = response.get("hash") {
+            return Some((int(&response["header"]["revision"]), hash.to_string()));
+        }
+    }
+    None
+}
+
 /// Parses an integer that may be a JSON number or, for 64 bits, a string.
 fn int(value: &Value) -> u64 {
     value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or(0)
@@ -118,11 +131,7 @@ impl System for Etcd {
         async move {
             let mut digests = Vec::new();
             for place in places {
-                let Some(response) = call_maintenance(place, "hash").await else { continue };
-                if response.get("hash").is_some() {
-                    let revision = int(&response["header"]["revision"]);
-                    digests.push((revision, response["hash"].to_string()));
-                }
+                digests.extend(hash_of_keys(place).await);
             }
             Some(digests)
         }
