@@ -3,7 +3,7 @@
 import { chromium } from 'playwright-core';
 
 // Full Chromium renders its own window for every test, even in headless mode, and lowers the priority of the processes that load
-// pages. On a busy machine, that makes the tests several times slower. The headless shell does neither.
+// pages. Both slow the tests down on a busy machine. The headless shell does neither.
 const HEADLESS_SHELL = '/usr/bin/chromium-headless-shell';
 
 export function launchBrowser() {
