@@ -5,7 +5,8 @@
 //! the kernel which node has connected (`owner`): the connection's source port leads to a socket
 //! inode, and the inode to the process that has it open. The proxy therefore knows both ends of
 //! every link. This works for any system with configurable addresses, even if the nodes replicate
-//! them. Clients use one proxy per site and node.
+//! them. Clients use one proxy per site and node. So do ZooKeeper's servers, whose connections can
+//! be too short for the kernel to identify.
 //!
 //! A [`Link`](crate::schedule::Link) affects each direction independently (`proxy`):
 //!
@@ -19,7 +20,8 @@
 //! This differs from a real network in three ways:
 //!
 //! - Connecting to a port without a listener succeeds and is then reset. The client cannot tell
-//!   that its request was never read, and must record it as unknown.
+//!   that its request was never read, and must record it as unknown. Between ZooKeeper's servers,
+//!   the proxy first retries for a second, as they would.
 //! - A one-way cut does not drop acknowledgements, so the sender in the working direction never
 //!   stalls.
 //! - Nothing is duplicated or reordered, because TCP hides that from a proxy.

@@ -11,7 +11,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Links, owner};
 use crate::schedule::{End, Network};
@@ -19,6 +19,8 @@ use crate::schedule::{End, Network};
 /// How long a new connection waits for a cut link before it is reset. This matches a typical
 /// connect timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a proxy waits before it retries a refused connection.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// The delay of a lost segment, which is the kernel's minimum retransmission timeout.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 const SEGMENT_BYTES: usize = 16 * 1_024;
@@ -31,6 +33,9 @@ const SEGMENTS_MAX: usize = 64;
 pub enum Source {
     /// The clients of a site.
     Site(u8),
+    /// One node, which is the only one that uses this proxy. It expects to be able to retry a
+    /// refused connection, so the proxy does that for it.
+    Node(u8),
     /// Other nodes, identified by their process ids. The map is shared because a restart changes a
     /// node's pid.
     Nodes(Arc<Mutex<BTreeMap<u8, u32>>>),
@@ -71,20 +76,21 @@ impl Proxy {
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 tokio::select! {
-                                    accepted = listener.accept() => {
-                                        let Ok((client, far_end)) = accepted else { continue };
-                                        let Ok(near_end) = client.local_addr() else { continue };
-                                        let links = links.clone();
-                let source = source.clone();
-                                        connections.spawn(async move {
-                                            if let Some(from) = source.find(far_end, near_end).await {
-                                                let ends = (from, End::Node(to));
-                                                connect(client, node, ends, links).await;
-                                            }
-                                        });
-                                    }
-                                    Some(_) = connections.join_next() => {}
-                                }
+                    accepted = listener.accept() => {
+                        let Ok((client, far_end)) = accepted else { continue };
+                        let Ok(near_end) = client.local_addr() else { continue };
+
+                        let links = links.clone();
+                        let source = source.clone();
+                        let retries = matches!(source, Source::Node(_));
+                        connections.spawn(async move {
+                            if let Some(from) = source.find(far_end, near_end).await {
+                                connect(client, node, (from, End::Node(to)), links, retries).await;
+                            }
+                        });
+                    }
+                    Some(_) = connections.join_next() => {}
+                }
             }
         });
 
@@ -108,6 +114,7 @@ impl Source {
     async fn find(self, far_end: SocketAddr, near_end: SocketAddr) -> Option<End> {
         match self {
             Source::Site(site) => Some(End::Site(site)),
+            Source::Node(node) => Some(End::Node(node)),
             Source::Nodes(nodes) => {
                 let pids = nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 // This reads from `/proc`, which can be slow on a machine with many sockets.
@@ -130,8 +137,14 @@ async fn wait_until_open(
 }
 
 /// Connects `client` to the node at `addr` once the link is open, and forwards data in both
-/// directions.
-async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), links: Links) {
+/// directions. With `retries`, the node may start listening a little later.
+async fn connect(
+    client: TcpStream,
+    addr: SocketAddr,
+    (from, to): (End, End),
+    links: Links,
+    retries: bool,
+) {
     let mut state = links.watch();
     if !state.borrow().is_open(from, to) {
         links.update_stats((from, to), |tally| tally.held += 1);
@@ -139,7 +152,7 @@ async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), li
 
     let open = wait_until_open(&mut state, |network| network.is_open(from, to));
     let is_open = timeout(CONNECT_TIMEOUT, open).await.is_ok_and(|open| open.is_ok());
-    let node = if is_open { TcpStream::connect(addr).await.ok() } else { None };
+    let node = if is_open { dial(addr, retries).await } else { None };
     let Some(node) = node else {
         // Close with a reset, like a port without a listener.
         let _ = client.set_zero_linger();
@@ -154,6 +167,24 @@ async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), li
     let downstream = pump(node_in, client_out, (to, from), &links);
     // An EOF in one direction is forwarded, but an error in either one closes both.
     let _ = tokio::try_join!(upstream, downstream);
+}
+
+/// Opens a connection to `addr`. With `retries`, keeps trying until the connect timeout.
+///
+/// A ZooKeeper follower often connects just before a new leader listens. It retries a refused
+/// connection, but a proxy has already accepted it. A reset would make the follower abandon the
+/// leader, which then waits in vain for a quorum.
+async fn dial(addr: SocketAddr, retries: bool) -> Option<TcpStream> {
+    let attempts = async {
+        loop {
+            match TcpStream::connect(addr).await {
+                Err(_) if retries => sleep(RECONNECT_DELAY).await,
+                connected => return connected.ok(),
+            }
+        }
+    };
+
+    if retries { timeout(CONNECT_TIMEOUT, attempts).await.ok()? } else { attempts.await }
 }
 
 /// A chunk of a stream with its delivery time. `None` marks the end of the stream.
@@ -320,6 +351,27 @@ mod tests {
         // The first two faults held back the request, and the third held back the response.
         let held = |from, to| links.stats(from, to).held;
         assert_eq!((held(End::Site(1), End::Node(1)), held(End::Node(1), End::Site(1))), (2, 1));
+    }
+
+    #[tokio::test]
+    async fn a_node_reaches_a_peer_that_starts_listening_a_little_later() {
+        // A socket that is bound but not listening refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let links = Links::default();
+        let proxy = Proxy::start(&links, Source::Node(2), 1, socket.local_addr().unwrap());
+        let proxy = proxy.await.unwrap();
+
+        let mut stream = TcpStream::connect(proxy.addr()).await.unwrap();
+        let silence = std::time::Duration::from_millis(100);
+        let read = tokio::time::timeout(silence, stream.read_u8()).await;
+        assert!(read.is_err(), "{read:?}");
+
+        // The message arrives even though its sender has already closed the connection.
+        write_word(&mut stream, b"one!").await;
+        drop(stream);
+        let (mut accepted, _) = socket.listen(1).unwrap().accept().await.unwrap();
+        assert_eq!(read_word(&mut accepted).await, *b"one!");
     }
 
     #[tokio::test]

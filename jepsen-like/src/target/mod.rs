@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::client::TargetClient;
@@ -44,9 +43,6 @@ use crate::workload::Workload;
 /// How long a cluster may take to start serving. A debug build on a busy machine is slow.
 const STARTUP_MS_MAX: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The address of the proxies for nodes that reach each other by host name. On a separate address,
-/// the proxies can use the same ports as the nodes.
-const NAMED_PROXIES: &str = "127.0.0.2";
 /// The number of ports reserved for each node.
 const PORTS_PER_NODE: u8 = 4;
 /// The port indices of a node's copy, which come after those of nine nodes.
@@ -218,13 +214,14 @@ impl Cluster {
 
             // Start the proxies through which peers reach this node. In namespaces, they connect
             // directly.
-            let source = Source::Nodes(Arc::clone(&pids));
             if system.is_reached_by_name() {
-                for port in [peer, election] {
-                    let named = format!("{NAMED_PROXIES}:{port}");
-                    let proxy =
-                        Proxy::start_at(&named, &links, source.clone(), node, addr_of(port));
-                    peer_proxies.push(proxy.await.map_err(failed)?);
+                for from in (1..=nodes).filter(|from| *from != node) {
+                    for port in [peer, election] {
+                        let listen = format!("{}:{port}", proxy_host_of(from));
+                        let source = Source::Node(from);
+                        let proxy = Proxy::start_at(&listen, &links, source, node, addr_of(port));
+                        peer_proxies.push(proxy.await.map_err(failed)?);
+                    }
                 }
                 named.push((node, peer, election));
             }
@@ -232,6 +229,7 @@ impl Cluster {
             let port = if system.has_one_port() { client } else { peer };
             let mut peer_addr = addr_of(port).to_string();
             if namespace_host.is_none() {
+                let source = Source::Nodes(Arc::clone(&pids));
                 let proxy =
                     Proxy::start(&links, source, node, addr_of(port)).await.map_err(failed)?;
                 peer_addr = proxy.addr().to_string();
@@ -286,15 +284,6 @@ impl Cluster {
         };
         for node in 1..=nodes {
             cluster.start_node(node)?;
-
-            // A ZooKeeper server that starts late asks those with higher ids to call back, and
-            // closes that connection before a proxy can find its owner. No call back is needed if
-            // each server listens before the next one starts.
-            if let Some(&(_, _, election)) = named.iter().find(|(id, ..)| *id == node) {
-                let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, election));
-                let is_listening = || async move { TcpStream::connect(addr).await.is_ok() };
-                eventually(&format!("server {node} is listening"), is_listening).await?;
-            }
         }
         cluster.system.begin(&cluster.places).await?;
         Ok(cluster)
@@ -492,6 +481,12 @@ fn printed_version(program: &str, arguments: &[&str]) -> String {
     let mut words = line.split_whitespace();
     let version = words.find(|word| word.starts_with(|first: char| first.is_ascii_digit()));
     version.unwrap_or("unknown").to_owned()
+}
+
+/// Returns the address of the proxies through which `node` reaches its peers by host name. On a
+/// separate address, the proxies can use the same ports as the peers.
+fn proxy_host_of(node: u8) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 1, node)
 }
 
 /// Polls `probe` until it returns `true`. Fails with a message about `what` after the startup

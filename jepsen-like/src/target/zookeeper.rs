@@ -4,7 +4,12 @@
 //! bypass the proxy. So the configuration uses host names, and each server gets its own hosts file.
 //! There, its own name resolves to its listen address, and the other names resolve to proxies that
 //! use the same ports on another loopback address.
+//!
+//! That address differs for each server, which tells a proxy who has connected. Asking the kernel
+//! would be too slow: a server asks a peer with a higher id to call back, and closes that
+//! connection immediately. If the request were lost, a restarted server could not rejoin.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -16,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{NAMED_PROXIES, Placement, System, eventually, printed_version};
+use super::{Placement, System, eventually, printed_version, proxy_host_of};
 use crate::client::{TargetClient, ZkClient};
 use crate::judge;
 use crate::workload::REQUEST_TIMEOUT;
@@ -29,9 +34,12 @@ const DEBIAN_JARS: &str = "/usr/share/java";
 const LIBRARIES: [&str; 3] = ["zookeeper-jute", "zookeeper", "slf4j-simple"];
 /// The number of ticks after which the leader and a follower consider each other dead.
 const SYNC_LIMIT: u64 = 4;
-/// How long a new leader waits for followers before it rejoins the election. It serves nothing in
-/// that time, so this must be well within the startup timeout.
-const INIT_LIMIT_MS: u64 = 20_000;
+/// The number of ticks that a new leader waits for followers before it rejoins the election, as in
+/// ZooKeeper's sample configuration.
+const INIT_LIMIT: u64 = 10;
+/// The upper bound on that wait with long ticks. The leader serves nothing in that time, so this
+/// must be well within the startup timeout.
+const INIT_LIMIT_MS_MAX: u64 = 20_000;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs ZooKeeper servers with Java.
@@ -127,14 +135,15 @@ impl System for ZooKeeper {
         let mut names = "127.0.0.1 localhost\n".to_owned();
         let mut members = String::new();
         for (node, peer, election) in &place.named {
-            let ip = if *node == place.node { "127.0.0.1" } else { NAMED_PROXIES };
+            let ip =
+                if *node == place.node { Ipv4Addr::LOCALHOST } else { proxy_host_of(place.node) };
             names += &format!("{ip} n{node}\n");
             members += &format!("server.{node}=n{node}:{peer}:{election}\n");
         }
         let hosts = place.dir.join("hosts");
         write_file(&hosts, &names)?;
 
-        let init_limit = INIT_LIMIT_MS.div_ceil(self.tick_ms.max(1));
+        let init_limit = INIT_LIMIT.min(INIT_LIMIT_MS_MAX.div_ceil(self.tick_ms.max(1)));
         let config = format!(
             "tickTime={}\ninitLimit={init_limit}\nsyncLimit={SYNC_LIMIT}\n\
              minSessionTimeout=1000\nmaxClientCnxns=0\n\
@@ -150,7 +159,6 @@ impl System for ZooKeeper {
         let mut command = Command::new(JAVA);
         command
             .args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
-            // The proxies identify a connection's server through the kernel's IPv4 socket table.
             .arg("-Djava.net.preferIPv4Stack=true")
             .arg(format!("-Djdk.net.hosts.file={}", hosts.display()))
             .arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
