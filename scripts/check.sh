@@ -4,7 +4,7 @@
 #     scripts/check.sh                      the quick check for daily work: format compile test documents
 #     scripts/check.sh all                  every part once, with fixed seeds, as CI runs them
 #     scripts/check.sh long                 every part at full length, with new seeds; takes hours
-#     scripts/check.sh compile test ...     only these parts: format compile test external clients documents chaos
+#     scripts/check.sh compile test ...     only these parts: format compile test external documents clients chaos
 #
 # A wrong format, a warning or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
@@ -19,13 +19,13 @@ default_parts=(format compile test documents)
 if [ "${1:-}" = long ] || [ "${1:-}" = all ]; then
     [ "$1" = all ] || long=yes
     parts=("${@:2}")
-    default_parts=(format compile test external clients documents chaos)
+    default_parts=(format compile test external documents clients chaos)
 fi
 [ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
     case $part in
     format | compile | test | external | documents | chaos | clients) ;;
-    *) echo "check: unknown part '$part'; the parts are format compile test external clients documents chaos" >&2; exit 2 ;;
+    *) echo "check: unknown part '$part'; the parts are format compile test external documents clients chaos" >&2; exit 2 ;;
     esac
 done
 target="${CARGO_TARGET_DIR:-target}"
@@ -50,7 +50,8 @@ fi
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver RUSTFLAGS="-D warnings" RUSTDOCFLAGS="-D warnings"
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 
-# One line for each step: seconds, outcome, command. A caller that runs several parts one by one names one file for all.
+# One line for each step: elapsed time, outcome, CPU time and command. A caller that runs this script several times can collect
+# all steps in one file.
 steps=${ROOST_STEPS:-$(mktemp)}
 scratch=$(mktemp -d)
 finish() {
@@ -62,10 +63,12 @@ trap finish EXIT
 step() {
     echo
     echo "== $*"
-    local began=$SECONDS outcome=ok
-    "$@" || outcome=FAILED
+    local began=$SECONDS outcome=ok times=$scratch/times-$BASHPID TIMEFORMAT='%0U %0S' user_s system_s
+    { time "$@" 2>&3 3>&- || outcome=FAILED; } 3>&2 2>"$times"
+    read -r user_s system_s <"$times"
+
     echo "== $outcome after $((SECONDS - began)) s: $*"
-    printf '%6d s  %-6s  %s\n' $((SECONDS - began)) "$outcome" "$*" >>"$steps"
+    printf '%6d s  %-6s %5d s CPU  %s\n' $((SECONDS - began)) "$outcome" $((user_s + system_s)) "$*" >>"$steps"
     [ $outcome = ok ]
 }
 must() {
@@ -77,7 +80,7 @@ BESIDE_MAX=4
 declare -A running=()
 started=0
 beside() {
-    [ ${#running[@]} -lt $BESIDE_MAX ] || await_one
+    while [ ${#running[@]} -ge $BESIDE_MAX ]; do await_one; done
     started=$((started + 1))
     (trap - EXIT && step "$@") >"$scratch/$started" 2>&1 &
     running[$!]=$started
@@ -92,8 +95,16 @@ await_all() {
     while [ ${#running[@]} -gt 0 ]; do await_one; done
 }
 
+# The process that runs `static_checks`, which no other step waits for.
+static_checks_pid=
+
 report() {
     await_all
+    if [ "$static_checks_pid" ]; then
+        wait "$static_checks_pid"
+        cat "$scratch/static"
+    fi
+
     if [ -z "${ROOST_STEPS:-}" ]; then
         printf '\nSteps (only those of format and compile run alone):\n'
         cat "$steps"
@@ -116,26 +127,41 @@ tests() {
 # The tests that the README's command reports as ignored, because they need root, the Git history or other programs.
 external() {
     local -x RUST_TEST_THREADS=2
-    beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored
-    beside cargo test --workspace --no-fail-fast --lib --bins --test '[!b]*' -- --ignored
+
+    # Building a release takes minutes, so only the long run tests the ones between the oldest and the latest. The comparisons with
+    # ZooKeeper are at full length only there, too.
+    local skipped=(--skip intermediate_release) requests=2500
+    [ -z "$long" ] || skipped=() requests=10000
+
+    beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored "${skipped[@]}"
+    ROOST_OPS=${ROOST_OPS:-$requests} beside cargo test --workspace --no-fail-fast --lib --bins --test '[!b]*' -- --ignored
+}
+
+# These steps only compute and have no deadline, so they use the CPU time that the tests leave over.
+static_checks() {
+    local idle=(nice --adjustment=19)
+    step "${idle[@]}" scripts/lint.sh
+    step "${idle[@]}" scripts/deny.sh
+    # The fuzz targets, without the engine that they are linked with when they run.
+    step "${idle[@]}" env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
+        cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
+
+    # These lock the target directory. They come last, so that the ignored tests have started by then.
+    step "${idle[@]}" cargo doc --workspace --no-deps --lib --examples
+    # The pure core and the client compile without the rest.
+    step "${idle[@]}" cargo check --package roost --lib --no-default-features
+    step "${idle[@]}" cargo check --package roost --lib --no-default-features --features client
 }
 
 documents() {
-    # What takes longest begins first. Cargo runs one of its steps at a time. Compilers leave the processors to the tests beside them.
-    beside nice cargo doc --workspace --no-deps --lib --examples
-    beside nice scripts/lint.sh
-    beside nice scripts/deny.sh
+    (trap - EXIT && static_checks) >"$scratch/static" 2>&1 &
+    static_checks_pid=$!
+
     # A cluster from the Debian package.
     beside scripts/package-test.sh
     # What a reader of README.md pastes, and the examples of the SDK, with the programs that the tests have built.
     beside scripts/readme.sh
     beside scripts/examples.sh
-    # The pure core and the client compile without the rest.
-    beside nice cargo check --package roost --lib --no-default-features
-    beside nice cargo check --package roost --lib --no-default-features --features client
-    # The fuzz targets, without the engine that they are linked with when they run.
-    beside nice env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
-        cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
     command -v promtool >/dev/null && beside promtool test rules tests/monitoring/alerts.yml
     # scripts/clients/install.sh installs it.
     [ -x "$target/clients/go/bin/actionlint" ] && beside "$target/clients/go/bin/actionlint" .github/workflows/*.yml
@@ -205,13 +231,18 @@ clients() {
 
     # These share the installed clients of this project.
     beside scripts/clients.sh roost-python roost-javascript manual frameworks
-    # ROOST_OPS is the number of requests that are compared with a real etcd.
-    ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh console:configuration console consul etcd go
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs nacos:fleet
+    # ROOST_OPS is the number of requests that are compared with a real etcd.
+    ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh consul etcd go
     beside scripts/clients.sh guarantees sites
     beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
+
+    # A browser needs most of a core. On a desktop, Linux gives each session an equal share of the CPU, and the browser has a session
+    # of its own. In a container, it competes with every thread of the other suites, and is several times slower beside them.
+    local BESIDE_MAX=2
+    beside scripts/clients.sh console:configuration console
 }
 
 compiled=

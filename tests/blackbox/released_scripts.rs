@@ -12,10 +12,6 @@ use crate::harness::{Cluster, ROOST, Shell, eventually, roost_with};
 use crate::released::program;
 use crate::upgrade::{start_cluster_with, wait_for_feature_level};
 
-/// The commit of each release that CI builds, and the feature level to wait for, if it has more
-/// than one.
-const RELEASES: [(&str, Option<u32>); 4] =
-    [("c0e616a", None), ("4e27f13", Some(2)), ("fbeb49c", Some(3)), (REFUSING_RELEASE, Some(4))];
 /// Version 0.5.0, which refused some of the commands that all other versions accept.
 const REFUSING_RELEASE: &str = "eed0aaf";
 
@@ -111,13 +107,25 @@ fn is_compatible(released: &Value, current: &Value) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn a_script_gets_the_same_results_as_from_each_release() {
+async fn a_script_gets_the_same_results_as_from_the_oldest_and_the_latest_release() {
+    assert_same_results(&[("c0e616a", None), (REFUSING_RELEASE, Some(4))]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn a_script_gets_the_same_results_as_from_each_intermediate_release() {
+    assert_same_results(&[("4e27f13", Some(2)), ("fbeb49c", Some(3))]).await;
+}
+
+/// Runs the script against the current version and against `releases`. Each of those is a commit,
+/// and the feature level to wait for if it has more than one.
+async fn assert_same_results(releases: &[(&str, Option<u32>)]) {
     let current = run_script(Path::new(ROOST), Some(roost::types::FEATURE_LEVEL_MAX)).await;
     for ((expected, step), (status, _)) in SCRIPT.iter().zip(&current) {
         assert_eq!(status, expected, "{step}");
     }
 
-    for (release, feature_level) in RELEASES {
+    for &(release, feature_level) in releases {
         let binary = program(release);
         let released = run_script(&binary, feature_level).await;
 
