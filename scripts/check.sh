@@ -239,10 +239,9 @@ clients() {
     beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 
-    # A browser needs most of a core. On a desktop, Linux gives each session an equal share of the CPU, and the browser has a session
-    # of its own. In a container, it competes with every thread of the other suites, and is several times slower beside them.
-    local BESIDE_MAX=2
-    beside scripts/clients.sh console:configuration console
+    # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
+    await_all
+    step scripts/clients.sh console:configuration console
 }
 
 compiled=
