@@ -65,7 +65,7 @@ use roost_core::registry::CheckStatus;
 use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
-use crate::http_server::{self, BusyStatus, ResponseCache, ServerSpec};
+use crate::http_server::{self, BusyStatus, ResponseCache, ServerSpec, erased};
 use crate::services::Catalogue;
 use limits::{
     CONSUL_BODIES_BYTES_MAX, CONSUL_CONNECTIONS_MAX, CONSUL_REPORTS_MAX, CONSUL_WRITES_MAX,
@@ -170,56 +170,56 @@ fn router(server: Arc<ConsulServer>) -> Router {
     let set_status = |status| put(move |request| write::set_check_status(request, status));
 
     let routes = Router::new()
-        .route("/v1/status/leader", get(read::leader))
-        .route("/v1/status/peers", get(read::peers))
-        .route("/v1/catalog/datacenters", get(read::datacenters))
-        .route("/v1/catalog/services", get(read::services))
+        .route("/v1/status/leader", get(erased!(read::leader)))
+        .route("/v1/status/peers", get(erased!(read::peers)))
+        .route("/v1/catalog/datacenters", get(erased!(read::datacenters)))
+        .route("/v1/catalog/services", get(erased!(read::services)))
         .route(
             "/v1/catalog/service/{*name}",
-            get(|request| read::service(request, read::render_catalog)),
+            get(erased!(|request| read::service(request, read::render_catalog))),
         )
-        .route("/v1/catalog/nodes", get(read::nodes))
-        .route("/v1/catalog/node/{*node}", get(read::node))
+        .route("/v1/catalog/nodes", get(erased!(read::nodes)))
+        .route("/v1/catalog/node/{*node}", get(erased!(read::node)))
         .route(
             "/v1/health/service/{*name}",
-            get(|request| read::service(request, read::render_health)),
+            get(erased!(|request| read::service(request, read::render_health))),
         )
         .route(
             "/v1/health/checks/{*name}",
-            get(|request| read::service(request, read::render_checks)),
+            get(erased!(|request| read::service(request, read::render_checks))),
         )
-        .route("/v1/health/state/{state}", get(read::health_state))
-        .route("/v1/health/node/{*node}", get(read::health_node))
-        .route("/v1/agent/self", get(agent::agent_self))
-        .route("/v1/agent/host", get(agent::host))
-        .route("/v1/agent/version", get(agent::version))
-        .route("/v1/agent/members", get(agent::members))
-        .route("/v1/agent/services", get(agent::services))
-        .route("/v1/agent/service/{*id}", get(agent::service))
-        .route("/v1/agent/checks", get(agent::checks))
-        .route("/v1/agent/health/service/id/{*id}", get(agent::health_by_id))
-        .route("/v1/agent/health/service/name/{*name}", get(agent::health_by_name))
-        .route("/v1/agent/service/register", put(write::register))
-        .route("/v1/agent/service/deregister/{*id}", put(write::deregister))
-        .route("/v1/agent/service/maintenance/{*id}", put(write::maintenance))
-        .route("/v1/agent/check/register", put(write::register_check))
-        .route("/v1/agent/check/deregister/{*id}", put(write::deregister_check))
+        .route("/v1/health/state/{state}", get(erased!(read::health_state)))
+        .route("/v1/health/node/{*node}", get(erased!(read::health_node)))
+        .route("/v1/agent/self", get(erased!(agent::agent_self)))
+        .route("/v1/agent/host", get(erased!(agent::host)))
+        .route("/v1/agent/version", get(erased!(agent::version)))
+        .route("/v1/agent/members", get(erased!(agent::members)))
+        .route("/v1/agent/services", get(erased!(agent::services)))
+        .route("/v1/agent/service/{*id}", get(erased!(agent::service)))
+        .route("/v1/agent/checks", get(erased!(agent::checks)))
+        .route("/v1/agent/health/service/id/{*id}", get(erased!(agent::health_by_id)))
+        .route("/v1/agent/health/service/name/{*name}", get(erased!(agent::health_by_name)))
+        .route("/v1/agent/service/register", put(erased!(write::register)))
+        .route("/v1/agent/service/deregister/{*id}", put(erased!(write::deregister)))
+        .route("/v1/agent/service/maintenance/{*id}", put(erased!(write::maintenance)))
+        .route("/v1/agent/check/register", put(erased!(write::register_check)))
+        .route("/v1/agent/check/deregister/{*id}", put(erased!(write::deregister_check)))
         .route("/v1/agent/check/pass/{*id}", set_status(CheckStatus::Passing))
         .route("/v1/agent/check/warn/{*id}", set_status(CheckStatus::Warning))
         .route("/v1/agent/check/fail/{*id}", set_status(CheckStatus::Critical))
-        .route("/v1/agent/check/update/{*id}", put(write::update_check))
-        .route("/v1/kv/", get(kv::get).put(kv::put))
-        .route("/v1/kv/", delete(kv::delete))
-        .route("/v1/kv/{*key}", get(kv::get))
-        .route("/v1/kv/{*key}", put(kv::put))
-        .route("/v1/kv/{*key}", delete(kv::delete))
-        .route("/v1/txn", put(txn::run))
-        .route("/v1/session/create", put(session::create))
-        .route("/v1/session/renew/{*id}", put(session::renew))
-        .route("/v1/session/destroy/{*id}", put(session::destroy))
-        .route("/v1/session/info/{*id}", get(session::info))
-        .route("/v1/session/list", get(session::list))
-        .route("/v1/session/node/{*node}", get(session::list))
+        .route("/v1/agent/check/update/{*id}", put(erased!(write::update_check)))
+        .route("/v1/kv/", get(erased!(kv::get)).put(erased!(kv::put)))
+        .route("/v1/kv/", delete(erased!(kv::delete)))
+        .route("/v1/kv/{*key}", get(erased!(kv::get)))
+        .route("/v1/kv/{*key}", put(erased!(kv::put)))
+        .route("/v1/kv/{*key}", delete(erased!(kv::delete)))
+        .route("/v1/txn", put(erased!(txn::run)))
+        .route("/v1/session/create", put(erased!(session::create)))
+        .route("/v1/session/renew/{*id}", put(erased!(session::renew)))
+        .route("/v1/session/destroy/{*id}", put(erased!(session::destroy)))
+        .route("/v1/session/info/{*id}", get(erased!(session::info)))
+        .route("/v1/session/list", get(erased!(session::list)))
+        .route("/v1/session/node/{*node}", get(erased!(session::list)))
         .method_not_allowed_fallback(async || {
             ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
         })

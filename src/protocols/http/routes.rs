@@ -3,7 +3,6 @@ use axum::body::Bytes;
 use axum::middleware::from_fn_with_state;
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
-use utoipa_axum::routes;
 
 use roost_core::access::Right;
 
@@ -17,6 +16,22 @@ use super::{
     operation, overrides, overview, policies, policy_trial, preview, protection, prune, remark,
     search, sessions, undo, watch, znodes,
 };
+use crate::http_server::erased;
+
+/// Like `utoipa_axum::routes!`, but erases the type of each handler.
+///
+/// That macro finds a handler's documentation by the handler's name. The erased handler therefore
+/// gets the same name, and the glob import makes the documentation visible next to it.
+macro_rules! routes {
+    ($($module:ident::$handler:ident),+ $(,)?) => {{
+        $(
+            #[allow(unused_imports, reason = "several handlers can share a module")]
+            use $module::*;
+            let $handler = erased!($module::$handler);
+        )+
+        utoipa_axum::routes!($($handler),+)
+    }};
+}
 
 const READERS: Gate = Gate::Cluster(Right::Read);
 const OPERATORS: Gate = Gate::Cluster(Right::Operate);

@@ -16,7 +16,8 @@
 //! requests that only the native `http` API serves. [`with_limits`] and [`wait_for_failover`] send
 //! clients to another node when that would serve them better. [`EncodedBody`] compresses responses,
 //! and [`ResponseCache`] shares one response among many clients. The `browser` module blocks DNS
-//! rebinding, and stops other sites from embedding responses.
+//! rebinding, and stops other sites from embedding responses. A protocol with many handlers wraps
+//! them in [`erased!`].
 //!
 //! A protocol that enables HTTP/2 ([`Http2`]) can serve [`grpc`] methods, whose requests also have
 //! the [`Connection`] extension. `pacing` and `read_ahead` keep bursts of small messages within
@@ -28,6 +29,7 @@ mod browser;
 mod compression;
 mod frame;
 pub(crate) mod grpc;
+mod handler;
 mod http2;
 mod node;
 mod pacing;
@@ -47,6 +49,7 @@ mod wake;
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
 pub(crate) use compression::{EncodedBody, accepts_gzip};
+pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use node::{
     build_response, check_readiness, client_network, reserve_response_memory, wait_for_failover,
