@@ -107,9 +107,8 @@ async fn provider_registers_batches_and_repeats_everything_after_a_reconnect() {
 
     // After a reconnect, both clients repeat all their requests. The consumer ignores the response
     // but not the push.
-    for client in [&provider, &consumer] {
-        client.connection.abort();
-    }
+    server.disconnect(provider).await;
+    server.disconnect(consumer).await;
     let mut consumer = connect(&server, "Nacos-Java-Client:v2.4.3").await;
     consumer.must_succeed(subscribe(), "SubscribeServiceResponse").await;
     consumer.wait_for_ports(&[8080, 8081]).await;

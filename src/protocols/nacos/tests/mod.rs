@@ -319,8 +319,20 @@ impl NacosTestServer {
     pub(crate) async fn connect(&self) -> Client {
         let socket = TokioIo::new(TcpStream::connect(self.address).await.unwrap());
         let (requests, connection) = http2::handshake(TokioExecutor::new(), socket).await.unwrap();
-        let connection = tokio::spawn(connection);
-        Client { requests, stream_tx: mpsc::unbounded().0, stream_rx: None, connection }
+        tokio::spawn(connection);
+        Client { requests, stream_tx: mpsc::unbounded().0, stream_rx: None }
+    }
+
+    /// Closes the connection of a client that has opened its stream, and waits until the node has
+    /// noticed.
+    async fn disconnect(&self, client: Client) {
+        let clients = &self.server.0.clients;
+        let connected = clients.len();
+
+        drop(client);
+        while clients.len() == connected {
+            tokio::task::yield_now().await;
+        }
     }
 
     pub(super) async fn stop(self) {
@@ -336,7 +348,6 @@ pub(crate) struct Client {
     /// The sending half of its bidirectional stream.
     stream_tx: mpsc::UnboundedSender<Result<Bytes, std::io::Error>>,
     stream_rx: Option<Incoming>,
-    connection: JoinHandle<hyper::Result<()>>,
 }
 
 fn encode_frame(kind: &str, fields: &Value) -> Bytes {
@@ -468,7 +479,7 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
     }
 
     // A client's registrations survive for a while after its connection closes.
-    other.connection.abort();
+    server.disconnect(other).await;
     let path = "/services/shop/providers/10.0.0.7#8081#DEFAULT#DEFAULT_GROUP";
     let session = node.local().get(path).unwrap().ephemeral_owner().unwrap();
     let mut reconnected = server.connect().await;
@@ -484,11 +495,6 @@ async fn grpc_client_registers_subscribes_and_is_notified() {
     let (_, names) = reconnected.request("ServiceListRequest", names).await;
     assert_eq!((&names["count"], &names["serviceNames"]), (&json!(1), &json!(["shop"])));
 
-    // The old connection still counts as an owner until the node notices that it has closed.
-    drop(other);
-    while server.server.0.clients.len() > 2 {
-        tokio::task::yield_now().await;
-    }
     let deregister =
         with(json!({"type": "deregisterInstance", "instance": {"ip": "10.0.0.7", "port": 8081}}));
     assert_eq!(reconnected.request("InstanceRequest", deregister).await.1["resultCode"], 200);
