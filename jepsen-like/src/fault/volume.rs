@@ -106,8 +106,16 @@ impl Volume {
     /// Releases the space that `fill` took.
     pub(super) fn free(&mut self) {
         self.is_filled = false;
-        // The filler is already gone if the node's directory was wiped.
-        let _ = fs::remove_file(self.mount_point.join(FILLER));
+
+        // Removing the filler is not enough to make its blocks available at once. ext4 reuses them
+        // only after its next journal commit, and a child process that is just starting may still
+        // have the file open.
+        let path = self.mount_point.join(FILLER);
+        let filler = File::options().write(true).truncate(true).open(&path);
+
+        // These fail if the node's directory was wiped, or while the power is off.
+        let _ = filler.and_then(|filler| filler.sync_all());
+        let _ = fs::remove_file(path);
     }
 
     fn mount(&mut self) -> Result<(), String> {
@@ -173,7 +181,7 @@ mod tests {
     use std::fs;
     use std::io::Write as _;
 
-    use super::{Volume, unsupported_reason};
+    use super::{FILLER, Volume, unsupported_reason};
 
     #[test]
     fn a_power_cut_loses_unsynced_data_and_a_full_disk_rejects_writes() {
@@ -200,6 +208,9 @@ mod tests {
 
         assert!(volume.fill().unwrap());
         assert!(fs::write(mount_point.join("more"), [1; 8192]).is_err());
+
+        // The space is free again even if another process still has the filler open.
+        let _inherited = fs::File::open(mount_point.join(FILLER)).unwrap();
         volume.free();
         fs::write(mount_point.join("more"), [1; 8192]).unwrap();
     }
