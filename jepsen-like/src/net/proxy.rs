@@ -82,10 +82,11 @@ impl Proxy {
 
                         let links = links.clone();
                         let source = source.clone();
-                        let retries = matches!(source, Source::Node(_));
+                        let retry_for = matches!(source, Source::Node(_)).then_some(CONNECT_TIMEOUT);
                         connections.spawn(async move {
                             if let Some(from) = source.find(far_end, near_end).await {
-                                connect(client, node, (from, End::Node(to)), links, retries).await;
+                                let ends = (from, End::Node(to));
+                                connect(client, node, ends, links, retry_for).await;
                             }
                         });
                     }
@@ -137,13 +138,13 @@ async fn wait_until_open(
 }
 
 /// Connects `client` to the node at `addr` once the link is open, and forwards data in both
-/// directions. With `retries`, the node may start listening a little later.
+/// directions. With `retry_for`, the node may start listening up to that much later.
 async fn connect(
     client: TcpStream,
     addr: SocketAddr,
     (from, to): (End, End),
     links: Links,
-    retries: bool,
+    retry_for: Option<Duration>,
 ) {
     let mut state = links.watch();
     if !state.borrow().is_open(from, to) {
@@ -152,7 +153,7 @@ async fn connect(
 
     let open = wait_until_open(&mut state, |network| network.is_open(from, to));
     let is_open = timeout(CONNECT_TIMEOUT, open).await.is_ok_and(|open| open.is_ok());
-    let node = if is_open { dial(addr, retries).await } else { None };
+    let node = if is_open { dial(addr, retry_for).await } else { None };
     let Some(node) = node else {
         // Close with a reset, like a port without a listener.
         let _ = client.set_zero_linger();
@@ -169,22 +170,23 @@ async fn connect(
     let _ = tokio::try_join!(upstream, downstream);
 }
 
-/// Opens a connection to `addr`. With `retries`, keeps trying until the connect timeout.
+/// Opens a connection to `addr`. With `retry_for`, keeps trying for that long.
 ///
 /// A ZooKeeper follower often connects just before a new leader listens. It retries a refused
 /// connection, but a proxy has already accepted it. A reset would make the follower abandon the
 /// leader, which then waits in vain for a quorum.
-async fn dial(addr: SocketAddr, retries: bool) -> Option<TcpStream> {
+async fn dial(addr: SocketAddr, retry_for: Option<Duration>) -> Option<TcpStream> {
+    let Some(limit) = retry_for else { return TcpStream::connect(addr).await.ok() };
+
     let attempts = async {
         loop {
             match TcpStream::connect(addr).await {
-                Err(_) if retries => sleep(RECONNECT_DELAY).await,
-                connected => return connected.ok(),
+                Ok(stream) => return stream,
+                Err(_) => sleep(RECONNECT_DELAY).await,
             }
         }
     };
-
-    if retries { timeout(CONNECT_TIMEOUT, attempts).await.ok()? } else { attempts.await }
+    timeout(limit, attempts).await.ok()
 }
 
 /// A chunk of a stream with its delivery time. `None` marks the end of the stream.
@@ -293,7 +295,7 @@ async fn deliver(
 
 #[cfg(test)]
 mod tests {
-    use super::{Links, Proxy, Source, TcpListener, TcpStream};
+    use super::{Duration, Links, Proxy, Source, TcpListener, TcpStream, connect};
     use crate::schedule::{End, Fault, Network};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -358,12 +360,17 @@ mod tests {
         // A socket that is bound but not listening refuses connections.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let links = Links::default();
-        let proxy = Proxy::start(&links, Source::Node(2), 1, socket.local_addr().unwrap());
-        let proxy = proxy.await.unwrap();
+        let peer = socket.local_addr().unwrap();
 
-        let mut stream = TcpStream::connect(proxy.addr()).await.unwrap();
-        let silence = std::time::Duration::from_millis(100);
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(proxy.local_addr().unwrap()).await.unwrap();
+        let (client, _) = proxy.accept().await.unwrap();
+
+        // Retry without a limit, so that the result does not depend on the speed of the machine.
+        let ends = (End::Node(2), End::Node(1));
+        tokio::spawn(connect(client, peer, ends, Links::default(), Some(Duration::MAX)));
+
+        let silence = Duration::from_millis(100);
         let read = tokio::time::timeout(silence, stream.read_u8()).await;
         assert!(read.is_err(), "{read:?}");
 
