@@ -86,7 +86,7 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     wait_for_no_sessions(&client).await;
 
     // The command decides how to handle a signal and which status to exit with.
-    let trap = "trap 'exit 42' TERM; while :; do sleep 0.1; done";
+    let trap = "trap 'exit 42' TERM; while kill -0 $PPID; do sleep 0.1; done";
     let args = ["--addr", "127.0.0.1:9002", "--json"];
     let mut trapping = run(&cluster, "trapping", &args, trap);
     trapping
@@ -101,7 +101,7 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     // The signals that container runtimes and supervisors use also reach the command.
     let trap =
         "for s in HUP QUIT USR1 USR2 WINCH PWR; do trap \"echo got $s\" $s; done; trap 'exit 3' TERM
-        while :; do sleep 0.1; done";
+        while kill -0 $PPID; do sleep 0.1; done";
     let mut signalled = run(&cluster, "told", &["--addr", "127.0.0.1:9004"], trap);
     eventually("the instance is registered", async || provider(&client, "127.0.0.1:9004").await)
         .await;
@@ -217,7 +217,7 @@ async fn a_restarted_command_takes_over_its_registration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exit_if_cannot_register_terminates_the_command() {
     let dir = tempfile::tempdir().unwrap();
-    let script = "trap 'echo told to end; exit 0' TERM; while :; do sleep 0.1; done";
+    let script = "trap 'echo told to end; exit 0' TERM; while kill -0 $PPID; do sleep 0.1; done";
     let args = ["run", "--service", "web", "--addr", "127.0.0.1:9001"];
     let args =
         [&args[..], &["--exit-if-cannot-register", "300ms", "--", "sh", "-c", script]].concat();
