@@ -59,10 +59,17 @@ pub(crate) fn bytes_of(number: u64) -> Bytes {
 /// Returns deterministic bytes that depend on the step, the index and the position.
 pub(crate) fn content(step: u64, index: u64, len: usize) -> Bytes {
     let key = Dice::new(step, index).next();
-    (0..len)
-        .map(|offset| (key >> (offset % 57)) as u8 ^ (offset >> 6) as u8)
-        .collect::<Vec<u8>>()
-        .into()
+    let filler: Vec<u8> = (0..53).map(|shift| (key >> shift) as u8).collect();
+
+    // Each block starts with its position. Computing every single byte would take most of the
+    // test's time in an unoptimized build.
+    let mut bytes = Vec::new();
+    while bytes.len() < len {
+        bytes.extend_from_slice(&(key ^ bytes.len() as u64).to_le_bytes());
+        bytes.extend_from_slice(&filler);
+    }
+    bytes.truncate(len);
+    bytes.into()
 }
 
 /// Returns the chunks of a generation's snapshot, which total between nothing and about 2 MiB.

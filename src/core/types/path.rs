@@ -177,7 +177,7 @@ fn validate_path(text: &str) -> Result<(), PathError> {
     }
 
     // Fast path: all printable ASCII characters are allowed.
-    if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return Ok(());
     }
     match text.char_indices().find(|(_, c)| is_forbidden_char(*c)) {

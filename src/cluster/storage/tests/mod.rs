@@ -19,9 +19,17 @@ use super::{Disk, Log, LogEntry, LogFiles, MemoryDisk, Write};
 /// Builds an entry whose bytes depend on its index and on `flavour`, which tells different
 /// histories apart.
 fn entry(index: u64, flavour: u8, len: usize) -> LogEntry {
-    let bytes: Vec<u8> = (0..len)
-        .map(|offset| (index as u8) ^ flavour ^ (offset as u8) ^ (offset >> 8) as u8)
-        .collect();
+    let key = index ^ u64::from(flavour);
+    let filler = [key as u8; 53];
+
+    // Each block starts with its position. Computing every single byte would take most of the
+    // tests' time in an unoptimized build.
+    let mut bytes = Vec::new();
+    while bytes.len() < len {
+        bytes.extend_from_slice(&(key ^ ((bytes.len() as u64) << 8)).to_le_bytes());
+        bytes.extend_from_slice(&filler);
+    }
+    bytes.truncate(len);
     LogEntry { index, bytes: bytes.into() }
 }
 

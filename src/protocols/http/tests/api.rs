@@ -127,7 +127,7 @@ impl TestApi {
 
     fn validate(&self, schema: &Value, body: &Value) -> Vec<String> {
         let compile = || {
-            let mut root = self.document.clone();
+            let mut root = serde_json::json!({"components": self.document["components"]});
             for (name, value) in schema.as_object().unwrap() {
                 root[name] = value.clone();
             }

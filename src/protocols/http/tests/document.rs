@@ -146,7 +146,7 @@ async fn responses_match_their_schemas() {
         let schema = &described["content"]["application/json"]["schema"];
         assert!(schema.is_object(), "{request_line} returns {} without a schema", response.status);
 
-        let mut root = document.clone();
+        let mut root = serde_json::json!({"components": document["components"]});
         for (name, value) in schema.as_object().unwrap() {
             root[name] = value.clone();
         }
