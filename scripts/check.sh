@@ -46,8 +46,9 @@ if [ "$long" ]; then
 fi
 
 # The compiler wrapper reports Clippy's lints while it compiles, which saves a pass over the whole source. Warnings are errors.
+# RUSTFLAGS would have the same effect as CLIPPY_ARGS, but would keep this build from sharing its dependencies with any other.
+export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings RUSTDOCFLAGS="-D warnings"
 # A first run compiles nothing twice, so incremental compilation would only cost time. It can help later ones.
-export RUSTC_WORKSPACE_WRAPPER=clippy-driver RUSTFLAGS="-D warnings" RUSTDOCFLAGS="-D warnings"
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 
 # One line for each step: elapsed time, outcome, CPU time and command. A caller that runs this script several times can collect
@@ -128,9 +129,9 @@ tests() {
 external() {
     local -x RUST_TEST_THREADS=2
 
-    # Building a release takes minutes, so only the long run tests the ones between the oldest and the latest. The comparisons with
-    # ZooKeeper are at full length only there, too.
-    local skipped=(--skip intermediate_release) requests=2500
+    # Building a release takes minutes, so only the long run tests the ones before the latest. The comparisons with ZooKeeper
+    # are at full length only there, too.
+    local skipped=(--skip older_release) requests=2500
     [ -z "$long" ] || skipped=() requests=10000
 
     beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored "${skipped[@]}"
@@ -147,10 +148,15 @@ static_checks() {
         cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
 
     # These lock the target directory. They come last, so that the ignored tests have started by then.
-    step "${idle[@]}" cargo doc --workspace --no-deps --lib --examples
-    # The pure core and the client compile without the rest.
-    step "${idle[@]}" cargo check --package roost --lib --no-default-features
+    # The client compiles without the server, and its documentation has no broken links.
     step "${idle[@]}" cargo check --package roost --lib --no-default-features --features client
+    step "${idle[@]}" cargo doc --package roost-core --package roost-client --no-deps
+
+    # Each of these checks the dependencies once more, with other features.
+    if [ "$long" ]; then
+        step "${idle[@]}" cargo check --package roost --lib --no-default-features
+        step "${idle[@]}" cargo doc --workspace --no-deps --lib --examples
+    fi
 }
 
 documents() {
@@ -232,7 +238,10 @@ clients() {
     # These share the installed clients of this project.
     beside scripts/clients.sh roost-python roost-javascript manual frameworks
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures
-    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs nacos:fleet
+    # Compiling the Nacos clients for Rust takes several minutes.
+    local fleet=nacos:fleet-without-rust
+    [ -z "$long" ] || fleet=nacos:fleet
+    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs $fleet
     # ROOST_OPS is the number of requests that are compared with a real etcd.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh consul etcd go
     beside scripts/clients.sh guarantees sites

@@ -121,6 +121,7 @@ suite() {
         rust_clients build --features nacos --bin nacos &&
             NODE_PATH=$work/node/node_modules "$python" "$here/python/nacos_fleet.py"
         ;;
+    nacos:fleet-without-rust) ROOST_WITHOUT_RUST=yes NODE_PATH=$work/node/node_modules "$python" "$here/python/nacos_fleet.py" ;;
     xds) "$python" "$here/python/xds_clients.py" PythonTest GoTest EnvoyTest ;;
     # gRPC programs in Node.js, with an old version, and behind a proxy.
     xds:other) NODE_PATH=$work/node/node_modules "$python" "$here/python/xds_clients.py" OtherClientsTest ProxyTest ;;

@@ -4,7 +4,7 @@
 #
 #     scripts/released.sh [COMMIT]        c0e616a unless another is named
 #
-# With CARGO_TARGET_DIR it shares the compiled dependencies that are there.
+# It reuses the dependencies that the tests were compiled with, as far as the release has the same ones.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 commit="${1:-c0e616a}"
@@ -28,15 +28,22 @@ if [ ! -x "$program" ]; then
     git archive "$commit" | tar -x -C "$source"
     # Under another name, since the target directory may hold the program of today.
     sed -i -e '/^\[\[bin\]\]/,/^$/s/^name = "roost"$/name = "roost-released"/' -e '/^default-run = /d' "$source/Cargo.toml"
-    target="$(realpath -m "${CARGO_TARGET_DIR:-$home/target}")"
-    # Optimization, debug information and incremental compilation all cost more time than they save in the tests.
-    # Cargo ignores the packages that a release does not have.
-    options=(--config 'profile.dev.opt-level=0' --config 'profile.dev.package.roost.opt-level=0')
-    for package in roost roost-core roost-net roost-cluster roost-protocols roost-doors; do
-        options+=(--config "profile.dev.package.$package.debug=false")
-    done
-    (cd "$source" && env -u RUSTC_BOOTSTRAP CARGO_INCREMENTAL=0 \
-        cargo build --quiet --workspace --bin roost-released --target-dir "$target" "${options[@]}") >&2
+
+    # A copy, so that this build neither locks the checkout's target directory nor leaves anything in it.
+    target="$home/target"
+    compiled="${CARGO_TARGET_DIR:-target}/debug"
+    mkdir -p "$target/debug/deps"
+    if [ -d "$compiled/deps" ]; then
+        cp -a "$compiled/.fingerprint" "$compiled/build" "$target/debug/"
+        find "$compiled/deps" \( -name 'lib*' -o -name '*.d' \) ! -name '*roost*' -exec cp -a -t "$target/debug/deps" {} +
+    fi
+
+    # Cargo reuses a dependency only if its profile and its features are the same. So the release gets today's profile, and
+    # the example enables the features of the tests, as in dev.sh.
+    sed -i '/^\[profile\.dev/,/^$/d' "$source/Cargo.toml"
+    sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >>"$source/Cargo.toml"
+    (cd "$source" && env -u RUSTC_BOOTSTRAP -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 \
+        cargo build --quiet --workspace --bin roost-released --example grpc --target-dir "$target") >&2
     # Whole or not at all.
     mv "$target/debug/roost-released" "$home/unfinished"
     mv "$home/unfinished" "$program"

@@ -150,7 +150,7 @@ async fn a_node_that_was_replaced_by_its_copy_does_not_return() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn a_copy_finds_its_original_beside_an_intermediate_release_that_does_not_track_starts() {
+async fn a_copy_finds_its_original_beside_an_older_release_that_does_not_track_starts() {
     let released = program("4e27f13");
     let mut cluster = start_cluster_with(&released).await;
     write(&cluster, "/before").await;

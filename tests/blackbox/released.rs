@@ -40,8 +40,8 @@ fn file(name: &str) -> String {
 /// Returns the binary of a released commit, which the first call builds from the Git history.
 /// Tests that call this must be marked `#[ignore]`.
 ///
-/// CI builds only the oldest and the latest release. A test that needs another one must have
-/// `intermediate_release` in its name, which leaves it to `scripts/check.sh long`.
+/// CI builds only the latest release. A test that needs another one must have `older_release` in
+/// its name, which leaves it to `scripts/check.sh long`.
 pub(crate) fn program(commit: &str) -> PathBuf {
     if let Some(program) = env::var_os("ROOST_RELEASED").map(PathBuf::from)
         && program.components().any(|part| part.as_os_str() == commit)

@@ -236,7 +236,7 @@ async fn finish(client: &Client, load: &Load, workers: Vec<Worker>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn rolling_upgrade_causes_no_client_errors_and_then_raises_the_feature_level() {
+async fn an_upgrade_from_the_older_release_0_1_causes_no_errors_and_raises_the_feature_level() {
     let released = program("c0e616a");
     let released = released.as_path();
     let current = Path::new(ROOST);
@@ -297,13 +297,13 @@ async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn an_upgrade_from_the_intermediate_release_0_4_costs_no_provider() {
+async fn an_upgrade_from_the_older_release_0_4_costs_no_provider() {
     an_upgrade_costs_no_provider("fbeb49c", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn an_upgrade_from_the_intermediate_release_0_3_costs_no_provider() {
+async fn an_upgrade_from_the_older_release_0_3_costs_no_provider() {
     an_upgrade_costs_no_provider("4e27f13", 2).await;
 }
 

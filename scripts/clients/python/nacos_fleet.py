@@ -15,6 +15,7 @@ from suite import HTTP_ADDRESSES, control, kill, leader, main, start, wait_for
 
 # The client for Python looks only every 30 s whether it has to subscribe again.
 MOVED_S = 60
+WITHOUT_RUST = "ROOST_WITHOUT_RUST" in os.environ
 
 
 def rust_program(which):
@@ -63,6 +64,8 @@ class Fleet:
 class Clients(unittest.TestCase):
     def test_programs_stay_registered_while_the_leader_is_killed_and_a_node_hangs(self):
         kinds = python_program, node_program, rust_program("official"), rust_program("other")
+        if WITHOUT_RUST:
+            kinds = python_program, node_program, node_program
         fleet = Fleet("carts", kinds)
         try:
             fleet.wait_until_listed(fleet.addresses)
@@ -109,7 +112,10 @@ class Clients(unittest.TestCase):
         roost("access", "grant", "register", "/services/**", "--to", "user:cart")
         login = {"NACOS_CLIENT_TLS_CA_CERT": ready["ca"], "NACOS_CLIENT_USERNAME": "cart", "NACOS_CLIENT_PASSWORD": "correct horse"}
         login["NACOS_CERTIFICATE"] = str(certificates / "machine")
-        for kind, scheme in (python_program, "https://"), (rust_program("official"), ""):
+        kinds = [(python_program, "https://")]
+        if not WITHOUT_RUST:
+            kinds.append((rust_program("official"), ""))
+        for kind, scheme in kinds:
             fleet = Fleet("carts", [kind], addresses=[scheme + ready["nacos"]], env=login)
             try:
                 fleet.wait_until_listed(fleet.addresses)
