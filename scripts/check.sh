@@ -4,7 +4,7 @@
 #     scripts/check.sh                      the quick check for daily work: format compile test documents
 #     scripts/check.sh all                  every part once, with fixed seeds, as CI runs them
 #     scripts/check.sh long                 every part at full length, with new seeds; takes hours
-#     scripts/check.sh compile test ...     only these parts: format compile test external documents clients chaos
+#     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos
 #
 # A wrong format, a warning or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
@@ -24,8 +24,8 @@ fi
 [ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
     case $part in
-    format | compile | test | external | documents | chaos | clients) ;;
-    *) echo "check: unknown part '$part'; the parts are format compile test external documents clients chaos" >&2; exit 2 ;;
+    format | build | compile | test | external | documents | chaos | clients) ;;
+    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos" >&2; exit 2 ;;
     esac
 done
 target="${CARGO_TARGET_DIR:-target}"
@@ -257,6 +257,8 @@ compiled=
 for part in "${parts[@]}"; do
     case $part in
     format) must cargo fmt --all --check ;;
+    # What scripts/dev.sh builds. It is a part of `compile`, which adds the tests.
+    build) must cargo build --workspace --bin roost --example grpc ;;
     compile | test)
         [ "$compiled" ] || must cargo test --workspace --no-run
         compiled=yes

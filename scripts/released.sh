@@ -25,18 +25,22 @@ if [ ! -x "$program" ]; then
     rm -rf "$source"
     mkdir "$source"
     trap 'rm -rf "$source" "$home/target"' EXIT
-    git archive "$commit" | tar -x -C "$source"
-    # Under another name, since the target directory may hold the program of today.
-    sed -i -e '/^\[\[bin\]\]/,/^$/s/^name = "roost"$/name = "roost-released"/' -e '/^default-run = /d' "$source/Cargo.toml"
 
-    # A copy, so that this build neither locks the checkout's target directory nor leaves anything in it.
+    # A copy, so that this build leaves nothing in the checkout's target directory. Cargo's lock is held only while copying.
     target="$home/target"
     compiled="${CARGO_TARGET_DIR:-target}/debug"
     mkdir -p "$target/debug/deps"
     if [ -d "$compiled/deps" ]; then
-        cp -a "$compiled/.fingerprint" "$compiled/build" "$target/debug/"
-        find "$compiled/deps" \( -name 'lib*' -o -name '*.d' \) ! -name '*roost*' -exec cp -a -t "$target/debug/deps" {} +
+        {
+            flock 7
+            cp -a "$compiled/.fingerprint" "$compiled/build" "$target/debug/"
+            find "$compiled/deps" \( -name 'lib*' -o -name '*.d' \) ! -name '*roost*' -exec cp -a -t "$target/debug/deps" {} +
+        } 7>>"$compiled/.cargo-lock"
     fi
+
+    git archive "$commit" | tar -x -C "$source"
+    # Under another name, since the target directory may hold the program of today.
+    sed -i -e '/^\[\[bin\]\]/,/^$/s/^name = "roost"$/name = "roost-released"/' -e '/^default-run = /d' "$source/Cargo.toml"
 
     # Cargo reuses a dependency only if its profile and its features are the same. So the release gets today's profile, and
     # the example enables the features of the tests, as in dev.sh.
