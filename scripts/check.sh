@@ -237,8 +237,8 @@ clients() {
 
     # These share the installed clients of this project.
     beside scripts/clients.sh roost-python roost-javascript manual frameworks
-    beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures
-    # Compiling the Nacos clients for Rust takes several minutes.
+    # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
+    beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust
     [ -z "$long" ] || fleet=nacos:fleet
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs $fleet

@@ -39,7 +39,7 @@ if [ ! -x "$program" ]; then
     fi
 
     git archive "$commit" | tar -x -C "$source"
-    # Under another name, since the target directory may hold the program of today.
+    # The release's binary gets a name of its own, so that it cannot be mistaken for today's.
     sed -i -e '/^\[\[bin\]\]/,/^$/s/^name = "roost"$/name = "roost-released"/' -e '/^default-run = /d' "$source/Cargo.toml"
 
     # Cargo reuses a dependency only if its profile and its features are the same. So the release gets today's profile, and

@@ -46,7 +46,8 @@ done
 GOROOT=$(echo "$PWD"/unpacked/usr/lib/go-*)
 export GOROOT GOPATH=$PWD/path:$PWD/unpacked/usr/share/gocode GOCACHE=$PWD/compiled GO111MODULE=off GOTOOLCHAIN=local CGO_ENABLED=0
 mkdir built
-"$GOROOT/bin/go" build -trimpath -ldflags='-s -w' -o built "${programs[@]}"
+# Without optimization, inlining and debug information, the libraries compile faster.
+"$GOROOT/bin/go" build -trimpath -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' -o built "${programs[@]}"
 find . -mindepth 1 -maxdepth 1 ! -name built -exec rm -rf {} +
 mv built/* .
 rmdir built
