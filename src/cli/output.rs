@@ -10,7 +10,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use roost_client::client;
-use roost_client::client::model::{Cluster, NodeStatus, Payload, Service, Stat, full_name};
+use roost_client::client::model::{
+    Cluster, InstanceCheck, NodeStatus, Payload, Service, Stat, full_name,
+};
 use roost_client::sdk::Instance;
 
 /// The smallest clock offset that `status` reports.
@@ -324,12 +326,32 @@ pub(super) fn service_table(service: &Service) -> String {
         out.push_str(&escape_controls(&format!("gone: {}: {}", provider.id, provider.reason)));
         out.push('\n');
     }
+
+    let listed = service.providers.iter().map(|provider| (&provider.id, &provider.checks));
+    let gone = service.gone.iter().map(|provider| (&provider.id, &provider.checks));
+    for (id, checks) in listed.chain(gone) {
+        for check in checks.iter().filter(|check| check.status != "passing") {
+            out.push_str(&escape_controls(&check_line(id, check)));
+            out.push('\n');
+        }
+    }
+
     for provider in &service.unparsable {
         let line = format!("unparsable: {}: {}", provider.id, provider.reason);
         out.push_str(&escape_controls(&line));
         out.push('\n');
     }
     out
+}
+
+/// Describes the latest result of a check of the instance `id`.
+fn check_line(id: &str, check: &InstanceCheck) -> String {
+    let output = match check.output.trim() {
+        "" if check.pending => "no result yet",
+        "" => "no output",
+        output => output,
+    };
+    format!("{}: {id}: {}: {output}", check.status, check.name)
 }
 
 /// Formats the output of `roost status`: whether the cluster accepts writes, followed by a table of
@@ -526,6 +548,23 @@ mod tests {
         let shown = service_table(&serde_json::from_value(service).unwrap());
         assert!(shown.contains("[::1]:80"), "{shown}");
         assert!(shown.contains("GROUP") && shown.contains("blue"), "{shown}");
+    }
+
+    #[test]
+    fn a_service_shows_the_output_of_checks_that_are_not_passing() {
+        let check = |name: &str, status: &str| {
+            serde_json::json!({
+                "id": name, "name": name, "kind": "ttl", "status": status, "pending": false,
+                "output": "disk full\n", "notes": "",
+            })
+        };
+        let provider = serde_json::json!({
+            "id": "a", "host": "h", "port": 80, "weight": 100, "status": "up", "czxid": 1,
+            "version": 0, "checks": [check("Disk", "critical"), check("Queue", "passing")],
+        });
+        let service = serde_json::json!({"name": "web", "providers": [provider], "zxid": 1});
+        let shown = service_table(&serde_json::from_value(service).unwrap());
+        assert!(shown.ends_with("consumers\ncritical: a: Disk: disk full\n"), "{shown}");
     }
 
     #[test]

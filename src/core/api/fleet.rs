@@ -35,7 +35,7 @@ pub enum Cause {
     /// The instances stopped sending heartbeats. Their sessions have expired or are held by removal
     /// protection.
     Silent,
-    /// The instances are failing their health probes.
+    /// The instances are failing their health probes or checks.
     Unhealthy,
     /// Someone removed the instances, or they deregistered while clients were still subscribed to
     /// the service.
@@ -105,7 +105,7 @@ pub struct ServiceInstances {
     pub up: u64,
     /// Unresponsive instances that are held by removal protection.
     pub suspect: u64,
-    /// Instances that are failing their health probes.
+    /// Instances that are failing their health probes or checks.
     pub unhealthy: u64,
     /// Instances that are starting or draining.
     pub moving: u64,

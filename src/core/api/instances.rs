@@ -128,7 +128,7 @@ impl Instance {
         self.weight > 0 && !self.has_announced_leave() && self.status != "starting"
     }
 
-    /// Returns `false` if the instance is failing the registry's health probes.
+    /// Returns `false` if the instance is failing a health probe or check.
     ///
     /// A `suspect` instance counts as healthy, because it has only missed heartbeats. When many
     /// instances miss heartbeats together, most of them are usually still working, and avoiding

@@ -28,8 +28,8 @@ mod undo;
 mod watch;
 mod znodes;
 
-pub use crate::registry::Endpoint;
 pub(crate) use crate::registry::describes_instance;
+pub use crate::registry::{Endpoint, InstanceCheck};
 
 pub use access::{
     Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,

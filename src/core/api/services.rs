@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Endpoint, describes_instance};
+use super::{Endpoint, InstanceCheck, describes_instance};
 
 /// Returns the display name of a service, prefixed with its namespace unless that is empty.
 pub fn full_name(namespace: &str, service: &str) -> String {
@@ -197,12 +197,16 @@ pub struct Provider {
     /// Arbitrary key-value data for consumers.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
-    /// The status that the instance reports: `up`, `starting`, `draining` or `out_of_service`.
+    /// `up`, `starting`, `draining` or `out_of_service`. The instance reports its status, but an
+    /// override, a drain or a critical check can change it.
     pub status: String,
     /// The health that the registry observes: `healthy`, `suspect` (heartbeats have stopped, but
-    /// removal protection is holding the session) or `unhealthy` (health probes are failing).
+    /// removal protection is holding the session) or `unhealthy` (a probe or check is failing).
     #[serde(default)]
     pub health: String,
+    /// The health checks that were registered with the instance. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<InstanceCheck>,
     /// The session that owns the registration. Null if the znode is not ephemeral.
     pub session: Option<String>,
     /// The zxid that created the registration.
@@ -292,6 +296,15 @@ pub struct Gone {
     pub session: Option<String>,
     /// How the registry detected that the process is dead.
     pub reason: String,
+    /// The host name or IP address. Absent if the registration could not be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The port. Absent if the registration could not be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// The health checks that were registered with the instance. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<InstanceCheck>,
 }
 
 /// A service with its instances and consumers.

@@ -144,18 +144,27 @@ fn check_suspects(cluster: &Cluster<'_>) -> Option<Finding> {
     about_services(Urgency::Warning, "suspects", summary, map_of(details), remedy)
 }
 
-/// Reports services with instances that are failing their health probes.
+/// Reports services with instances that are failing their health probes or checks.
 fn check_unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
+    let lists = tree.services().all_after(None).flat_map(|(_, _, lists)| lists.iter());
+    let entries = lists.filter_map(|list| tree.get(list.as_str())).flat_map(|list| list.children());
+    let has_failed_check =
+        |path: &&ZnodePath| tree.checked(path).is_some_and(|(_, it, _)| it.has_failed_check());
+
+    let mut unhealthy = BTreeSet::new();
+    unhealthy.extend(tree.unhealthy().map(|(instance, _)| instance));
+    unhealthy.extend(entries.filter(has_failed_check).cloned());
+
     let mut by_service: BTreeMap<String, usize> = BTreeMap::new();
-    for (instance, _) in tree.unhealthy().filter(|(instance, _)| cluster.is_visible(instance)) {
+    for instance in unhealthy.iter().filter(|instance| cluster.is_visible(instance)) {
         let service = service_at(tree, instance.parent_str().unwrap_or_default());
         *by_service.entry(service).or_default() += 1;
     }
 
     let details =
         by_service.into_iter().map(|(name, count)| (name.clone(), format!("{name} ({count})")));
-    let summary = "services with instances that fail their health probes";
+    let summary = "services with instances that fail their health checks";
     let remedy = "check these instances: `roost services --troubled` lists their services";
     about_services(Urgency::Warning, "unhealthy", summary, map_of(details), remedy)
 }

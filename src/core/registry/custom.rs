@@ -370,7 +370,8 @@ impl Layouts {
             )
         };
 
-        let was_entry = || event.former.as_deref().is_some_and(|(data, stat)| is_entry(data, stat));
+        let former_key = || event.former.as_deref().filter(|_| event.path.key().is_some());
+        let was_entry = || former_key().is_some_and(|(data, stat)| is_entry(data, stat));
         (is_entry(&event.data, &event.stat) || was_entry()).then_some(list)
     }
 

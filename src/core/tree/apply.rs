@@ -7,7 +7,7 @@ use super::znode::next_version;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, lists};
 use crate::identity::{normalize_acl, permits};
 use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
-use crate::registry::{HEALTH, StoredEntry, is_health_path};
+use crate::registry::{CheckedService, HEALTH, StoredEntry, is_health_path};
 use crate::types::{
     Acl, AclId, Code, CreateMode, Data, Event, EventKind, Failure, Feature, FeatureLevel, KeyState,
     NodeId, Op, Perms, Reply, SessionId, Txn, ZnodePath, Zxid,
@@ -320,7 +320,9 @@ impl Tree {
         });
         let (path, before, znode) = changed.ok_or(Code::NoNode)?;
 
-        let needs_former = path.key().is_some() || is_health_path(path.as_str());
+        let may_have_checks = CheckedService::is_candidate_name(path.name())
+            && path.parent_str().is_some_and(|list| list.ends_with("/providers"));
+        let needs_former = path.key().is_some() || may_have_checks || is_health_path(path.as_str());
         let former = needs_former.then(|| Box::new((before.data.clone(), before.stat())));
         let event = self.build_event(EventKind::DataChanged, &path, &znode);
         self.events.push(Event { former, ..event });

@@ -133,8 +133,8 @@ pub struct Event {
     /// For `Deleted`: true if the znode was removed because its owner stopped sending heartbeats,
     /// false if the owner left or a client deleted the znode.
     pub is_silent: bool,
-    /// The data and stat before the change. Set only when a [key](super::KEYS) or a health record
-    /// is updated.
+    /// The data and stat before the change. Set only for the update of a [key](super::KEYS), a
+    /// health record, or a registration that may have health checks.
     pub former: Option<Box<(Option<Data>, Stat)>>,
     /// The key's state before and after the change. `None` if both are the default state.
     pub key_states: Option<Box<KeyTransition>>,

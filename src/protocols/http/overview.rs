@@ -79,7 +79,7 @@ pub(crate) struct ServiceStanding<'a> {
     consumers: u64,
     /// The number of unresponsive instances that removal protection is keeping.
     suspect: u64,
-    /// The number of instances whose health probes fail.
+    /// The number of instances whose health probes or checks fail.
     unhealthy: u64,
     /// The number of other instances that report themselves as out of service.
     failed: u64,
@@ -93,6 +93,8 @@ pub(crate) struct ServiceStanding<'a> {
     removed: u64,
     /// When the service became `down` or `degraded`, in ms since the Unix epoch.
     since_ms: Option<u64>,
+    /// Whether all of the service's traffic goes to failover instances from other sites.
+    failover_only: bool,
     /// The layouts that the service's registrations use.
     layouts: &'a BTreeSet<&'a str>,
     /// The number of instances in each state, or null if the caller may not read all of them.
@@ -221,6 +223,7 @@ fn build_overview<'a>(
         lost_at_ms: service.lost_at_ms,
         removed: service.removed,
         since_ms: service.since_ms,
+        failover_only: service.overview.as_ref().is_some_and(|overview| overview.is_failover_only),
         layouts: &service.layouts,
         instances: service.overview.as_ref().map(|glance| &glance.instances),
         labels: params.by.as_deref().map(|by| fleet.by_label(service, by)),

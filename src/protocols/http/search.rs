@@ -5,7 +5,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use roost_core::api::{Provider, Stat};
 use roost_core::limits::{SEARCHED_BYTES_MAX, SEARCHED_ENTRIES_MAX};
-use roost_core::registry::{self, Instance, List};
+use roost_core::registry::{Instance, List};
 use roost_core::tree::{Lists, Tree, Znode};
 use roost_core::types::{AclId, SessionId, ZnodePath};
 
@@ -340,10 +340,10 @@ impl<'a> Search<'a> {
         znode: &Znode,
         list: &List<'_>,
     ) -> Option<Provider> {
-        let data = znode.bytes();
-        let instance = registry::parse_instance(list, path.name(), data).ok()?;
         let stat = znode.stat();
         let health = self.tree.entry_health(path, list.layout, stat.czxid);
+        let instance = self.tree.effective_instance(list, path, znode.bytes(), health.0).ok()?;
+        let instance = Instance { site: znode.site().map(str::to_owned), ..instance.instance };
 
         let text = searchable_text(service, path.name(), stat.ephemeral_owner, &instance);
         let is_found = self.words.matches(&text);

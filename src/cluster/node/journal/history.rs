@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use roost_core::registry::{Absence, Health, HealthRecord, health_record_target, is_health_path};
+use roost_core::registry::{
+    Absence, CheckedService, Health, HealthRecord, health_record_target, is_health_path,
+};
 use roost_core::types::{Event, EventKind, Op, ZnodePath, table};
 
 use super::change::{AppliedChange, Author};
@@ -30,7 +32,7 @@ table! {
         Removed = "removed",
         /// They are unresponsive, but removal protection is holding them.
         Suspect = "suspect",
-        /// Their health probes are failing.
+        /// Their health probes or checks are failing.
         Unhealthy = "unhealthy",
         /// Their processes have exited.
         Died = "died",
@@ -46,6 +48,23 @@ impl Happened {
     /// Returns whether the instances are no longer registered.
     pub fn is_departure(self) -> bool {
         matches!(self, Happened::Left | Happened::Expired | Happened::Removed)
+    }
+
+    /// Returns how an update of a registration changed the outcome of its checks. Only instances
+    /// with a TTL check count, because the others get a health record when a check fails.
+    fn from_check_results(event: &Event) -> Option<Happened> {
+        if !CheckedService::is_candidate_name(event.path.name()) {
+            return None;
+        }
+
+        let (former, _) = event.former.as_deref()?;
+        let (_, before) = CheckedService::parse_data(former.as_deref()?)?;
+        let (_, after) = CheckedService::parse_data(event.data.as_deref()?)?;
+        match (before.has_failed_check(), after.has_failed_check()) {
+            (false, true) if after.has_ttl() => Some(Happened::Unhealthy),
+            (true, false) if before.has_ttl() => Some(Happened::Recovered),
+            _ => None,
+        }
     }
 
     /// Returns the instance that `event` concerns, what happened to it, and the reason if the
@@ -71,7 +90,9 @@ impl Happened {
         }
 
         if event.kind == EventKind::DataChanged {
-            return None;
+            let kind = Happened::from_check_results(event)?;
+            change.tree.layouts().list_for_event(event)?;
+            return Some((path.clone(), (kind, None)));
         }
         let list = change.tree.layouts().list_for_event(event)?;
         let kind = match (event.kind, op) {

@@ -184,7 +184,9 @@ fn list_instances(
         instances.retain_healthy();
     }
     let found = instances.all.into_iter();
-    Ok(found.map(|(main, _)| (main.path.name().to_owned(), main.health.0, main.instance)).collect())
+    Ok(found
+        .map(|(main, _)| (main.path.name().to_owned(), main.reported_health(), main.instance))
+        .collect())
 }
 
 /// Returns an instance's `host:port`. Fails with the reason if other tools could not use it.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use roost_cluster::node::RecentChange;
 use roost_core::api::{Consumer, Gone, Opaque, Origin, Provider, SiteFreshness};
 use roost_core::move_optional_fields;
-use roost_core::registry::{Category, Health, Instance};
+use roost_core::registry::{Category, CheckedService, Health, Instance};
 use roost_core::types::{ClusterMode, Stat, ZnodePath, Zxid, map_of};
 
 use crate::services::Registered;
@@ -107,6 +107,8 @@ pub(crate) fn to_provider(
 ) -> Provider {
     let Instance { host, port, weight, metadata, status, layout, endpoints, release, site, .. } =
         instance;
+    let checked = CheckedService::from_metadata(&metadata).unwrap_or_default();
+
     let mut provider = Provider {
         id: path.name().to_owned(),
         host,
@@ -114,7 +116,8 @@ pub(crate) fn to_provider(
         weight,
         metadata,
         status,
-        health: health.0.name().to_owned(),
+        health: checked.reported_health(health.0).name().to_owned(),
+        checks: checked.into_results(health.0),
         session: owner_session(stat),
         czxid: stat.czxid.0,
         version: stat.version,
@@ -160,10 +163,21 @@ fn to_origin(registered: Registered<'_>) -> Origin {
     Origin { layout, path, session: owner_session(&stat), incarnation: stat.czxid.0 }
 }
 
-fn to_gone(entry: &ListEntry<'_>, reason: &str) -> Gone {
-    let id = entry.path.name().to_owned();
-    let path = entry.path.to_string();
-    Gone { id, path, session: owner_session(&entry.stat()), reason: reason.to_owned() }
+fn to_gone(service: &ServiceView<'_>, entry: &ListEntry<'_>, reason: &str) -> Gone {
+    let parsed = service.instance(entry).ok();
+    let (host, port) =
+        parsed.as_ref().map(|it| (it.instance.host.clone(), it.instance.port)).unzip();
+    let checked = parsed.and_then(|it| it.checked).unwrap_or_default();
+
+    Gone {
+        id: entry.path.name().to_owned(),
+        path: entry.path.to_string(),
+        session: owner_session(&entry.stat()),
+        reason: reason.to_owned(),
+        host,
+        port,
+        checks: checked.into_results(entry.health.0),
+    }
 }
 
 /// Returns the session that owns a registration, or `None` if its znode is not ephemeral.
@@ -212,7 +226,8 @@ pub(crate) fn service_body<'a>(
     let unparsable = found.unparsable.into_iter();
     body.unparsable =
         unparsable.map(|(entry, reason)| UnparsableBody::new(&entry, reason)).collect();
-    body.gone = service.dead_entries().map(|(entry, reason)| to_gone(&entry, reason)).collect();
+    body.gone =
+        service.dead_entries().map(|(entry, reason)| to_gone(service, &entry, reason)).collect();
 
     for entry in service.entries(|category| category == Category::Consumer) {
         match entry.consumer() {

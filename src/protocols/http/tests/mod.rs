@@ -4,6 +4,7 @@ mod access;
 mod api;
 mod audited;
 mod backup;
+mod checks;
 mod document;
 mod drain;
 mod expiry;

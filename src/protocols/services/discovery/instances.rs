@@ -11,6 +11,9 @@ use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normalize_h
 
 use super::view::ListEntry;
 
+/// The expected error of a time that is converted from the cluster clock to the wall clock, in ms.
+const CLOCK_TOLERANCE_MS: u64 = 2_000;
+
 /// One registration of an instance, as clients see it.
 pub(crate) struct Registered<'a> {
     pub(super) tree: &'a Tree,
@@ -29,6 +32,30 @@ pub(crate) struct Registered<'a> {
 }
 
 impl<'a> Registered<'a> {
+    /// Returns the health to report to users, which also reflects the results of checks.
+    pub(crate) fn reported_health(&self) -> Health {
+        let (recorded, _) = self.health;
+        self.checked.as_ref().map_or(recorded, |checked| checked.reported_health(recorded))
+    }
+
+    /// If only the results of its checks make the instance unhealthy, and not its health record,
+    /// returns when they began to fail, in ms since the Unix epoch.
+    pub(crate) fn checks_failed_at_ms(&self) -> Option<u64> {
+        let checked = self.checked.as_ref().filter(|_| self.reported_health() != self.health.0)?;
+        let modified_ms = self.stat.mtime_ms;
+        let Some(since_ms) = checked.checks.iter().filter_map(|it| it.failing_since_ms).min()
+        else {
+            return Some(modified_ms);
+        };
+
+        // The converted time varies slightly from one state of the tree to the next. Prefer the
+        // znode's time, on which all nodes agree, unless a later write has replaced it.
+        let age_ms = self.tree.cluster_ms().saturating_sub(since_ms);
+        let failed_ms = self.tree.wall_ms().saturating_sub(age_ms);
+        let is_rewritten = modified_ms.saturating_sub(failed_ms) > CLOCK_TOLERANCE_MS;
+        Some(if is_rewritten { failed_ms } else { modified_ms })
+    }
+
     /// Returns the reason given for the override that determines the status, if there is one.
     pub(crate) fn status_reason(&self) -> Option<&'a str> {
         let by = self.tree.patched(self.path).by;
@@ -115,9 +142,9 @@ pub(super) fn record_target(path: &ZnodePath) -> Option<ZnodePath> {
 }
 
 impl<'a> Instances<'a> {
-    /// Removes the instances that are dead or failing their probes, as `retain_callable` does.
+    /// Removes the instances that are dead or unhealthy, as `retain_callable` does.
     pub(crate) fn retain_healthy(&mut self) {
-        retain_callable(&mut self.all, |(main, _)| main.health.0);
+        retain_callable(&mut self.all, |(main, _)| main.reported_health());
     }
 
     /// Adds the registrations at one address, which yield one instance, or one per group and

@@ -65,9 +65,12 @@ impl ServiceCondition<'_> {
         self.condition != Condition::Empty || self.consumers > 0
     }
 
-    /// Returns whether the service has instances, but none of them receives traffic.
+    /// Returns whether the service has instances, but none of them receives traffic. If they are
+    /// all failing their checks, that is reported as the cause instead.
     pub(super) fn is_unserved(&self) -> bool {
-        self.overview.as_ref().is_some_and(|overview| !overview.is_served && overview.total() > 0)
+        self.overview.as_ref().is_some_and(|overview| {
+            !overview.is_served && overview.total() > overview.failed_checks.len() as u64
+        })
     }
 
     /// Returns whether the service has instances, but none that both receives traffic and is
@@ -350,6 +353,13 @@ impl<'a> Fleet<'a> {
         };
         for (path, _) in tree.unhealthy() {
             let (at_ms, _) = read_health(&path).unwrap_or_default();
+            self.add_problem((Cause::Unhealthy, true), at_ms, &path, lists);
+        }
+
+        let overviews = self.services.iter().filter_map(|service| service.overview.as_ref());
+        let failed_checks: Vec<(ZnodePath, u64)> =
+            overviews.flat_map(|overview| overview.failed_checks.clone()).collect();
+        for (path, at_ms) in failed_checks {
             self.add_problem((Cause::Unhealthy, true), at_ms, &path, lists);
         }
 

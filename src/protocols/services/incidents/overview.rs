@@ -8,7 +8,7 @@ use roost_cluster::node::Node;
 use roost_core::api::{Cause, LabelShare, ServiceInstances};
 use roost_core::limits::{GLANCE_READERS_MAX, STANDINGS_KNOWN_MAX};
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Zxid};
+use roost_core::types::{AclId, ZnodePath, Zxid};
 
 use super::condition::{Fleet, InstanceProblem, ServiceCondition};
 use super::tally::InstanceTally;
@@ -28,6 +28,9 @@ pub(crate) struct ServiceOverview {
     pub(crate) instances: ServiceInstances,
     /// The number of out-of-service instances that reported that status themselves.
     pub(crate) failed: u64,
+    /// The instances that are failing a check without a health record that says so, and since when,
+    /// in ms since the Unix epoch.
+    pub(super) failed_checks: OrdMap<ZnodePath, u64>,
     /// The number of instances on each host. Successive overviews share most of this map.
     pub(crate) hosts: OrdMap<String, u64>,
     /// The number of instances without a problem.
@@ -40,6 +43,8 @@ pub(crate) struct ServiceOverview {
     /// Whether any instance receives traffic or is starting. Health does not matter here, because
     /// consumers fall back to unhealthy instances if there are no others.
     pub(crate) is_served: bool,
+    /// Whether all of the service's traffic goes to failover instances from other sites.
+    pub(crate) is_failover_only: bool,
     /// When a registration last changed, in ms since the Unix epoch.
     pub(crate) changed_ms: u64,
 }

@@ -84,8 +84,8 @@ impl Fleet<'_> {
                 "check the affected hosts and the network between them and the roost nodes"
             }
             Cause::Unhealthy => {
-                "find out why the health probes are failing. Consumers call these instances \
-                     only if no healthy ones remain"
+                "find out why the health checks are failing. `roost service get SERVICE` shows \
+                     the output of the checks that the instances registered"
             }
             Cause::Unserved if incident.because.set_by.is_none() => {
                 "the applications themselves report that they are not accepting traffic: \

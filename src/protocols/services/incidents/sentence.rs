@@ -36,8 +36,8 @@ impl Fleet<'_> {
         let event = match cause {
             Cause::Died => describe_loss("died"),
             Cause::Silent => describe_loss("stopped sending heartbeats"),
-            Cause::Unhealthy if count == 1 => format!("{instances} is failing its health probe"),
-            Cause::Unhealthy => format!("{instances} are failing their health probes"),
+            Cause::Unhealthy if count == 1 => format!("{instances} is failing its health check"),
+            Cause::Unhealthy => format!("{instances} are failing their health checks"),
             Cause::Removed => {
                 let by = by.unwrap_or("An operator");
                 format!("{by} removed {instances}, and none remain")

@@ -19,6 +19,8 @@ struct CountedInstance {
     host: String,
     health: Health,
     wants_traffic: bool,
+    has_traffic: bool,
+    is_failover: bool,
     is_starting: bool,
     /// Whether the instance would be out of service rather than moving, if it wants no traffic.
     is_out: bool,
@@ -31,7 +33,8 @@ struct CountedInstance {
 
 impl CountedInstance {
     fn new(registered: Registered<'_>) -> CountedInstance {
-        let Registered { instance, health: (health, _), status_by, stat, .. } = registered;
+        let health = registered.reported_health();
+        let Registered { instance, status_by, stat, .. } = registered;
         let wants_traffic = instance.wants_traffic();
 
         let has_traffic = wants_traffic && health != Health::Unhealthy;
@@ -44,6 +47,8 @@ impl CountedInstance {
             host: instance.host.clone(),
             health,
             wants_traffic,
+            has_traffic,
+            is_failover: instance.site.is_some(),
             is_starting: instance.status == STARTING,
             is_out: [STATUS_DEFAULT, OUT].contains(&&*instance.status),
             // An instance that an operator has taken out of service has not failed.
@@ -66,6 +71,8 @@ pub(super) struct InstanceTally {
     counted: BTreeMap<ZnodePath, CountedInstance>,
     starting: u64,
     wanting_traffic: u64,
+    serving_locally: u64,
+    serving_as_failover: u64,
     /// The number of instances that last changed at each time.
     changed_ms: BTreeMap<u64, u64>,
 }
@@ -91,8 +98,12 @@ impl InstanceTally {
         for (path, registered) in reloaded {
             if let Some(before) = self.counted.remove(&path) {
                 self.count(&before, -1);
+                self.overview.failed_checks.remove(&path);
             }
             if let Some(alive) = registered.filter(|found| found.health.0 != Health::Gone) {
+                if let Some(at_ms) = alive.checks_failed_at_ms() {
+                    self.overview.failed_checks.insert(path.clone(), at_ms);
+                }
                 let after = CountedInstance::new(alive);
                 self.count(&after, 1);
                 self.counted.insert(path, after);
@@ -101,6 +112,7 @@ impl InstanceTally {
 
         self.overview.is_starting = self.starting > 0;
         self.overview.is_served = self.starting + self.wanting_traffic > 0;
+        self.overview.is_failover_only = self.serving_locally == 0 && self.serving_as_failover > 0;
         self.overview.changed_ms = self.changed_ms.keys().next_back().copied().unwrap_or(0);
     }
 
@@ -127,6 +139,8 @@ impl InstanceTally {
             (instance.is_failed, &mut overview.failed),
             (instance.is_starting, &mut self.starting),
             (instance.wants_traffic, &mut self.wanting_traffic),
+            (instance.has_traffic && !instance.is_failover, &mut self.serving_locally),
+            (instance.has_traffic && instance.is_failover, &mut self.serving_as_failover),
         ] {
             if applies {
                 adjust(count);
