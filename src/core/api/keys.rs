@@ -240,12 +240,32 @@ pub struct KeyInfo {
     pub session: Option<String>,
 }
 
+/// The keys that share a prefix ending in `/`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct KeyFolder {
+    /// The store that the keys belong to.
+    pub store: KeyStore,
+    /// The Nacos namespace. Empty for the default namespace, and for the other stores.
+    pub namespace: String,
+    /// The prefix that the keys share.
+    pub prefix: String,
+    /// The number of keys that the caller may read, including those in subfolders. If the page was
+    /// cut short, the next page lists the folder again with the remaining keys.
+    pub keys: u64,
+    /// When one of these keys was last written, in ms since the Unix epoch.
+    pub modified_ms: u64,
+}
+
 /// One page of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct KeyList {
     /// The keys that the caller may read, sorted by store, namespace and key.
     pub keys: Vec<KeyInfo>,
+    /// If `folders` was set: the folders directly under the prefix. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<KeyFolder>,
     /// The value of `after` for the next page, if there may be one. A search is cut short after
     /// 200,000 keys have been scanned.
     #[serde(default, skip_serializing_if = "Option::is_none")]

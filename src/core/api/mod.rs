@@ -48,8 +48,8 @@ pub use fleet::{
 pub use host::{HostError, callable_host, validate_host};
 pub use instances::{Instance, Opaque, ServiceDelta, ServiceEvent, ServiceRefusal, WatchedService};
 pub use keys::{
-    ETCD_SERVICES_PREFIX, KeyDetail, KeyInfo, KeyList, KeyLock, KeyName, KeySaved, KeyStore,
-    KeysDeleted, NACOS_DEFAULT_NAMESPACE, NACOS_DETAILS, NACOS_ROOT,
+    ETCD_SERVICES_PREFIX, KeyDetail, KeyFolder, KeyInfo, KeyList, KeyLock, KeyName, KeySaved,
+    KeyStore, KeysDeleted, NACOS_DEFAULT_NAMESPACE, NACOS_DETAILS, NACOS_ROOT,
 };
 pub use mode::{ClusterMode, CurrentMode, ModeEffect, ModeSet, SetMode};
 pub use prune::{Prune, Pruned};

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use roost_core::api::{
-    Done, Encoding, KeyDetail, KeyList, KeyName, KeySaved, KeyStore, KeysDeleted,
+    Done, Encoding, KeyDetail, KeyFolder, KeyList, KeyName, KeySaved, KeyStore, KeysDeleted,
 };
 use roost_core::limits::{PAGE_BYTES_MAX, SEARCHED_BYTES_MAX, SEARCHED_ENTRIES_MAX};
 use roost_core::policy::Reach;
@@ -58,6 +58,10 @@ pub(crate) struct ListKeysParams {
     /// Include the values.
     #[serde(default)]
     values: bool,
+    /// Group the keys that have another `/` after the prefix into `folders`, instead of listing
+    /// them. Each folder counts as one key towards `limit`.
+    #[serde(default)]
+    folders: bool,
     /// The maximum number of keys, from 1 to 10000. Default: 10000.
     limit: Option<usize>,
     /// To get the next page, pass `next` from the previous response.
@@ -85,13 +89,16 @@ struct KeyListing {
     in_all_namespaces: bool,
     words: Option<SearchTerms>,
     with_values: bool,
+    /// If keys are grouped into folders: the offset from which a `/` in a key ends a folder.
+    folders_from: Option<usize>,
     limit: usize,
     after: Option<KeyName>,
 }
 
 impl KeyListing {
     fn new(params: ListKeysParams) -> Result<KeyListing, ServiceError> {
-        let ListKeysParams { store, namespace, prefix, text, values, limit, after } = params;
+        let ListKeysParams { store, namespace, prefix, text, values, folders, limit, after } =
+            params;
 
         // Only Nacos has namespaces, so naming one selects that store.
         let store = store.or(namespace.is_some().then_some(KeyStore::Nacos));
@@ -113,6 +120,8 @@ impl KeyListing {
             in_all_namespaces: namespace.is_none(),
             words: text.as_deref().map(SearchTerms::new).transpose()?,
             with_values: values,
+            // Many etcd keys start with `/`, which is not worth a folder of its own.
+            folders_from: folders.then_some(prefix.len().max(1)),
             limit: read::page_limit(limit)?,
             after: after.map(parse_after).transpose()?,
         })
@@ -129,19 +138,23 @@ impl KeyListing {
         let mut page = KeyList { zxid: tree.zxid().0, ..KeyList::default() };
         let mut bytes = 0;
         let mut last = None;
-        for (index, key) in keys.by_ref().enumerate() {
+        let mut scanned = 0;
+        while let Some(key) = keys.next() {
+            scanned += 1;
             if self.matches(&key) && key.is_listed_for(authority) {
-                let info = key.info(self.with_values);
-                bytes += KEY_JSON_BYTES + info.key.len() + info.path.len();
-                bytes += if self.with_values { key.value().len() } else { 0 };
-                page.keys.push(info);
+                bytes += self.add_key(&mut page, &key);
             }
 
+            // Finish the last folder, so that the next page does not repeat it.
+            let next = keys.peek().zip(page.folders.last());
+            let continues_folder =
+                next.is_some_and(|(next, folder)| is_in_folder(&next.name, folder));
+            let is_full =
+                page.keys.len() + page.folders.len() >= self.limit || bytes >= PAGE_BYTES_MAX;
+            let must_end = (is_full && !continues_folder) || scanned >= SEARCHED_ENTRIES_MAX;
+
             // `next` reveals the last key, so end the page only at one that the caller may read.
-            let is_full = page.keys.len() == self.limit
-                || bytes >= PAGE_BYTES_MAX
-                || index + 1 >= SEARCHED_ENTRIES_MAX;
-            if is_full && key.is_listed_for(authority) {
+            if must_end && key.is_listed_for(authority) {
                 last = Some(key.path.to_string());
                 break;
             }
@@ -149,6 +162,42 @@ impl KeyListing {
 
         page.next = last.filter(|_| keys.peek().is_some());
         page
+    }
+
+    /// Adds a key to `page`, or counts it in its folder. Returns roughly how many bytes that adds.
+    fn add_key(&self, page: &mut KeyList, key: &StoredKey<'_>) -> usize {
+        let Some(prefix) = self.folder_of(&key.name) else {
+            let info = key.info(self.with_values);
+            let value_bytes = if self.with_values { key.value().len() } else { 0 };
+            let bytes = KEY_JSON_BYTES + info.key.len() + info.path.len() + value_bytes;
+            page.keys.push(info);
+            return bytes;
+        };
+
+        // Keys are sorted, so those of one folder are adjacent.
+        let modified_ms = key.modified_ms();
+        if let Some(folder) = page.folders.last_mut().filter(|it| is_in_folder(&key.name, it)) {
+            folder.keys += 1;
+            folder.modified_ms = folder.modified_ms.max(modified_ms);
+            return 0;
+        }
+
+        page.folders.push(KeyFolder {
+            store: key.name.store,
+            namespace: key.name.namespace.clone(),
+            prefix: prefix.to_owned(),
+            keys: 1,
+            modified_ms,
+        });
+        KEY_JSON_BYTES + prefix.len()
+    }
+
+    /// Returns the folder that stands for a key in the list, if any. A folder must be UTF-8,
+    /// because a client could not pass it as `prefix` otherwise.
+    fn folder_of<'a>(&self, name: &'a KeyName) -> Option<&'a str> {
+        let start = self.folders_from?;
+        let length = name.key.get(start..)?.iter().position(|byte| *byte == b'/')?;
+        str::from_utf8(&name.key[..=start + length]).ok()
     }
 
     /// Returns the prefix in each store and namespace that is listed, in order.
@@ -183,6 +232,11 @@ impl KeyListing {
         let parts = [key.name.namespace.as_bytes(), &key.name.key, value];
         words.matches(&String::from_utf8_lossy(&parts.join(&b' ')).to_lowercase())
     }
+}
+
+fn is_in_folder(name: &KeyName, folder: &KeyFolder) -> bool {
+    (name.store, &name.namespace) == (folder.store, &folder.namespace)
+        && name.key.starts_with(folder.prefix.as_bytes())
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -70,6 +70,27 @@ impl TestApi {
 }
 
 #[tokio::test]
+async fn folders_stand_for_their_keys_and_are_not_split_across_pages() {
+    let api = TestApi::new().await;
+    for key in ["/a/1", "/a/b/2", "/a/b/3", "/c"] {
+        assert!(api.put_key(&format!("store=etcd&key={key}"), "v").await.status < 300);
+    }
+
+    let first = api.get("/v1/keys?folders=true&limit=1").await.json();
+    let folder = &first["folders"][0];
+    assert_eq!((&folder["prefix"], &folder["keys"]), (&json!("/a/"), &json!(3)));
+    assert_eq!(first["keys"], json!([]));
+
+    let after = roost_client::client::encode_path(first["next"].as_str().unwrap());
+    let second = api.get(&format!("/v1/keys?folders=true&after={after}")).await.json();
+    assert_eq!((&second["folders"], &second["keys"][0]["key"]), (&Value::Null, &json!("/c")));
+
+    let inside = api.get("/v1/keys?folders=true&prefix=/a/").await.json();
+    assert_eq!(inside["folders"][0]["prefix"], "/a/b/");
+    assert_eq!(api.key_names("folders=true&prefix=/a/").await, ["etcd::/a/1"]);
+}
+
+#[tokio::test]
 async fn writes_and_deletions_compare_the_revision() {
     let api = TestApi::new().await;
     let conflict = (412, "bad_version".to_owned());

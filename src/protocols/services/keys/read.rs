@@ -64,6 +64,11 @@ impl<'a> StoredKey<'a> {
         self.znode.bytes().unwrap_or_default()
     }
 
+    /// Returns when the value was last written, in ms since the Unix epoch.
+    pub(crate) fn modified_ms(&self) -> u64 {
+        self.znode.stat().mtime_ms
+    }
+
     /// Returns the zxid that the key's own protocol compares in a conditional write.
     pub(super) fn revision(&self) -> Zxid {
         self.consul.as_ref().map_or_else(|| self.znode.stat().mzxid, |entry| entry.modified)
@@ -100,7 +105,7 @@ impl<'a> StoredKey<'a> {
             key_encoding,
             path: self.path.to_string(),
             revision: self.revision().0,
-            modified_ms: self.znode.stat().mtime_ms,
+            modified_ms: self.modified_ms(),
             size: self.value().len() as u64,
             value: with_value.then(|| Payload(Some(self.value().to_vec()))),
             flags: flags.map(|flags| flags.to_string()),
