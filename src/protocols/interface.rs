@@ -142,8 +142,10 @@ pub struct ProtocolContext {
 /// Node settings that protocols report to their clients.
 #[derive(Clone, Debug, Default)]
 pub struct CommonSettings {
-    /// The cluster's datacenter name, as Consul clients see it.
+    /// The configured datacenter name, or an empty string for the name of the site.
     pub datacenter: String,
+    /// Whether a query that names this datacenter omits failover instances in either mode.
+    pub exact_datacenter: bool,
     /// The directory that holds the log and snapshots.
     pub data_dir: String,
     /// The interval between session expiry checks, in milliseconds.

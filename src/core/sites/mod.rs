@@ -8,6 +8,7 @@
 //! | file | task |
 //! |---|---|
 //! | `records` | links, credentials, invitations and evacuations, as stored in the tree |
+//! | `names` | what a client selects by naming a site or a datacenter |
 //! | `serving` | the local instances that receive traffic |
 //! | `export` | builds the response to an export request |
 //! | `import` | turns that response into changes to the copies |
@@ -31,6 +32,7 @@ mod dubbo;
 mod export;
 mod failover;
 mod import;
+mod names;
 mod planner;
 mod records;
 mod serving;
@@ -40,6 +42,7 @@ mod tests;
 
 pub use export::Exporter;
 pub use import::{Importer, remove_all_copies};
+pub use names::{DEFAULT_DATACENTER, DatacenterError, Datacenters, SiteScope};
 pub use planner::{FailoverPlanner, SiteChange};
 pub use records::{
     CREDENTIAL_PREFIX, Evacuation, INVITATION_PREFIX, Invitation, LinkSecrets, SiteLink,
@@ -47,4 +50,4 @@ pub use records::{
     is_same_secret, link, link_path, link_secrets, links, original_path, own_name, own_name_ops,
     parse_credential, put_record_ops, report_ops, secrets_path,
 };
-pub use status::{imported_message, overlaps, site_namespace, summarize};
+pub use status::{imported_message, overlaps, summarize};

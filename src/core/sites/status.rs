@@ -1,9 +1,7 @@
 //! Summarizes the links and evacuations for operators.
 
 use super::failover::{LocalEntries, ServiceId, failover_instances, remote_instances};
-use super::records::{
-    EVACUATIONS, SiteLink, copy_namespace, copy_roots, evacuation, link, links, own_name, read,
-};
+use super::records::{EVACUATIONS, SiteLink, copy_roots, evacuation, links, own_name, read};
 use crate::api::{ActiveFailover, EvacuationReport, LinkState, LinkedSite, SiteEvacuation, Sites};
 use crate::tree::{Lists, Tree};
 use crate::types::ZnodePath;
@@ -92,16 +90,6 @@ fn copied_services<'a>(
         let services = tree.services().named(root.name(), "", "");
         services.map(move |(name, lists)| ((namespace.to_owned(), name.to_owned()), lists))
     })
-}
-
-/// Returns the namespace in which a client finds the services that `site` has in `namespace`.
-/// Returns `None` if `site` is neither this site nor a linked one.
-pub fn site_namespace(tree: &Tree, namespace: &str, site: &str) -> Option<String> {
-    if own_name(tree) == Some(site) {
-        return Some(namespace.to_owned());
-    }
-
-    link(tree, site).map(|_| copy_namespace(namespace, site))
 }
 
 /// Explains to a client why it cannot change the znode at `path`, which is imported from `site`.

@@ -413,6 +413,7 @@ impl Config {
     pub fn common(&self) -> CommonSettings {
         CommonSettings {
             datacenter: self.consul.datacenter.clone(),
+            exact_datacenter: self.consul.exact_datacenter,
             data_dir: self.node.data_dir.display().to_string(),
             tick_ms: self.sessions.tick_ms,
             timeouts_ms: (self.sessions.timeout_ms_min, self.sessions.timeout_ms_max),

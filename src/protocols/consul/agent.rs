@@ -27,7 +27,7 @@ const REVISION: &str = concat!("roost-", env!("CARGO_PKG_VERSION"));
 pub(super) async fn agent_self(request: ConsulRequest) -> Response {
     let node = &request.node_name;
     let id = node_id(&request.node_name);
-    let datacenter = &request.server.datacenter;
+    let datacenter = &request.datacenter;
     let status = request.server.node.cluster().local_status();
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();
 
@@ -89,7 +89,7 @@ pub(super) async fn members(request: ConsulRequest) -> Response {
 
         // The `consul` CLI recognizes servers by the `role` tag.
         let tags = json!({
-            "role": "consul", "dc": request.server.datacenter, "id": node_id(&name), "build": CONSUL_VERSION, "vsn": "2",
+            "role": "consul", "dc": request.datacenter, "id": node_id(&name), "build": CONSUL_VERSION, "vsn": "2",
             "segment": "",
         });
         json!({ "Name": name, "Addr": address, "Port": port, "Tags": tags, "Status": 1 })
@@ -115,7 +115,7 @@ async fn find_local_entry(request: &ConsulRequest) -> Option<Arc<CatalogEntry>> 
 /// Renders an instance as the agent endpoints show it, including the datacenter.
 fn agent_service_json(request: &ConsulRequest, entry: &CatalogEntry) -> Value {
     let mut service = entry.service_json();
-    service["Datacenter"] = json!(request.server.datacenter);
+    service["Datacenter"] = json!(request.datacenter);
     service
 }
 

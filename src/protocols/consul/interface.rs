@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use roost_core::sites::Datacenters;
 use roost_core::values;
 use roost_net::tls::TlsMode;
 
@@ -31,15 +32,19 @@ section! {
         pub listen: Option<SocketAddr> = None,
         /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
-        /// The datacenter name that Consul clients use for this cluster.
-        pub datacenter: String = DATACENTER.to_owned(),
+        /// The datacenter name that Consul clients use for this cluster. Leave empty for the name
+        /// of the site, or `dc1` if it has none.
+        pub datacenter: String = String::new(),
+        /// Whether a query that names this datacenter omits failover instances, as it always does
+        /// in strict mode.
+        pub exact_datacenter: bool = false,
     }
 }
 
 impl Interface for Section {
     fn check(&self) -> Result<(), String> {
         let is_label_char = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-        if self.datacenter.is_empty() || !self.datacenter.chars().all(is_label_char) {
+        if !self.datacenter.chars().all(is_label_char) {
             return Err(format!(
                 "datacenter: {:?} may only contain letters, digits, - and _",
                 self.datacenter
@@ -49,11 +54,19 @@ impl Interface for Section {
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
-        vec![("datacenter", self.datacenter.clone())]
+        // Report the default as earlier versions do, so that nodes agree during an upgrade.
+        let datacenter = if self.datacenter.is_empty() { DATACENTER } else { &self.datacenter };
+        vec![
+            ("datacenter", datacenter.to_owned()),
+            ("exact_datacenter", self.exact_datacenter.to_string()),
+        ]
     }
 
     fn open(&self, mut context: ProtocolContext) -> OpenInterface {
-        let server = ConsulServer::new(context.node, self.datacenter.clone(), context.stop.clone());
+        let datacenters =
+            Datacenters { configured: self.datacenter.clone(), is_exact: self.exact_datacenter };
+        let server =
+            ConsulServer::with_datacenters(context.node, datacenters, context.stop.clone());
         let serving = serve(context.sockets.next_tcp(), server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }

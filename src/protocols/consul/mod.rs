@@ -62,6 +62,7 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
 use roost_core::registry::CheckStatus;
+use roost_core::sites::{DEFAULT_DATACENTER, Datacenters};
 use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
@@ -75,12 +76,12 @@ use response::{ConsulError, IndexedBody};
 pub use interface::{ABOUT, Section};
 
 /// The default datacenter name.
-pub const DATACENTER: &str = "dc1";
+pub const DATACENTER: &str = DEFAULT_DATACENTER;
 
 /// State shared by all Consul requests.
 pub struct ConsulServer {
     node: Node,
-    datacenter: String,
+    datacenters: Datacenters,
     stop: CancellationToken,
     connections: FairLimit,
     /// Limits concurrent write requests.
@@ -104,11 +105,20 @@ impl ConsulServer {
     /// Creates a server for `node` that presents itself as `datacenter`. Blocking queries return
     /// when `stop` is cancelled.
     pub fn new(node: Node, datacenter: String, stop: CancellationToken) -> Arc<ConsulServer> {
+        let datacenters = Datacenters { configured: datacenter, is_exact: false };
+        ConsulServer::with_datacenters(node, datacenters, stop)
+    }
+
+    fn with_datacenters(
+        node: Node,
+        datacenters: Datacenters,
+        stop: CancellationToken,
+    ) -> Arc<ConsulServer> {
         Arc::new(ConsulServer {
             catalogue: Catalogue::new(node.clone()),
             registrations: Catalogue::new(node.clone()),
             node,
-            datacenter,
+            datacenters,
             stop,
             connections: FairLimit::new(CONSUL_CONNECTIONS_MAX),
             writes: FairLimit::new(CONSUL_WRITES_MAX),

@@ -34,6 +34,8 @@ pub(super) struct ConsulInstance {
     pub(super) id: String,
     /// The Consul node name: the host that registered the instance.
     pub(super) node: String,
+    /// The site in which the instance runs, unless that is this one.
+    pub(super) site: Option<String>,
     pub(super) address: String,
     pub(super) port: u16,
     pub(super) tags: Vec<String>,
@@ -77,6 +79,7 @@ impl CatalogEntry {
         let listed = ConsulInstance {
             service: service.to_owned(),
             id,
+            site: instance.site.clone(),
             address: instance.host.clone(),
             port: instance.port,
             tags: CheckedService::instance_tags(instance),
@@ -99,6 +102,11 @@ impl CatalogEntry {
             create_index: registered.stat.czxid.0,
             modify_index: modified,
         }
+    }
+
+    /// Returns the datacenter in which the instance runs, given the name of the `local` one.
+    fn datacenter<'a>(&'a self, local: &'a str) -> &'a str {
+        self.instance.site.as_deref().unwrap_or(local)
     }
 
     /// Returns the worst status among the checks.
@@ -130,7 +138,7 @@ impl CatalogEntry {
             instance: listed, create_index: created, modify_index: modified, ..
         } = self;
         json!({
-            "ID": node_id(&listed.node), "Node": listed.node, "Address": listed.address, "Datacenter": datacenter,
+            "ID": node_id(&listed.node), "Node": listed.node, "Address": listed.address, "Datacenter": self.datacenter(datacenter),
             "TaggedAddresses": {}, "NodeMeta": {}, "ServiceID": listed.id, "ServiceName": listed.service, "ServiceTags": listed.tags,
             "ServiceAddress": listed.address, "ServicePort": listed.port, "ServiceMeta": listed.meta,
             "ServiceTaggedAddresses": listed.tagged_addresses_json(), "ServiceWeights": listed.weights_json(),
@@ -156,7 +164,7 @@ impl CatalogEntry {
     pub(super) fn node_json(&self, datacenter: &str) -> Value {
         let (ConsulInstance { node, address, .. }, created) = (&self.instance, self.create_index);
         json!({
-            "ID": node_id(node), "Node": node, "Address": address, "Datacenter": datacenter,
+            "ID": node_id(node), "Node": node, "Address": address, "Datacenter": self.datacenter(datacenter),
             "TaggedAddresses": {}, "Meta": {}, "CreateIndex": created, "ModifyIndex": created,
         })
     }

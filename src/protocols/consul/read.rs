@@ -36,17 +36,17 @@ pub(super) async fn peers(request: ConsulRequest) -> Response {
 
 /// Handles `GET /v1/catalog/datacenters`: this cluster and the linked sites.
 pub(super) async fn datacenters(request: ConsulRequest) -> Response {
-    let local = &request.server.datacenter;
+    let local = &request.datacenter;
     let tree = request.server.node.local();
-    let linked = sites::links(&tree).map(|link| link.address.name).filter(|name| name != local);
+    let linked = sites::links(&tree).map(|link| link.address.name);
 
     // As in Consul, the local datacenter comes first.
     let names: Vec<String> = std::iter::once(local.clone()).chain(linked).collect();
     answer_json(&json!(names))
 }
 
-/// Renders an entry, given the datacenter name, as zero or more response elements. The query's
-/// filter is applied to each element.
+/// Renders an entry, given the local datacenter's name, as zero or more response elements. The
+/// query's filter is applied to each element.
 pub(super) type Renderer = fn(&CatalogEntry, &str) -> Vec<Value>;
 
 pub(super) fn render_health(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
@@ -136,7 +136,8 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
     validate_filter(&request.options, render_catalog)?;
 
     // Without a filter, the tag index has the whole result.
-    if request.options.is_unfiltered() {
+    let is_linked = || sites::links(&request.server.node.local()).next().is_some();
+    if request.options.is_unfiltered() && !(request.omits_failover && is_linked()) {
         let snapshot = |index: &ServiceIndex<VisibleInstances>| {
             let digest = index.projection.digests.registrations;
             let tags = index.projection.tags();
@@ -148,6 +149,7 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
         let mut entries = visible_instances::all(index);
         move || {
+            entries.retain(|entry| request.covers(entry));
             entries
                 .retain(|entry| request.options.matches(&entry.catalog_json(&request.datacenter)));
 
@@ -173,7 +175,7 @@ pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulErro
     validate_filter(&request.options, render_node)?;
 
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let hosts = index.projection.one_per_host();
+        let hosts = index.projection.one_per_host(|entry| request.covers(entry));
         move || {
             let mut nodes: Vec<Value> =
                 hosts.iter().map(|entry| entry.node_json(&request.datacenter)).collect();
@@ -189,7 +191,8 @@ pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulErro
 pub(super) async fn node(request: ConsulRequest) -> Result<Response, ConsulError> {
     let request = &request;
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let entries = index.projection.on_host(&request.path_param);
+        let mut entries = index.projection.on_host(&request.path_param);
+        entries.retain(|entry| request.covers(entry));
         move || {
             let node = entries.first().map(|first| first.node_json(&request.datacenter));
             let services =
@@ -236,7 +239,8 @@ async fn query_checks(
     validate_filter(&request.options, render_checks)?;
 
     let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let instances = select(index);
+        let mut instances = select(index);
+        instances.retain(|entry| request.covers(entry));
         move || {
             let has_status =
                 |check: &Value| status.is_none_or(|status| check["Status"] == status.name());

@@ -9,11 +9,12 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, StatusCode, header};
 
 use roost_core::identity::Credentials;
-use roost_core::sites::site_namespace;
+use roost_core::sites::{DatacenterError, SiteScope};
 use roost_core::tree::Tree;
 use roost_core::types::{bare_host, hash};
 
 use super::ConsulServer;
+use super::model::CatalogEntry;
 use super::query_options::QueryOptions;
 use super::response::ConsulError;
 use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
@@ -32,10 +33,12 @@ pub(super) struct ConsulRequest {
     /// The Consul node name of the client's host. IDs are unique per node name.
     pub(super) node_name: String,
     pub(super) options: QueryOptions,
-    /// The datacenter that the client asks about, which is this cluster or a linked site.
+    /// The datacenter name of this cluster.
     pub(super) datacenter: String,
-    /// The namespace that holds the services of that datacenter.
+    /// The namespace that holds the services of the datacenter that the client asks about.
     pub(super) namespace: String,
+    /// Whether the client asks only for the instances that run in this site.
+    pub(super) omits_failover: bool,
     /// Whether the client accepts gzip-compressed responses.
     pub(super) accepts_gzip: bool,
 
@@ -47,6 +50,11 @@ pub(super) struct ConsulRequest {
 }
 
 impl ConsulRequest {
+    /// Returns whether `entry` counts as part of the datacenter that the client asks about.
+    pub(super) fn covers(&self, entry: &CatalogEntry) -> bool {
+        !self.omits_failover || entry.instance.site.is_none()
+    }
+
     /// Returns a hash of everything besides the state that the response depends on. Clients with
     /// the same visibility get the same key, so they share cached responses.
     pub(super) fn cache_key(&self, tree: &Tree) -> u64 {
@@ -55,7 +63,7 @@ impl ConsulRequest {
 
     /// Like `cache_key`, but for an already computed `visibility`.
     pub(super) fn cache_key_for(&self, visibility: &impl Hash) -> u64 {
-        hash(&(self.query_hash, visibility))
+        hash(&(self.query_hash, &self.datacenter, &self.namespace, self.omits_failover, visibility))
     }
 }
 
@@ -76,10 +84,10 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
         let mut options =
             QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad_request)?;
-        let datacenter = options.datacenter.take().unwrap_or_else(|| server.datacenter.clone());
-        let Some(namespace) = find_namespace(server, &datacenter, parts.uri.path()) else {
-            let message = "No path to datacenter";
-            return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+        let datacenter = server.datacenters.local_name(&server.node.local()).to_owned();
+        let SiteScope { namespace, omits_failover } = match options.datacenter.take() {
+            Some(name) => find_scope(server, &name, parts)?,
+            None => SiteScope::default(),
         };
 
         // `X-Consul-Token` takes precedence over `?token`, and that over `Authorization`.
@@ -115,6 +123,7 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             node_name: host,
             datacenter,
             namespace,
+            omits_failover,
             options,
             accepts_gzip,
             accepts_text,
@@ -123,19 +132,28 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
     }
 }
 
-/// Returns the namespace from which a request to `path` in `datacenter` is served, or `None` if
-/// there is none.
+/// Returns the instances that a request for `datacenter` reads.
 ///
 /// Only the services of a linked site are known here. A request for its keys, sessions or agents
 /// must fail, because a lock that is taken locally would not exclude anyone in the other site.
-fn find_namespace(server: &ConsulServer, datacenter: &str, path: &str) -> Option<String> {
-    if datacenter == server.datacenter {
-        return Some(String::new());
-    }
+fn find_scope(
+    server: &ConsulServer,
+    datacenter: &str,
+    parts: &Parts,
+) -> Result<SiteScope, ConsulError> {
+    let path = parts.uri.path();
+    let is_discovery = parts.method.is_safe()
+        && (path.starts_with("/v1/catalog/") || path.starts_with("/v1/health/"));
 
-    let is_discovery = path.starts_with("/v1/catalog/") || path.starts_with("/v1/health/");
-    site_namespace(&server.node.local(), "", datacenter)
-        .filter(|namespace| namespace.is_empty() || is_discovery)
+    let message = match server.datacenters.resolve(&server.node.local(), datacenter) {
+        Ok(scope) if scope.namespace.is_empty() || is_discovery => return Ok(scope),
+        Ok(_) | Err(DatacenterError::Unknown) => "No path to datacenter".to_owned(),
+        Err(DatacenterError::Ambiguous) => format!(
+            "No path to datacenter: {datacenter} is both a linked site and this node's \
+             consul.datacenter. Remove or change that setting"
+        ),
+    };
+    Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message))
 }
 
 /// Returns the IP address and Consul node name of the client's host.

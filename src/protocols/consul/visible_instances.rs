@@ -102,9 +102,15 @@ impl VisibleInstances {
         self.not_passing.values().cloned().collect()
     }
 
-    /// Returns one instance per host.
-    pub(super) fn one_per_host(&self) -> Vec<Arc<CatalogEntry>> {
-        self.hosts.values().filter_map(|host| host.values().next().cloned()).collect()
+    /// Returns one instance per host, from among those that `is_wanted` accepts.
+    pub(super) fn one_per_host(
+        &self,
+        is_wanted: impl Fn(&CatalogEntry) -> bool,
+    ) -> Vec<Arc<CatalogEntry>> {
+        self.hosts
+            .values()
+            .filter_map(|host| host.values().find(|it| is_wanted(it)).cloned())
+            .collect()
     }
 
     pub(super) fn on_host(&self, host: &str) -> Vec<Arc<CatalogEntry>> {

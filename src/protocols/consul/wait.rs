@@ -275,7 +275,8 @@ async fn read_services(
     }
 
     let instances = services.iter().flat_map(|service| service.instances().cloned());
-    let instances: Vec<Arc<CatalogEntry>> = instances.collect();
+    let instances: Vec<Arc<CatalogEntry>> =
+        instances.filter(|entry| request.covers(entry)).collect();
     let build = || {
         let (content, body) =
             render_instances(&request.options, &instances, render, &request.datacenter);

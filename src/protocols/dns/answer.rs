@@ -89,8 +89,8 @@ impl Zone {
         }
     }
 
-    /// Returns the datacenter that `request` names, in lowercase, unless that is the zone's own.
-    pub(super) fn other_datacenter(&self, request: &Message) -> Option<String> {
+    /// Returns the datacenter that `request` names, if any.
+    pub(super) fn named_datacenter(&self, request: &Message) -> Option<String> {
         let name = request.queries.first()?.name();
         if !self.domain.zone_of(name) {
             return None;
@@ -100,9 +100,7 @@ impl Zone {
         let labels: Result<Vec<_>, _> = name.iter().take(depth).map(std::str::from_utf8).collect();
         let labels = labels.ok()?;
         let (_, datacenter) = split_datacenter(&labels);
-
-        let other = datacenter.filter(|label| !label.eq_ignore_ascii_case(&self.datacenter));
-        other.map(str::to_ascii_lowercase)
+        datacenter.map(str::to_owned)
     }
 
     /// Parses a query name, which must be within the zone.

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use roost_core::registry::{CheckedService, Health, retain_callable};
+use roost_core::sites::SiteScope;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, bare_host};
 
@@ -21,6 +22,7 @@ pub(super) struct DnsInstance {
     target: DnsTarget,
     wants_traffic: bool,
     health: Health,
+    is_local: bool,
 }
 
 impl Projection for Targets {
@@ -43,7 +45,12 @@ impl Projection for Targets {
         };
 
         let wants_traffic = instance.wants_traffic();
-        DnsInstance { target, wants_traffic, health: registered.health.0 }
+        DnsInstance {
+            target,
+            wants_traffic,
+            health: registered.health.0,
+            is_local: instance.site.is_none(),
+        }
     }
 }
 
@@ -52,11 +59,12 @@ pub(super) async fn find(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
-    namespace: &str,
+    scope: &SiteScope,
     candidates: Vec<ServiceQuery>,
 ) -> Lookup {
+    let namespace = scope.namespace.as_str();
     for candidate in &candidates {
-        let service = (namespace, candidate.service.as_str());
+        let service = (scope, candidate.service.as_str());
         if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await {
             return lookup;
         }
@@ -67,7 +75,7 @@ pub(super) async fn find(
         // Lowercase names are the most common but sort last, so iterate in reverse.
         let names = catalogue.find_ignoring_case_in(authority, namespace, &candidate.service);
         for name in names.into_iter().rev() {
-            let service = (namespace, &*name);
+            let service = (scope, &*name);
             if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await {
                 return lookup;
             }
@@ -92,12 +100,19 @@ async fn find_exact(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
-    (namespace, name): (&str, &str),
+    (scope, name): (&SiteScope, &str),
     query: &ServiceQuery,
 ) -> Option<Lookup> {
+    let namespace = scope.namespace.as_str();
     ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).ok()?;
     let service = catalogue.service(authority, namespace, name).await.ok()??;
-    let targets = service.response(routable_targets).await;
+
+    let targets = if scope.omits_failover && service.instances().any(|it| !it.is_local) {
+        let local: Vec<_> = service.instances().filter(|it| it.is_local).cloned().collect();
+        routable_targets(&local)
+    } else {
+        service.response(routable_targets).await
+    };
     let Some(tag) = &query.tag else { return Some(Lookup::Service(targets)) };
 
     let has_tag =

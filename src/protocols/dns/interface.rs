@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::Deserializer;
 
 use roost_core::identity::Network;
+use roost_core::sites::Datacenters;
 use roost_core::values;
 use roost_net::tls::TlsMode;
 
@@ -64,7 +65,10 @@ impl Interface for Section {
     }
 
     fn open(&self, mut context: ProtocolContext) -> OpenInterface {
-        let server = DnsServer::new(context.node, self.clone(), context.common.datacenter);
+        let common = context.common;
+        let datacenters =
+            Datacenters { configured: common.datacenter, is_exact: common.exact_datacenter };
+        let server = DnsServer::with_datacenters(context.node, self.clone(), datacenters);
         let udp = context.sockets.next_udp();
         let tcp = context.sockets.next_tcp().socket;
         let serving = serve(udp, tcp, server.clone(), context.stop);

@@ -6,8 +6,8 @@
 //! | `_NAME._tcp`, `_NAME._TAG` | the same, in RFC 2782 syntax |
 //! | `HEX.addr` | the address encoded in the hex digits; SRV records use it as their target |
 //!
-//! These are the names of Consul's DNS interface. Each may be followed by `dc1`, Consul's default
-//! datacenter.
+//! These are the names of Consul's DNS interface. Each may be followed by a datacenter, which is
+//! this site or a linked one.
 //!
 //! Every node answers from its local state: in protective mode even without a leader, and in strict
 //! mode only while that state is recent. An answer lists only the instances that should receive
@@ -36,6 +36,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
 use roost_core::identity::Network;
+use roost_core::sites::Datacenters;
 use roost_net::log_throttle::LogThrottle;
 
 use crate::services::Catalogue;
@@ -50,7 +51,9 @@ pub use serve::serve;
 /// State shared by all DNS queries.
 pub struct DnsServer {
     node: Node,
+    /// The zone for names without a datacenter.
     zone: Zone,
+    datacenters: Datacenters,
 
     /// The networks that may send queries.
     networks: Vec<Network>,
@@ -75,9 +78,14 @@ struct DnsMetrics {
 impl DnsServer {
     /// Creates a DNS server for `node`. As in Consul, query names may include `datacenter`.
     pub fn new(node: Node, section: Section, datacenter: String) -> Arc<DnsServer> {
+        let datacenters = Datacenters { configured: datacenter, is_exact: false };
+        DnsServer::with_datacenters(node, section, datacenters)
+    }
+
+    fn with_datacenters(node: Node, section: Section, datacenters: Datacenters) -> Arc<DnsServer> {
         let Section { domain, ttl_s, negative_ttl_s, networks, .. } = section;
         let domain = parse_domain(&domain).expect("it was checked when the section was read");
-        let zone = Zone { domain, datacenter, ttl_s, negative_ttl_s };
+        let zone = Zone { domain, datacenter: String::new(), ttl_s, negative_ttl_s };
 
         let catalogue = Catalogue::new(node.clone());
         let connections = FairLimit::new(DNS_CONNECTIONS_MAX);
@@ -85,6 +93,7 @@ impl DnsServer {
         Arc::new(DnsServer {
             node,
             zone,
+            datacenters,
             networks,
             catalogue,
             metrics: meters,

@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use roost_cluster::fair_limit::ClientNetwork;
 use roost_core::identity::{address_identity, guest};
-use roost_core::sites::site_namespace;
+use roost_core::sites::SiteScope;
 use roost_core::tree::Tree;
 use roost_net::panics::for_one_client;
 use roost_net::process::ConnectionClass;
@@ -170,18 +170,18 @@ impl DnsServer {
             let authority = [address_identity(client), guest()];
 
             // The name of a site selects the namespace with the copies of its services.
-            let site = self.zone.other_datacenter(&request).and_then(|datacenter| {
-                let namespace = site_namespace(&tree, "", &datacenter)?;
-                Some((Zone { datacenter, ..self.zone.clone() }, namespace))
+            let site = self.zone.named_datacenter(&request).and_then(|datacenter| {
+                let scope = self.datacenters.resolve(&tree, &datacenter).ok()?;
+                Some((Zone { datacenter, ..self.zone.clone() }, scope))
             });
-            let (zone, namespace) = match &site {
-                Some((zone, namespace)) => (zone, namespace.as_str()),
-                None => (&self.zone, ""),
+            let (zone, scope) = match &site {
+                Some((zone, scope)) => (zone, scope),
+                None => (&self.zone, &SiteScope::default()),
             };
 
             let candidates = zone.service_candidates(&request);
             let lookup =
-                directory::find(&self.catalogue, &tree, &authority, namespace, candidates).await;
+                directory::find(&self.catalogue, &tree, &authority, scope, candidates).await;
             zone.respond(&request, tree.zxid(), lookup)
         } else {
             self.metrics.failed.fetch_add(1, Relaxed);

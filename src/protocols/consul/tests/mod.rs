@@ -1,5 +1,6 @@
 //! Tests the Consul API as clients see it, against an in-memory single-node cluster.
 
+mod datacenters;
 mod guards;
 mod statements;
 mod store;

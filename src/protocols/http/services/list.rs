@@ -17,7 +17,7 @@ use roost_core::types::{Zxid, map_of};
 use super::json::{Conflict, ServiceBody, ServiceDelta, format_checksum, service_body};
 use super::list_stream;
 use super::{ServiceUrl, resolve_namespace};
-use crate::http::sites::namespace_in_site;
+use crate::http::sites::site_scope;
 use crate::http::staleness::Staleness;
 use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
@@ -36,6 +36,9 @@ pub(crate) struct ServicesParams {
     namespace: String,
     /// Read the local copy of what this linked site exports. Default: this site.
     site: Option<String>,
+    /// Omit failover instances. In strict mode, naming this site in `site` has the same effect.
+    #[serde(default)]
+    exact_site: bool,
     /// Return only services whose names start with this prefix.
     #[serde(default)]
     prefix: String,
@@ -92,10 +95,11 @@ pub(crate) async fn list_services(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ServicesParams>,
 ) -> HttpResult {
     let namespace = resolve_namespace(url.namespace, Some(params.namespace))?;
-    let namespace = namespace_in_site(&server, namespace, params.site.as_deref())?;
+    let scope = site_scope(&server, namespace, params.site.as_deref(), params.exact_site)?;
     let limit = read::page_limit(params.limit)?;
     let selection = Selection {
-        namespace,
+        namespace: scope.namespace,
+        omits_failover: scope.omits_failover,
         service: String::new(),
         layout: params.layout,
         group: params.group,
@@ -154,6 +158,9 @@ pub(crate) struct ServiceParams {
     namespace: String,
     /// Read the local copy of what this linked site exports. Default: this site.
     site: Option<String>,
+    /// Omit failover instances. In strict mode, naming this site in `site` has the same effect.
+    #[serde(default)]
+    exact_site: bool,
     /// Return only instances in this group.
     group: Option<String>,
     /// Return only instances of this layout or framework.
@@ -210,8 +217,10 @@ pub(crate) async fn get_service(
     }
 
     let namespace = resolve_namespace(url.namespace, Some(params.namespace))?;
+    let scope = site_scope(&server, namespace, params.site.as_deref(), params.exact_site)?;
     let selection = Selection {
-        namespace: namespace_in_site(&server, namespace, params.site.as_deref())?,
+        namespace: scope.namespace,
+        omits_failover: scope.omits_failover,
         service: url.name,
         layout: params.layout,
         group: params.group,

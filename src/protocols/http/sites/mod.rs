@@ -13,7 +13,7 @@ use roost_cluster::blocking::work_on;
 use roost_cluster::node::{Node, View};
 use roost_core::api::{LinkState, Sites};
 use roost_core::limits::SITE_SILENCE_MS_MAX;
-use roost_core::sites;
+use roost_core::sites::{self, SiteScope};
 use roost_core::types::{Code, Error};
 
 use super::cluster::format_cluster_id;
@@ -77,15 +77,17 @@ pub(crate) async fn describe(node: &Node, view: &View) -> Sites {
     summary
 }
 
-/// Returns the namespace that holds the services that `site` has in `namespace`, or `namespace`
-/// itself if the client has not asked for a site.
-pub(crate) fn namespace_in_site(
+/// Returns where to find the instances that `site` has in `namespace`. Without a site, those are
+/// the ordinary lists. `is_exact` excludes their failover instances.
+pub(crate) fn site_scope(
     server: &HttpServer,
     namespace: String,
     site: Option<&str>,
-) -> Result<String, ServiceError> {
-    let Some(site) = site else { return Ok(namespace) };
-    sites::site_namespace(&server.node().local(), &namespace, site).ok_or_else(|| unknown(site))
+    is_exact: bool,
+) -> Result<SiteScope, ServiceError> {
+    let Some(site) = site else { return Ok(SiteScope { namespace, omits_failover: is_exact }) };
+    SiteScope::named(&server.node().local(), &namespace, site, is_exact)
+        .ok_or_else(|| unknown(site))
 }
 
 fn unknown(site: &str) -> ServiceError {

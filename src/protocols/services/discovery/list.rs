@@ -35,8 +35,10 @@ pub(crate) fn page<'a>(
     limit: usize,
     is_wanted: impl Fn(&Summary<'a>, Lists<'a>) -> bool,
 ) -> (Vec<Summary<'a>>, Option<&'a str>) {
-    let has_filter =
-        selection.layout.is_some() || selection.group.is_some() || selection.label.is_some();
+    let has_filter = selection.layout.is_some()
+        || selection.group.is_some()
+        || selection.label.is_some()
+        || selection.omits_failover;
     let named = tree.services().named(&selection.namespace, prefix, after);
     let is_shown = |lists| view::is_browsable(tree, &caller.authority, lists);
     let is_visible_service = |lists| view::is_service(tree, lists) && is_shown(lists);

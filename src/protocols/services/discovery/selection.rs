@@ -24,6 +24,8 @@ pub(crate) struct Selection {
     pub(crate) group: Option<String>,
     /// Selects only the instances with this label.
     pub(crate) label: Option<(String, String)>,
+    /// Selects only the instances that run in this site.
+    pub(crate) omits_failover: bool,
     /// The Dubbo applications whose instances also provide the service. Filled in by `resolve`.
     pub(crate) applications: Vec<String>,
 }
@@ -144,6 +146,7 @@ impl Selection {
         // can only be told apart by the entry itself.
         let framework = |name: &String| !is_curator_framework(name) || *name == instance.layout;
         self.layout.as_ref().is_none_or(framework)
+            && (!self.omits_failover || instance.site.is_none())
             && self.group.as_ref().is_none_or(|group| instance.group.as_ref() == Some(group))
             && self
                 .label

@@ -1,0 +1,91 @@
+//! Tests the datacenter names of a cluster that is linked with another site.
+
+use roost_core::api::SiteAddress;
+use roost_core::identity::superuser;
+use roost_core::sites::{self, Datacenters, LinkSecrets, SiteLink};
+use roost_core::types::{Data, ImportChange, Txn};
+
+use super::*;
+
+/// Returns the site `own`, in which `web` has only a failover instance from the site `other`.
+async fn linked_site(own: &str, other: &str, datacenters: Datacenters) -> TestBed {
+    let node = Box::pin(Node::in_memory()).await;
+    let apply = async |op| {
+        node.submit(Txn::new(SessionId::NONE, vec![superuser()], op)).await.unwrap();
+    };
+
+    let address = SiteAddress { name: other.to_owned(), ..SiteAddress::default() };
+    let link = SiteLink { address, ..SiteLink::default() };
+    apply(Op::Multi(sites::own_name_ops(&node.local(), own))).await;
+    let path = sites::link_path(other).unwrap();
+    apply(Op::Multi(sites::put_record_ops(&node.local(), &path, &link))).await;
+    let path = sites::secrets_path(other).unwrap();
+    apply(Op::Multi(sites::put_record_ops(&node.local(), &path, &LinkSecrets::default()))).await;
+
+    let put = |path: String| ImportChange::Put {
+        path: ZnodePath::parse(&path).unwrap(),
+        data: Some(Data::new(br#"{"host":"10.1.0.1","port":80}"#)),
+    };
+    let changes = vec![
+        put(format!("/ns/@{other}/services/web/providers/a")),
+        put(format!("/services/web/providers/a@{other}")),
+    ];
+    let term = node.cluster().local_status().term;
+    apply(Op::Import { site: other.to_owned(), changes, term }).await;
+
+    let server =
+        ConsulServer::with_datacenters(node.clone(), datacenters, CancellationToken::new());
+    TestBed { node, router: router(server.clone()), server }
+}
+
+#[tokio::test]
+async fn a_name_that_belongs_to_another_site_never_reaches_local_keys() {
+    for (own, other, configured, shown, status_in_dc1) in [
+        ("west", "east", "", "west", 200),
+        ("west", "east", "dc1", "dc1", 200),
+        ("west", "east", "ams", "ams", 500),
+        ("dc1", "dc2", "", "dc1", 200),
+        ("dc2", "dc1", "", "dc2", 500),
+        ("dc2", "dc1", "dc1", "dc2", 500),
+    ] {
+        let datacenters = Datacenters { configured: configured.to_owned(), is_exact: false };
+        let bed = linked_site(own, other, datacenters).await;
+        assert_eq!(bed.get("/v1/agent/self").await.json()["Config"]["Datacenter"], shown);
+        assert_eq!(bed.get("/v1/catalog/datacenters").await.json(), json!([shown, other]));
+
+        for (name, status) in [("dc1", status_in_dc1), (shown, 200), (own, 200), (other, 500)] {
+            let response = bed.put(&format!("/v1/kv/lock?dc={name}"), json!(1)).await;
+            assert_eq!(response.status, status, "{name} in {own}, configured as {configured:?}");
+        }
+        bed.node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_failover_instance_belongs_to_the_datacenter_in_which_it_runs() {
+    for is_exact in [false, true] {
+        let datacenters = Datacenters { is_exact, ..Datacenters::default() };
+        let bed = linked_site("west", "east", datacenters).await;
+        assert_eq!(bed.get("/v1/health/service/web").await.json()[0]["Node"]["Datacenter"], "east");
+        assert_eq!(bed.get("/v1/catalog/service/web").await.json()[0]["Datacenter"], "east");
+
+        for route in [
+            "health/service/web",
+            "health/checks/web",
+            "health/state/any",
+            "health/node/10.1.0.1",
+            "catalog/service/web",
+            "catalog/services",
+            "catalog/nodes",
+            "catalog/node/10.1.0.1",
+        ] {
+            for (name, is_listed) in [("", true), ("east", true), ("west", !is_exact)] {
+                let response = bed.get(&format!("/v1/{route}?dc={name}")).await;
+                let has_instance =
+                    ["web", "10.1.0.1"].iter().any(|it| response.text().contains(it));
+                assert_eq!((response.status, has_instance), (200, is_listed), "{route} {name}");
+            }
+        }
+        bed.node.stop().await;
+    }
+}
