@@ -8,7 +8,8 @@ use crate::sites::SitesResult;
 
 const INTRODUCTION: &str = "<h2>Two linked sites: CP within, AP between</h2>\n<p>Two roost clusters \
     of three nodes are linked over a round trip of 60 ms. Each keeps replacing the instances of a \
-    service that the other one reads. First, only the link is cut. Then each site runs a workload \
+    service that the other one reads. First, applications hang, one site is evacuated, and only \
+    the link is cut. Then each site runs a workload \
     under its own faults, while the link is cut, delayed and throttled. The clients differ from \
     those of the other runs, so the figures are not directly comparable.</p>\n";
 

@@ -1,4 +1,4 @@
-//! The four verdicts across two sites, as pure functions of their histories.
+//! The four verdicts on the link between two sites, as pure functions of their histories.
 //!
 //! Two verdicts have a deadline of 5 s. A slow machine must not break them, so a deadline has only
 //! passed once the sites have also responded to [`ROUNDS_MIN`] writes and as many samples. On an

@@ -42,7 +42,7 @@ impl Recorder {
 /// Connections to all nodes of one site.
 #[derive(Clone)]
 pub(super) struct SiteClient {
-    site: &'static str,
+    pub(super) site: &'static str,
     nodes: Vec<Client>,
 }
 
@@ -56,7 +56,7 @@ impl SiteClient {
     }
 
     /// Returns the client for the request with the number `turn`, so that the nodes take turns.
-    fn node(&self, turn: usize) -> &Client {
+    pub(super) fn node(&self, turn: usize) -> &Client {
         &self.nodes[turn % self.nodes.len()]
     }
 }
@@ -117,7 +117,7 @@ pub(super) async fn set_up(sites: [&SiteClient; 2], link: &SiteLink) -> Result<(
 }
 
 /// Repeats `attempt` until it succeeds. Fails with its last error after [`WAIT_MS_MAX`].
-async fn retry<T, E: std::fmt::Display>(
+pub(super) async fn retry<T, E: std::fmt::Display>(
     what: &str,
     attempt: impl AsyncFn() -> Result<T, E>,
 ) -> Result<T, String> {

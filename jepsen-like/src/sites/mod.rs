@@ -3,7 +3,8 @@
 //! Throughout a run, each site keeps replacing the instances of one service, and the other site
 //! keeps reading them (`clients`). A run has two phases:
 //!
-//! 1. Only the link is cut, until both sites have noticed and have accepted more writes.
+//! 1. Applications hang, and one site is evacuated (`drill`, `fleet`). Then only the link is cut,
+//!    until both sites have noticed and have accepted more writes.
 //! 2. Each site runs an ordinary workload under its own fault schedule, while the link is cut,
 //!    delayed and throttled (`link`). The workload's checkers judge each site separately.
 //!
@@ -12,6 +13,8 @@
 
 pub mod check;
 mod clients;
+mod drill;
+mod fleet;
 pub mod history;
 mod link;
 
@@ -33,6 +36,7 @@ use crate::schedule::{Family, Schedule};
 use crate::target::{AccessMode, Roost};
 use crate::workload::Workload;
 use clients::{Recorder, SiteClient};
+use fleet::Fleet;
 use history::{Cut, SiteHistory};
 use link::SiteLink;
 
@@ -101,6 +105,9 @@ pub async fn run(options: &SitesOptions, dir: &Path) -> Result<SitesResult, Stri
     let west_client = SiteClient::new(NAMES[1], west.cluster())?;
     clients::set_up([&east_client, &west_client], &link).await?;
 
+    let mut fleet = Fleet::start([east_client.clone(), west_client.clone()]).await?;
+    fleet.evacuate().await?;
+
     let clock = Clock::start();
     let recorders = [Recorder::new(NAMES[0], clock), Recorder::new(NAMES[1], clock)];
     let mut tasks = JoinSet::new();
@@ -112,8 +119,13 @@ pub async fn run(options: &SitesOptions, dir: &Path) -> Result<SitesResult, Stri
 
     link.cut()?;
     let from_us = clock.now_us();
-    wait_until(&recorders, |history| check::is_long_cut(history, from_us)).await;
+    let long_cut = wait_until(&recorders, |history| check::is_long_cut(history, from_us));
+    fleet.observe_during(long_cut).await;
     heal(&link, &recorders, Cut { from_us, until_us: clock.now_us(), is_alone: true }).await?;
+
+    let lists = fleet.resume().await?;
+    let path = dir.join(format!("drill-{}.jsonl", options.workload.name()));
+    save(&path, &lists).map_err(|err| format!("{}: {err}", path.display()))?;
 
     let (east_result, west_result, last_cut) = tokio::join!(
         east.run(options.timeout_ms, &east_dir),
@@ -135,7 +147,8 @@ pub async fn run(options: &SitesOptions, dir: &Path) -> Result<SitesResult, Stri
     let path = dir.join(format!("across-{}.jsonl", options.workload.name()));
     save(&path, &histories).map_err(|err| format!("{}: {err}", path.display()))?;
 
-    let verdicts = check::verdicts(&histories);
+    let mut verdicts = check::verdicts(&histories);
+    verdicts.insert(drill::LIVE.to_owned(), drill::check(&lists));
     Ok(SitesResult { within, verdicts, measures: check::measure(&histories) })
 }
 
