@@ -44,10 +44,13 @@ limits! { ZNODES
     pub const KEY_REQUESTS_TOTAL_MAX: usize = 2_048;
     /// Maximum nesting depth of etcd transactions.
     pub const KEY_TXN_LEVELS_MAX: usize = 8;
-    /// Maximum number of keys that an etcd transaction can read and delete, because every node
+    /// Maximum number of keys that an etcd or Consul transaction can read, because every node
     /// executes it. Larger transactions are rejected with `request is too large`. Range requests
     /// outside of transactions are not limited by this.
     pub const KEYS_PER_TXN_MAX: usize = 100_000;
+    /// Maximum number of keys that one etcd or Consul request can delete. Other writes wait until
+    /// the deletion is complete. A larger request is rejected, and deletes nothing.
+    pub const KEY_DELETIONS_PER_TXN_MAX: usize = 1_000_000;
     /// Maximum number of directories that the puts of one etcd transaction can create. Transactions
     /// that need more are rejected with `InvalidArgument`.
     pub const KEY_NEW_DIRECTORIES_MAX: usize = 10_000;

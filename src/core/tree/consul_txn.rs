@@ -322,7 +322,7 @@ impl Tree {
         let mut paths = Vec::new();
         for (path, _) in self.consul_znodes(prefix).filter(|(path, _)| path.consul_key().is_some())
         {
-            budget.spend(1, 0)?;
+            budget.spend_deletion(self)?;
             if !self.may(client.authority, path.as_str(), Right::Write) {
                 return Err(Code::NoAuth);
             }

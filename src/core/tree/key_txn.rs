@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::apply::{OpClient, check_permitted};
 use super::{Lifetime, Tree, Znode};
-use crate::limits::{KEY_RANGE_BYTES_MAX, KEYS_PER_TXN_MAX, PAGE_BYTES_MAX};
+use crate::limits::{
+    KEY_DELETIONS_PER_TXN_MAX, KEY_RANGE_BYTES_MAX, KEYS_PER_TXN_MAX, PAGE_BYTES_MAX,
+};
 use crate::types::{
     Code, CompareTarget, CreateMode, Data, Feature, KeyCondition, KeyOrder, KeyPage, KeyProjection,
     KeyQuery, KeyRange, KeyReply, KeyRequest, KeyState, KeyTxn, KeyTxnReply, KeyValue, Op, Perms,
@@ -14,17 +16,21 @@ use crate::types::{
 /// How many more keys a transaction may read or delete, and how many more bytes it may return.
 pub(super) struct KeyBudget {
     keys: usize,
+    deletions: usize,
     bytes: usize,
 }
 
 impl KeyBudget {
     /// The budget of a transaction. It is small because every node executes the transaction while
     /// other writes wait, and because its requests could return the same keys many times.
-    pub(super) const FOR_TXN: KeyBudget =
-        KeyBudget { keys: KEYS_PER_TXN_MAX, bytes: PAGE_BYTES_MAX };
+    pub(super) const FOR_TXN: KeyBudget = KeyBudget {
+        keys: KEYS_PER_TXN_MAX,
+        deletions: KEY_DELETIONS_PER_TXN_MAX,
+        bytes: PAGE_BYTES_MAX,
+    };
     /// The budget of a single range request outside a transaction.
     pub(super) const FOR_RANGE: KeyBudget =
-        KeyBudget { keys: usize::MAX, bytes: KEY_RANGE_BYTES_MAX };
+        KeyBudget { keys: usize::MAX, deletions: 0, bytes: KEY_RANGE_BYTES_MAX };
 
     /// Deducts `keys` and `bytes`. Fails with `BadArguments` if the budget is exceeded.
     pub(super) fn spend(&mut self, keys: usize, bytes: usize) -> Result<(), Code> {
@@ -34,6 +40,16 @@ impl KeyBudget {
 
         self.keys -= keys;
         self.bytes -= bytes;
+        Ok(())
+    }
+
+    /// Deducts one key that is deleted from `tree`. Fails like [`spend`](KeyBudget::spend).
+    pub(super) fn spend_deletion(&mut self, tree: &Tree) -> Result<(), Code> {
+        if !tree.has(Feature::LargeDeletions) {
+            return self.spend(1, 0);
+        }
+
+        self.deletions = self.deletions.checked_sub(1).ok_or(Code::BadArguments)?;
         Ok(())
     }
 }
@@ -262,9 +278,11 @@ impl Tree {
         wants_former: bool,
         budget: &mut KeyBudget,
     ) -> Result<KeyReply, Code> {
-        let found = self.keys.within(range).take(budget.keys.saturating_add(1));
-        let found: Vec<_> = found.map(|(key, path)| (key.clone(), path.clone())).collect();
-        budget.spend(found.len(), 0)?;
+        let mut found = Vec::new();
+        for (key, path) in self.keys.within(range) {
+            budget.spend_deletion(self)?;
+            found.push((key.clone(), path.clone()));
+        }
 
         let mut count = 0;
         let mut former = Vec::new();
@@ -353,4 +371,31 @@ fn satisfies(condition: &KeyCondition, znode: Option<&Arc<Znode>>) -> bool {
         },
     };
     condition.relation.holds(ordering)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::testing::put;
+
+    /// Creates three keys, and deletes them as a range within `budget`.
+    fn delete_three_keys(mut tree: Tree, mut budget: KeyBudget) -> Result<KeyReply, Code> {
+        for key in [b"a/1", b"a/2", b"a/3"] {
+            put(&mut tree, SessionId::NONE, ZnodePath::from_key(key).unwrap().as_str(), "value");
+        }
+
+        let range = KeyRange { key: Data::new(b"a/"), end: Data::new(b"a0") };
+        tree.delete_keys(OpClient::new(SessionId::NONE, &[]), &range, false, &mut budget)
+    }
+
+    #[test]
+    fn deletions_have_their_own_limit_once_the_feature_is_active() {
+        let budget = |deletions| KeyBudget { keys: 2, deletions, bytes: 0 };
+        let latest = || Tree::new().with_all_features();
+        let deleted = KeyReply::Deleted { count: 3, former: Vec::new() };
+
+        assert_eq!(delete_three_keys(latest(), budget(3)), Ok(deleted));
+        assert_eq!(delete_three_keys(latest(), budget(2)), Err(Code::BadArguments));
+        assert_eq!(delete_three_keys(Tree::new(), budget(3)), Err(Code::BadArguments));
+    }
 }

@@ -136,6 +136,10 @@ table! {
         /// An entry is an instance only if it was written and named as its framework would have
         /// done it. See [`Edition`](crate::registry::Edition).
         RolesByOrigin = 6,
+        /// An etcd or Consul transaction can delete up to
+        /// [`KEY_DELETIONS_PER_TXN_MAX`](crate::limits::KEY_DELETIONS_PER_TXN_MAX) keys, which no
+        /// longer count against the keys that it can read.
+        LargeDeletions = 6,
         /// A Consul session from a backup cannot release a key or pass `check-session`.
         RestoresEndConsulSessions = 6,
         /// History can be purged with [`PurgeHistory`](super::Op::PurgeHistory), and policies of

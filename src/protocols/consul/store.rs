@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
 use roost_core::access::Right;
-use roost_core::limits::{KEYS_PER_TXN_MAX, PAGE_BYTES_MAX};
+use roost_core::limits::{KEY_DELETIONS_PER_TXN_MAX, KEYS_PER_TXN_MAX, PAGE_BYTES_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{
     Code, ConsulOperation, ConsulOutcome, Error, Op, Reply, SessionId, ZnodePath, Zxid, hash,
@@ -204,7 +204,8 @@ pub(super) fn explain_rejection(err: ServiceError) -> ServiceError {
     let too_much = || {
         format!(
             "the request reads or deletes too much: the limits are {KEYS_PER_TXN_MAX} keys and \
-             {PAGE_BYTES_MAX} bytes, so use longer prefixes"
+             {PAGE_BYTES_MAX} bytes read, and {KEY_DELETIONS_PER_TXN_MAX} keys deleted, \
+             so use longer prefixes"
         )
     };
     let not_empty = || "a client of another protocol has created znodes under the key".to_owned();

@@ -170,9 +170,10 @@ impl Projection for ServiceKeys {
     type Answer = KeyMap;
 
     fn instance(service: &str, registered: &Registered<'_>) -> InstanceKey {
-        // Kratos registers one port per protocol. Prefer the gRPC one.
-        let grpc =
-            registered.instance.endpoints.iter().find(|endpoint| endpoint.protocol == "grpc");
+        // Kratos registers one port per protocol. Prefer the gRPC one, which is `grpcs` with TLS.
+        let endpoints = &registered.instance.endpoints;
+        let find = |protocol: &str| endpoints.iter().find(|endpoint| endpoint.protocol == protocol);
+        let grpc = find("grpc").or_else(|| find("grpcs"));
         let address =
             grpc.map_or_else(|| registered.instance.addr(), |grpc| addr(&grpc.host, grpc.port));
         // Omit the labels, because Go clients compare the metadata and panic if it is an object.

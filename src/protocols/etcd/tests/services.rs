@@ -61,6 +61,20 @@ async fn etcd_registrations_are_services_but_locks_are_not() {
     assert!(names(&node).is_empty());
 }
 
+#[tokio::test]
+async fn a_kratos_instance_with_tls_is_listed_with_its_grpc_port() {
+    let router = router_for(&Node::in_memory().await);
+    let lease = post_ok(&router, "lease/grant", json!({"TTL": 60})).await["ID"].clone();
+    let value = r#"{"id":"k1","endpoints":["https://10.0.0.9:443","grpcs://10.0.0.9:9443"]}"#;
+    let put =
+        json!({"key": base64("/microservices/shop/k1"), "value": base64(value), "lease": lease});
+    post_ok(&router, "kv/put", put).await;
+
+    let range = json!({"key": base64("roost/shop/"), "range_end": base64("roost/shop0")});
+    let listed = post_ok(&router, "kv/range", range).await["kvs"][0]["value"].clone();
+    assert_eq!(listed, base64(r#"{"Op":0,"Addr":"10.0.0.9:9443","Metadata":null}"#));
+}
+
 /// Registers an instance on `port` like a client of another protocol would, or removes it if `port`
 /// is `None`.
 async fn register(node: &Node, service: &str, port: Option<u16>) {
