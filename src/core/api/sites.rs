@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::ReportedHealth;
+
 /// The state of the link to another site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
@@ -240,6 +242,9 @@ pub struct ExportPage {
     /// longer exported.
     #[serde(default)]
     pub full: bool,
+    /// Whether the export includes failing instances, their health and the results of their checks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_health: bool,
     /// The value of `after` for the next page of a complete export. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
@@ -263,4 +268,7 @@ pub struct ExportedZnode {
     /// The data of the registration in base64. Absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
+    /// The health of the instance in the exporting site. Absent if it is healthy.
+    #[serde(default, skip_serializing_if = "ReportedHealth::is_healthy")]
+    pub health: ReportedHealth,
 }

@@ -202,12 +202,13 @@ impl DesiredState {
     }
 
     /// Takes the local instances of `list` out of service, except those that overrides have already
-    /// `stopped`.
+    /// `stopped` and those that are exempt.
     fn add_evacuation(&mut self, tree: &Tree, list: &ZnodePath, stopped: &HashSet<&ZnodePath>) {
         let overrides = &Overrides::evacuating();
         let paths = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
 
-        for path in paths.filter(|path| !stopped.contains(path)) {
+        for path in paths.filter(|path| !stopped.contains(path) && tree.is_instance_withdrawn(path))
+        {
             let znode = tree.get(path.as_str()).filter(|znode| znode.site().is_none());
             if let Some(znode) = znode
                 && let Some(claimed) = tree.instance_claim(path, znode).map(Arc::new)

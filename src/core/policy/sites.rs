@@ -8,6 +8,9 @@ const SITE_NAME_BYTES_MAX: usize = 63;
 /// The maximum value of `back_after_s`.
 const BACK_AFTER_S_MAX: u64 = 86_400;
 
+/// The values that `ignore` can list.
+const ATTRIBUTE_KINDS: [&str; 5] = ["tag", "cluster", "group", "version", "interface"];
+
 /// Checks that `name` can be the name of a site. Fails with a human-readable reason.
 pub fn check_site_name(name: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -53,11 +56,13 @@ pub struct FailoverPolicy {
     pub back_after_ms: u64,
     /// The sites to add, one at a time in this order, or `None` to add all sites at once.
     pub sites: Option<Vec<String>>,
+    /// The kinds of attribute by which no consumer selects instances, such as `tag`.
+    pub ignore: Vec<String>,
 }
 
 impl Default for FailoverPolicy {
     fn default() -> FailoverPolicy {
-        FailoverPolicy { min: 1, back_after_ms: 30_000, sites: None }
+        FailoverPolicy { min: 1, back_after_ms: 30_000, sites: None, ignore: Vec::new() }
     }
 }
 
@@ -67,7 +72,14 @@ impl FailoverPolicy {
         let min = fields.take_integer("min", 1..=u64::from(u32::MAX))?;
         let back_after_s = fields.take_integer("back_after_s", 0..=BACK_AFTER_S_MAX)?;
 
+        let ignore = fields.take_strings("ignore")?.unwrap_or_default();
+        if let Some(kind) = ignore.iter().find(|kind| !ATTRIBUTE_KINDS.contains(&kind.as_str())) {
+            let reason = format!("{kind:?} is not one of {}", ATTRIBUTE_KINDS.join(", "));
+            return Err(fields.error("ignore", reason));
+        }
+
         Ok(FailoverPolicy {
+            ignore,
             min: min.map_or(default.min, |min| min as usize),
             back_after_ms: back_after_s.map_or(default.back_after_ms, |seconds| seconds * 1_000),
             sites: take_sites(fields, "sites")?,

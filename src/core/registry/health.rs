@@ -87,6 +87,9 @@ pub struct HealthRecord {
     /// Whether the instance's session is unresponsive and held by removal protection.
     #[serde(default)]
     pub suspect: bool,
+    /// Whether the instance is a copy from a site that has stopped responding.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
     /// Whether the provider is dead. `None` if it has never been.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
@@ -101,7 +104,9 @@ impl HealthRecord {
         match self {
             HealthRecord { absence: Some(Absence::Refused | Absence::Silent), .. } => Health::Gone,
             HealthRecord { unhealthy: true, .. } => Health::Unhealthy,
-            HealthRecord { suspect: true, .. } => Health::Suspect,
+            HealthRecord { suspect: true, .. } | HealthRecord { stale: true, .. } => {
+                Health::Suspect
+            }
             _ => Health::Healthy,
         }
     }

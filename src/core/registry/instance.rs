@@ -23,6 +23,8 @@ pub const STATUSES: [&str; 4] = [STATUS_DEFAULT, "starting", "draining", "out_of
 /// The metadata key that holds the Eureka-specific fields as JSON. Only instances registered
 /// through the Eureka API have it.
 pub const EUREKA: &str = "eureka-instance";
+/// The metadata key for an instance's Nacos cluster. Spring Cloud Alibaba uses the same key.
+pub const NACOS_CLUSTER: &str = "nacos.cluster";
 
 /// The protocol through which an instance in the native layout was registered. A provider can
 /// register the same address through several protocols.

@@ -6,20 +6,20 @@
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde_json::Value;
 
+use super::health::redact_checks;
 use super::serving::LocalList;
 use crate::api::{ExportPage, ExportedZnode};
 use crate::identity::permits;
 use crate::limits::{EXPORT_BYTES_MAX, EXPORT_CHANGES_MAX, EXPORT_PAGE_ZNODES_MAX};
 use crate::policy::{self, Kind, Mode, PolicySpec};
 use crate::registry::{
-    Category, CheckedService, EntryRole, LayoutKind, STATUS_DEFAULT, StoredEntry,
-    has_sequence_number, health_record_target, parse_mapping, revision_provides,
+    Category, EntryRole, LayoutKind, StoredEntry, has_sequence_number, health_record_target,
+    parse_mapping, revision_provides,
 };
 use crate::system::{EFFECTS, Effect, split_namespace};
 use crate::tree::Tree;
-use crate::types::{Data, Event, EventKind, Perms, ZnodePath, imported_from};
+use crate::types::{Event, EventKind, Feature, Perms, ReportedHealth, ZnodePath, imported_from};
 
 /// A znode that Dubbo consumers need in order to find and call the instances of an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,17 +68,33 @@ pub(super) fn is_shareable(namespace: &str) -> bool {
 pub struct Exporter<'a> {
     tree: &'a Tree,
     to: &'a str,
+    has_health: bool,
 }
 
 impl<'a> Exporter<'a> {
     /// Creates the view of `tree` for the site `to`.
     pub fn new(tree: &'a Tree, to: &'a str) -> Exporter<'a> {
-        Exporter { tree, to }
+        Exporter { tree, to, has_health: false }
+    }
+
+    /// Includes failing instances and the results of checks if the importer `understands` them. An
+    /// older importer takes every instance that it receives to be healthy.
+    pub fn with_health(self, understands: bool) -> Exporter<'a> {
+        // All members must give the same response, whichever of them the importer asks.
+        Exporter { has_health: understands && self.tree.has(Feature::SiteHealth), ..self }
+    }
+
+    fn empty_page(self) -> ExportPage {
+        ExportPage {
+            zxid: self.tree.zxid().0,
+            has_health: self.has_health,
+            ..ExportPage::default()
+        }
     }
 
     /// Returns one page of a complete export, which continues after the znode `after`.
     pub fn page(self, after: Option<&ZnodePath>) -> ExportPage {
-        let mut page = ExportPage { zxid: self.tree.zxid().0, full: true, ..ExportPage::default() };
+        let mut page = ExportPage { full: true, ..self.empty_page() };
         let first_folder = after.and_then(ZnodePath::parent_str).unwrap_or_default();
         let mut examined = 0;
         let mut bytes = 0;
@@ -129,7 +145,7 @@ impl<'a> Exporter<'a> {
             }
         }
 
-        let mut page = ExportPage { zxid: self.tree.zxid().0, ..ExportPage::default() };
+        let mut page = self.empty_page();
         let mut bytes = 0;
         let mut folder = "";
         let mut list = None;
@@ -308,7 +324,10 @@ impl<'a> Exporter<'a> {
         let znode = self.tree.get(path.as_str()).filter(|_| self.is_public(path.as_str()))?;
 
         let data = match list {
-            Some(list) => without_checks(path, list.serving(path, znode)?.data),
+            Some(list) => {
+                let instance = list.exportable(path, znode, self.has_health)?;
+                redact_checks(path, instance.data, self.has_health)
+            }
             None => {
                 let dubbo = DubboZnode::at(path.as_str())?;
                 let is_exported = znode.ephemeral_owner().is_none()
@@ -321,23 +340,10 @@ impl<'a> Exporter<'a> {
         };
 
         let data = data.map(|data| BASE64_STANDARD.encode(data));
-        Some(ExportedZnode { path: path.to_string(), data })
+        let health =
+            if self.has_health { self.tree.reported_health(path) } else { ReportedHealth::Healthy };
+        Some(ExportedZnode { path: path.to_string(), data, health })
     }
-}
-
-/// Removes the health checks from a registration. Only this site runs them, and their headers can
-/// contain secrets.
-fn without_checks(path: &ZnodePath, data: Option<Data>) -> Option<Data> {
-    let strip = |data: &Data| {
-        let mut json: Value = serde_json::from_slice(data).ok()?;
-        let (mut service, _) = CheckedService::from_registered_json(path.name(), &json)?;
-        service.checks.clear();
-        service.replace_in(&mut json, STATUS_DEFAULT)?;
-        Some(Data::new(json.to_string().as_bytes()))
-    };
-
-    let candidate = data.as_ref().filter(|_| CheckedService::is_candidate_name(path.name()));
-    candidate.and_then(strip).or(data)
 }
 
 fn size(znode: &ExportedZnode) -> usize {

@@ -7,77 +7,43 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::choice::{LocalSupply, RemoteSupply, SiteChoice, UNREACHABLE_HOLD_MS, choose};
+use super::choice::{EVACUATION_GRACE_MS, HostPort, UNREACHABLE_HOLD_MS};
 use super::dubbo::MissingDubboZnodes;
+use super::health::health_change;
+use super::outlook::ServiceOutlook;
 use super::planner::SiteChange;
-use super::records::{copy_namespace, evacuation, links, original_path, own_name};
-use super::serving::LocalList;
-use crate::api::LinkState;
+use super::records::{copy_namespace, original_path};
+use super::serving::children;
+use super::topology::Topology;
+use super::withdrawal::{staying_reasons, withdrawal_changes};
 use crate::identity::address_identity;
-use crate::policy::{
-    FailoverPolicy, Kind, Mode, Overrides, PolicySpec, WriteRequest, write_denial,
+use crate::policy::{FailoverPolicy, Kind, Mode, PolicySpec, WriteRequest, write_denial};
+use crate::registry::{
+    DUBBO_APPLICATION, Health, Instance, LayoutKind, List, Protocol, parse_instance,
 };
-use crate::registry::{DUBBO_APPLICATION, Instance, LayoutKind, List, Protocol, parse_instance};
 use crate::tree::{Tree, Znode};
-use crate::types::{Acl, Data, ImportChange, ZnodePath, bare_host, normalize_host};
+use crate::types::{Acl, Data, ImportChange, ReportedHealth, ZnodePath, bare_host};
 
 /// A service's namespace and name.
 pub(super) type ServiceId = (String, String);
-
-/// A normalized host and a port.
-type HostPort = (String, u16);
 
 /// The number of steps in which a site's instances leave a service that no longer needs them. Each
 /// step notifies all consumers, so there are only a few.
 const RETURN_STEPS: u64 = 5;
 
-const NO_ALTERNATIVE: &str = "no other site has it";
-const FAILOVER_OFF: &str = "its failover policy is off";
-const NO_STATUS: &str = "its framework cannot mark instances as out of service";
-
-/// The state of all sites, which is the same for every service.
-pub(super) struct Topology {
-    pub(super) own_name: String,
-    is_evacuated: bool,
-    remote: Vec<RemoteSite>,
-}
-
-struct RemoteSite {
-    name: String,
-    is_evacuated: bool,
-    /// When the site became unreachable, in ms on the cluster clock.
-    unreachable_since_ms: Option<u64>,
-}
-
-impl Topology {
-    pub(super) fn read(tree: &Tree) -> Topology {
-        let own_name = own_name(tree).unwrap_or_default().to_owned();
-        let remote = links(tree).filter(|link| link.state != LinkState::Unlinking).map(|link| {
-            let name = link.address.name;
-            let is_evacuated = link.evacuation.is_some() || evacuation(tree, &name).is_some();
-            let is_linked = link.state == LinkState::Linked;
-            let unreachable_since_ms = if is_linked { None } else { Some(link.since_cluster_ms) };
-            RemoteSite { name, is_evacuated, unreachable_since_ms }
-        });
-
-        let is_evacuated = evacuation(tree, &own_name).is_some();
-        Topology { own_name, is_evacuated, remote: remote.collect() }
-    }
-
-    pub(super) fn is_evacuated(&self, site: &str) -> bool {
-        self.remote.iter().any(|remote| remote.name == site && remote.is_evacuated)
-    }
-}
-
 /// What the planner remembers about a service between runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServiceMemory {
-    /// Since when each listed site has no longer been needed, in ms on the cluster clock.
-    surplus_since_ms: BTreeMap<String, u64>,
+    /// For each site with instances that are no longer needed: since when, in ms on the cluster
+    /// clock, and how many addresses there were at that time.
+    surplus: BTreeMap<String, (u64, usize)>,
     /// When the plan may change although the tree has not, in ms on the cluster clock.
     pub(super) due_ms: Option<u64>,
     /// The evacuated sites that still receive the service's traffic, each with the reason.
-    pub(super) staying: BTreeMap<String, &'static str>,
+    pub(super) staying: BTreeMap<String, String>,
+    /// Whether an override keeps traffic away from a remote instance. If that instance is not
+    /// listed, the end of the override changes none of the service's znodes.
+    pub(super) has_stopped_instances: bool,
 }
 
 impl ServiceMemory {
@@ -86,61 +52,14 @@ impl ServiceMemory {
     }
 }
 
-/// The entries in a service's own lists.
-#[derive(Default)]
-pub(super) struct LocalEntries<'a> {
-    lists: Vec<&'a ZnodePath>,
-    /// The addresses of all local instances, whether or not they receive traffic.
-    addresses: BTreeSet<HostPort>,
-    /// The addresses of the instances that receive traffic and are not suspect.
-    healthy: BTreeSet<HostPort>,
-    is_serving: bool,
-    /// Whether an instance receives traffic and cannot be overridden.
-    has_fixed_status: bool,
-}
-
-impl<'a> LocalEntries<'a> {
-    /// Parses the local instances of a service. Takes O(instances).
-    pub(super) fn read(tree: &'a Tree, (namespace, name): &ServiceId) -> LocalEntries<'a> {
-        let mut entries = LocalEntries::default();
-
-        for list_path in tree.services().lists(namespace, name).iter() {
-            let Some(list) = LocalList::new(tree, list_path.as_str()) else { continue };
-            entries.lists.push(list_path);
-
-            for (path, znode) in children(tree, list_path) {
-                if let Some(serving) = list.serving(path, znode) {
-                    let address = host_port(&serving.instance);
-                    entries.is_serving = true;
-                    entries.has_fixed_status =
-                        entries.has_fixed_status || !can_withdraw(tree, &list.list, path);
-                    entries.addresses.insert(address.clone());
-                    if !serving.is_suspect {
-                        entries.healthy.insert(address);
-                    }
-                } else if znode.site().is_none()
-                    && znode.is_entry_of(list.list.layout, path.name())
-                    && let Ok(instance) = parse_instance(&list.list, path.name(), znode.bytes())
-                {
-                    entries.addresses.insert(host_port(&instance));
-                }
-            }
-        }
-
-        entries
-    }
-
-    /// Returns whether a local instance has the same address as `instance`.
-    pub(super) fn overlaps(&self, instance: &Instance) -> bool {
-        self.addresses.contains(&host_port(instance))
-    }
-}
-
 /// A copy, and where it would be stored as a failover instance.
 pub(super) struct RemoteInstance {
-    path: ZnodePath,
-    data: Option<Data>,
+    pub(super) copy: ZnodePath,
+    pub(super) path: ZnodePath,
+    pub(super) data: Option<Data>,
     pub(super) instance: Instance,
+    /// The health that its own site has last reported.
+    pub(super) health: Health,
 }
 
 /// Returns the changes that give `service` the failover instances that it needs, and updates its
@@ -151,158 +70,88 @@ pub(super) fn plan(
     service: &ServiceId,
     memory: &mut ServiceMemory,
     dubbo: &mut MissingDubboZnodes<'_>,
-    now_ms: u64,
 ) -> Vec<SiteChange> {
     let earlier = std::mem::take(memory);
     let listed = failover_instances(tree, service);
-    let copied_lists = topology.remote.iter().flat_map(|site| {
-        tree.services().lists(&copy_namespace(&service.0, &site.name), &service.1).iter()
-    });
-    let copied_lists: Vec<ZnodePath> =
-        copied_lists.filter_map(|list| original_path(list.as_str())).collect();
 
     // Most services have nothing to do with other sites.
     let is_evacuating = topology.is_evacuated || tree.has_withdrawals();
-    if copied_lists.is_empty() && listed.is_empty() && !is_evacuating {
+    if listed.is_empty() && !is_evacuating && copied_lists(tree, topology, service).is_empty() {
         return Vec::new();
     }
 
-    let lists = tree.services().lists(&service.0, &service.1).iter();
-    let policy = failover_policy(tree, instance_lists(tree, lists.chain(&copied_lists)));
-
-    // A large, healthy service changes often, so do not parse all of its instances each time.
-    let is_healthy = |policy: &FailoverPolicy| has_healthy(tree, service, policy.min);
-    if listed.is_empty() && !is_evacuating && policy.as_ref().is_none_or(is_healthy) {
-        return Vec::new();
-    }
-    let local = LocalEntries::read(tree, service);
-
-    // Parse the copies only if the service uses other sites or may have to.
-    let is_short = policy.as_ref().is_some_and(|policy| local.healthy.len() < policy.min);
-    let mut offers: BTreeMap<&str, Vec<RemoteInstance>> = BTreeMap::new();
-    if is_short || topology.is_evacuated || !listed.is_empty() {
-        for site in &topology.remote {
-            let mut offer = remote_instances(tree, service, &site.name);
-            offer.retain(|it| {
-                // Some frameworks derive meaning from an instance's name, so a remote instance
-                // keeps its name, and cannot be listed if a local znode already has it.
-                let is_taken = tree.get(it.path.as_str()).is_some_and(|own| own.site().is_none());
-                !is_taken && !local.overlaps(&it.instance) && is_admitted(tree, &site.name, it)
-            });
-            offers.insert(&site.name, offer);
+    let mut outlook = ServiceOutlook::new(tree, topology, service, &BTreeSet::new());
+    memory.staying = staying_reasons(tree, topology, &outlook);
+    memory.has_stopped_instances = outlook.candidates.iter().any(|it| it.is_stopped);
+    for silent_ms in outlook.serving().filter_map(|it| it.silent_ms()) {
+        let limits = [EVACUATION_GRACE_MS, UNREACHABLE_HOLD_MS];
+        if let Some(limit_ms) = limits.into_iter().find(|limit_ms| silent_ms < *limit_ms) {
+            memory.wake_at(topology.now_ms + limit_ms - silent_ms);
         }
     }
 
-    let remote = topology.remote.iter().map(|site| {
-        let offer = offers.get(site.name.as_str()).into_iter().flatten();
-        let addresses: BTreeSet<HostPort> = offer.map(|it| host_port(&it.instance)).collect();
-        RemoteSupply {
-            site: &site.name,
-            instances: addresses.len(),
-            is_evacuated: site.is_evacuated,
-            unreachable_ms: site.unreachable_since_ms.map(|since| now_ms.saturating_sub(since)),
-            is_listed: listed.values().any(|listed| *listed == site.name),
-        }
-    });
-    let remote: Vec<RemoteSupply<'_>> = remote.collect();
-    let supply = LocalSupply {
-        healthy: local.healthy.len(),
-        has_any: local.is_serving,
-        is_evacuated: topology.is_evacuated,
-    };
-
-    let mut choice = SiteChoice::default();
-    if let Some(policy) = &policy {
-        choice = choose(policy, supply, &remote);
-
-        for (site, count) in surplus_sites(&choice, policy, &remote, &earlier, memory, now_ms) {
-            choice.sites.insert(site);
-            offers.entry(site).and_modify(|offer| keep_first_addresses(offer, count));
+    let surplus = remaining_surplus(&outlook, &earlier, memory, topology.now_ms);
+    let mut wanted: BTreeMap<&str, Vec<RemoteInstance>> = BTreeMap::new();
+    for index in outlook.chosen.iter().chain(&surplus) {
+        if let Some(site) = outlook.candidates[*index].site
+            && let Some(mut remote) = outlook.registrations.remove(index)
+        {
+            if site.has_stale_copies {
+                remote.health = Health::Suspect;
+            }
+            wanted.entry(&site.name).or_default().push(remote);
         }
     }
 
-    // Note which traffic an evacuation cannot move.
-    for supply in remote.iter().filter(|it| it.is_evacuated && choice.sites.contains(it.site)) {
-        memory.staying.insert(supply.site.to_owned(), NO_ALTERNATIVE);
-    }
-    let stays_local = match (&policy, choice.withdraws_local) {
-        (None, _) => Some(FAILOVER_OFF),
-        (_, false) => Some(NO_ALTERNATIVE),
-        (_, true) => Some(NO_STATUS).filter(|_| local.has_fixed_status),
-    };
-    if let Some(reason) = stays_local.filter(|_| topology.is_evacuated && local.is_serving) {
-        memory.staying.insert(topology.own_name.clone(), reason);
-    }
-
-    offers.retain(|site, _| choice.sites.contains(site));
-    let mut changes = instance_changes(tree, service, &offers, &listed, dubbo);
-    for list in local.lists {
-        let list = list.clone();
-        let change = match (tree.is_withdrawn(list.as_str()), choice.withdraws_local) {
-            (false, true) => ImportChange::Withdraw { list },
-            (true, false) => ImportChange::Reinstate { list },
-            _ => continue,
-        };
+    let mut changes = instance_changes(tree, service, &wanted, &listed, dubbo);
+    for change in withdrawal_changes(tree, topology, service, &outlook) {
         changes.push(SiteChange { site: topology.own_name.clone(), change });
     }
-
     changes
 }
 
-/// Returns whether `service` has at least `min` healthy local instances. Stops at that number.
-fn has_healthy(tree: &Tree, (namespace, name): &ServiceId, min: usize) -> bool {
-    let mut healthy = BTreeSet::new();
-
-    for list_path in tree.services().lists(namespace, name).iter() {
-        let Some(list) = LocalList::new(tree, list_path.as_str()) else { continue };
-        let serving =
-            children(tree, list_path).filter_map(|(path, znode)| list.serving(path, znode));
-
-        for serving in serving.filter(|serving| !serving.is_suspect) {
-            healthy.insert(host_port(&serving.instance));
-            if healthy.len() >= min {
-                return true;
-            }
-        }
-    }
-
-    false
+/// Returns the paths that the lists of `service` have in other sites.
+fn copied_lists(tree: &Tree, topology: &Topology, (namespace, name): &ServiceId) -> Vec<ZnodePath> {
+    let lists = topology.remote.iter().flat_map(|site| {
+        tree.services().lists(&copy_namespace(namespace, &site.name), name).iter()
+    });
+    lists.filter_map(|list| original_path(list.as_str())).collect()
 }
 
-/// Filters `lists` down to those that hold instances.
-fn instance_lists<'a>(
-    tree: &'a Tree,
-    lists: impl Iterator<Item = &'a ZnodePath>,
-) -> impl Iterator<Item = &'a ZnodePath> {
-    lists.filter(move |path| {
-        tree.layouts().list_at(path.as_str()).is_some_and(|list| list.category.is_instances())
-    })
-}
-
-/// Returns the listed sites that are no longer needed, each with the number of its instances that
-/// stay for now. They leave in steps over `back_after_s`, so that the first local instance to
-/// return does not receive all traffic at once. Also sets the service's timer.
-fn surplus_sites<'a>(
-    choice: &SiteChoice<'a>,
-    policy: &FailoverPolicy,
-    remote: &[RemoteSupply<'a>],
+/// Returns the positions of the failover instances that are no longer needed, but stay for now.
+/// They leave in steps over `back_after_s`, so that the first local instance to return does not
+/// receive all traffic at once. Also sets the service's timer.
+fn remaining_surplus(
+    outlook: &ServiceOutlook<'_>,
     earlier: &ServiceMemory,
     memory: &mut ServiceMemory,
     now_ms: u64,
-) -> Vec<(&'a str, usize)> {
-    let mut surplus = Vec::new();
+) -> Vec<usize> {
+    let Some(policy) = &outlook.policy else { return Vec::new() };
 
-    for supply in remote.iter().filter(|supply| supply.is_listed) {
-        if let Some(unreachable_ms) = supply.unreachable_ms.filter(|ms| *ms < UNREACHABLE_HOLD_MS) {
-            memory.wake_at(now_ms + UNREACHABLE_HOLD_MS - unreachable_ms);
+    // An application can be in several lists of a service, and must leave all of them together.
+    let mut by_site: BTreeMap<&String, BTreeMap<&HostPort, Vec<usize>>> = BTreeMap::new();
+    for (index, instance) in outlook.candidates.iter().enumerate() {
+        if let Some(site) = instance.site.filter(|site| site.is_available())
+            && instance.is_listed
+            && instance.is_healthy()
+            && !outlook.chosen.contains(&index)
+        {
+            by_site
+                .entry(&site.name)
+                .or_default()
+                .entry(&instance.address)
+                .or_default()
+                .push(index);
         }
-        if choice.sites.contains(supply.site) || !supply.is_available() {
-            continue;
-        }
+    }
 
+    let mut remaining = Vec::new();
+    for (site, addresses) in by_site {
         // Remember the time even after it has run out, in case the removal has to be repeated.
-        let since_ms = earlier.surplus_since_ms.get(supply.site).copied().unwrap_or(now_ms);
-        memory.surplus_since_ms.insert(supply.site.to_owned(), since_ms);
+        let ongoing = earlier.surplus.get(site).filter(|(_, total)| addresses.len() <= *total);
+        let (since_ms, total) = ongoing.copied().unwrap_or((now_ms, addresses.len()));
+        memory.surplus.insert(site.clone(), (since_ms, total));
 
         let step_ms = |step: u64| since_ms + policy.back_after_ms * step / RETURN_STEPS;
         let Some(next_step) = (1..=RETURN_STEPS).find(|step| now_ms < step_ms(*step)) else {
@@ -312,21 +161,11 @@ fn surplus_sites<'a>(
 
         // Round up, so that the last instance stays until the last step.
         let steps_left = RETURN_STEPS + 1 - next_step;
-        let count = (supply.instances as u64 * steps_left).div_ceil(RETURN_STEPS);
-        surplus.push((supply.site, count as usize));
+        let count = (total as u64 * steps_left).div_ceil(RETURN_STEPS);
+        remaining.extend(addresses.into_values().take(count as usize).flatten());
     }
 
-    surplus
-}
-
-/// Keeps the instances at the lowest `count` addresses. An application can be in several lists of a
-/// service, and must leave all of them in the same step.
-fn keep_first_addresses(offer: &mut Vec<RemoteInstance>, count: usize) {
-    let addresses: BTreeSet<HostPort> = offer.iter().map(|it| host_port(&it.instance)).collect();
-
-    if let Some(first_removed) = addresses.into_iter().nth(count) {
-        offer.retain(|it| host_port(&it.instance) < first_removed);
-    }
+    remaining
 }
 
 /// Returns the changes that replace the `listed` failover instances with the `wanted` ones.
@@ -348,7 +187,7 @@ fn instance_changes(
             }
         }
 
-        for RemoteInstance { path, data, .. } in instances {
+        for RemoteInstance { path, data, health, .. } in instances {
             // If two sites have the same path, the first one keeps it.
             if owners.contains_key(path) {
                 continue;
@@ -358,6 +197,13 @@ fn instance_changes(
             let is_free = tree.get(path.as_str()).is_none_or(|znode| znode.site() == Some(*site));
             if is_free && !tree.has_imported(site, path, data.as_deref()) {
                 push(ImportChange::Put { path: path.clone(), data: data.clone() });
+            }
+
+            // An instance that is worse than suspect never becomes a failover instance.
+            let health =
+                if health.is_healthy() { ReportedHealth::Healthy } else { ReportedHealth::Suspect };
+            if let Some(change) = health_change(tree, path, health).filter(|_| is_free) {
+                push(change);
             }
         }
     }
@@ -400,7 +246,13 @@ pub(super) fn remote_instances(
                 && let Ok(instance) = parse_instance(&list, copy.name(), znode.bytes())
                 && let Ok(path) = local_list.child(&local_name(&list, copy, znode, &instance, site))
             {
-                instances.push(RemoteInstance { path, data: znode.data().cloned(), instance });
+                instances.push(RemoteInstance {
+                    copy: copy.clone(),
+                    path,
+                    data: znode.data().cloned(),
+                    instance,
+                    health: tree.reported_health(copy).into(),
+                });
             }
         }
     }
@@ -432,11 +284,18 @@ fn local_name(
     if is_free_text { suffixed } else { name.to_owned() }
 }
 
-/// Returns the failover policy of the service with these `lists`, or `None` if failover is off.
-fn failover_policy<'a>(
+/// Returns the failover policy of `service`, or `None` if failover is off.
+pub(super) fn failover_policy(
     tree: &Tree,
-    lists: impl Iterator<Item = &'a ZnodePath>,
+    topology: &Topology,
+    service: &ServiceId,
 ) -> Option<FailoverPolicy> {
+    let copied = copied_lists(tree, topology, service);
+    let lists =
+        tree.services().lists(&service.0, &service.1).iter().chain(&copied).filter(|path| {
+            tree.layouts().list_at(path.as_str()).is_some_and(|list| list.category.is_instances())
+        });
+
     let policies =
         lists.filter_map(|list| tree.policies().effective(Kind::Failover, list.as_str()));
     let Some((_, policy)) = policies.max_by_key(|(_, policy)| policy.pattern.specificity()) else {
@@ -451,7 +310,7 @@ fn failover_policy<'a>(
 
 /// Returns whether this site's admission policies and blocks would let the instance register. It
 /// counts as a client at its own address, with the identity `site:NAME`.
-fn is_admitted(tree: &Tree, site: &str, remote: &RemoteInstance) -> bool {
+pub(super) fn is_admitted(tree: &Tree, site: &str, remote: &RemoteInstance) -> bool {
     let address = bare_host(&remote.instance.host).parse::<IpAddr>().ok();
     let mut authority = vec![Acl::site(site).id];
     authority.extend(address.map(address_identity));
@@ -462,24 +321,4 @@ fn is_admitted(tree: &Tree, site: &str, remote: &RemoteInstance) -> bool {
 
     write_denial(tree.policies(), &request).is_none_or(|denial| !denial.is_enforced)
         && tree.tombstone_of(&remote.path, remote.data.as_ref(), true, &authority).is_none()
-}
-
-/// Returns whether consumers can be told that the instance at `path` is out of service.
-fn can_withdraw(tree: &Tree, list: &List<'_>, path: &ZnodePath) -> bool {
-    let has_status = |json| Overrides::evacuating().patch_for(&json).is_some();
-    list.layout.has_rules()
-        || matches!(list.layout, LayoutKind::Roost | LayoutKind::Etcd)
-        || tree.registered(path).is_some_and(has_status)
-}
-
-fn children<'a>(
-    tree: &'a Tree,
-    list: &ZnodePath,
-) -> impl Iterator<Item = (&'a ZnodePath, &'a Znode)> + use<'a> {
-    let paths = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
-    paths.filter_map(move |path| Some((path, &**tree.get(path.as_str())?)))
-}
-
-fn host_port(instance: &Instance) -> HostPort {
-    (normalize_host(bare_host(&instance.host)), instance.port)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::export::{DubboZnode, is_shareable};
+use super::health::health_change;
 use super::records::{copy_path, copy_roots};
 use crate::api::{ExportPage, ExportedZnode};
 use crate::registry::{EntryRole, StoredEntry};
@@ -23,6 +24,8 @@ pub struct Importer {
     since: u64,
     /// The complete export that is in progress.
     scan: Option<ExportScan>,
+    /// Whether the responses so far have included the health of instances.
+    has_health: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,6 +59,13 @@ impl Importer {
     /// Returns the changes that bring the copies in `tree` in line with `page`, and advances the
     /// position. If the changes cannot be applied, start again with a new importer.
     pub fn receive(&mut self, tree: &Tree, page: &ExportPage) -> Vec<ImportChange> {
+        // An upgrade of either site changes what is exported, without any event.
+        if self.has_health != page.has_health && self.position() != (0, None) {
+            *self = Importer::new(&self.site);
+            return Vec::new();
+        }
+        self.has_health = page.has_health;
+
         let site = self.site.as_str();
         let mut changes = Vec::new();
         let mut confirmed = Vec::new();
@@ -69,9 +79,11 @@ impl Importer {
             };
 
             confirmed.push(path.clone());
+            let health = health_change(tree, &path, exported.health);
             if !tree.has_imported(site, &path, data.as_deref()) {
                 changes.push(ImportChange::Put { path, data });
             }
+            changes.extend(health);
         }
 
         // Removals come last, so that a list is never empty just because its instances were

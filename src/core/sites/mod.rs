@@ -9,11 +9,17 @@
 //! |---|---|
 //! | `records` | links, credentials, invitations and evacuations, as stored in the tree |
 //! | `names` | what a client selects by naming a site or a datacenter |
-//! | `serving` | the local instances that receive traffic |
+//! | `serving` | reads instances as local consumers see them |
 //! | `export` | builds the response to an export request |
 //! | `import` | turns that response into changes to the copies |
-//! | `choice` | chooses the sites whose instances a service lists |
-//! | `failover` | plans the failover instances of one service |
+//! | `health` | carries an instance's health to its copies and failover instances |
+//! | `topology` | which sites are reachable or evacuated |
+//! | `subsets` | the parts of a service that consumers can ask for, such as a group or a tag |
+//! | `choice` | chooses the instances for one subset |
+//! | `outlook` | what the lists of a service should contain |
+//! | `failover` | plans the failover instances of one service from its outlook |
+//! | `withdrawal` | plans which local instances an evacuation takes out of service |
+//! | `forecast` | the outlook after a change, for drains and previews |
 //! | `dubbo` | the metadata that Dubbo consumers need for failover instances |
 //! | `planner` | plans again for the services that have changed |
 //! | `status` | summarizes the links for operators |
@@ -23,7 +29,7 @@
 //! - A site exports only its own instances, so there are no loops and no transitive exports.
 //! - Only instances and the Dubbo metadata that describes them leave a site. The importer checks
 //!   that again, so a faulty site cannot write anything else.
-//! - Silence never deletes a copy.
+//! - Silence never deletes a copy. It makes the copy suspect.
 //!
 //! Everything here is a function of the tree. `src/server/sites/` does the I/O.
 
@@ -31,16 +37,23 @@ mod choice;
 mod dubbo;
 mod export;
 mod failover;
+mod forecast;
+mod health;
 mod import;
 mod names;
+mod outlook;
 mod planner;
 mod records;
 mod serving;
 mod status;
+mod subsets;
 #[cfg(test)]
 mod tests;
+mod topology;
+mod withdrawal;
 
 pub use export::Exporter;
+pub use forecast::{FailoverForecast, LostExport, RemainingInstances};
 pub use import::{Importer, remove_all_copies};
 pub use names::{DEFAULT_DATACENTER, DatacenterError, Datacenters, SiteScope};
 pub use planner::{FailoverPlanner, SiteChange};

@@ -8,14 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::dubbo::MissingDubboZnodes;
 use super::export::{DubboZnode, is_shareable};
-use super::failover::{self, ServiceId, ServiceMemory, Topology};
+use super::failover::{self, ServiceId, ServiceMemory};
+use super::health::staleness_changes;
 use super::records::EVACUATIONS;
+use super::topology::Topology;
 use crate::api::StayingService;
 use crate::policy::{self, Kind};
 use crate::registry::health_record_target;
 use crate::system::{EFFECTS, Effect, LINKS, TOMBSTONES, split_namespace};
 use crate::tree::Tree;
-use crate::types::{ImportChange, ZnodePath};
+use crate::types::{Feature, ImportChange, ZnodePath};
+
+/// The number of copies after which a plan leaves the marking of further services to the next one,
+/// so that a large site that falls silent does not delay failover.
+const STALENESS_CHANGES_PER_PLAN: usize = 512;
 
 /// A change, and the site in whose name it is made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,27 +41,36 @@ pub struct FailoverPlanner {
     services: BTreeMap<ServiceId, ServiceMemory>,
     /// The lists that have lost the instances of each evacuated site.
     vacated: BTreeMap<String, BTreeSet<ZnodePath>>,
+    /// The services whose copies may still have to be marked as stale or as current.
+    unmarked: BTreeSet<ServiceId>,
 }
 
 impl FailoverPlanner {
     /// Returns the changes that `tree` needs at `now_ms` on the cluster clock. They must be applied
     /// in order and before the next call, or else followed by [`FailoverPlanner::invalidate`].
     pub fn plan(&mut self, tree: &Tree, now_ms: u64) -> Vec<SiteChange> {
-        let topology = Topology::read(tree);
+        let topology = Topology::read(tree, now_ms);
         let changed = self.planned.as_ref().and_then(|before| changed_services(before, tree));
         let mut changes = Vec::new();
 
-        let is_due = |memory: &ServiceMemory| memory.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        let has_new_overrides = self.planned.as_ref().is_some_and(|it| overrides_differ(it, tree));
+        let is_due = |memory: &ServiceMemory| {
+            memory.due_ms.is_some_and(|due_ms| due_ms <= now_ms)
+                || (has_new_overrides && memory.has_stopped_instances)
+        };
         let is_complete = changed.is_none();
         let mut services = changed.unwrap_or_else(|| all_services(tree));
         let remembered = self.services.iter().filter(|(_, memory)| is_complete || is_due(memory));
         services.extend(remembered.map(|(service, _)| service.clone()));
 
+        if is_complete || topology.remote.iter().any(|site| site.has_stale_copies) {
+            self.unmarked.extend(services.iter().cloned());
+        }
+
         let mut dubbo = MissingDubboZnodes::new(tree);
         for service in services {
             let mut memory = self.services.remove(&service).unwrap_or_default();
-            let planned =
-                failover::plan(tree, &topology, &service, &mut memory, &mut dubbo, now_ms);
+            let planned = failover::plan(tree, &topology, &service, &mut memory, &mut dubbo);
             changes.extend(planned);
             if memory != ServiceMemory::default() {
                 self.services.insert(service, memory);
@@ -72,10 +87,10 @@ impl FailoverPlanner {
             }));
         }
 
-        self.vacated.retain(|site, _| topology.is_evacuated(site));
+        self.vacated.retain(|site, _| topology.is_remote_evacuated(site));
         for SiteChange { site, change } in &changes {
             if let ImportChange::Remove { path } = change
-                && topology.is_evacuated(site)
+                && topology.is_remote_evacuated(site)
             {
                 self.vacated.entry(site.clone()).or_default().extend(path.parent());
             }
@@ -84,7 +99,16 @@ impl FailoverPlanner {
         // Add before removing, so that consumers always have somewhere to go.
         changes.sort_by_key(|SiteChange { change, .. }| {
             matches!(change, ImportChange::Remove { .. } | ImportChange::Withdraw { .. })
+                || matches!(change, ImportChange::SetExempt { is_exempt: false, .. })
         });
+
+        let limit = changes.len() + STALENESS_CHANGES_PER_PLAN;
+        while tree.has(Feature::SiteHealth)
+            && changes.len() < limit
+            && let Some(service) = self.unmarked.pop_first()
+        {
+            changes.extend(staleness_changes(tree, &topology, &service));
+        }
 
         self.planned = Some(tree.clone());
         changes
@@ -103,7 +127,7 @@ impl FailoverPlanner {
     /// Returns the services that still send traffic to the evacuated `site`.
     pub fn staying(&self, site: &str) -> Vec<StayingService> {
         let staying = self.services.iter().filter_map(|((namespace, name), memory)| {
-            let reason = (*memory.staying.get(site)?).to_owned();
+            let reason = memory.staying.get(site)?.clone();
             Some(StayingService { namespace: namespace.clone(), service: name.clone(), reason })
         });
         staying.collect()
@@ -116,15 +140,24 @@ fn local_service(namespace: &str, name: &str) -> Option<ServiceId> {
     is_shareable(namespace).then(|| (namespace.to_owned(), name.to_owned()))
 }
 
-fn all_services(tree: &Tree) -> BTreeSet<ServiceId> {
+pub(super) fn all_services(tree: &Tree) -> BTreeSet<ServiceId> {
     let services = tree.services().all_after(None);
     services.filter_map(|(namespace, name, _)| local_service(namespace, name)).collect()
 }
 
+/// Returns whether an override was set or removed between the two states.
+fn overrides_differ(before: &Tree, tree: &Tree) -> bool {
+    let mut changed = tree.changed_since(before).into_iter().flatten();
+    changed.any(|path| matches!(policy::parse_path(path.as_str()), Some((Kind::Overrides, _))))
+}
+
 /// Returns the services that have changed since `before`, or `None` if any service may be affected.
 fn changed_services(before: &Tree, tree: &Tree) -> Option<BTreeSet<ServiceId>> {
-    let mut services = BTreeSet::new();
+    if before.feature_level() != tree.feature_level() {
+        return None;
+    }
 
+    let mut services = BTreeSet::new();
     for path in tree.changed_since(before)? {
         let parent = path.parent_str().unwrap_or_default();
         let policy = policy::parse_path(path.as_str());

@@ -1,4 +1,4 @@
-//! Finds the local instances that receive traffic, or would if this site were not evacuated.
+//! Reads instances as local consumers see them, or would if this site were not evacuated.
 //!
 //! The exporter and the failover planner must both look past the evacuation. Otherwise a site that
 //! has no alternative would lose the service, and two evacuated sites would send their traffic to
@@ -8,18 +8,23 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::registry::{DubboRules, Health, Instance, List, effective, parse_instance, parse_rule};
+use super::choice::HostPort;
+use super::failover::RemoteInstance;
+use crate::policy::{Kind, Overrides};
+use crate::registry::{
+    CheckStatus, DUBBO_APPLICATION, DubboRules, EffectiveInstance, EntryRole, Health, Instance,
+    LayoutKind, List, StatusSource, StoredEntry, effective, parse_instance, parse_rule,
+};
 use crate::system::{EVACUATION_OVERRIDE, set_at_pointer};
 use crate::tree::{Tree, Znode};
-use crate::types::{Data, ZnodePath};
+use crate::types::{Data, IMPORTED_LEASE, ZnodePath, bare_host, normalize_host};
 
-/// A local instance that receives traffic.
-pub(super) struct ServingInstance {
-    pub(super) instance: Instance,
+/// An instance of this site.
+pub(super) struct LocalInstance {
+    pub(super) shown: EffectiveInstance,
     /// The registration, with all overrides except the evacuation.
     pub(super) data: Option<Data>,
-    /// Whether the instance has stopped sending heartbeats.
-    pub(super) is_suspect: bool,
+    pub(super) health: Health,
 }
 
 /// An instance list of this site.
@@ -43,18 +48,32 @@ impl<'a> LocalList<'a> {
         Some(LocalList { tree, list, rules })
     }
 
-    /// Returns the child at `path` if it is a local instance that receives traffic.
-    pub(super) fn serving(&self, path: &ZnodePath, znode: &Znode) -> Option<ServingInstance> {
+    /// Returns the child at `path` if other sites may have it: a local instance that receives
+    /// traffic. An importer that understands health also gets those that would if they were not
+    /// failing, provided that the clients of the list's layout can see an instance's health.
+    pub(super) fn exportable(
+        &self,
+        path: &ZnodePath,
+        znode: &Znode,
+        with_health: bool,
+    ) -> Option<LocalInstance> {
+        self.instance(path, znode).filter(|LocalInstance { shown, health, .. }| {
+            if with_health && self.list.layout == LayoutKind::Roost {
+                shown.instance.wants_traffic() || shown.status_by == StatusSource::Checks
+            } else {
+                shown.instance.wants_traffic() && *health <= Health::Suspect
+            }
+        })
+    }
+
+    /// Returns the child at `path` if it is a local instance.
+    pub(super) fn instance(&self, path: &ZnodePath, znode: &Znode) -> Option<LocalInstance> {
         let tree = self.tree;
         if znode.site().is_some() || !tree.is_instance(path, znode) {
             return None;
         }
 
         let (health, _) = tree.health(path, znode.stat().czxid);
-        if !matches!(health, Health::Healthy | Health::Suspect) {
-            return None;
-        }
-
         let patched = tree.patched(path);
         let evacuated = patched.by.iter().filter(|(_, by)| *by == EVACUATION_OVERRIDE);
         let evacuated: Vec<&String> = evacuated.map(|(pointer, _)| pointer).collect();
@@ -70,17 +89,78 @@ impl<'a> LocalList<'a> {
             data = Some(Data::new(json.to_string().as_bytes()));
         }
 
-        let mut instance = if evacuated.is_empty() {
-            tree.effective_instance(&self.list, path, data.as_deref(), health).ok()?.instance
+        let mut shown = if evacuated.is_empty() {
+            tree.effective_instance(&self.list, path, data.as_deref(), health).ok()?
         } else {
-            let registered = parse_instance(&self.list, path.name(), data.as_deref()).ok()?;
-            effective(path.name(), registered, &BTreeMap::new(), health).instance
+            let mut registered = parse_instance(&self.list, path.name(), data.as_deref()).ok()?;
+            if path.key().is_some() {
+                self.apply_overrides(&znode.entry(path), &mut registered);
+            }
+            effective(path.name(), registered, &BTreeMap::new(), health)
         };
-        self.rules.apply(&mut instance);
+        self.rules.apply(&mut shown.instance);
 
-        if !instance.wants_traffic() {
+        Some(LocalInstance { shown, data, health })
+    }
+
+    /// Returns what consumers would see of a copy if it were a failover instance in this list.
+    /// Returns `None` if it receives no traffic in its own site.
+    pub(super) fn preview(&self, remote: &RemoteInstance) -> Option<EffectiveInstance> {
+        let RemoteInstance { path, data, instance, health, .. } = remote;
+        let mut shown = effective(path.name(), instance.clone(), &BTreeMap::new(), *health);
+        let is_critical =
+            shown.checked.as_ref().is_some_and(|it| it.worst_status() == CheckStatus::Critical);
+        if *health > Health::Suspect || is_critical {
             return None;
         }
-        Some(ServingInstance { instance, data, is_suspect: health == Health::Suspect })
+
+        let entry = StoredEntry {
+            path: path.as_str(),
+            data: data.as_deref(),
+            owner: IMPORTED_LEASE,
+            is_conditional: false,
+        };
+        self.rules.apply(&mut shown.instance);
+        self.apply_overrides(&entry, &mut shown.instance);
+        Some(shown)
     }
+
+    /// Applies the overrides that select `entry`, whether or not their effects have been written.
+    fn apply_overrides(&self, entry: &StoredEntry<'_>, instance: &mut Instance) {
+        if self.tree.policies().has_none(Kind::Overrides) {
+            return;
+        }
+
+        for (_, overrides) in self.tree.selecting_overrides(entry, EntryRole::Instance) {
+            if instance.layout == DUBBO_APPLICATION
+                || can_override(&self.list, entry.data, &overrides)
+            {
+                instance.weight = overrides.weight.unwrap_or(instance.weight);
+                instance.metadata.extend(overrides.labels);
+                if let Some(status) = overrides.status {
+                    instance.status = status;
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether a registration with `data` in `list` can express `overrides`.
+pub(super) fn can_override(list: &List<'_>, data: Option<&[u8]>, overrides: &Overrides) -> bool {
+    let has_fields = |json: Value| overrides.patch_for(&json).is_some();
+    list.layout.has_rules()
+        || matches!(list.layout, LayoutKind::Roost | LayoutKind::Etcd)
+        || serde_json::from_slice(data.unwrap_or_default()).is_ok_and(has_fields)
+}
+
+pub(super) fn children<'a>(
+    tree: &'a Tree,
+    list: &ZnodePath,
+) -> impl Iterator<Item = (&'a ZnodePath, &'a Znode)> + use<'a> {
+    let paths = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
+    paths.filter_map(move |path| Some((path, &**tree.get(path.as_str())?)))
+}
+
+pub(super) fn host_port(instance: &Instance) -> HostPort {
+    (normalize_host(bare_host(&instance.host)), instance.port)
 }

@@ -1,7 +1,12 @@
 //! Summarizes the links and evacuations for operators.
 
-use super::failover::{LocalEntries, ServiceId, failover_instances, remote_instances};
+use std::collections::BTreeSet;
+
+use super::failover::{ServiceId, failover_instances, remote_instances};
+use super::outlook::ServiceOutlook;
 use super::records::{EVACUATIONS, SiteLink, copy_roots, evacuation, links, own_name, read};
+use super::serving::host_port;
+use super::topology::Topology;
 use crate::api::{ActiveFailover, EvacuationReport, LinkState, LinkedSite, SiteEvacuation, Sites};
 use crate::tree::{Lists, Tree};
 use crate::types::ZnodePath;
@@ -71,10 +76,11 @@ fn describe(tree: &Tree, link: SiteLink, wall_ms: u64) -> LinkedSite {
 /// Returns the services that have an instance at the same address in this site and in `site`. Each
 /// comes as its namespace, its name and one such address. Parses all copies.
 pub fn overlaps(tree: &Tree, site: &str) -> Vec<(String, String, String)> {
+    let topology = Topology::read(tree, tree.time().cluster_ms);
     let overlapping = copied_services(tree, site).filter_map(|(id, _)| {
-        let local = LocalEntries::read(tree, &id);
+        let local = ServiceOutlook::new(tree, &topology, &id, &BTreeSet::new()).local_addresses;
         let mut remote = remote_instances(tree, &id, site).into_iter();
-        let address = remote.find(|remote| local.overlaps(&remote.instance))?.instance.addr();
+        let address = remote.find(|it| local.contains(&host_port(&it.instance)))?.instance.addr();
         Some((id.0, id.1, address))
     });
     overlapping.collect()

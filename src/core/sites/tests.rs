@@ -1,13 +1,15 @@
 //! Tests of exports, imports and failover, on trees that are connected without any I/O.
 
+mod failures;
+mod model;
+mod network;
+
 use serde_json::{Value, json};
 
-use super::choice::{LocalSupply, RemoteSupply, UNREACHABLE_HOLD_MS, choose};
 use super::*;
 use crate::api::{ExportPage, ExportedZnode, LinkState, SiteAddress};
 use crate::identity::{address_identity, superuser};
 use crate::limits::EXPORT_PAGE_ZNODES_MAX;
-use crate::policy::FailoverPolicy;
 use crate::tree::Tree;
 use crate::tree::testing::{path, via_snapshot};
 use crate::types::{
@@ -105,7 +107,7 @@ impl TestSite {
 
     /// Answers an export request, as the HTTP handler does.
     fn export(&self, (since, after): (u64, Option<&str>)) -> ExportPage {
-        let exporter = Exporter::new(&self.tree, self.other);
+        let exporter = Exporter::new(&self.tree, self.other).with_health(true);
         let events = self.events.iter().filter(|(zxid, _)| *zxid > since).map(|(_, event)| event);
         let changes = if since > 0 { exporter.changes(events) } else { None };
         changes.unwrap_or_else(|| exporter.page(after.map(path).as_ref()))
@@ -263,7 +265,13 @@ fn an_importer_stores_nothing_but_instances() {
     let data = Some("eyJob3N0IjoiaCIsInBvcnQiOjF9".to_owned());
     let paths =
         ["/config/a", "/roost/policies/export/a", "/ns/@north/services/web/providers/a", "a"];
-    let upsert = paths.map(|at| ExportedZnode { path: at.to_owned(), data: data.clone() }).to_vec();
+    let upsert = paths
+        .map(|at| ExportedZnode {
+            path: at.to_owned(),
+            data: data.clone(),
+            ..ExportedZnode::default()
+        })
+        .to_vec();
 
     let page = ExportPage { zxid: 1, full: true, upsert, ..ExportPage::default() };
     assert_eq!(west.importer.receive(&west.tree, &page), []);
@@ -461,40 +469,4 @@ fn nothing_is_imported_after_an_unlink() {
     west.importer = Importer::new("east");
     west.pull(&east);
     assert!(west.tree.subtree("/").all(|(_, znode)| znode.site().is_none()));
-}
-
-#[test]
-fn sites_are_chosen_by_order_reachability_and_evacuation() {
-    let site = |site| RemoteSupply { site, instances: 2, ..RemoteSupply::default() };
-    let evacuated = RemoteSupply { is_evacuated: true, ..site("a") };
-    let cut = RemoteSupply { unreachable_ms: Some(0), ..site("a") };
-    let held = RemoteSupply { is_listed: true, ..cut };
-    let expired = RemoteSupply { unreachable_ms: Some(UNREACHABLE_HOLD_MS), ..held };
-
-    // The policy's `min` and `sites`, the healthy local instances, the other sites, and the result.
-    let cases = [
-        (1, "", 1, vec![site("a")], ""),
-        (1, "", 0, vec![site("a"), site("b")], "ab"),
-        (2, "ba", 0, vec![site("a"), site("b")], "b"),
-        (3, "ba", 0, vec![site("a"), site("b")], "ab"),
-        (9, "b", 0, vec![site("a"), site("b")], "b"),
-        (1, "", 0, vec![evacuated, site("b")], "b"),
-        (1, "", 0, vec![evacuated], "a"),
-        (2, "", 1, vec![evacuated], ""),
-        (2, "", 1, vec![cut], ""),
-        (2, "", 1, vec![held], "a"),
-        (2, "", 1, vec![held, site("b")], "b"),
-        (2, "", 1, vec![expired], ""),
-        (1, "", 0, vec![expired], "a"),
-    ];
-
-    for (min, order, healthy, remote, expected) in cases {
-        let order: Vec<String> = order.chars().map(String::from).collect();
-        let sites = Some(order).filter(|order| !order.is_empty());
-        let policy = FailoverPolicy { min, sites, ..FailoverPolicy::default() };
-        let local = LocalSupply { healthy, has_any: healthy > 0, is_evacuated: false };
-
-        let chosen: String = choose(&policy, local, &remote).sites.into_iter().collect();
-        assert_eq!(chosen, expected, "{policy:?} {local:?} {remote:?}");
-    }
 }

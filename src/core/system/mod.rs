@@ -20,8 +20,8 @@ pub use drains::{DRAINS, Drain};
 pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
 pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};
 pub use sites::{
-    EVACUATION_OVERRIDE, LINK_SECRETS, LINKS, SITES, WITHDRAWN, copy_site, split_namespace,
-    withdrawal_path, withdrawn_list,
+    EVACUATION_OVERRIDE, LINK_SECRETS, LINKS, SITES, WITHDRAWN, copy_site, exemptions_path,
+    split_namespace, withdrawal_path, withdrawn_list,
 };
 pub use suspects::{LOSSES, Loss, SUSPECTS, Suspect};
 pub use tombstones::{TOMBSTONES, Tombstone, address_prefix, parse_scope, tombstone_scope};

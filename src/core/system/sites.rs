@@ -27,6 +27,12 @@ pub fn withdrawal_path(list: &str) -> Result<ZnodePath, PathError> {
     ZnodePath::parse(&format!("{WITHDRAWN}/{}", escape_name(list)))
 }
 
+/// Returns the folder with one record per instance of `list` that stays in service while the list
+/// is withdrawn. Fails if the path would be too long.
+pub fn exemptions_path(list: &str) -> Result<ZnodePath, PathError> {
+    ZnodePath::parse(&format!("{SITES}/exempt/{}", escape_name(list)))
+}
+
 /// Returns the list that the withdrawal at `record` refers to.
 pub fn withdrawn_list(record: &ZnodePath) -> Option<ZnodePath> {
     ZnodePath::parse(&percent_decode_str(record.name()).decode_utf8().ok()?).ok()

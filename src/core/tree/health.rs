@@ -42,14 +42,16 @@ impl Tree {
         self.instances_matching(|finding| finding.health() == Health::Gone)
     }
 
-    /// Iterates over the instances whose current health record satisfies `predicate`.
-    fn instances_matching(
+    /// Iterates over the instances whose current health record satisfies `predicate`. Skips copies,
+    /// which are the concern of their own site.
+    pub(super) fn instances_matching(
         &self,
         predicate: fn(HealthRecord) -> bool,
     ) -> impl Iterator<Item = (ZnodePath, Zxid)> {
         let folders = self.get(HEALTH).into_iter().flat_map(|root| root.children());
         let records = folders
             .filter_map(|folder| self.get(folder.as_str()))
+            .filter(|folder| folder.site().is_none())
             .flat_map(|folder| folder.children());
 
         records.filter_map(move |record| {
@@ -256,7 +258,7 @@ impl Tree {
     }
 
     /// Returns the instance's health record, or an empty one if it has none.
-    fn finding_or_default(&self, path: &ZnodePath, czxid: Zxid) -> HealthRecord {
+    pub(super) fn finding_or_default(&self, path: &ZnodePath, czxid: Zxid) -> HealthRecord {
         let empty = HealthRecord { czxid: czxid.0, ..HealthRecord::default() };
         self.finding(path, czxid).map_or(empty, |(finding, _)| finding)
     }
@@ -332,7 +334,7 @@ impl Tree {
 
     /// Writes the health record of an existing instance. Returns the record's path, or `None` if it
     /// cannot be stored.
-    fn write_health_record(
+    pub(super) fn write_health_record(
         &mut self,
         path: &ZnodePath,
         finding: HealthRecord,

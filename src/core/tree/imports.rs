@@ -12,12 +12,9 @@ use super::overriding::Incarnation;
 use super::{Lifetime, Tree, Znode};
 use crate::identity::is_super;
 use crate::limits::DATA_BYTES_MAX;
-use crate::system::{
-    LINK_SECRETS, WITHDRAWN, copy_site, split_namespace, withdrawal_path, withdrawn_list,
-};
+use crate::system::{LINK_SECRETS, copy_site, split_namespace};
 use crate::types::{
-    Acl, Code, Data, Feature, ImportChange, Perms, SessionId, ZnodePath, imported_from,
-    is_below_keys,
+    Acl, Code, Data, ImportChange, Perms, SessionId, ZnodePath, imported_from, is_below_keys,
 };
 
 impl Znode {
@@ -45,6 +42,9 @@ impl Tree {
                 ImportChange::Remove { path } => self.remove_imported(site, path),
                 ImportChange::Withdraw { list } => self.set_withdrawn(list, true),
                 ImportChange::Reinstate { list } => self.set_withdrawn(list, false),
+                ImportChange::SetHealth { path, health } => self.import_health(site, path, *health),
+                ImportChange::SetStale { path, is_stale } => self.set_stale(site, path, *is_stale),
+                ImportChange::SetExempt { path, is_exempt } => self.set_exempt(path, *is_exempt),
             }
         }
     }
@@ -76,24 +76,6 @@ impl Tree {
         let (_, within) = split_namespace(path);
         let namespace = &path[..path.len() - within.len()];
         self.get(namespace).is_some_and(|znode| znode.site().is_some())
-    }
-
-    /// Returns whether an evacuation has taken any local instances out of service.
-    pub fn has_withdrawals(&self) -> bool {
-        self.has(Feature::Sites)
-            && self.nodes.get(WITHDRAWN).is_some_and(|records| records.num_children() > 0)
-    }
-
-    /// Iterates over the lists whose local instances an evacuation has taken out of service.
-    pub fn withdrawn_lists(&self) -> impl Iterator<Item = ZnodePath> {
-        let records = self.nodes.get(WITHDRAWN).filter(|_| self.has(Feature::Sites));
-        records.into_iter().flat_map(|records| records.children()).filter_map(withdrawn_list)
-    }
-
-    /// Returns whether an evacuation has taken the local instances of `list` out of service.
-    pub fn is_withdrawn(&self, list: &str) -> bool {
-        self.has_withdrawals()
-            && withdrawal_path(list).is_ok_and(|record| self.get(record.as_str()).is_some())
     }
 
     fn put_imported(&mut self, site: &str, path: &ZnodePath, data: Option<Data>) {
@@ -204,27 +186,6 @@ impl Tree {
         {
             self.unlink(&path);
             next = path.parent();
-        }
-    }
-
-    /// Takes the local instances of `list` out of service, or puts them back. Takes O(instances in
-    /// the list).
-    fn set_withdrawn(&mut self, list: &ZnodePath, is_withdrawn: bool) {
-        let Ok(record) = withdrawal_path(list.as_str()) else { return };
-        match self.get(record.as_str()) {
-            None if is_withdrawn => {
-                self.put_record(&record, b"{}", Lifetime::Persistent);
-            }
-            Some(znode) if !is_withdrawn && znode.num_children() == 0 => {
-                self.unlink(&record);
-            }
-            _ => return,
-        }
-
-        let children = self.get(list.as_str()).into_iter().flat_map(|list| list.children());
-        let children: Vec<ZnodePath> = children.cloned().collect();
-        for path in &children {
-            self.apply_overrides(path);
         }
     }
 }

@@ -39,6 +39,7 @@ mod folders;
 mod health;
 mod hiding;
 mod idempotency;
+mod imported_health;
 mod imports;
 mod instances;
 mod key_txn;
@@ -68,6 +69,7 @@ mod tests;
 mod visibility;
 mod watch_history;
 mod watch_resume;
+mod withdrawals;
 mod writing;
 mod znode;
 

@@ -197,6 +197,35 @@ impl Tree {
         if !matches!(role, EntryRole::Instance | EntryRole::Unconfirmed) {
             return Vec::new();
         }
+
+        let mut selected = self.selecting_overrides(entry, role);
+
+        // An evacuation must not mask an override that stops traffic, because other sites are shown
+        // the instance as it would be without the evacuation.
+        let is_imported = || self.get(entry.path).is_some_and(|znode| znode.site().is_some());
+        if role == EntryRole::Instance
+            && self.is_instance_withdrawn(incarnation.path)
+            && !is_imported()
+            && !selected.iter().any(|(_, overrides)| overrides.stops_traffic())
+        {
+            selected.push((EVACUATION_OVERRIDE.to_owned(), Overrides::evacuating()));
+        }
+
+        if let Some((_, drain)) = self.drain_at(incarnation.path)
+            && drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
+        {
+            selected.push((drain.name(), Overrides::draining()));
+        }
+        selected
+    }
+
+    /// Returns the override policies that select an entry with the given `role`, with their names,
+    /// in ascending order of precedence. The entry need not exist yet.
+    pub(crate) fn selecting_overrides(
+        &self,
+        entry: &StoredEntry<'_>,
+        role: EntryRole,
+    ) -> Vec<(String, Overrides)> {
         let claim = self.layouts().read_claim(entry.path, entry.data);
 
         let mut by_precedence = BTreeMap::new();
@@ -214,25 +243,7 @@ impl Tree {
             }
         }
 
-        let mut selected: Vec<_> = by_precedence.into_values().collect();
-
-        // An evacuation must not mask an override that stops traffic, because other sites are shown
-        // the instance as it would be without the evacuation.
-        let is_imported = || self.get(entry.path).is_some_and(|znode| znode.site().is_some());
-        if role == EntryRole::Instance
-            && self.is_withdrawn(incarnation.path.parent_str().unwrap_or_default())
-            && !is_imported()
-            && !selected.iter().any(|(_, overrides)| overrides.stops_traffic())
-        {
-            selected.push((EVACUATION_OVERRIDE.to_owned(), Overrides::evacuating()));
-        }
-
-        if let Some((_, drain)) = self.drain_at(incarnation.path)
-            && drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
-        {
-            selected.push((drain.name(), Overrides::draining()));
-        }
-        selected
+        by_precedence.into_values().collect()
     }
 
     /// Returns the path and contents of the drain record for `path`, if there is one.
@@ -295,7 +306,7 @@ impl Tree {
     }
 
     /// Deletes a system znode, unless it has children.
-    fn remove_record(&mut self, path: &ZnodePath) {
+    pub(super) fn remove_record(&mut self, path: &ZnodePath) {
         if self.get(path.as_str()).is_some_and(|znode| znode.num_children() == 0) {
             self.unlink(path);
         }

@@ -133,6 +133,9 @@ table! {
         /// `folders` take effect. Adds the ops [`Initialize`](super::Op::Initialize) and
         /// [`SetMode`](super::Op::SetMode).
         Modes = 6,
+        /// Imported instances have health records, and an evacuation can leave single instances in
+        /// service. Adds variants to [`ImportChange`](super::ImportChange).
+        SiteHealth = 6,
         /// An entry is an instance only if it was written and named as its framework would have
         /// done it. See [`Edition`](crate::registry::Edition).
         RolesByOrigin = 6,

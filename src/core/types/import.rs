@@ -12,6 +12,31 @@ const SITE_SCHEME: &str = "site";
 /// registrations only if they have a lease.
 pub const IMPORTED_LEASE: SessionId = SessionId(u64::MAX);
 
+/// What the site in which an instance runs knows about its health.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum ReportedHealth {
+    /// The instance has no known problem.
+    #[default]
+    Healthy,
+    /// The instance sends no heartbeats, but is held by removal protection.
+    Suspect,
+    /// The instance is failing its probes.
+    Unhealthy,
+    /// The instance is dead, because its port refuses connections.
+    Refused,
+    /// The instance is dead, because it did not report in time.
+    Silent,
+}
+
+impl ReportedHealth {
+    /// Returns whether the instance has no known problem.
+    pub fn is_healthy(&self) -> bool {
+        *self == ReportedHealth::Healthy
+    }
+}
+
 /// One step of an [`Op::Import`](super::Op::Import).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportChange {
@@ -44,6 +69,27 @@ pub enum ImportChange {
         /// The path of the list.
         list: ZnodePath,
     },
+    /// Records the health of an imported instance.
+    SetHealth {
+        /// The path of the copy or the failover instance.
+        path: ZnodePath,
+        /// The health.
+        health: ReportedHealth,
+    },
+    /// Records whether a copy may be out of date, which makes it suspect.
+    SetStale {
+        /// The path of the copy.
+        path: ZnodePath,
+        /// Whether its site has stopped responding.
+        is_stale: bool,
+    },
+    /// Decides whether a local instance stays in service while its list is withdrawn.
+    SetExempt {
+        /// The path of the instance.
+        path: ZnodePath,
+        /// Whether it stays in service.
+        is_exempt: bool,
+    },
 }
 
 impl ImportChange {
@@ -52,6 +98,9 @@ impl ImportChange {
         match self {
             ImportChange::Put { path, .. }
             | ImportChange::Remove { path }
+            | ImportChange::SetHealth { path, .. }
+            | ImportChange::SetStale { path, .. }
+            | ImportChange::SetExempt { path, .. }
             | ImportChange::Provide { path, .. } => path,
             ImportChange::Withdraw { list } | ImportChange::Reinstate { list } => list,
         }

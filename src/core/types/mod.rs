@@ -35,7 +35,7 @@ pub use feature::{FEATURE_LEVEL_MAX, Feature, FeatureLevel, Requirement};
 pub use hash::hash;
 pub use ids::{Digest, NodeId, Origin, Owner, SessionId, Zxid};
 pub(crate) use ids::{SESSION_COUNTER_BITS, SESSION_NODE_SHIFT};
-pub use import::{IMPORTED_LEASE, ImportChange, imported_from, registering_owner};
+pub use import::{IMPORTED_LEASE, ImportChange, ReportedHealth, imported_from, registering_owner};
 pub use key::{KEYS, KeyRange, KeyValue, is_below_keys};
 pub use key_state::{KeyState, KeyTransition, Reappearance};
 pub use key_txn::{

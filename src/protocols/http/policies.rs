@@ -20,7 +20,7 @@ use super::{
     BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, PathParam, QueryRequest,
     ReadParams, ReadRequest, RemoveParams, ServiceError, answer, error, fields, read,
 };
-use crate::services::admin::{no_traffic_warning, unserved_services, visible_impact};
+use crate::services::admin::{Simulation, no_traffic_warning};
 use crate::services::write;
 
 impl From<FieldError> for ServiceError {
@@ -184,7 +184,8 @@ pub(super) fn preview_effect(
         PolicySpec::Admission(_) if is_enforced => {
             let rejected =
                 instances_rejected_by(&ReadableTree { tree: &tree, authority }, name, policy);
-            effect.harmed = visible_impact(&tree, authority, &rejected).harmed;
+            effect.harmed =
+                simulate(&tree, Kind::Admission, drafts).impact(authority, rejected).harmed;
             let warning = |service: &HarmedService| {
                 format!(
                     "the policy would reject currently registered instances, based on their \
@@ -206,7 +207,22 @@ pub(super) fn preview_effect(
         }
         _ => {}
     }
+
+    let kind = match &policy.terms {
+        PolicySpec::Export(_) => Kind::Export,
+        PolicySpec::Failover(_) => Kind::Failover,
+        _ => return effect,
+    };
+    let impact = simulate(&tree, kind, drafts).impact(authority, Vec::new());
+    effect.unserved = impact.unserved();
+    effect.harmed = impact.harmed;
     effect
+}
+
+/// Stores `drafts` in a copy of `tree`.
+fn simulate(tree: &Tree, kind: Kind, drafts: &[PolicyDraft]) -> Simulation {
+    let plans = drafts.iter().filter_map(|it| Some(it.plan(tree, &it.path(kind).ok()?, false)));
+    Simulation::with_policies(tree, plans.flatten().collect())
 }
 
 /// Returns a warning if a policy's pattern only matches a service at the wrong level. For example,
@@ -282,8 +298,9 @@ fn preview_override_effect(
     }
 
     if removes_traffic {
-        effect.harmed = visible_impact(&tree, authority, &paths).harmed;
-        effect.unserved = unserved_services(&effect.harmed);
+        let impact = simulate(&tree, Kind::Overrides, drafts).impact(authority, paths);
+        effect.unserved = impact.unserved();
+        effect.harmed = impact.harmed;
     }
     effect.warnings.extend(effect.unserved.iter().map(|service| no_traffic_warning(service)));
     effect

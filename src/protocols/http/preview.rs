@@ -16,7 +16,7 @@ use super::policy_trial::ReadableTree;
 use super::service_override::find_additional_parts;
 use super::undo::undo_ops;
 use super::{BodyRequest, Caller, HttpResult, ServiceError, answer, long_read};
-use crate::services::admin::{Simulation, visible_impact};
+use crate::services::admin::Simulation;
 
 /// The write to preview. Specify exactly one of `data`, `acl`, `undo` and `remove_policy`.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -96,7 +96,7 @@ pub(crate) async fn preview_write(
         lost.extend(newly_rejected(&simulation, &caller.authority));
 
         // These writes delete no registrations, so no service is emptied.
-        let harmed = visible_impact(&simulation.before, &caller.authority, &lost).harmed;
+        let harmed = simulation.impact(&caller.authority, lost).harmed;
         answer::ok(tree.zxid(), &Emptied { services: Vec::new(), harmed, zxid: tree.zxid().0 })
     };
     long_read(server.node().clone(), site, view, None, build).await

@@ -309,7 +309,8 @@ pub(crate) async fn get_emptied(
             Some(path) => admin::instances_below(tree, path),
             None => admin::registrations_via_node(tree, params.node.unwrap_or_default()),
         };
-        let Impact { harmed, emptied } = admin::visible_impact(tree, &caller.authority, &leaving);
+        let Impact { harmed, emptied, .. } =
+            admin::visible_impact(tree, &caller.authority, &leaving);
         answer::ok(tree.zxid(), &Emptied { services: emptied, harmed, zxid: tree.zxid().0 })
     };
     long_read(server.node().clone(), site, view, None, build).await

@@ -7,7 +7,7 @@
 //! | `enabled` is false | the status `out_of_service` |
 //! | `healthy` is false at registration | the status `starting` |
 //! | `groupName` | the group, unless it is `DEFAULT_GROUP` |
-//! | `clusterName` | the metadata entry [`CLUSTER_KEY`], unless it is `DEFAULT` |
+//! | `clusterName` | the metadata entry [`NACOS_CLUSTER`], unless it is `DEFAULT` |
 //! | `ephemeral` is false | a TCP check of the port, which the registry runs like a Consul check |
 
 use std::collections::BTreeMap;
@@ -16,16 +16,14 @@ use serde_json::{Value, json};
 
 use roost_core::api::Registration;
 use roost_core::registry::{
-    CheckStatus, CheckedService, Health, HealthCheck, Instance, PERSISTENT, WEIGHT_DEFAULT, addr,
-    is_protocol_specific_key,
+    CheckStatus, CheckedService, Health, HealthCheck, Instance, NACOS_CLUSTER, PERSISTENT,
+    WEIGHT_DEFAULT, addr, is_protocol_specific_key,
 };
 use roost_core::types::{PathError, ZnodePath, bare_host, map_of};
 
 use super::fields::{ParameterError, Parameters, parse_param, string_param, string_param_or};
 use super::name::{DEFAULT_CLUSTER, DEFAULT_GROUP, ServiceName, grouped_name};
 
-/// The metadata key for an instance's cluster. Spring Cloud Alibaba uses the same key.
-const CLUSTER_KEY: &str = "nacos.cluster";
 /// The maximum weight that Nacos accepts.
 const WEIGHT_MAX: f64 = 10_000.0;
 /// The interval of the TCP check of a persistent instance.
@@ -124,7 +122,7 @@ impl InstanceParams {
             port_check(&self.ip, self.port, self.is_healthy).store(&mut metadata);
         }
         if self.cluster != DEFAULT_CLUSTER {
-            metadata.insert(CLUSTER_KEY.to_owned(), self.cluster);
+            metadata.insert(NACOS_CLUSTER.to_owned(), self.cluster);
         }
 
         let status = match (self.is_enabled.unwrap_or(true), self.is_healthy) {
@@ -238,9 +236,9 @@ impl NacosInstance {
     ) -> NacosInstance {
         let group =
             instance.group.as_deref().filter(|group| !group.is_empty()).unwrap_or(DEFAULT_GROUP);
-        let cluster = instance.metadata.get(CLUSTER_KEY).map_or(DEFAULT_CLUSTER, String::as_str);
+        let cluster = instance.metadata.get(NACOS_CLUSTER).map_or(DEFAULT_CLUSTER, String::as_str);
 
-        let is_exposed = |key: &String| key != CLUSTER_KEY && !is_protocol_specific_key(key);
+        let is_exposed = |key: &String| key != NACOS_CLUSTER && !is_protocol_specific_key(key);
         let metadata = instance.metadata.iter().filter(|(key, _)| is_exposed(key));
         let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
 
@@ -296,7 +294,7 @@ mod tests {
         assert_eq!(registration.id.as_deref(), Some("10.0.0.7#8080#HZ#RED"));
         assert_eq!((registration.weight, registration.group.as_deref()), (Some(150), Some("RED")));
         assert_eq!(registration.status.as_deref(), Some("out_of_service"));
-        assert_eq!(registration.metadata[CLUSTER_KEY], "HZ");
+        assert_eq!(registration.metadata[NACOS_CLUSTER], "HZ");
 
         let pairs = read(json!({"ip": "h", "port": 1, "metadata": "a=1, b=x=y"})).unwrap();
         assert_eq!((&*pairs.metadata["a"], &*pairs.metadata["b"]), ("1", "x=y"));

@@ -221,6 +221,9 @@ impl Importing {
                 batch.push(change);
             }
 
+            // An instance must never be visible without its health.
+            batch.extend(changes.next_if(|next| matches!(next, ImportChange::SetHealth { .. })));
+
             drop(tree);
             self.submit(Op::Import { site: site.to_owned(), changes: batch, term: self.term })
                 .await?;

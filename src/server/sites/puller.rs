@@ -12,7 +12,7 @@ use roost_cluster::blocking::work_on;
 use roost_cluster::file_access;
 use roost_core::api::{ExportPage, LinkState};
 use roost_core::sites::{self, Importer, LinkSecrets, SiteLink};
-use roost_core::types::{Op, truncate_message};
+use roost_core::types::{Feature, Op, truncate_message};
 
 use super::Importing;
 use super::removals::Removals;
@@ -175,6 +175,9 @@ impl Puller {
         let mut parameters = vec![("since", since.to_string())];
         parameters.extend(after.map(|after| ("after", after.to_owned())));
         parameters.extend(self.removals.parameters());
+        if self.leader.node.local().has(Feature::SiteHealth) {
+            parameters.push(("health", "true".to_owned()));
+        }
 
         if let Some((id, report)) = self.reports.get(&self.link.address.name) {
             parameters.extend([

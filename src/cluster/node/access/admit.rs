@@ -12,7 +12,7 @@ use roost_core::policy::{self, Denial, Kind, Reach, WriteRequest};
 use roost_core::sites;
 use roost_core::system::{DRAINS, LOSSES, SITES, SUSPECTS, copy_site};
 use roost_core::tree::{Lifetime, Tree, is_health_path};
-use roost_core::types::{AclId, Error, Op, Requirement, SessionId};
+use roost_core::types::{AclId, Error, Feature, Op, Requirement, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
 
 use super::consul::consul_writes;
@@ -218,6 +218,15 @@ fn find_denial(
     let data = data.as_deref();
     policy::check_write(&path, data, is_ttl)
         .map_err(|err| Error::Invalid { why: err.to_string(), multi_index })?;
+
+    // An older leader would disregard the whole policy because of the unknown field.
+    if !root.has(Feature::SiteHealth)
+        && matches!(policy::parse_path(&path), Some((Kind::Failover, _)))
+        && serde_json::from_slice(data.unwrap_or_default())
+            .is_ok_and(|fields: serde_json::Value| fields.get("ignore").is_some())
+    {
+        return invalid("ignore: this field requires roost 0.7.0 on every member");
+    }
 
     let proposed = WriteRequest { path: &path, data, is_ephemeral, authority };
     Ok(policy::write_denial(root.policies(), &proposed).map(|denial| (path, denial)))

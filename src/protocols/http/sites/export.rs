@@ -36,6 +36,8 @@ pub(crate) struct ExportParams {
     since: Option<u64>,
     /// Continue a complete export. Pass `next` from the previous response.
     after: Option<String>,
+    /// Also return failing instances, and the health of each instance.
+    health: Option<bool>,
     /// The ID of this site's evacuation, once the importer has applied it.
     evacuation: Option<u64>,
     /// With `evacuation`: the number of the importer's consumers that have been notified.
@@ -64,6 +66,10 @@ impl ExportParams {
                 "lagging" => &mut params.lagging,
                 "staying" => &mut params.staying,
                 "counted" => &mut params.counted,
+                "health" => {
+                    params.health = Some(value == "true");
+                    continue;
+                }
                 "behind" => {
                     params.behind = Some(value);
                     continue;
@@ -123,7 +129,8 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
     let mut since = Zxid(params.since.unwrap_or(0));
     let mut zxids = node.watching().zxids();
     let page = loop {
-        let page = build_page(node, &tree, site, since, after.as_ref());
+        let exporter = Exporter::new(&tree, site).with_health(params.health == Some(true));
+        let page = build_page(node, &tree, exporter, since, after.as_ref());
         let has_changes = page.full || !page.upsert.is_empty() || !page.remove.is_empty();
         if has_changes || own_evacuation(&tree) != evacuation {
             break page;
@@ -150,12 +157,10 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
 fn build_page(
     node: &Node,
     tree: &Tree,
-    site: &str,
+    exporter: Exporter<'_>,
     since: Zxid,
     after: Option<&ZnodePath>,
 ) -> ExportPage {
-    let exporter = Exporter::new(tree, site);
-
     if since > Zxid(0) && since <= tree.zxid() && after.is_none() {
         let (start, changes) = node.watching().retained_changes(since, tree.zxid());
         let count = changes.iter().map(|change| change.events().len()).sum();

@@ -136,7 +136,7 @@ fn dry_run_response(
     paths: &[ZnodePath],
     tombstones: &[ZnodePath],
 ) -> Deregistered {
-    let Impact { emptied, harmed } = visible_impact(tree, &caller.authority, paths);
+    let Impact { emptied, harmed, .. } = visible_impact(tree, &caller.authority, paths);
     let removed = path_strings(paths);
     let tombstones = path_strings(tombstones);
     let zxid = tree.zxid().0;

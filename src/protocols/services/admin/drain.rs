@@ -22,7 +22,7 @@ use roost_core::types::{Code, Op, ZnodePath, Zxid};
 
 use super::deregister::select_registrations;
 use super::frameworks::{FrameworkConsumers, UnreachableConsumers};
-use super::harm::{removal_impact, unserved_services};
+use super::harm::unserved_services;
 use super::site_drain::{site_progress, unreachable_sites};
 use crate::services::{Caller, ServiceError, write};
 
@@ -235,7 +235,7 @@ pub(crate) async fn drain_many(
     let mut response = DrainedMany {
         instances: Vec::new(),
         refused: refused.collect(),
-        unserved: unserved_services(&removal_impact(&tree, &paths).harmed),
+        unserved: unserved_services(&tree, &paths),
         dry_run,
         zxid: tree.zxid().0,
     };
@@ -294,7 +294,7 @@ fn deny_drain(node: &Node, caller: &Caller, path: &ZnodePath) -> ServiceError {
 /// Returns a warning if the instance at `path` is the last one of its service that receives
 /// traffic.
 pub(crate) fn drain_warning(tree: &Tree, path: &ZnodePath) -> Option<String> {
-    let service = unserved_services(&removal_impact(tree, slice::from_ref(path)).harmed).pop()?;
+    let service = unserved_services(tree, slice::from_ref(path)).pop()?;
     Some(no_traffic_warning(&service))
 }
 

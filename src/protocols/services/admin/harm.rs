@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::on_behalf;
 use roost_core::api::{EmptiedService, HarmedService, full_name};
+use roost_core::sites::{FailoverForecast, LostExport, copy_namespace};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, NodeId, ZnodePath};
 
@@ -23,11 +24,30 @@ pub(crate) struct Impact {
     pub(crate) harmed: Vec<HarmedService>,
     /// The services that would be left without any registered instance.
     pub(crate) emptied: Vec<EmptiedService>,
+    /// A group, version or layout that would be left without traffic, by the full name of its
+    /// service. Only linked sites determine these.
+    unserved_parts: BTreeMap<String, String>,
 }
 
-/// Computes the impact of removing the registrations in `leaving`, in any layout. Runs in
-/// O(instances of the affected services).
-pub(crate) fn removal_impact(tree: &Tree, leaving: &[ZnodePath]) -> Impact {
+impl Impact {
+    /// Returns the names of the services, or of their parts, that are left without any instance
+    /// that receives traffic.
+    pub(crate) fn unserved(&self) -> Vec<String> {
+        let unserved = self.harmed.iter().filter_map(|service| {
+            let name = full_name(&service.namespace, &service.service);
+            match service.left {
+                0 => Some(name),
+                _ => self.unserved_parts.get(&name).map(|part| format!("{name} ({part})")),
+            }
+        });
+        unserved.collect()
+    }
+}
+
+/// Computes the impact of removing the registrations in `leaving`, in any layout. The policies in
+/// `after` decide which instances of other sites take over. Runs in O(instances of the affected
+/// services).
+fn removal_impact(tree: &Tree, after: &Tree, leaving: &[ZnodePath]) -> Impact {
     let leaving: BTreeSet<&ZnodePath> = leaving.iter().collect();
 
     // Count the instances that each service would lose. Other registrations, such as consumers, add
@@ -50,11 +70,25 @@ pub(crate) fn removal_impact(tree: &Tree, leaving: &[ZnodePath]) -> Impact {
         }
     }
 
-    let harmed = services
+    let mut harmed: Vec<HarmedService> = services
         .into_keys()
         .filter_map(|(namespace, service)| traffic_loss(tree, namespace, service, &leaving))
         .collect();
-    Impact { harmed, emptied }
+
+    // With linked sites, failover reacts to the removal.
+    let forecast = FailoverForecast::new(tree, after);
+    let mut unserved_parts = BTreeMap::new();
+    for HarmedService { namespace, service, left, .. } in &mut harmed {
+        if let Some(forecast) = &forecast
+            && let Some(remaining) = forecast.remaining(namespace, service, &leaving)
+        {
+            *left = remaining.count;
+            unserved_parts
+                .extend(remaining.unserved.map(|part| (full_name(namespace, service), part)));
+        }
+    }
+
+    Impact { harmed, emptied, unserved_parts }
 }
 
 /// Counts the entries in all instance lists of a service.
@@ -97,25 +131,53 @@ fn traffic_loss(
 /// Like `removal_impact`, but omits the services that the client may not see and those that lose no
 /// traffic.
 pub(crate) fn visible_impact(tree: &Tree, authority: &[AclId], leaving: &[ZnodePath]) -> Impact {
-    let Impact { mut harmed, mut emptied } = removal_impact(tree, leaving);
-    let is_visible = |namespace: &str, service: &str| {
-        let mut lists = tree.services().lists(namespace, service).iter();
-        lists.any(|list| {
-            tree.readable(list.as_str(), authority).is_ok()
-                && may_subscribe_to_list(tree, authority, list)
-        })
-    };
-
-    harmed.retain(|entry| entry.instances > 0 && is_visible(&entry.namespace, &entry.service));
-    emptied.retain(|entry| is_visible(&entry.namespace, &entry.service));
-    Impact { harmed, emptied }
+    visible_impact_after(tree, tree, authority, leaving)
 }
 
-/// Returns the names of the services in `harmed` that are left without any instance that receives
-/// traffic.
-pub(crate) fn unserved_services(harmed: &[HarmedService]) -> Vec<String> {
-    let unserved = harmed.iter().filter(|service| service.left == 0);
-    unserved.map(|service| full_name(&service.namespace, &service.service)).collect()
+/// Like `visible_impact`, for a change that leads to the policies in `after`.
+pub(super) fn visible_impact_after(
+    tree: &Tree,
+    after: &Tree,
+    authority: &[AclId],
+    leaving: &[ZnodePath],
+) -> Impact {
+    let mut impact = removal_impact(tree, after, leaving);
+    impact
+        .harmed
+        .retain(|it| it.instances > 0 && is_visible(tree, authority, &it.namespace, &it.service));
+    impact.emptied.retain(|it| is_visible(tree, authority, &it.namespace, &it.service));
+    impact
+}
+
+/// Describes what another site would lose, unless the client may not see the service. The service
+/// is named by the namespace in which this site shows the other one.
+pub(super) fn export_harm(
+    tree: &Tree,
+    authority: &[AclId],
+    lost: LostExport,
+) -> Option<HarmedService> {
+    let LostExport { site, namespace, service, instances, left } = lost;
+    let ids = instances.iter().take(LISTED_IDS_MAX).map(|path| path.name().to_owned());
+
+    is_visible(tree, authority, &namespace, &service).then(|| HarmedService {
+        namespace: copy_namespace(&namespace, &site),
+        service,
+        instances: instances.len() as u64,
+        ids: ids.collect(),
+        left,
+    })
+}
+
+fn is_visible(tree: &Tree, authority: &[AclId], namespace: &str, service: &str) -> bool {
+    tree.services().lists(namespace, service).iter().any(|list| {
+        tree.readable(list.as_str(), authority).is_ok()
+            && may_subscribe_to_list(tree, authority, list)
+    })
+}
+
+/// Returns the names of the services that have no instance to receive traffic without `leaving`.
+pub(super) fn unserved_services(tree: &Tree, leaving: &[ZnodePath]) -> Vec<String> {
+    removal_impact(tree, tree, leaving).unserved()
 }
 
 /// Returns the instances registered at or under `path`. Runs in O(size of the subtree).

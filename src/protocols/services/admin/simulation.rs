@@ -6,13 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use roost_cluster::blocking::work_on;
 use roost_cluster::node::on_behalf;
 use roost_core::identity::{permits, superuser};
 use roost_core::overrides;
+use roost_core::policy::{self, Kind};
+use roost_core::sites::FailoverForecast;
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, AclId, Op, Perms, SessionId, Txn, ZnodePath};
 
-use super::harm::instances_below;
+use super::harm::{Impact, export_harm, instances_below, visible_impact_after};
 use crate::services::discovery::{Selection, ServiceView};
 
 /// The maximum number of times that the overrides are planned. One plan has a limited size, so the
@@ -37,6 +40,40 @@ impl Simulation {
         apply_all(&mut after, authority, ops);
         apply_overrides(&mut after);
         Simulation { before, after }
+    }
+
+    /// Applies `ops`, which store policies, without writing the effects of overrides. That is cheap,
+    /// and enough for [`Simulation::impact`].
+    pub(crate) fn with_policies(tree: &Tree, ops: Vec<Op>) -> Simulation {
+        let mut after = tree.clone();
+        apply_all(&mut after, &[superuser()], ops);
+        Simulation { before: tree.clone(), after }
+    }
+
+    /// Returns the impact of losing the `lost` registrations, and whatever else the changed
+    /// policies take away from the consumers in this site and in linked ones.
+    pub(crate) fn impact(&self, authority: &[AclId], mut lost: Vec<ZnodePath>) -> Impact {
+        let Simulation { before, after } = self;
+        let changed = after.changed_since(before).into_iter().flatten();
+        let kinds: Vec<Kind> =
+            changed.filter_map(|path| Some(policy::parse_path(path.as_str())?.0)).collect();
+
+        let mut exports = Vec::new();
+        if let Some(forecast) = FailoverForecast::new(before, after) {
+            let work = before.znode_count();
+            if kinds.contains(&Kind::Failover) || kinds.contains(&Kind::Admission) {
+                lost.extend(work_on(work, || forecast.lost_failover_instances()));
+            }
+            if kinds.contains(&Kind::Export) {
+                exports = work_on(work, || forecast.lost_exports());
+            }
+        }
+
+        let mut impact = visible_impact_after(before, after, authority, &lost);
+        impact
+            .harmed
+            .extend(exports.into_iter().filter_map(|it| export_harm(before, authority, it)));
+        impact
     }
 
     /// Returns the registrations that would stop receiving traffic, or that some of their readers

@@ -351,6 +351,11 @@ impl<'a> Fleet<'a> {
             let record = tree.get(health_record_path(path).ok()?.as_str())?;
             Some((record.stat().mtime_ms, HealthRecord::read(record.data()?)?.absence))
         };
+        for path in tree.suspect_failover_instances() {
+            let (at_ms, _) = read_health(&path).unwrap_or_default();
+            self.add_problem((Cause::Silent, true), at_ms, &path, lists);
+        }
+
         for (path, _) in tree.unhealthy() {
             let (at_ms, _) = read_health(&path).unwrap_or_default();
             self.add_problem((Cause::Unhealthy, true), at_ms, &path, lists);

@@ -41,9 +41,22 @@ impl Fleet<'_> {
         is_majority.then(|| lost.flatten().next().unwrap_or(first))
     }
 
+    /// Returns whether the incident is only about suspect failover instances.
+    fn is_in_other_sites(&self, incident: &Incident) -> bool {
+        let mut znodes = incident.instances.iter().map(|path| self.tree.get(path.as_str()));
+        incident.cause == Cause::Silent
+            && znodes.all(|znode| znode.is_some_and(|znode| znode.site().is_some()))
+    }
+
     /// Returns advice on what to investigate first. `lost` is the node that has to be brought back
     /// before anything else.
     pub(crate) fn advice(&self, node: &Node, incident: &Incident, lost: Option<NodeId>) -> String {
+        if self.is_in_other_sites(incident) {
+            return "these instances run in another site: check the link with `roost sites`, and \
+                    run `roost incidents` in that site"
+                .to_owned();
+        }
+
         // A silent application may still be running: its credentials may have been rejected, or its
         // only node may be down.
         let has_rejected_clients = node.access().has_recent_rejections();
@@ -113,6 +126,10 @@ impl Fleet<'_> {
         incident: &Incident,
         lost: Option<NodeId>,
     ) -> Vec<IncidentAction> {
+        if self.is_in_other_sites(incident) {
+            return Vec::new();
+        }
+
         let Incident { cause, registered, .. } = incident;
         let mut actions = Vec::new();
         let first: Vec<String> =

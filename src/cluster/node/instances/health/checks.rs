@@ -53,7 +53,8 @@ pub(super) fn check_probes<'a>(
     let instances = instances.flat_map(|list| list.children());
     let instances = instances.filter_map(move |path| {
         let service = checked_service(tree, path)?;
-        let znode = tree.get(path.as_str())?;
+        // A failover instance is checked by its own site.
+        let znode = tree.get(path.as_str()).filter(|znode| znode.site().is_none())?;
         let client = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
         Some((path, (znode.stat().czxid, client), service.checks))
     });

@@ -1,0 +1,211 @@
+//! Tests of failover and evacuations while instances or links fail.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::WEB;
+use super::network::{App, Network};
+use crate::api::LinkState;
+use crate::registry::{CheckStatus, Health};
+use crate::sites::choice::{EVACUATION_GRACE_MS, UNREACHABLE_HOLD_MS};
+use crate::sites::{FailoverForecast, RemainingInstances};
+use crate::types::CreateMode;
+
+const EAST: usize = 0;
+const WEST: usize = 1;
+const NORTH: usize = 2;
+
+const PLAIN: App = App { version: None, group: None, cluster: None, tags: &[], check: None };
+
+#[test]
+fn sites_are_added_in_order_until_enough_instances_are_healthy() {
+    let mut network = Network::new(3);
+    let first = network.start(EAST, "e1", PLAIN);
+    let second = network.start(EAST, "e2", PLAIN);
+    network.start(NORTH, "n", PLAIN);
+    assert_eq!(network.called(WEST), "e1 e2 n");
+
+    for (min, sites, expected) in [
+        (9, json!(["north"]), "n"),
+        (3, json!(["east", "north"]), "e1 e2 n"),
+        (1, json!(["east", "north"]), "e1 e2"),
+    ] {
+        network.set_failover(WEST, json!({"min": min, "sites": sites, "back_after_s": 0}));
+        assert_eq!(network.called(WEST), expected);
+    }
+
+    network.set_health(EAST, &first, Health::Suspect);
+    assert_eq!(network.called(WEST), "e1? e2");
+    network.set_health(EAST, &second, Health::Suspect);
+    assert_eq!(network.called(WEST), "n");
+}
+
+#[test]
+fn an_unreachable_site_is_suspect_and_is_held_only_for_a_while() {
+    let mut network = Network::new(2);
+    network.start(EAST, "e", PLAIN);
+    let local = network.start(WEST, "w", PLAIN);
+    network.set_failover(WEST, json!({"min": 2}));
+    network.run(0);
+
+    network.set_link(WEST, EAST, LinkState::Unreachable);
+    assert_eq!(network.called(WEST), "e? w");
+    network.run(UNREACHABLE_HOLD_MS);
+    assert_eq!(network.called(WEST), "w");
+
+    // Even an evacuated site is better than an empty list, but operators see that it is down.
+    network.set_evacuated(WEST, EAST, true);
+    network.sites[WEST].delete(local.as_str());
+    assert_eq!(network.called(WEST), "e?");
+    assert_eq!(network.sites[WEST].tree.suspect_failover_instances().count(), 1);
+
+    network.set_link(WEST, EAST, LinkState::Linked);
+    assert_eq!(network.called(WEST), "e");
+    assert_eq!(network.seen(WEST, "@east")["e"].health, Health::Healthy);
+}
+
+#[test]
+fn check_results_travel_once_both_sites_understand_them() {
+    let mut network = Network::new(2);
+    network.without_health.insert(WEST);
+    network.start(EAST, "critical", App { check: Some(CheckStatus::Critical), ..PLAIN });
+    network.start(EAST, "warning", App { check: Some(CheckStatus::Warning), ..PLAIN });
+    network.run(0);
+    assert!(network.seen(WEST, "@east").keys().eq(["warning"]));
+
+    network.without_health.clear();
+    assert_eq!(network.called(WEST), "warning");
+    assert_eq!(network.seen(WEST, "")["warning"].check, Some(CheckStatus::Warning));
+    assert_eq!(network.seen(WEST, "@east")["critical"].check, Some(CheckStatus::Critical));
+
+    let copy = network.sites[WEST].json(&format!("/ns/@east{WEB}/web@critical"));
+    assert!(!copy.to_string().contains("secret"), "{copy}");
+}
+
+#[test]
+fn an_evacuation_does_not_move_traffic_to_hung_or_overridden_instances() {
+    let mut network = Network::new(2);
+    network.start(EAST, "e", PLAIN);
+    let hung = network.start(WEST, "w", PLAIN);
+    network.set_health(WEST, &hung, Health::Suspect);
+    network.start(WEST, "10.1.0.1", PLAIN);
+    network.set_stopped(EAST, "10.1.0.1", true);
+
+    network.set_evacuated(EAST, EAST, true);
+    assert_eq!(network.called(EAST), "e");
+    assert_eq!(network.sites[EAST].planner.staying("east").len(), 1);
+
+    network.set_stopped(EAST, "10.1.0.1", false);
+    assert_eq!(network.called(EAST), "10.1.0.1");
+}
+
+#[test]
+fn only_a_lasting_cut_brings_back_evacuated_instances_and_only_live_ones() {
+    for silence in [LinkState::Unreachable, LinkState::Connecting] {
+        let mut network = Network::new(2);
+        network.start(WEST, "w", PLAIN);
+        let alive = network.start(EAST, "alive", PLAIN);
+        let off = network.start(EAST, "off", App { tags: &["a"], ..PLAIN });
+        let unmonitored = r#"{"host":"static","port":80}"#;
+        network.sites[EAST].create(&format!("{WEB}/static"), unmonitored, CreateMode::Persistent);
+        network.set_evacuated(EAST, EAST, true);
+        network.set_health(EAST, &off, Health::Suspect);
+        assert_eq!(network.called(EAST), "w");
+
+        network.set_link(EAST, WEST, silence);
+        network.run(EVACUATION_GRACE_MS - 1);
+        assert_eq!(network.called(EAST), "w?");
+        network.run(1);
+        assert_eq!(network.called(EAST), "alive w?");
+        network.run(UNREACHABLE_HOLD_MS);
+        assert_eq!(network.called(EAST), "alive");
+
+        network.set_health(EAST, &alive, Health::Suspect);
+        assert_eq!(network.called(EAST), "w?");
+    }
+}
+
+#[test]
+fn an_instance_is_replaced_only_by_one_that_its_consumers_would_get() {
+    let dubbo = |version| App { version: Some(version), ..PLAIN };
+    let cases = [
+        (App { group: Some("PROD"), ..PLAIN }, App { group: Some("TEST"), ..PLAIN }, "group PROD"),
+        (dubbo("2"), dubbo("1"), "version 2"),
+        (dubbo("1"), PLAIN, "path /dubbo/web/providers"),
+        (App { cluster: Some("HZ"), ..PLAIN }, PLAIN, "cluster HZ"),
+        (App { tags: &["primary"], ..PLAIN }, App { tags: &["replica"], ..PLAIN }, "tag primary"),
+        (PLAIN, App { check: Some(CheckStatus::Warning), ..PLAIN }, "passing checks"),
+    ];
+
+    for (unique, common, missing) in cases {
+        let mut network = Network::new(2);
+        network.start(EAST, "unique", unique);
+        network.start(EAST, "e", common);
+        network.start(WEST, "w", common);
+        assert_eq!(network.called(WEST), "unique w", "{missing}");
+
+        network.set_evacuated(EAST, EAST, true);
+        assert_eq!(network.called(EAST), "unique w", "{missing}");
+        let reason = &network.sites[EAST].planner.staying("east")[0].reason;
+        assert!(reason.ends_with(missing), "{reason}");
+
+        network.set_evacuated(EAST, EAST, false);
+        assert!(network.called(EAST).starts_with("e unique"), "{missing}");
+        assert!(network.sites[EAST].children("/roost/sites/exempt").is_empty());
+    }
+}
+
+#[test]
+fn a_policy_can_ignore_tags_that_differ_between_sites() {
+    let mut network = Network::new(2);
+    network.set_failover(EAST, json!({"ignore": ["tag"]}));
+    network.start(EAST, "e", App { tags: &["rack-1"], ..PLAIN });
+    network.start(WEST, "w", App { tags: &["rack-2"], ..PLAIN });
+    assert_eq!(network.called(EAST), "e");
+
+    network.set_evacuated(EAST, EAST, true);
+    assert_eq!(network.called(EAST), "w");
+}
+
+#[test]
+fn a_forecast_counts_the_instances_that_would_take_over() {
+    let mut network = Network::new(2);
+    let prod = App { group: Some("PROD"), ..PLAIN };
+    let leaving = network.start(EAST, "e1", prod);
+    network.start(EAST, "e2", PLAIN);
+    let remote = network.start(WEST, "w", prod);
+
+    for (health, count, unserved) in
+        [(Health::Healthy, 2, None), (Health::Suspect, 1, Some("group PROD".to_owned()))]
+    {
+        network.set_health(WEST, &remote, health);
+        network.run(0);
+
+        let tree = &network.sites[EAST].tree;
+        let forecast = FailoverForecast::new(tree, tree).unwrap();
+        let remaining = forecast.remaining("", "web", &BTreeSet::from([&leaving]));
+        assert_eq!(remaining, Some(RemainingInstances { count, unserved }));
+    }
+}
+
+#[test]
+fn a_forecast_finds_what_a_policy_takes_away() {
+    for has_replacement in [false, true] {
+        let mut network = Network::new(2);
+        network.start(EAST, "e", PLAIN);
+        if has_replacement {
+            network.start(WEST, "w", PLAIN);
+        }
+        network.run(0);
+
+        let [east, west] = [EAST, WEST].map(|at| network.sites[at].tree.clone());
+        network.sites[EAST].delete("/roost/policies/export/all");
+        network.set_failover(WEST, json!({"mode": "off"}));
+
+        let in_east = FailoverForecast::new(&east, &network.sites[EAST].tree).unwrap();
+        let in_west = FailoverForecast::new(&west, &network.sites[WEST].tree).unwrap();
+        assert_eq!(in_east.lost_exports().is_empty(), has_replacement);
+        assert_eq!(in_west.lost_failover_instances().is_empty(), has_replacement);
+    }
+}

@@ -1,0 +1,103 @@
+//! Plans which local instances an evacuation takes out of service, and explains those that stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::choice::CandidateInstance;
+use super::failover::ServiceId;
+use super::outlook::ServiceOutlook;
+use super::serving::can_override;
+use super::subsets::describe_missing;
+use super::topology::Topology;
+use crate::policy::Overrides;
+use crate::tree::Tree;
+use crate::types::{ImportChange, ZnodePath};
+
+const NO_ALTERNATIVE: &str = "no other site has it";
+const NONE_HEALTHY: &str = "no other available site has a healthy instance";
+const FAILOVER_OFF: &str = "its failover policy is off";
+const NO_STATUS: &str = "its framework cannot mark instances as out of service";
+
+/// Returns the changes that leave only the chosen local instances of `service` in service.
+pub(super) fn withdrawal_changes(
+    tree: &Tree,
+    topology: &Topology,
+    (namespace, name): &ServiceId,
+    outlook: &ServiceOutlook<'_>,
+) -> Vec<ImportChange> {
+    let is_served_elsewhere = outlook.serving().any(|it| it.site.is_some());
+    let mut changes = Vec::new();
+
+    for list in tree.services().lists(namespace, name).iter() {
+        if !tree.layouts().list_at(list.as_str()).is_some_and(|it| it.category.is_instances()) {
+            continue;
+        }
+
+        let is_in_list = |it: &&CandidateInstance<'_>| {
+            it.site.is_none() && it.path.parent_str() == Some(list.as_str())
+        };
+        let total = outlook.candidates.iter().filter(is_in_list).count();
+        let staying: BTreeSet<ZnodePath> =
+            outlook.serving().filter(is_in_list).map(|it| it.path.clone()).collect();
+
+        // An empty list is withdrawn for the sake of the instances that register later.
+        let withdraws = staying.len() < total || (total == 0 && is_served_elsewhere);
+        let is_withdrawn = tree.is_withdrawn(list.as_str());
+        if !(topology.is_evacuated && withdraws) {
+            changes.extend(is_withdrawn.then(|| ImportChange::Reinstate { list: list.clone() }));
+            continue;
+        }
+
+        let exempt: BTreeSet<ZnodePath> = tree.exempt_instances(list).collect();
+        for path in staying.symmetric_difference(&exempt) {
+            let is_exempt = staying.contains(path);
+            changes.push(ImportChange::SetExempt { path: path.clone(), is_exempt });
+        }
+        if !is_withdrawn {
+            changes.push(ImportChange::Withdraw { list: list.clone() });
+        }
+    }
+
+    changes
+}
+
+/// Returns the evacuated sites that still receive the service's traffic, each with the reason.
+pub(super) fn staying_reasons(
+    tree: &Tree,
+    topology: &Topology,
+    outlook: &ServiceOutlook<'_>,
+) -> BTreeMap<String, String> {
+    let mut reasons = BTreeMap::new();
+    let is_evacuated = |it: &CandidateInstance<'_>| {
+        it.site.map_or(topology.is_evacuated, |site| site.is_evacuated)
+    };
+
+    for staying in outlook.serving().filter(|it| is_evacuated(it)) {
+        let site = staying.site.map_or(&topology.own_name, |site| &site.name);
+        if reasons.contains_key(site) {
+            continue;
+        }
+
+        let others = outlook.serving().filter(|it| it.is_healthy() && !is_evacuated(it));
+        let reason = match describe_missing(&staying.attributes, others.map(|it| &it.attributes)) {
+            Some(missing) => format!("{NONE_HEALTHY} with {missing}"),
+            None if outlook.policy.is_none() => FAILOVER_OFF.to_owned(),
+            None if outlook.candidates.iter().all(is_evacuated) => NO_ALTERNATIVE.to_owned(),
+            None => NONE_HEALTHY.to_owned(),
+        };
+        reasons.insert(site.clone(), reason);
+    }
+
+    let mut local = outlook.candidates.iter().filter(|it| it.site.is_none());
+    if topology.is_evacuated && local.any(|it| !can_withdraw(tree, &it.path)) {
+        reasons.entry(topology.own_name.clone()).or_insert_with(|| NO_STATUS.to_owned());
+    }
+
+    reasons
+}
+
+/// Returns whether consumers can be told that the instance at `path` is out of service.
+fn can_withdraw(tree: &Tree, path: &ZnodePath) -> bool {
+    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+    let entry = tree.layouts().entry_at(path);
+    entry.is_some_and(|(list, _)| can_override(&list, data, &Overrides::evacuating()))
+}
